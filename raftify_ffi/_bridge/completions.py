@@ -104,7 +104,7 @@ class Waiters:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        #: Futures on the home loop, or proxies for several of them or for a blocked thread.
+        #: Futures on the home loop, or proxies for several of them.
         self.pending: dict[int, Any] = {}
         #: The futures of other event loops.
         self.foreign: dict[int, Future] = {}

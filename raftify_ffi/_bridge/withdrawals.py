@@ -29,13 +29,6 @@ class Withdrawals:
         with self._lock:
             self._pending.setdefault(withdraw, set()).add(waiter)
 
-    def are_flushed(self) -> bool:
-        """Whether the library knows of every cancellation that was added. No signal handler runs under the lock,
-        because nothing is called there.
-        """
-        with self._lock:
-            return not self._pending
-
     def flush(self) -> None:
         with self._lock:
             while self._pending:

@@ -1,30 +1,23 @@
 """`connect_blocking`: a synchronous client, for code without an event loop.
 
 It runs a `RaftServiceClient` on an event loop in a background thread. Each process has its own thread, so a forked
-child starts with a new connection and a new session. Most commands bypass that loop (`direct_calls.py`).
+child starts with a new connection and a new session.
 """
 
 from __future__ import annotations
 
-import _thread
-import asyncio
-import builtins
 import os
-import threading
-import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Protocol, TypeVar, overload
 
-from .._errors import InvalidArgument
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
 from .._model.members import MemberChanges
 from .._model.native_config import checked
-from .._model.reentrancy import refuse_inside_store
 from .._model.status import SnapshotInfo, Status
 from .._model.store import Buffer
 from .._model.ticket import ClusterJoinTicket
@@ -33,9 +26,9 @@ from .._replicated.calls import Path
 from .._replicated.methods import Method, P, Query, R, S
 from .._replicated.query_calls import question_of
 from .blocking_watch import BlockingWatch
+from .caller import caller_of
 from .client import RaftServiceClient
-from .direct_calls import call_method, is_submitting, propose
-from .loop_thread import LoopThread, closed
+from .client_threads import ClientThreads
 
 T = TypeVar("T")
 
@@ -58,46 +51,20 @@ class BlockingClient:
     def __init__(
         self, *addrs: str, tls: TlsConfig | None = None, session: bool = False, allow_in_event_loop: bool = False
     ) -> None:
-        self._allow_in_event_loop: bool = checked("allow_in_event_loop", "flag", allow_in_event_loop)
-        self._new = partial(RaftServiceClient, *addrs, tls=tls, session=session)
+        checked("allow_in_event_loop", "flag", allow_in_event_loop)
+        self._threads = ClientThreads(partial(RaftServiceClient, *addrs, tls=tls, session=session), allow_in_event_loop)
+        self._run = self._threads.run
         self._remake = partial(
             BlockingClient, *addrs, tls=tls, session=session, allow_in_event_loop=allow_in_event_loop
         )
-        self._shown = repr(self._new())  # also validates the arguments
-        #: The client and its thread, by process id.
-        self._threads: dict[int, LoopThread[RaftServiceClient]] = {}
-        self._close_was_called = False
-        weakref.finalize(self, _end, self._threads).atexit = False
-
-    def _run(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
-        return self._thread(what).call(work)
-
-    def _thread(self, what: str) -> LoopThread[RaftServiceClient]:
-        """Returns this process's thread for a call, or raises if the call is not possible."""
-        refuse_inside_store(what)
-        if not self._allow_in_event_loop:
-            _refuse_inside_loop(what)
-        if self._close_was_called:
-            raise closed(False)
-        thread = self._threads.get(os.getpid())
-        if thread is None:
-            _refuse_green_threads()
-            # If several threads race here, all use the `LoopThread` that is stored first. The others never start.
-            thread = self._threads.setdefault(os.getpid(), LoopThread(self._new()))
-        elif self._allow_in_event_loop and thread._thread is threading.current_thread():
-            raise InvalidArgument(f"{what} would deadlock on the client's own thread; call it from another thread")
-        return thread
+        self._shown = repr(self._threads.make())  # also validates the arguments
 
     # ---- shutdown
     # --------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
         """Closes the client and its connections. Other threads' pending calls raise `Closed`. Closing is idempotent."""
-        self._close_was_called = True
-        _end(self._threads)
-        thread = self._threads.get(os.getpid())
-        if thread is not None and not is_submitting(thread):
-            thread.join()
+        self._threads.close()
 
     def __enter__(self) -> BlockingClient:
         self._run("connect_blocking()", lambda client: client.__aenter__())
@@ -116,22 +83,22 @@ class BlockingClient:
         Commands always use a session, so they are applied at most once even if they are retried. The arguments and
         errors are those of `Raft.call`.
         """
-        return call_method(self._thread("call()"), method, args, kwargs, DEFAULT, None)  # type: ignore[no-any-return]
+        return self._run("call()", lambda client: client.call(method, *args, **kwargs))
 
     def within(self, timeout: Duration | None) -> BlockingWithin:
         """Sets the deadline for a call, in seconds or None for no limit: `client.within(2.0).call(…)`."""
         milliseconds(timeout)
-        return BlockingWithin(self, timeout, None)
+        return BlockingWithin(self._run, timeout, None)
 
     def at(self, *path: object) -> BlockingAt:
         """Selects a part of the cluster's `Replicated` class:
         `client.at("queues", "mail").call(Queue.put, "a letter")`.
         """
-        return BlockingAt(self, path)
+        return BlockingAt(self._run, Path(path))
 
     def propose(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
         """Replicates a command, and returns the result of `apply` on the leader."""
-        return propose(self._thread("propose()"), data, timeout)
+        return self._run("propose()", lambda client: client.propose(data, timeout=timeout))
 
     @overload
     def propose_many(
@@ -165,7 +132,7 @@ class BlockingClient:
                 print(total)
             ```
         """
-        self._new().watch(what, *args, **kwargs)  # validates the arguments
+        self._threads.make().watch(what, *args, **kwargs)  # validates the arguments
         return BlockingWatch(self._run, lambda client: client.watch(what, *args, **kwargs))
 
     def verify(
@@ -199,7 +166,7 @@ class BlockingClient:
 
     def __repr__(self) -> str:
         shown = self._shown.replace("RaftServiceClient", "BlockingClient", 1)
-        return f"{shown[:-1]}, closed>" if self._close_was_called else shown
+        return f"{shown[:-1]}, closed>" if self._threads.is_closed else shown
 
     # ---- generated from `RaftServiceClient` by tools/generate_blocking.py; do not edit -------------------------------
 
@@ -271,42 +238,40 @@ class BlockingClient:
 class BlockingWithin:
     """Makes calls with a deadline: `client.within(2.0).call(…)`."""
 
-    __slots__ = ("_client", "_path", "_timeout")
+    __slots__ = ("_path", "_run", "_timeout")
 
-    def __init__(self, client: BlockingClient, timeout: Duration | None, path: Path | None) -> None:
-        self._client = client
+    def __init__(self, run: Run, timeout: Timeout, path: Path | None) -> None:
+        self._run = run
         self._timeout = timeout
         self._path = path
 
     def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        thread = self._client._thread("call()")
-        return call_method(thread, method, args, kwargs, self._timeout, self._path)  # type: ignore[no-any-return]
+        timeout, path = self._timeout, self._path
+        return self._run("call()", lambda client: caller_of(client).call(method, args, kwargs, timeout, path))
 
 
 class BlockingAt:
     """A part of a cluster's state: `client.at("queues", "mail").call(Queue.put, …)`."""
 
-    __slots__ = ("_client", "_names", "_path")
+    __slots__ = ("_path", "_run")
 
-    def __init__(self, client: BlockingClient, path: tuple[object, ...]) -> None:
-        self._client = client
-        self._names = path
-        self._path = Path(path)
+    def __init__(self, run: Run, path: Path) -> None:
+        self._run = run
+        self._path = path
 
     def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls a command or query of the part, like `BlockingClient.call`."""
-        thread = self._client._thread("call()")
-        return call_method(thread, method, args, kwargs, DEFAULT, self._path)  # type: ignore[no-any-return]
+        return self._run("call()", lambda client: caller_of(client).call(method, args, kwargs, DEFAULT, self._path))
 
     def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch[R]:
         """Watches a query of the part, like `BlockingClient.watch`."""
-        question_of(what, args, kwargs, path=self._path)  # validates the arguments
-        return BlockingWatch(self._client._run, lambda client: client.at(*self._names).watch(what, *args, **kwargs))
+        question = question_of(what, args, kwargs, path=self._path)
+        return BlockingWatch(self._run, lambda client: caller_of(client).watch(question))
 
     def within(self, timeout: Duration | None) -> BlockingWithin:
         """Sets the deadline for a call, like `BlockingClient.within`."""
         milliseconds(timeout)
-        return BlockingWithin(self._client, timeout, self._path)
+        return BlockingWithin(self._run, timeout, self._path)
 
 
 class BlockingMembers:
@@ -367,36 +332,6 @@ def connect_blocking(
     return BlockingClient(*addrs, tls=tls, session=session, allow_in_event_loop=allow_in_event_loop)
 
 
-def _end(threads: dict[int, LoopThread[Any]]) -> None:
-    thread = threads.get(os.getpid())
-    if thread is not None:
-        thread.end()
-
-
-def _refuse_inside_loop(what: str) -> None:
-    """Raises `InvalidArgument` if an event loop is running on this thread, because the call would block it.
-
-    In IPython and notebooks, a running cell blocks the event loop anyway, so calls are allowed there. IPython is
-    detected by the names that it adds to the builtins while a cell runs.
-    """
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return
-    if not hasattr(builtins, "get_ipython"):
-        raise InvalidArgument(
-            f"{what} would block the event loop that is running on this thread; in async code, use "
-            "`async with RaftServiceClient.connect(…) as client:` and await its calls, or "
-            "pass allow_in_event_loop=True to connect_blocking() to block the loop anyway"
-        )
-
-
-def _refuse_green_threads() -> None:
-    """Raises `InvalidArgument` if gevent or eventlet has replaced Python's threads: the event loop needs a
-    real one."""
-    maker = str(getattr(_thread.start_new_thread, "__module__", "")).partition(".")[0]
-    if maker in ("gevent", "eventlet"):
-        raise InvalidArgument(
-            f"connect_blocking() requires real threads, but {maker} has monkey-patched them; use threads instead "
-            f"(gunicorn: --worker-class gthread), or make the calls from a process without {maker}"
-        )
+def threads_of(client: BlockingClient) -> ClientThreads:
+    """Returns the object that runs a client's calls, for the library's own blocking handles."""
+    return client._threads

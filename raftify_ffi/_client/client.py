@@ -7,21 +7,19 @@ In a session it also retries proposals with an unknown outcome, because the clus
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import os
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Final, Literal, cast, overload
+from typing import Any, Literal, overload
 
-from .._bridge.proposals import Outbox, outcomes_of
-from .._errors import Closed, ConnectionFailed, InvalidArgument, RaftError, RaftTimeout
+from .._bridge.proposals import outcomes_of
+from .._errors import InvalidArgument
 from .._ffi.durations import Duration
-from .._ffi.event_queue import Answer, query_arguments
 from .._ffi.library import lib
-from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds, span
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
 from .._legacy.aliases import also
 from .._legacy.eraftpb import checked_message, encode_message
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2, Message
@@ -37,20 +35,15 @@ from .._model.status import SnapshotInfo, Status
 from .._model.store import Buffer, command_bytes
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
-from .._model.url import cluster_of
-from .._model.watch import Question, Watch, answer_to
-from .._replicated.calls import ClientAt, ClientWithin, Path
+from .._model.url import ClusterUrl, cluster_of
+from .._model.watch import Watch
+from .._replicated.calls import Path
 from .._replicated.methods import Method, P, Query, R, S
-from .._replicated.query_calls import late_query, question_of
-from .._telemetry.tracing import is_tracing, trace_proposals
+from .._replicated.query_calls import question_of
+from .._telemetry.tracing import trace_proposals
 from . import integrity
-from .abandoned_batches import AbandonedBatches
-from .call import call_command
-from .connection import Connection
-from .routes import Routes
-
-#: The library's default deadline for a client's calls, in seconds.
-_DEFAULT_TIMEOUT_S: Final = 5.0
+from .client_caller import ClientCaller
+from .selections import ClientAt, Within
 
 
 class RaftServiceClient:
@@ -80,93 +73,35 @@ class RaftServiceClient:
     """
 
     def __init__(self, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> None:
-        url = cluster_of(addrs, tls)
-        self._addrs, self._tls, self._prefix = url.addrs, url.tls, url.prefix
-        #: The default deadline of a call, in seconds.
-        self._timeout = url.timeout or _DEFAULT_TIMEOUT_S
-        self._session: bool = checked("session", "flag", session)
-        self._connection: Connection | None = None
-        self._close_was_called = False
-        self._abandoned = AbandonedBatches()
-        #: The last known active version of each `Replicated` class, by name.
-        self._versions: dict[str, int] = {}
-        self._routes = Routes(self._versions)
-        self._is_traced = is_tracing()
+        self._set_up(cluster_of(addrs, tls), checked("session", "flag", session))
+
+    def _set_up(self, url: ClusterUrl, session: bool) -> None:
+        self._caller = ClientCaller(url, session)
         #: The arguments prepared for a later call, by task, so that a task never sends another task's arguments. None
         #: until something is prepared.
         self._prepared: weakref.WeakKeyDictionary[asyncio.Task[Any], dict[str, Any]] | None = None
-        trace_proposals(self, ("propose", "propose_many", "_propose_once"), {"raftify.addrs": ",".join(self._addrs)})
+        trace_proposals(self, self._caller, {"raftify.addrs": ",".join(url.addrs)})
 
     @classmethod
     async def build(cls, addr: str, *, tls: TlsConfig | None = None, session: bool = False) -> RaftServiceClient:
         """Creates a client from the address of one member. Call `close()` when you are done with it."""
         client = cls(addr, tls=tls, session=session)
-        client._open()
-        return client
+        return await client.__aenter__()
 
     @classmethod
     def connect(cls, *addrs: str, tls: TlsConfig | None = None, session: bool = False) -> RaftServiceClient:
         """Creates a client from the addresses of one or more members, for use with `async with`."""
         return cls(*addrs, tls=tls, session=session)
 
-    def _open(self) -> Connection:
-        if self._closed:
-            raise Closed("the client is closed")
-        if self._connection is None:
-            tls = {} if self._tls is None else self._tls.settings()
-            self._connection = Connection(
-                ",".join(self._addrs), {**tls, "session": self._session, "request_timeout": self._timeout}
-            )
-            weakref.finalize(self, self._connection.free).atexit = False
-        return self._connection
-
-    @property
-    def _closed(self) -> bool:
-        return self._close_was_called or (self._connection is not None and self._connection.closed)
-
-    async def _checked_connection(self, what: str) -> Connection:
-        """Returns the connection for a call, or raises if the call is not possible."""
-        refuse_inside_store(what)
-        if self._connection is not None:
-            self._connection.bridge.check()
-        if self._closed:
-            await asyncio.sleep(0)  # let other tasks run before raising
-        return self._open()
-
-    async def _outbox(self, what: str, *, once: bool = False) -> Outbox:
-        return (await self._checked_connection(what)).outbox(self._timeout, once=once)
-
-    async def _request(self, what: str, function: Any, *arguments: Any) -> Any:
-        """Sends one request to the engine and returns its reply. The last of `arguments` is the deadline in
-        milliseconds.
-        """
-        connection = await self._checked_connection(what)
-        pointer = connection.pointer
-        assert pointer is not None
-
-        def submit(token: int) -> None:
-            pointer.call(function, token, *arguments)
-
-        def withdraw(token: int) -> None:
-            with contextlib.suppress(RaftError):  # the client was closed, which also ends the call
-                pointer.call(lib.raftify_client_withdraw, token)
-
-        return await connection.bridge.request(submit, span(arguments[-1], self._timeout), withdraw)
-
     # ---- shutdown
     # --------------------------------------------------------------------------------------------------------
 
     async def close(self) -> None:
         """Closes the client and its connections. Pending calls raise `Closed`. Closing is idempotent."""
-        self._close_was_called = True
-        connection = self._connection
-        if connection is None or connection.bridge.home_is_gone():
-            return
-        connection.bridge.check()
-        await connection.close()
+        await self._caller.close()
 
     async def __aenter__(self) -> RaftServiceClient:
-        self._open()
+        self._caller.open()
         return self
 
     async def __aexit__(
@@ -182,12 +117,11 @@ class RaftServiceClient:
         Commands always use a session, so they are applied at most once even if they are retried. The arguments and
         errors are those of `Raft.call`.
         """
-        return await self._call(method, args, kwargs, DEFAULT)  # type: ignore[no-any-return]
+        return await self._caller.call(method, args, kwargs)
 
-    def within(self, timeout: Duration | None) -> ClientWithin:
+    def within(self, timeout: Duration | None) -> Within[Any]:
         """Sets the deadline for a call, in seconds or None for no limit: `await client.within(2.0).call(…)`."""
-        milliseconds(timeout)
-        return ClientWithin(lambda method, args, kwargs: self._call(method, args, kwargs, timeout))
+        return Within(self._caller.call, timeout, None)
 
     def at(self, *path: object) -> ClientAt:
         """Selects a part of the cluster's `Replicated` class, like `Raft.at`.
@@ -197,23 +131,19 @@ class RaftServiceClient:
             await client.at("queues", "mail").call(Queue.put, "a letter")
             ```
         """
-        where = Path(path)
-        return ClientAt(
-            lambda method, args, kwargs, timeout: self._call(method, args, kwargs, timeout, where),
-            lambda what, args, kwargs: self._watch(question_of(what, args, kwargs, path=where)),
-        )
+        return ClientAt(self._caller.call, self._caller.watch, Path(path))
 
     async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
         """Sets the cluster's state quota in bytes, like `Raft.set_state_quota`."""
         size = quota_bytes(quota)
-        await self._request("set_state_quota()", lib.raftify_client_set_state_quota, size, milliseconds(timeout))
+        await self._caller.request("set_state_quota()", lib.raftify_client_set_state_quota, size, milliseconds(timeout))
 
     async def verify(
         self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None
     ) -> Verification:
         """Compares the whole state of all available members now, like `Raft.verify`."""
         return await integrity.verify(
-            lambda limit: self._request("verify()", lib.raftify_client_verify, milliseconds(limit)),
+            lambda limit: self._caller.request("verify()", lib.raftify_client_verify, milliseconds(limit)),
             lambda limit: self.status(timeout=limit),
             on_progress,
             timeout,
@@ -229,7 +159,7 @@ class RaftServiceClient:
         """Replaces the state of every other member with that of member `source`, like `Raft.repair`."""
         node_id = checked("source", "count", source)
         return await integrity.repair(
-            lambda limit: self._request("repair()", lib.raftify_client_repair, node_id, milliseconds(limit)),
+            lambda limit: self._caller.request("repair()", lib.raftify_client_repair, node_id, milliseconds(limit)),
             lambda limit: self.status(timeout=limit),
             on_progress,
             timeout,
@@ -241,58 +171,15 @@ class RaftServiceClient:
         To choose the node, create the client with only that node's address.
         """
         function = lib.raftify_client_acknowledge_replaced_states
-        reply = await self._request("acknowledge_replaced_states()", function, milliseconds(timeout))
+        reply = await self._caller.request("acknowledge_replaced_states()", function, milliseconds(timeout))
         return tuple(map(ReplacedState.from_json, json.loads(reply)))
 
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the cluster's store, like `Raft.set_version`."""
         number = checked("version", "count", version)
-        await self._request("set_version()", lib.raftify_client_set_machine_version, number, milliseconds(timeout))
-
-    def _call(
-        self,
-        method: Method[Any, Any, Any],
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        timeout: Timeout,
-        path: Path | None = None,
-    ) -> Awaitable[Any]:
-        if isinstance(method, Query):
-            return self._call_query(method, args, kwargs, timeout, path)
-        return call_command(self, method, args, kwargs, timeout, path)
-
-    async def _call_query(
-        self,
-        method: Query[Any, Any, Any],
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        timeout: Timeout,
-        path: Path | None,
-    ) -> Any:
-        question = question_of(method, args, kwargs, self._versions, path)
-        try:
-            answer = await answer_to(self._ask, question, None, seconds(timeout, self._timeout))
-        except RaftTimeout as error:
-            raise late_query(error, method) from None
-        return question.read(answer.data)
-
-    def _call_outbox(self) -> Outbox | None:
-        """Returns the outbox if `_propose_once` would only put a command there. Callers can then save its coroutine."""
-        if self._connection is None or self._close_was_called or self._abandoned or self._is_traced or inside_store():
-            return None
-        return self._connection.once_outboxes.here()
-
-    async def _propose_once(self, data: bytes, timeout: Timeout, *, after_abandoned: bool = True) -> bytes:
-        """Proposes a command that is applied at most once, however often it is retried."""
-        if self._abandoned and after_abandoned:
-            timeout = await self._abandoned.wait(seconds(timeout, self._timeout))
-        outbox = self._call_outbox() or await self._outbox("call()", once=True)
-        future = outbox.put(data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
-        try:
-            return await future
-        except asyncio.CancelledError:
-            outbox.give_up(future)
-            raise
+        await self._caller.request(
+            "set_version()", lib.raftify_client_set_machine_version, number, milliseconds(timeout)
+        )
 
     @also(proposal="data")
     async def propose(self, data: Buffer | None = None, *, timeout: Timeout = DEFAULT) -> bytes:
@@ -309,11 +196,10 @@ class RaftServiceClient:
         if data is None or self._prepared is not None:
             data = self._take("propose", "prepare_propose", data)
         command = data if type(data) is bytes else command_bytes(data)
-        outbox = None
-        if not (self._close_was_called or self._connection is None or inside_store()):
-            outbox = self._connection.outboxes.here()
-        if outbox is None:
-            outbox = await self._outbox("propose()")
+        if inside_store():
+            refuse_inside_store("propose()")
+        if (outbox := self._caller.outbox(False)) is None:
+            outbox, timeout = await self._caller.open_outbox(False, timeout)
         future = outbox.put(command, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
         try:
             return await future
@@ -336,7 +222,8 @@ class RaftServiceClient:
 
         The commands are sent in order, but one that is retried may be applied after later ones.
         """
-        outbox = await self._outbox("propose_many()")
+        refuse_inside_store("propose_many()")
+        outbox, timeout = await self._caller.open_outbox(False, timeout)
         taken, ms = [command_bytes(data) for data in commands], milliseconds(timeout)
         if not taken:
             return []
@@ -352,13 +239,7 @@ class RaftServiceClient:
 
         The read is linearizable: it reflects every write acknowledged before this call.
         """
-        return (await self._ask(command_bytes(data), None, timeout)).data
-
-    async def _ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Answer:
-        arguments = query_arguments(query, known)
-        return cast(
-            "Answer", await self._request("query()", lib.raftify_client_query, *arguments, milliseconds(timeout))
-        )
+        return (await self._caller.ask(command_bytes(data), None, timeout)).data
 
     @overload
     def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
@@ -369,10 +250,7 @@ class RaftServiceClient:
 
         The client fails over to another node automatically.
         """
-        return self._watch(question_of(what, args, kwargs, self._versions))
-
-    def _watch(self, question: Question[Any]) -> Watch[Any]:
-        return Watch(self._ask, question, self._timeout)
+        return self._caller.watch(question_of(what, args, kwargs, self._caller.versions))
 
     @property
     def members(self) -> MemberChanges:
@@ -381,7 +259,7 @@ class RaftServiceClient:
 
     async def _change_members(self, changes: list[Change], timeout: Timeout) -> None:
         table, count, _kept = native_changes(changes)
-        await self._request("members", lib.raftify_client_change_members, table, count, milliseconds(timeout))
+        await self._caller.request("members", lib.raftify_client_change_members, table, count, milliseconds(timeout))
 
     @also(conf_change="change")
     async def change_config(
@@ -408,7 +286,7 @@ class RaftServiceClient:
             MembershipError: Leadership cannot be transferred.
         """
         to = 0 if node_id is None else checked_node_id(node_id)
-        await self._request("transfer_leader()", lib.raftify_client_transfer_leader, to, milliseconds(timeout))
+        await self._caller.request("transfer_leader()", lib.raftify_client_transfer_leader, to, milliseconds(timeout))
 
     async def snapshot(self, *, timeout: Timeout = DEFAULT) -> SnapshotInfo:
         """Takes a snapshot on the node that replies, and returns its details.
@@ -416,7 +294,7 @@ class RaftServiceClient:
         The result's `path` is a file on that node's machine. The default deadline is 600 seconds.
         """
         limit = 600_000 if timeout is DEFAULT else milliseconds(timeout)
-        return SnapshotInfo.from_json(await self._request("snapshot()", lib.raftify_client_snapshot, limit))
+        return SnapshotInfo.from_json(await self._caller.request("snapshot()", lib.raftify_client_snapshot, limit))
 
     async def backup(self, path: str | os.PathLike[str], *, timeout: Duration | None = None) -> SnapshotInfo:
         """Writes a backup of the cluster to a new file, and returns its details.
@@ -435,19 +313,21 @@ class RaftServiceClient:
         limit = milliseconds(timeout)
         text = os.fsencode(expand_path("path", path))
         return SnapshotInfo.from_json(
-            await self._request("backup()", lib.raftify_client_backup, text, len(text), limit)
+            await self._caller.request("backup()", lib.raftify_client_backup, text, len(text), limit)
         )
 
     async def reserve_id(self, raft_addr: str = "", *, timeout: Timeout = DEFAULT) -> ClusterJoinTicket:
         """Reserves an id for a new node at `raft_addr`, and returns its join ticket. See `Raft.request_id`."""
         addr = (checked_address(raft_addr, "raft_addr") if raft_addr else "").encode()
         return ClusterJoinTicket.from_json(
-            await self._request("reserve_id()", lib.raftify_client_reserve_id, addr, len(addr), milliseconds(timeout))
+            await self._caller.request(
+                "reserve_id()", lib.raftify_client_reserve_id, addr, len(addr), milliseconds(timeout)
+            )
         )
 
     async def debug_node(self, *, timeout: Timeout = DEFAULT) -> str:
         """Returns the status of the first node that answers, as JSON text."""
-        data: bytes = await self._request("debug_node()", lib.raftify_client_status, milliseconds(timeout))
+        data: bytes = await self._caller.request("debug_node()", lib.raftify_client_status, milliseconds(timeout))
         return data.decode()
 
     async def status(self, *, timeout: Timeout = DEFAULT) -> Status:
@@ -455,15 +335,7 @@ class RaftServiceClient:
 
         Only the addresses that you gave the client are asked, so you can use this to monitor a single node.
         """
-        try:
-            return Status.from_json(await self.debug_node(timeout=timeout))
-        except (RaftTimeout, ConnectionFailed) as error:
-            if type(error) in (RaftTimeout, ConnectionFailed):  # not subclasses, such as for a bad certificate
-                error.args = (
-                    f"{error}; for a status request, the client only contacts the addresses that it was created with "
-                    f"({', '.join(self._addrs)}), so add more addresses if any member will do",
-                )
-            raise
+        return await self._caller.status(timeout)
 
     async def get_peers(self, *, timeout: Timeout = DEFAULT) -> str:
         """Returns the addresses of all members, the term and the leader, as JSON text."""
@@ -518,7 +390,7 @@ class RaftServiceClient:
         """
         message = checked_message(self._take("send_message", "prepare_message", message))
         encoded = encode_message(message)
-        await self._request(
+        await self._caller.request(
             "send_message()", lib.raftify_client_send_message, encoded, len(encoded), milliseconds(timeout)
         )
 
@@ -542,10 +414,21 @@ class RaftServiceClient:
         """
         checked_peers(peers)
 
+    def __getstate__(self) -> dict[str, Any]:
+        """Pickles only the settings, under the names that every release has used."""
+        caller = self._caller
+        return {
+            "_addrs": caller.addrs,
+            "_tls": caller.tls,
+            "_prefix": caller.prefix,
+            "_timeout": caller.default_timeout,
+            "_session": caller.session,
+        }
+
     def __setstate__(self, state: dict[str, Any]) -> None:
-        """Gives an older release's pickle the attributes that were added since."""
-        RaftServiceClient.__init__(self, *state["_addrs"])
-        vars(self).update(state)
+        """Restores the settings. An older release's pickle lacks those that were added since."""
+        url = ClusterUrl(tuple(state["_addrs"]), state.get("_tls"), state.get("_prefix", ""), state.get("_timeout"))
+        self._set_up(url, state.get("_session", False))
 
     def __repr__(self) -> str:
-        return f"<RaftServiceClient of {', '.join(self._addrs)}{', closed' if self._closed else ''}>"
+        return f"<RaftServiceClient of {', '.join(self._caller.addrs)}{', closed' if self._caller.is_closed else ''}>"

@@ -5,23 +5,26 @@ Invariants:
 - Every call completes, even if the thread exits meanwhile. A caller registers its call before checking that calls are
   still accepted, and the thread stops accepting calls before checking which ones remain.
 - Outcomes are only set on this thread.
-- An interrupted call is in `cancelled` from before its caller continues until its task has ended.
+- An interrupted caller schedules the cancellation before it continues, so the event loop handles that before any later
+  call.
 - A forked child does not have the thread, and must not touch its objects, because the event loop shares its file
   descriptors with the parent.
 """
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import os
 import threading
 import time
+import weakref
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from .._bridge import registry  # noqa: F401  (what it does at the exit of the program has to come after what is done here)
-from .._errors import Closed
+from .._errors import Closed, InvalidArgument
 from .._util.latch import Latch
 from .._util.process_hooks import at_exit
 from .._util.threads import EXIT_TIMEOUT_S, start_daemon, tell
@@ -43,7 +46,7 @@ _living: set[LoopThread[Any]] = set()
 
 
 class ThreadCall(Generic[T]):
-    """A call that another thread waits for. It gets its outcome from a task, or like a future."""
+    """A call that runs as a task, while another thread waits for it."""
 
     __slots__ = ("_end", "_error", "_given_up", "_is_over", "_result", "_task")
 
@@ -54,7 +57,7 @@ class ThreadCall(Generic[T]):
         self._is_over = self._given_up = False
         self._result: T
         self._error: BaseException | None = None
-        self._task: asyncio.Task[T] | None = None
+        self._task: asyncio.Task[None] | None = None
 
     # ---- on the caller's thread ------------------------------------------------------------------------
 
@@ -71,14 +74,11 @@ class ThreadCall(Generic[T]):
         finally:
             del error  # its traceback holds this frame
 
-    def give_up(self, loop: asyncio.AbstractEventLoop, cancelled: set[ThreadCall[Any]]) -> None:
-        """Cancels the call, because its caller has stopped waiting. It stays in `cancelled` until its task has ended.
-        Does nothing if it has finished.
-        """
-        self._given_up = True
+    def give_up(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Cancels the call, because its caller has stopped waiting. Does nothing if it has finished."""
         if not self._is_over:
-            cancelled.add(self)
-            tell(loop, self._cancel, cancelled)
+            self._given_up = True
+            tell(loop, self.cancel)
 
     def leave_waiting(self) -> None:
         """Makes the caller block forever."""
@@ -86,48 +86,35 @@ class ThreadCall(Generic[T]):
 
     # ---- on the loop's thread --------------------------------------------------------------------------
 
-    def begin(self, work: Callable[[], Awaitable[T]]) -> None:
+    def begin(self, loop: asyncio.AbstractEventLoop, work: Callable[[C], Awaitable[T]], subject: C) -> None:
         if not self._given_up:
-            self._task = asyncio.get_running_loop().create_task(self._run(work))
-            self._task.add_done_callback(self._take)
+            self._task = loop.create_task(self._run(work, subject))
 
-    async def _run(self, work: Callable[[], Awaitable[T]]) -> T:
-        return await work()
-
-    def _take(self, task: asyncio.Task[T]) -> None:
-        self._task = None  # its exception holds the caller's frame, which holds this object
-        if task.cancelled():
-            self.set_exception(closed(None))
-        elif (error := task.exception()) is not None:
-            self.set_exception(error)
+    async def _run(self, work: Callable[[C], Awaitable[T]], subject: C) -> None:
+        # The task wakes the caller itself. A done callback would cost another iteration of the event loop.
+        try:
+            self._result = await work(subject)
+        except asyncio.CancelledError:
+            self.finish(closed(None))
+        except BaseException as error:
+            self.finish(error)
         else:
-            self.set_result(task.result())
+            self.finish(None)
 
-    def done(self) -> bool:
-        return self._is_over
-
-    def set_result(self, result: T) -> None:
-        """Completes the call. Does nothing if it has finished."""
+    def finish(self, error: BaseException | None) -> None:
+        """Wakes the caller, which raises the error if there is one. Does nothing if the call has finished."""
         if not self._is_over:
-            self._result = result
-            self._wake()
+            self._error, self._is_over = error, True
+            self._end.release()
 
-    def set_exception(self, error: BaseException) -> None:
-        """Fails the call with this error. Does nothing if it has finished."""
-        if not self._is_over:
-            self._error = error
-            self._wake()
-
-    def _wake(self) -> None:
-        self._is_over = True
-        self._end.release()
-
-    def _cancel(self, cancelled: set[ThreadCall[Any]]) -> None:
-        if self._task is None:
-            cancelled.discard(self)
-        else:
-            self._task.cancel()
-            self._task.add_done_callback(lambda _: cancelled.discard(self))
+    def cancel(self) -> asyncio.Task[None] | None:
+        """Cancels the call's task and returns it, unless the task has not been created or is the current one."""
+        task = self._task
+        if task is None or task is asyncio.current_task():
+            return None
+        task.cancel()
+        task.add_done_callback(lambda _: self.finish(closed(None)))  # the task may not have started
+        return task
 
 
 def closed(committed: bool | None) -> Closed:
@@ -147,8 +134,6 @@ class LoopThread(Generic[C]):
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._calls: set[ThreadCall[Any]] = set()
-        #: The calls that were interrupted, and whose tasks have not yet handled the cancellation.
-        self.cancelled: set[ThreadCall[Any]] = set()
         self._takes_calls = True
         self._end_was_asked: Latch[None] = Latch()
         self._program_ends = False
@@ -159,34 +144,21 @@ class LoopThread(Generic[C]):
         """Runs `work` with the object on the event loop, and returns its result or raises its error. If the caller is
         interrupted, the work is cancelled.
         """
-        loop = self._started()
+        loop = self.started_loop()
         call: ThreadCall[T] = ThreadCall()
-        try:
-            return self.wait_for(call, self._schedule, loop, call, work)
-        finally:
-            call.give_up(loop, self.cancelled)
-
-    def _schedule(
-        self, loop: asyncio.AbstractEventLoop, call: ThreadCall[T], work: Callable[[C], Awaitable[T]]
-    ) -> None:
-        if not tell(loop, self._begin, call, work):
-            raise closed(False)
-
-    def wait_for(self, call: ThreadCall[T], start: Callable[..., None], *arguments: Any) -> T:
-        """Calls `start(*arguments)`, and waits until the event loop has given `call` its outcome or has ended."""
         try:
             self._calls.add(call)
             if self._program_ends and threading.current_thread().daemon:
                 call.leave_waiting()
-            elif self._takes_calls:
-                start(*arguments)
-            else:
+            elif not (self._takes_calls and tell(loop, self._begin, loop, call, work)):
                 raise closed(False)
             return call.outcome()
         finally:
+            call.give_up(loop)
             self._calls.discard(call)
 
-    def _started(self) -> asyncio.AbstractEventLoop:
+    def started_loop(self) -> asyncio.AbstractEventLoop:
+        """Returns the event loop, and starts the thread if necessary."""
         if self._loop is None:
             with self._starting:
                 if self._loop is None:
@@ -199,6 +171,10 @@ class LoopThread(Generic[C]):
                     _living.add(self)
                     self._loop = loop
         return self._loop
+
+    def is_current(self) -> bool:
+        """Returns whether the caller runs on this thread."""
+        return self._thread is threading.current_thread()
 
     def belongs_here(self) -> bool:
         """Returns whether the thread belongs to this process rather than to its parent."""
@@ -231,16 +207,12 @@ class LoopThread(Generic[C]):
 
     async def cancel_others(self) -> None:
         """Cancels the calls that other threads are waiting for, and waits up to a second for them to finish."""
-        own = asyncio.current_task()
-        tasks = [call._task for call in list(self._calls) if call._task not in (None, own)]
-        for task in tasks:
-            task.cancel()
-        if tasks:
+        if tasks := [task for call in list(self._calls) if (task := call.cancel()) is not None]:
             await asyncio.wait(tasks, timeout=_CLOSE_GRACE_S)
 
-    def _begin(self, call: ThreadCall[T], work: Callable[[C], Awaitable[T]]) -> None:
+    def _begin(self, loop: asyncio.AbstractEventLoop, call: ThreadCall[T], work: Callable[[C], Awaitable[T]]) -> None:
         if self._takes_calls:
-            call.begin(partial(work, self.subject))
+            call.begin(loop, work, self.subject)
 
     def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         try:
@@ -249,7 +221,7 @@ class LoopThread(Generic[C]):
         finally:
             self._takes_calls = False
             for call in list(self._calls):
-                call.set_exception(closed(None))
+                call.finish(closed(None))
             loop.close()
             _living.discard(self)
 
@@ -263,6 +235,45 @@ class LoopThread(Generic[C]):
             for task in late:
                 task.cancel()
             await asyncio.gather(*late, return_exceptions=True)
+
+
+class ProcessThreads(Generic[C]):
+    """One `LoopThread` for each process, so that a forked child gets a new object from `make`. Dropping this ends the
+    thread."""
+
+    def __init__(self, make: Callable[[], C]) -> None:
+        self.make = make
+        self._by_pid: dict[int, LoopThread[C]] = {}
+        weakref.finalize(self, _end, self._by_pid).atexit = False
+
+    def existing(self) -> LoopThread[C] | None:
+        """Returns this process's thread, if it has one."""
+        return self._by_pid.get(os.getpid())
+
+    def here(self) -> LoopThread[C]:
+        """Returns this process's thread, and creates it if necessary."""
+        thread = self._by_pid.get(os.getpid())
+        if thread is None:
+            _refuse_green_threads()
+            # If several threads race here, all use the `LoopThread` that is stored first. The others never start.
+            thread = self._by_pid.setdefault(os.getpid(), LoopThread(self.make()))
+        return thread
+
+
+def _end(threads: dict[int, LoopThread[Any]]) -> None:
+    if (thread := threads.get(os.getpid())) is not None:
+        thread.end()
+
+
+def _refuse_green_threads() -> None:
+    """Raises `InvalidArgument` if gevent or eventlet has replaced Python's threads: the event loop needs a
+    real one."""
+    maker = str(getattr(_thread.start_new_thread, "__module__", "")).partition(".")[0]
+    if maker in ("gevent", "eventlet"):
+        raise InvalidArgument(
+            f"connect_blocking() requires real threads, but {maker} has monkey-patched them; use threads instead "
+            f"(gunicorn: --worker-class gthread), or make the calls from a process without {maker}"
+        )
 
 
 def _at_exit() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -11,28 +10,23 @@ from .._errors import Closed, Forked, RaftError
 from .library import ffi, take_error
 
 _ERROR_SLOT: Final = ffi.typeof("raftify_error **")
-#: How often `retire` checks whether the unlocked calls have returned.
-_POLL_INTERVAL_S: Final = 0.001
 
 
 class Pointer:
-    """A pointer to a library object. There are four ways to use it:
+    """A pointer to a library object. There are three ways to use it:
 
     - `call` is for functions that return immediately.
-    - `call_unlocked` is the same for threads that may run a signal handler which waits for another thread.
     - `with pointer as raw:` is for functions that may block, or that have no error slot.
     - `retire(free)` waits for all such blocks and calls to end, then frees the pointer.
 
     The lock is reentrant, because a signal handler may request the status in the middle of a call.
     """
 
-    __slots__ = ("_free_error", "_inside", "_lock", "_raw", "_state", "_unlocked", "number")
+    __slots__ = ("_free_error", "_inside", "_lock", "_raw", "_state", "number")
 
     def __init__(self, raw: Any, number: int, name: str) -> None:
         self._raw = raw
         self._inside = 0
-        #: The thread of each `call_unlocked` in progress, by its error slot.
-        self._unlocked: dict[Any, int] = {}
         #: The lock underlying `_state`. Hot paths acquire it directly.
         self._lock = threading.RLock()
         self._state = threading.Condition(self._lock)
@@ -56,25 +50,6 @@ class Pointer:
             status = function(raw, *arguments, slot)
         if status != 0:
             raise take_error(status, slot[0])
-
-    def call_unlocked(self, function: Any, *arguments: Any) -> None:
-        """Like `call`, but other threads can use the pointer meanwhile. Only `retire` waits for this to return."""
-        slot = ffi.new(_ERROR_SLOT)
-        try:
-            # This registers before it reads the pointer, and `retire` clears the pointer before it looks for calls.
-            self._unlocked[slot] = threading.get_ident()
-            raw = self._raw
-            if raw is None:
-                raise self._gone()
-            status = function(raw, *arguments, slot)
-        finally:
-            self._unlocked.pop(slot, None)
-        if status != 0:
-            raise take_error(status, slot[0])
-
-    def is_in_call_here(self) -> bool:
-        """Whether the calling code has interrupted a `call_unlocked`. It must then not wait for `retire`."""
-        return threading.get_ident() in self._unlocked.copy().values()
 
     def __enter__(self) -> Any:
         with self._lock:
@@ -101,11 +76,6 @@ class Pointer:
                 return True
             if not self._state.wait_for(lambda: self._inside == 0, timeout):
                 return False
-        deadline = None if timeout is None else time.monotonic() + timeout
-        while self._unlocked:
-            if deadline is not None and time.monotonic() > deadline:
-                return False
-            time.sleep(_POLL_INTERVAL_S)
         free(raw)
         return True
 

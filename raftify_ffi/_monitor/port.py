@@ -97,6 +97,7 @@ class MonitoringPort(Server):
         #: Restoring a large snapshot takes long, and a liveness probe must not interrupt it.
         self.is_starting = True
         self._raft = raft
+        self._caller = raft._caller
         loop = asyncio.get_running_loop()
         self._readiness = _OnLoop(loop, lambda: raft.readyz(timeout=_READY_TIMEOUT_S))
         self._overview = _OnLoop(loop, self._read_overview)
@@ -123,7 +124,7 @@ class MonitoringPort(Server):
             return 503, "starting"
         if (health := self.healthz())[0] != 200:
             return health
-        if self._raft._closed:
+        if self._caller.is_closed:
             return 503, "shutting down"
         if (answer := self._readiness.result()) is None:
             return 503, "the node's event loop is blocked"
@@ -137,13 +138,13 @@ class MonitoringPort(Server):
         return self._raft.metrics() + kit_metrics(self._raft.node_id, overview or {}, time.time())
 
     def frame(self) -> dict[str, Any]:
-        overview, node, status = self._current_overview(), self._raft._running, self._raft.status
+        overview, node, status = self._current_overview(), self._caller.running, self._raft.status
         is_ready = node is not None and node.caught_up and status.leader_id is not None
         return frame(status, None if node is None else node.disk(), overview, is_ready, time.time())
 
     def _current_overview(self) -> Overview | None:
         """Returns None while the state is unavailable. A node that is replaying its log would report the past."""
-        machine, node = self._raft._machine, self._raft._running
+        machine, node = self._caller.machine, self._caller.running
         if machine is None:
             return {}
         if node is None or not node.caught_up:
@@ -167,7 +168,7 @@ class MonitoringPort(Server):
         return overview
 
     async def _state(self) -> Any:
-        node = self._raft._running
+        node = self._caller.running
         if node is None or node.applier is None or not await node.applier.turns.quiet(_LOOP_TIMEOUT_S):
             raise TimeoutError
         return self._raft.store

@@ -6,6 +6,7 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Any, Final
 
+from .._client.caller import Caller
 from .._errors import ApplyError, Closed, Forked, FormatTooNew, LeadershipLost, MachineFailed, RaftError
 from .._ffi.logs import raft_log
 from .._ffi.timeouts import DEFAULT
@@ -30,7 +31,7 @@ _MAX_REPORT_INTERVAL_S: Final = 10.0
 _RETRY_DELAY_S: Final = 1.0
 
 
-async def keep_time(raft: Raft[Any], machine: Machine) -> None:
+async def keep_time(raft: Raft[Any], caller: Caller, machine: Machine) -> None:
     """Fires alarms while this node is the leader. Returns when the node has stopped."""
     if not any(machine.timed.values()):
         return
@@ -40,7 +41,7 @@ async def keep_time(raft: Raft[Any], machine: Machine) -> None:
             async with raft.leadership() as term:
                 if term != begun_in:  # a retry after a failure continues the same term
                     begun, begun_in = time.monotonic(), term
-                await _lead(raft, machine, term, begun)
+                await _lead(raft.node_id, caller, machine, term, begun)
         except LeadershipLost:
             continue
         except (Closed, Forked, FormatTooNew, MachineFailed):
@@ -51,7 +52,7 @@ async def keep_time(raft: Raft[Any], machine: Machine) -> None:
             await asyncio.sleep(_RETRY_DELAY_S)
 
 
-async def _lead(raft: Raft[Any], machine: Machine, term: int, begun: float) -> None:
+async def _lead(node_id: int, caller: Caller, machine: Machine, term: int, begun: float) -> None:
     """Reports the time to each part when its next alarm is due. All times are in seconds since `begun`."""
     #: For each part, when this leader first noticed alarms that are not counting down yet.
     noticed: dict[tuple[str, ...], float] = {}
@@ -63,7 +64,7 @@ async def _lead(raft: Raft[Any], machine: Machine, term: int, begun: float) -> N
             when = _when(machine, names, term, now, noticed)
             if when is not None and when <= now:
                 noticed.pop(names, None)
-                await _pass_time(raft, machine, names, term, now)
+                await _pass_time(node_id, caller, machine, names, term, now)
             if when is not None:
                 looks.append(when)
         wait = max(_MIN_POLL_INTERVAL_S, min(looks) - (time.monotonic() - begun)) if looks else None
@@ -74,7 +75,9 @@ async def _lead(raft: Raft[Any], machine: Machine, term: int, begun: float) -> N
         await asyncio.sleep(_MIN_POLL_INTERVAL_S)  # batch alarms that are set in quick succession
 
 
-async def _pass_time(raft: Raft[Any], machine: Machine, names: tuple[str, ...], term: int, now: float) -> None:
+async def _pass_time(
+    node_id: int, caller: Caller, machine: Machine, names: tuple[str, ...], term: int, now: float
+) -> None:
     """Advances the clock of one part. The index is read in the same turn of the event loop as `now`."""
     interface, method = machine.interface, Timed.pass_time
     arguments = signature_of(method).write((term, now, machine.index), {})
@@ -84,12 +87,12 @@ async def _pass_time(raft: Raft[Any], machine: Machine, names: tuple[str, ...], 
     else:
         entry = interface.beginning(method.name) + arguments
     try:
-        await raft._propose_once(prefix_for(method.formats, interface.format) + entry, DEFAULT)
+        await caller.propose(prefix_for(method.formats, interface.format) + entry, DEFAULT)
     except ApplyError as error:
         # A call that was overtaken by a new version or library format was not applied, and is retried.
         if error.committed:
             text = "node %d: an alarm handler failed, and will not be retried: %s"
-            raft_log.error(text, raft.node_id, error, extra={"node_id": raft.node_id, "term": term})
+            raft_log.error(text, node_id, error, extra={"node_id": node_id, "term": term})
 
 
 def _when(

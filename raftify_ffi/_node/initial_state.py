@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from .._errors import (
@@ -26,7 +25,7 @@ from .._replicated.machine import Machine
 from .wait_reason import awaited
 
 if TYPE_CHECKING:
-    from .._model.status import Status
+    from .caller import NodeCaller
     from .lifecycle import RunningNode
     from .raft import Raft
 
@@ -34,13 +33,13 @@ if TYPE_CHECKING:
 _RETRY_DELAY_S: Final = 0.1
 
 
-async def found(raft: Raft[Any], machine: Machine) -> None:
+async def found(raft: Raft[Any], caller: NodeCaller, machine: Machine) -> None:
     """Proposes the initial state if this node leads a cluster that has none. Returns when there is a state, when the
     application is too old for the cluster, or when the node has stopped.
     """
     if machine.has_begun:
         return
-    parts = [asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(_write(raft, machine))]
+    parts = [asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(_write(raft, caller, machine))]
     try:
         await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
     finally:
@@ -49,12 +48,12 @@ async def found(raft: Raft[Any], machine: Machine) -> None:
         await asyncio.gather(*parts, return_exceptions=True)
 
 
-async def _write(raft: Raft[Any], machine: Machine) -> None:
+async def _write(raft: Raft[Any], caller: NodeCaller, machine: Machine) -> None:
     while not raft.is_finished():
         said = ""
         try:
             async with raft.leadership() as term:
-                await raft._caught_up()  # apply everything that earlier leaders wrote
+                await caller.caught_up()  # apply everything that earlier leaders wrote
                 if machine.has_begun:
                     return
                 versions = raft.status.versions
@@ -101,7 +100,7 @@ def _rejection(machine: Machine) -> InvalidConfig:
     return InvalidConfig(text, field="store", value=machine.state)
 
 
-async def first_state(node: RunningNode, machine: Machine, timeout: Timeout, status: Callable[[], Status]) -> Timeout:
+async def first_state(node: RunningNode, machine: Machine, timeout: Timeout) -> Timeout:
     """Waits until the initial state is available, and returns the remaining timeout. Raises if the node stops first, or
     if its application is too old for the cluster.
     """
@@ -126,7 +125,7 @@ async def first_state(node: RunningNode, machine: Machine, timeout: Timeout, sta
                 raise plain_copy(rejected.result())
             name = machine.interface.cls.__name__
             reason = machine.obstacle or f"no leader has written the initial state of {name} yet"
-            if not machine.obstacle and (now := status()).leader_id is None:
+            if not machine.obstacle and (now := node.status()).leader_id is None:
                 reason += f": {awaited(now, {})}"
             elif not machine.obstacle and machine.problems:
                 reason += f": {machine.problems[0]}"

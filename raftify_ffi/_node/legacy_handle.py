@@ -84,7 +84,7 @@ class RaftNode:
         """
         refuse_inside_store("change_config()")
         request = self._take("change_config", "prepare_change_config", change)
-        _, timeout = await self._raft._opened(timeout, self._raft._change_timeout)
+        _, timeout = await self._raft._caller.opened(timeout, self._raft.config.conf_change_request_timeout)
         status = self._raft.status
         changes = changes_of(request, set(status.voters), set(status.learners))
         await self._raft._change_members(changes, timeout)

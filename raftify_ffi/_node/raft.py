@@ -147,18 +147,17 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
 
     async def _start(self, timeout: Duration | None = None) -> None:
         refuse_inside_store("run()")
-        if self._closed:
+        if self._caller.is_closed:
             raise Closed(f"node {self._node_id} was closed; build a new one")
         if self._running is not None and not (self._running.given_up and self._running.ended.is_set()):
             what = "has stopped; build a new one" if self.is_finished() else "is already running"
             raise InvalidArgument(f"node {self._node_id} {what}")
         limit = seconds(timeout, None)
         node = RunningNode(
-            self._node_id, self._raft_addr, self._node_store, self._config, self._peers, self._logger, self._machine
+            self._node_id, self._raft_addr, self._node_store, self.config, self._peers, self._logger, self._machine
         )
-        self._running = node
-        proposing = ("propose", "propose_many", "_propose_once")
-        node.spans = trace_proposals(self, proposing, {"raftify.node_id": self._node_id}, applies=True)
+        self._caller.running = node
+        node.spans = trace_proposals(self, self._caller, {"raftify.node_id": self._node_id}, applies=True)
         try:
             await (node.start() if limit is None else within_seconds(limit, node.start()))
         except GeneratorExit:
@@ -168,15 +167,15 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
             if node.ended.is_set():
                 # A node that is still closing is kept, so that `wait()` and `close()` can wait for
                 # it.
-                self._running = None
+                self._caller.running = None
             if not isinstance(error, asyncio.TimeoutError) or error is node.failure or isinstance(error, RaftError):
                 raise
             raise RaftTimeout(f"node {self._node_id} did not start within {limit:g} s; it was closed") from None
         if self._machine is not None:
-            self._tending = asyncio.get_running_loop().create_task(tend(self, node, self._machine))
+            self._tending = asyncio.get_running_loop().create_task(tend(self, self._caller, node, self._machine))
             node.bridge.keep(self._tending)
-        if self._config.replace_lost_voters is not None:
-            work = replace_lost_voters(self, node, self._config.replace_lost_voters)
+        if self.config.replace_lost_voters is not None:
+            work = replace_lost_voters(self, node, self.config.replace_lost_voters)
             self._replacing = asyncio.get_running_loop().create_task(work)
             node.bridge.keep(self._replacing)
 
@@ -189,7 +188,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         """
         refuse_inside_store("wait()")
         if self._running is None:
-            if self._closed:
+            if self._caller.is_closed:
                 return
             raise InvalidArgument(f"node {self._node_id} is not running; call run() first")
         self._running.bridge.refuse_in_child()
@@ -228,13 +227,13 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         Closing is idempotent. Inside a method of the store, this only requests the shutdown and returns immediately,
         because the node cannot stop until that method returns.
         """
-        limit = seconds(timeout, self._config.request_timeout)
-        self._closed = True
+        limit = seconds(timeout, self.config.request_timeout)
+        self._caller.is_closed = True
         node = self._running
         if node is None or node.is_over or node.bridge.home_is_gone():
             return
         node.bridge.check()
-        snapshot_limit = self._config.shutdown_snapshot_timeout
+        snapshot_limit = self.config.shutdown_snapshot_timeout
         if timeout is not DEFAULT and limit is not None:
             snapshot_limit = min(snapshot_limit, limit)
         node.close_gracefully(snapshot_limit, limit)

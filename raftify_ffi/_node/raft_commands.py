@@ -7,18 +7,17 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Literal, TypeVar, cast, overload
 
 from .._bridge.proposals import outcomes_of
-from .._ffi.event_queue import Answer, query_arguments
+from .._client.selections import NodeAt, Within
 from .._ffi.library import lib
-from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds
 from .._model.native_config import checked
 from .._model.prepare import quota_bytes
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.store import Buffer, command_bytes
-from .._model.watch import Question, Watch
-from .._replicated.calls import NodeAt, Path, Within
+from .._model.watch import Watch
+from .._replicated.calls import Path
 from .._replicated.methods import Method, P, Query, R
 from .._replicated.query_calls import question_of
-from .call import call_member
 from .raft_base import RaftBase
 from .read import Read, run_reader
 
@@ -53,7 +52,7 @@ class RaftCommands(RaftBase[S]):
             ```
         """
         # Not `async`, to save one coroutine on each call.
-        return call_member(self, self._machine, method, args, kwargs, DEFAULT)
+        return self._caller.call(method, args, kwargs)
 
     def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> Within[S]:
         """Sets the deadline for a call: `await raft.within(2.0).call(…)`.
@@ -63,14 +62,7 @@ class RaftCommands(RaftBase[S]):
             session: If False, a command is sent only once, as with `propose`. If the leader is lost, the call then
                 fails with an unknown outcome.
         """
-        return self._within(timeout, session, None)
-
-    def _within(self, timeout: Timeout, session: bool, path: Path | None) -> Within[Any]:
-        milliseconds(timeout)  # reject an invalid timeout immediately
-        checked("session", "flag", session)
-        return Within(
-            lambda method, args, kwargs: call_member(self, self._machine, method, args, kwargs, timeout, session, path)
-        )
+        return Within(self._caller.call, timeout, None, session)
 
     def at(self, *path: object) -> NodeAt:
         """Selects a part of a `Replicated` store, so that you can call its commands and queries.
@@ -83,11 +75,7 @@ class RaftCommands(RaftBase[S]):
             await raft.at("queues", "mail").call(Queue.put, "a letter")
             ```
         """
-        where = Path(path)
-        return NodeAt(
-            lambda timeout, session: self._within(timeout, session, where),
-            lambda what, args, kwargs: self._watch(question_of(what, args, kwargs, path=where)),
-        )
+        return NodeAt(self._caller.call, self._caller.watch, Path(path))
 
     async def set_state_quota(self, quota: int | None, *, timeout: Timeout = DEFAULT) -> None:
         """Sets the cluster's state quota, and enforces it. The value survives restarts and leader changes.
@@ -100,7 +88,7 @@ class RaftCommands(RaftBase[S]):
         """
         refuse_inside_store("set_state_quota()")
         size = quota_bytes(quota)
-        await self._request(lib.raftify_set_state_quota, size, timeout=timeout, default=self._change_timeout)
+        await self._caller.request(lib.raftify_set_state_quota, size, timeout=timeout, default=self._change_timeout)
 
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the store on all members, at the same log entry.
@@ -115,7 +103,9 @@ class RaftCommands(RaftBase[S]):
         """
         refuse_inside_store("set_version()")
         number = checked("version", "count", version)
-        await self._request(lib.raftify_set_machine_version, number, timeout=timeout, default=self._change_timeout)
+        await self._caller.request(
+            lib.raftify_set_machine_version, number, timeout=timeout, default=self._change_timeout
+        )
 
     async def propose(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
         """Replicates a command, and returns the result of the store's `apply`.
@@ -139,33 +129,9 @@ class RaftCommands(RaftBase[S]):
         if inside_store():
             refuse_inside_store("propose()")
         command = data if type(data) is bytes else command_bytes(data)
-        node = self._running
-        # A fast path for `_opened` and `node.outbox()` when the node is already open.
-        outbox = None if node is None else node.outboxes.here()
-        if outbox is None:
-            node, timeout = await self._opened(timeout)
-            outbox = node.outbox()
+        if (outbox := self._caller.outbox(False)) is None:
+            outbox, timeout = await self._caller.open_outbox(False, timeout)
         return await outbox.put(command, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
-
-    async def _propose_once(self, data: bytes, timeout: Timeout, *, after_abandoned: bool = True) -> bytes:
-        """Replicates a command like `propose`, but the engine retries it until its outcome is known, and it is applied
-        at most once.
-        """
-        if inside_store():
-            refuse_inside_store("call()")
-        if self._abandoned and after_abandoned:
-            timeout = await self._abandoned.wait(seconds(timeout, self._config.request_timeout))
-        node = self._running
-        outbox = None if node is None else node.once_outboxes.here()
-        if outbox is None:
-            node, timeout = await self._opened(timeout)
-            outbox = node.outbox(once=True)
-        future = outbox.put(data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
-        try:
-            return await future
-        except asyncio.CancelledError:
-            outbox.give_up(future)
-            raise
 
     @overload
     async def propose_many(
@@ -195,8 +161,7 @@ class RaftCommands(RaftBase[S]):
         taken = list(commands)
         if not set(map(type, taken)) <= {bytes}:
             taken = [command_bytes(data) for data in taken]
-        node, timeout = await self._opened(timeout)
-        outbox = node.outbox()
+        outbox, timeout = await self._caller.open_outbox(False, timeout)
         ms = milliseconds(timeout)
         if not taken:
             return []
@@ -221,9 +186,7 @@ class RaftCommands(RaftBase[S]):
             NoLeader: No leader was found before the deadline.
             RaftTimeout: The cluster did not confirm the read before the deadline.
         """
-        if self._machine is not None and not self._machine.has_begun:
-            return Read(lambda: None, self._with_state, self._state, fn, timeout)
-        return Read(self._open_node, self._opened, self._state, fn, timeout)
+        return self._caller.read(fn, timeout)
 
     def stale_read(self, fn: Callable[[S], T]) -> T:
         """Returns `fn(store)` for this node's current state, without contacting the cluster.
@@ -233,22 +196,17 @@ class RaftCommands(RaftBase[S]):
         Raises:
             RuntimeError: The call was made outside the node's home loop.
         """
-        node = self._node()
+        node = self._caller.node()
         if asyncio.get_running_loop() is not node.home:
             raise RuntimeError("stale_read() must be called on the node's own event loop; on other loops, use read(fn)")
-        return run_reader(fn, self._state())
+        return run_reader(fn, self.store)
 
     async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
         """Passes `data` to the store's `query` method, and returns the result. This is a linearizable read.
 
         It matches `RaftServiceClient.query`. On a node you can also use `read`, which takes any function.
         """
-        return (await self._ask(command_bytes(data), None, timeout)).data
-
-    async def _ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Answer:
-        refuse_inside_store("query()")
-        arguments = query_arguments(query, known)
-        return cast("Answer", await self._request(lib.raftify_query, *arguments, timeout=timeout))
+        return (await self._caller.ask(command_bytes(data), None, timeout)).data
 
     @overload
     def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
@@ -271,7 +229,4 @@ class RaftCommands(RaftBase[S]):
                 print(total)
             ```
         """
-        return self._watch(question_of(what, args, kwargs))
-
-    def _watch(self, question: Question[Any]) -> Watch[Any]:
-        return Watch(self._ask, question, self._config.request_timeout)
+        return self._caller.watch(question_of(what, args, kwargs))

@@ -32,7 +32,7 @@ class RaftMaintenance(RaftBase[S]):
             SnapshotFailed: No snapshot could be taken.
         """
         refuse_inside_store("snapshot()")
-        return SnapshotInfo.from_json(await self._request(lib.raftify_snapshot, timeout=timeout, default=600.0))
+        return SnapshotInfo.from_json(await self._caller.request(lib.raftify_snapshot, timeout=timeout, default=600.0))
 
     async def verify(
         self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None
@@ -47,7 +47,7 @@ class RaftMaintenance(RaftBase[S]):
         """
         refuse_inside_store("verify()")
         return await integrity.verify(
-            lambda limit: self._request(lib.raftify_verify, timeout=limit, default=self._change_timeout),
+            lambda limit: self._caller.request(lib.raftify_verify, timeout=limit, default=self._change_timeout),
             self._running_status,
             on_progress,
             timeout,
@@ -72,7 +72,9 @@ class RaftMaintenance(RaftBase[S]):
         refuse_inside_store("repair()")
         node_id = checked("source", "count", source)
         return await integrity.repair(
-            lambda limit: self._request(lib.raftify_repair, node_id, timeout=limit, default=self._change_timeout),
+            lambda limit: self._caller.request(
+                lib.raftify_repair, node_id, timeout=limit, default=self._change_timeout
+            ),
             self._running_status,
             on_progress,
             timeout,
@@ -81,14 +83,14 @@ class RaftMaintenance(RaftBase[S]):
     async def acknowledge_replaced_states(self, *, timeout: Timeout = DEFAULT) -> tuple[ReplacedState, ...]:
         """Stops reporting this node's `Verification.replaced_states`, and returns them. Their backups stay."""
         refuse_inside_store("acknowledge_replaced_states()")
-        reply = await self._request(
+        reply = await self._caller.request(
             lib.raftify_acknowledge_replaced_states, timeout=timeout, default=self._change_timeout
         )
         return tuple(map(ReplacedState.from_json, json.loads(reply)))
 
     async def _running_status(self, timeout: Timeout) -> Status:
         """Returns the status, or raises the reason why this node has stopped."""
-        await self._opened(timeout)
+        await self._caller.opened(timeout)
         return self.status
 
     async def backup(self, path: str | os.PathLike[str], *, timeout: Duration | None = None) -> SnapshotInfo:
@@ -102,7 +104,7 @@ class RaftMaintenance(RaftBase[S]):
         from .._client.client import RaftServiceClient
 
         refuse_inside_store("backup()")
-        _, left = await self._opened(timeout)
+        _, left = await self._caller.opened(timeout)
         others = [peer.addr for peer in self.status.peers.values() if peer.addr]
-        async with RaftServiceClient.connect(self.addr, *others, tls=self._config.tls) as client:
+        async with RaftServiceClient.connect(self.addr, *others, tls=self.config.tls) as client:
             return await client.backup(path, timeout=seconds(left, None))

@@ -49,7 +49,7 @@ class RaftMembership(RaftBase[S]):
                 await send_reports(fencing_token=term)
             ```
         """
-        return Leadership(self._begun, seconds(timeout, None))
+        return Leadership(self._caller.begun, seconds(timeout, None))
 
     async def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
         """Transfers leadership to `node_id`, or by default to the voter with the most up-to-date log. Returns when the
@@ -57,12 +57,12 @@ class RaftMembership(RaftBase[S]):
         """
         refuse_inside_store("transfer_leader()")
         to = 0 if node_id is None else checked_node_id(node_id)
-        await self._request(lib.raftify_transfer_leader, to, timeout=timeout, default=self._change_timeout)
+        await self._caller.request(lib.raftify_transfer_leader, to, timeout=timeout, default=self._change_timeout)
 
     async def step_down(self, *, timeout: Timeout = DEFAULT) -> None:
         """Gives up leadership without naming a successor. The members then elect a leader."""
         refuse_inside_store("step_down()")
-        await self._request(lib.raftify_step_down, timeout=timeout, default=self._change_timeout)
+        await self._caller.request(lib.raftify_step_down, timeout=timeout, default=self._change_timeout)
 
     @property
     def members(self) -> MemberChanges:
@@ -80,7 +80,9 @@ class RaftMembership(RaftBase[S]):
 
     async def _change_members(self, changes: list[Change], timeout: Timeout) -> None:
         table, count, _kept = native_changes(changes)
-        await self._request(lib.raftify_change_members, table, count, timeout=timeout, default=self._change_timeout)
+        await self._caller.request(
+            lib.raftify_change_members, table, count, timeout=timeout, default=self._change_timeout
+        )
 
     async def leave(self, *, timeout: Timeout = DEFAULT) -> None:
         """Permanently removes this node from its cluster. Its id cannot be reused.
@@ -88,7 +90,7 @@ class RaftMembership(RaftBase[S]):
         The node keeps running with the role `removed` until you close it.
         """
         refuse_inside_store("leave()")
-        await self._request(lib.raftify_leave, timeout=timeout, default=self._change_timeout)
+        await self._caller.request(lib.raftify_leave, timeout=timeout, default=self._change_timeout)
 
     @staticmethod
     async def request_id(
@@ -145,12 +147,12 @@ class RaftMembership(RaftBase[S]):
             # The application called `run()` earlier and awaits it later, so startup may still be in progress.
             self._begin()
             if self._starting is not None and self._starting.get_loop() is asyncio.get_running_loop():
-                limit = seconds(timeout, self._config.conf_change_request_timeout)
+                limit = seconds(timeout, self.config.conf_change_request_timeout)
                 begun, _ = await asyncio.wait([self._starting], timeout=limit)
                 for start in begun:
                     start.result()
         text = chosen.to_json().encode()
-        node, left = await self._opened(timeout, self._change_timeout)
+        node, left = await self._caller.opened(timeout, self._change_timeout)
         # Leave the default to the engine, which keeps waiting while a leader serves this node.
         left = DEFAULT if timeout is DEFAULT else left
         await node.request(lib.raftify_join, text, len(text), timeout=left, default=self._change_timeout)
@@ -158,7 +160,7 @@ class RaftMembership(RaftBase[S]):
     async def _send_message(self, message: Message, timeout: Timeout) -> None:
         refuse_inside_store("send_message()")
         encoded = encode_message(checked_message(message))
-        await self._request(lib.raftify_send_message, encoded, len(encoded), timeout=timeout)
+        await self._caller.request(lib.raftify_send_message, encoded, len(encoded), timeout=timeout)
 
     def _own_ticket(self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None) -> ClusterJoinTicket:
         tickets = checked_tickets(ticket)

@@ -62,7 +62,7 @@ class RaftMonitoring(RaftCommands[S]):
         `timeout` limits the wait for each event. You can keep using the iterator after a `RaftTimeout`.
         """
         refuse_inside_store("events()")
-        return self._node().event_stream(timeout=seconds(timeout, None))
+        return self._caller.node().event_stream(timeout=seconds(timeout, None))
 
     async def wait_for(
         self, *, leader: bool = False, applied: int | None = None, timeout: Timeout = DEFAULT, ready: bool = False
@@ -87,9 +87,9 @@ class RaftMonitoring(RaftCommands[S]):
             raise InvalidArgument(
                 f"wait_for(applied={applied!r}): applied must be an integer log index, such as raft.status.commit_index"
             )
-        limit = seconds(timeout, self._config.request_timeout)
+        limit = seconds(timeout, self.config.request_timeout)
         deadline = None if limit is None else time.monotonic() + limit
-        node, timeout = await self._opened(timeout)
+        node, timeout = await self._caller.opened(timeout)
         if asyncio.get_running_loop() is not node.home:
             at_home = self.wait_for(leader=leader, applied=applied, timeout=timeout, ready=ready)
             return await node.bridge.at_home(at_home, seconds(timeout, limit))
@@ -120,7 +120,7 @@ class RaftMonitoring(RaftCommands[S]):
                     retryable=True,
                 )
             # The engine's internal entries are applied without an event, so poll the status once per tick.
-            await node.progressed(min(self._config.tick_interval, left if left is not None else 1.0))
+            await node.progressed(min(self.config.tick_interval, left if left is not None else 1.0))
 
 
 def _not_ready(node: RunningNode, limit: float | None, error: RaftTimeout) -> RaftTimeout:

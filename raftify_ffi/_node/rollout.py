@@ -18,6 +18,7 @@ from .initial_state import found
 from .size_monitor import monitor_size
 
 if TYPE_CHECKING:
+    from .caller import NodeCaller
     from .lifecycle import RunningNode
     from .raft import Raft
 
@@ -25,22 +26,22 @@ if TYPE_CHECKING:
 _RETRY_DELAY_S: Final = 1.0
 
 
-async def tend(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
+async def tend(raft: Raft[Any], caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
     """Runs the background work until the node stops."""
-    tasks = [spawn(f"the alarm clock of node {raft.node_id}", keep_time(raft, machine))]
+    tasks = [spawn(f"the alarm clock of node {raft.node_id}", keep_time(raft, caller, machine))]
     tasks.append(spawn(f"the size monitor of node {raft.node_id}", monitor_size(raft, machine.size, node)))
     if node.code is not None:
         tasks.append(spawn(f"the code comparison of node {raft.node_id}", node.code.watch()))
     try:
-        await _tend_state(raft, node, machine)
+        await _tend_state(raft, caller, node, machine)
     finally:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _tend_state(raft: Raft[Any], node: RunningNode, machine: Machine) -> None:
-    await found(raft, machine)
+async def _tend_state(raft: Raft[Any], caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
+    await found(raft, caller, machine)
     format = raft.status.format
     if machine.has_begun and (format is None or format.active < NEWEST_FORMAT):
         # Not earlier: a new format would lock another application out of its own log.

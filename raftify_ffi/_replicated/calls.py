@@ -1,31 +1,24 @@
-"""The objects that `at` and `within` return, and the checks that calls from members and clients share."""
+"""The paths of parts, and the checks that calls from members and clients share."""
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, Generic
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec import msgpack
 
 from .._errors import InvalidArgument, Refused
-from .._ffi.durations import Duration
-from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .description import query_at
 from .formats import NEWEST_FORMAT
-from .methods import Command, Method, P, Query, R, S
+from .methods import Command, Method
 from .part_paths import PartMethod, Place
 from .replicated import Interface
 from .signature import Signature
 from .versions.history import refused
 
 if TYPE_CHECKING:
-    from .._model.watch import Watch
     from .machine import Machine
-
-#: Watches a query of a part. Takes the method and its positional and keyword arguments.
-WatchPart = Callable[[Query[Any, Any, Any], tuple[Any, ...], dict[str, Any]], "Watch[Any]"]
 
 #: The maximum number of characters of a path to quote in a message.
 _MAX_PATH_CHARS: Final = 200
@@ -124,93 +117,6 @@ def owner_of(method: object) -> type[Any]:
 def beginning_of(kind: str, version: int, command: str) -> bytes:
     """Returns the prefix of an encoded call to a part: a five-element array, up to the arguments."""
     return b"\x95" + b"".join(map(msgpack.encode, (kind, version, command)))
-
-
-class Within(Generic[S]):
-    """Makes calls with a deadline: `raft.within(2.0).call(…)`."""
-
-    __slots__ = ("_call",)
-
-    def __init__(
-        self, call: Callable[[Method[Any, Any, Any], tuple[Any, ...], dict[str, Any]], Awaitable[Any]]
-    ) -> None:
-        self._call = call
-
-    async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Calls a command or query like `Raft.call`, with this deadline."""
-        return await self._call(method, args, kwargs)  # type: ignore[no-any-return]
-
-
-class At:
-    """A part of a member's state: `await raft.at("queues", "mail").call(Queue.put, …)`."""
-
-    __slots__ = ("_within",)
-
-    def __init__(self, within: Callable[[Timeout, bool], Within[Any]]) -> None:
-        self._within = within
-
-    async def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Calls a command or query of the part, like `Raft.call`."""
-        return await self._within(DEFAULT, True).call(method, *args, **kwargs)
-
-    def within(self, timeout: Timeout = DEFAULT, *, session: bool = True) -> Within[Any]:
-        """Sets the deadline for a call, like `Raft.within`."""
-        return self._within(timeout, session)
-
-
-class NodeAt(At):
-    """The part of a node's state that `Raft.at` selected."""
-
-    __slots__ = ("_watch",)
-
-    def __init__(self, within: Callable[[Timeout, bool], Within[Any]], watch: WatchPart) -> None:
-        super().__init__(within)
-        self._watch = watch
-
-    def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
-        """Watches a query of the part, like `Raft.watch`."""
-        return self._watch(what, args, kwargs)
-
-
-class ClientWithin:
-    """Makes client calls with a deadline: `client.within(2.0).call(…)`."""
-
-    __slots__ = ("_call",)
-
-    def __init__(
-        self, call: Callable[[Method[Any, Any, Any], tuple[Any, ...], dict[str, Any]], Awaitable[Any]]
-    ) -> None:
-        self._call = call
-
-    async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return await self._call(method, args, kwargs)  # type: ignore[no-any-return]
-
-
-class ClientAt:
-    """A part of a cluster's state: `await client.at("queues", "mail").call(Queue.put, …)`."""
-
-    __slots__ = ("_call", "_watch")
-
-    def __init__(
-        self,
-        call: Callable[[Method[Any, Any, Any], tuple[Any, ...], dict[str, Any], Timeout], Awaitable[Any]],
-        watch: WatchPart,
-    ) -> None:
-        self._call = call
-        self._watch = watch
-
-    def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
-        """Watches a query of the part, like `client.watch`. Returns an async iterator over the results."""
-        return self._watch(what, args, kwargs)
-
-    async def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Calls a command or query of the part, like `client.call`."""
-        return await self._call(method, args, kwargs, DEFAULT)  # type: ignore[no-any-return]
-
-    def within(self, timeout: Duration | None) -> ClientWithin:
-        """Sets the deadline for a call in seconds, like `client.within`. None means no deadline."""
-        milliseconds(timeout)
-        return ClientWithin(lambda method, args, kwargs: self._call(method, args, kwargs, timeout))
 
 
 def check_method(method: object, of: str) -> None:

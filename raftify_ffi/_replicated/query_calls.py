@@ -92,6 +92,7 @@ class OfPart:
     def __init__(
         self, method: Query[Any, Any, Any], arguments: tuple[Any, ...], named: dict[str, Any], path: Path
     ) -> None:
+        self.method = method
         self._signature = signature_of(method)  # raises for a method outside of a class
         assert method.owner is not None
         version, written = self._signature.write_oldest(arguments, named, method.since or 1)

@@ -33,9 +33,9 @@ def is_tracing() -> bool:
 
 
 def trace_proposals(
-    proposer: object, methods: tuple[str, ...], attributes: Attributes, *, applies: bool = False
+    proposer: object, caller: object, attributes: Attributes, *, applies: bool = False
 ) -> ApplySpans | None:
-    """Wraps these methods of a node or client in spans, if the application uses OpenTelemetry.
+    """Wraps the propose methods of a node or client and of its `Caller` in spans, if tracing is enabled.
 
     If the proposer is a node (`applies`), returns the object that creates the spans for `apply`.
     """
@@ -44,10 +44,10 @@ def trace_proposals(
     api = sys.modules["opentelemetry.trace"]
     spans = ApplySpans(api, attributes) if applies else None
     tracer = api.get_tracer("raftify_ffi")
-    for name in methods:
+    for owner, name in ((proposer, "propose"), (proposer, "propose_many"), (caller, "propose")):
         # Wrap the class's method to avoid wrapping twice: this runs again when a failed start is retried.
-        propose = getattr(type(proposer), name).__get__(proposer)
-        vars(proposer)[name] = _traced(tracer, api.SpanKind.CLIENT, propose, attributes, spans)
+        propose = getattr(type(owner), name).__get__(owner)
+        vars(owner)[name] = _traced(tracer, api.SpanKind.CLIENT, propose, attributes, spans)
     return spans
 
 

@@ -56,8 +56,8 @@ class Raft(_node.Raft[S]):
         reached = members.get(node_id) or (ticket.raft_addr if ticket is not None else "")
         if reached and reached != raft_addr and raft_addr not in members.values():
             self._raft_addr = str(reached)
-            self._config = copy.copy(self._config)
-            self._config.listen_addr = self._config.listen_addr or raft_addr
+            self._caller.config = copy.copy(self.config)
+            self.config.listen_addr = self.config.listen_addr or raft_addr
 
     @classmethod
     @also(addr="raft_addr")

@@ -8,7 +8,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar, overload
 
-from .._client.blocking import BlockingClient
+from .._client.blocking import BlockingClient, threads_of
 from .._client.blocking import connect_blocking as connect_client
 from .._ffi.durations import Duration
 from .._model.tls import TlsConfig
@@ -48,7 +48,8 @@ class BlockingShared:
 
     def __init__(self, client: BlockingClient, parts: Paths) -> None:
         self._client = client
-        self._runner = Runner(client, partial(Shared, parts=parts))
+        threads, make = threads_of(client), partial(Shared, parts=parts)
+        self._runner = Runner(threads, make, make(threads.make()))
 
     def _run(self, what: str, work: Callable[[Shared], Awaitable[T]]) -> T:
         return self._runner.run(what, work)

@@ -6,21 +6,22 @@ from collections.abc import Iterable
 from copy import copy
 from dataclasses import replace
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import Any, TypeVar, overload
 
+from .._client.caller import Caller, Cluster, caller_of
 from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._model.tls import TlsConfig
+from .._replicated.calls import Path
 from ._channels.handles import Channel, Publisher
 from ._channels.state import ChannelInfo, Channels
 from ._common.namespace import Namespace
-from ._common.part import Place, bounded
+from ._common.part import Place
 from ._common.releases import Releases
 from ._common.sorted_page import page_size
 from ._common.typed import value_codec
-from ._common.upgrade import after_upgrade
 from ._common.values import text_of
 from ._counters import Counter
 from ._dicts.calls import DictCalls
@@ -41,9 +42,6 @@ from ._queues.timers import MAX_PAGE_ITEMS
 from ._sets import Set
 from ._shared import SharedState
 
-if TYPE_CHECKING:
-    from .._node.raft import Raft
-
 T = TypeVar("T")
 S = TypeVar("S", bound="Shared")
 
@@ -58,28 +56,28 @@ class Shared:
     data. Durations such as `ttl` are seconds, `timedelta`s, or strings such as `"500ms"` and `"1h30m"`.
     """
 
-    def __init__(self, cluster: Raft[Any] | RaftServiceClient, parts: Paths) -> None:
+    def __init__(self, cluster: Cluster | Caller, parts: Paths) -> None:
         known = sorted(name.removeprefix("_") for name in SharedState.__annotations__)
         if unknown := sorted(parts.keys() - known):
             raise InvalidArgument(
                 f"{unknown[0]}={parts[unknown[0]]!r}: unknown part; the kit's parts are {', '.join(known)}"
             )
-        self._cluster = cluster
-        self._names = Namespace(cluster._prefix if isinstance(cluster, RaftServiceClient) else "")
+        self._caller = caller_of(cluster)
+        self._names = Namespace(self._caller.prefix)
         #: The deadline set by `within`.
         self._limit: Timeout = DEFAULT
         self._paths = {name: path if isinstance(path, tuple) else (path,) for name, path in parts.items()}
         self._paths.setdefault("channels", ("_channels",))
         self._releases = Releases()
         self._keeper = Keeper(self._part("leases"), self._releases)
-        self._dicts = DictCalls(self._part("dicts"), cluster._abandoned)
-        self._queues = QueueCalls(self._part("queues"), self._releases, cluster._abandoned)
-        self._waiters = Waiters(self._part("limits"), self._releases, cluster._abandoned)
-        self._publisher = Publisher(self._part("channels"), cluster._abandoned)
+        self._dicts = DictCalls(self._part("dicts"))
+        self._queues = QueueCalls(self._part("queues"), self._releases)
+        self._waiters = Waiters(self._part("limits"), self._releases)
+        self._publisher = Publisher(self._part("channels"))
 
     def _part(self, name: str) -> Place:
         """Returns the part that corresponds to this field of `SharedState`."""
-        return bounded(self._cluster.at(*self._paths.get(name, (name,))), self._limit)
+        return Place(self._caller, Path(self._paths.get(name, (name,))), self._limit)
 
     def within(self: S, timeout: Duration | None) -> S:
         """Returns a copy whose calls have a deadline, in seconds or None for no limit.
@@ -288,9 +286,7 @@ class Shared:
     ) -> list[LimiterInfo]:
         """Returns a page of the rate limiters that do not have their full burst, like `list_locks`."""
         stored, limit = self._names.stored, page_size("list_limiters()", limit)
-        found = await after_upgrade(
-            "listing rate limiters", self._part("limits").call(Limits.limit_page, stored(prefix), stored(after), limit)
-        )
+        found = await self._part("limits").call(Limits.limit_page, stored(prefix), stored(after), limit)
         return [replace(one, name=self._names.local(one.name)) for one in found]
 
     # ---- publish and subscribe ---------------------------------------------------------------------------------------
@@ -310,7 +306,7 @@ class Shared:
     ) -> list[ChannelInfo]:
         """Returns a page of the channels that have messages in the cluster's buffer, like `list_locks`."""
         stored, limit = self._names.stored, page_size("list_channels()", limit)
-        place, start, after = bounded(self._publisher.place, self._limit), stored(prefix), stored(after)
+        place, start, after = self._publisher.place.within(self._limit), stored(prefix), stored(after)
         found = await self._publisher.query(self._limit, lambda: place.call(Channels.channel_page, start, after, limit))
         return [replace(one, name=self._names.local(one.name)) for one in found]
 
@@ -336,12 +332,14 @@ class Shared:
 class Connected(Shared):
     """A `Shared` that owns its client. `connect` returns it."""
 
-    _cluster: RaftServiceClient
+    def __init__(self, client: RaftServiceClient) -> None:
+        super().__init__(client, {})
+        self._client = client
 
     async def close(self) -> None:
         await self._waiters.close()
         await super().close()
-        await self._cluster.close()
+        await self._client.close()
 
 
 def connect(*addrs: str, tls: TlsConfig | None = None) -> Shared:
@@ -357,4 +355,4 @@ def connect(*addrs: str, tls: TlsConfig | None = None) -> Shared:
             await shared.counter("visits").add(1)
         ```
     """
-    return Connected(RaftServiceClient.connect(*addrs, tls=tls), {})
+    return Connected(RaftServiceClient.connect(*addrs, tls=tls))

@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
 from .. import Query
+from .._client.caller import caller_of
+from .._client.selections import At
 from .._errors import (
     Closed,
     ConnectionFailed,
@@ -28,7 +30,7 @@ from .._model.config import Config
 from .._model.raft_config import RaftConfig
 from .._model.status import Role, Status
 from .._node.raft import Raft
-from .._replicated.calls import At, Within
+from .._replicated.calls import Path as PartPath
 from .._replicated.methods import Method, P, R
 from .._util.introspect import signature
 from ._equality import Comparison
@@ -337,17 +339,16 @@ class Cluster(Generic[S]):
     def at(self, *path: object) -> At:
         """Selects a part for calls on the leader, like `Raft.at`."""
 
-        def within(timeout: Timeout, session: bool) -> Within[Any]:
-            async def call(method: Method[Any, Any, R], args: tuple[Any, ...], kwargs: dict[str, Any]) -> R:
-                def through(raft: Raft[S], left: float) -> Awaitable[R]:
-                    limit = left if timeout is DEFAULT else timeout
-                    return raft.at(*path).within(limit, session=session).call(method, *args, **kwargs)
+        async def call(
+            method: Method[Any, Any, R], args: Any, kwargs: Any, timeout: Timeout, where: PartPath | None, session: bool
+        ) -> R:
+            def through(raft: Raft[S], left: float) -> Awaitable[R]:
+                limit = left if timeout is DEFAULT else timeout
+                return caller_of(raft).call(method, args, kwargs, limit, where, session)
 
-                return await self._through(through, isinstance(method, Query))
+            return await self._through(through, isinstance(method, Query))
 
-            return Within(call)
-
-        return At(within)
+        return At(call, PartPath(path))
 
     async def propose(self, command: bytes) -> bytes:
         """Proposes a command to a byte-level store, and returns the result of `apply`."""

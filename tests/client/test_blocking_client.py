@@ -48,8 +48,8 @@ from raftify_ffi import (
     query,
 )
 from raftify_ffi._client.blocking import BlockingAt, BlockingClient, BlockingMembers, BlockingWithin
+from raftify_ffi._client.selections import ClientAt, Within
 from raftify_ffi._model.members import MemberChanges
-from raftify_ffi._replicated.calls import ClientAt, ClientWithin
 from raftify_ffi.testing import RaftClusters
 
 PATIENCE = 60.0
@@ -191,7 +191,7 @@ def test_the_names_and_arguments_are_those_of_the_async_client() -> None:
     assert shared == [*inspect.signature(RaftServiceClient.connect).parameters.values()]
     assert only_blocking.name == "allow_in_event_loop"
     assert public(ClientAt) == public(BlockingAt)
-    assert public(ClientWithin) == public(BlockingWithin)
+    assert public(Within) == public(BlockingWithin)
     pairs = ((BlockingClient, RaftServiceClient), (BlockingMembers, MemberChanges), (BlockingAt, ClientAt))
     for ours, theirs in pairs:
         for name in public(ours) - {"members"}:
@@ -254,7 +254,7 @@ def test_a_close_ends_the_calls_of_other_threads() -> None:
     client = connect_blocking(*free_addrs(1))
     with ThreadPoolExecutor(4) as pool:
         waiting = [pool.submit(client.propose, b"a=1", timeout=None) for _ in range(4)]
-        while not client._threads or len(client._threads[os.getpid()]._calls) < 4:
+        while (thread := client._threads.existing()) is None or len(thread._calls) < 4:
             time.sleep(0.01)
         client.close()
         for call in waiting:
@@ -269,7 +269,7 @@ def test_a_client_that_nobody_has_any_more_leaves_no_thread() -> None:
     client = connect_blocking(*free_addrs(1))
     with pytest.raises(RaftError):
         client.status(timeout=0.01)
-    (thread,) = client._threads.values()
+    thread = client._threads.existing()
     del client
     gc.collect()
     thread.join(PATIENCE)
@@ -428,7 +428,7 @@ async def test_inside_an_event_loop_it_says_what_to_use_instead() -> None:
     for call in calls:
         with pytest.raises(InvalidArgument, match=r"would block the event loop.*RaftServiceClient\.connect"):
             call()
-    assert not client._threads
+    assert client._threads.existing() is None
 
 
 async def test_inside_a_store_it_refuses_what_would_wait_for_the_store(raft_cluster: RaftClusters) -> None:

@@ -7,8 +7,8 @@ import pytest
 from polling import until
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, Refused, kit
+from raftify_ffi._client.client_caller import ClientCaller
 from raftify_ffi._client.loop_thread import ThreadCall
-from raftify_ffi._replicated.calls import ClientAt
 from raftify_ffi.kit._leases import breaks
 
 
@@ -151,14 +151,14 @@ async def test_a_thread_learns_that_its_lease_was_broken(addr):
 
 
 async def test_holders_hear_of_breaks_once_their_node_is_upgraded(addr, monkeypatch):
-    watch, refusals = ClientAt.watch, [Refused("Leases has no query 'latest_break'", code="raftify.wrong_call")]
+    ask, refusals = ClientCaller.ask, [Refused("Leases has no query 'latest_break'", code="raftify.wrong_call")]
 
-    def watch_after_a_refusal(*arguments):
-        if refusals:
+    def ask_after_a_refusal(caller, query, *arguments):
+        if refusals and b"latest_break" in query:
             raise refusals.pop()
-        return watch(*arguments)
+        return ask(caller, query, *arguments)
 
-    monkeypatch.setattr(ClientAt, "watch", watch_after_a_refusal)
+    monkeypatch.setattr(ClientCaller, "ask", ask_after_a_refusal)
     monkeypatch.setattr(breaks, "_RETRY_DELAY_S", 0)
     async with kit.connect(addr) as shared:
         lost = asyncio.Event()

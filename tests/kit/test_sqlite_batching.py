@@ -14,7 +14,8 @@ from msgspec import msgpack
 from sqlite_clusters import rows_of, stores
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, RaftTimeout, Refused, connect_blocking
-from raftify_ffi._client.abandoned_batches import AbandonedBatches
+from raftify_ffi._client.client_caller import ClientCaller
+from raftify_ffi._model.url import ClusterUrl
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._sqlite import calls as _calls
 from raftify_ffi.kit._sqlite.database import Database
@@ -136,17 +137,16 @@ async def test_threads_insert_at_once(tmp_path: Path) -> None:
         assert await SqliteStore.on(raft).query("SELECT count(*) FROM t") == [(200,)]
 
 
-class Answering:
+class Answering(ClientCaller):
     """A cluster that answers as the test says."""
 
     def __init__(self, answer: Callable[[int], bytes]) -> None:
+        super().__init__(ClusterUrl(()), session=False)
         self.sent: list[int] = []
         self.timeouts: list[Any] = []
         self._answer = answer
-        self._abandoned = AbandonedBatches()
-        self.config = type("Config", (), {"request_timeout": 5.0})()
 
-    async def _propose_once(self, command: bytes, timeout: Any, after_abandoned: bool) -> bytes:
+    async def propose(self, command: bytes, timeout: Any, after_abandoned: bool) -> bytes:
         count = len(read_command(command))
         self.sent.append(max(1, count - 1))
         self.timeouts.append(timeout)
@@ -161,7 +161,7 @@ def done(count: int) -> bytes:
 async def test_all_database_objects_of_a_client_share_its_commands() -> None:
     cluster = Answering(done)
     for _ in range(2):
-        await together(*(Database(cluster).execute("DELETE FROM t") for _ in range(10)))  # type: ignore[arg-type]
+        await together(*(Database(cluster).execute("DELETE FROM t") for _ in range(10)))
     assert cluster.sent == [1, 9, 10]
 
 
@@ -172,7 +172,7 @@ async def test_what_nobody_knows_is_told_to_all_and_nothing_is_sent_again() -> N
         return done(count)
 
     cluster = Answering(answer)
-    db = Database(cluster)  # type: ignore[arg-type]
+    db = Database(cluster)
     found = await together(*(db.execute("DELETE FROM t") for _ in range(4)))
     assert [type(one).__name__ for one in found] == ["Rows", "RaftTimeout", "RaftTimeout", "RaftTimeout"]
     assert cluster.sent == [1, 3]
@@ -185,7 +185,7 @@ async def test_many_that_fail_are_not_sent_together_for_a_while() -> None:
         return done(count)
 
     cluster = Answering(answer)
-    db = Database(cluster)  # type: ignore[arg-type]
+    db = Database(cluster)
     for _ in range(2000):
         await together(*(db.execute("DELETE FROM t", timeout=60) for _ in range(8)))
     assert len([count for count in cluster.sent if count > 1]) < 20
@@ -199,7 +199,7 @@ async def test_many_that_fail_are_not_sent_together_for_a_while() -> None:
 
 async def test_calls_with_other_deadlines_go_by_themselves_and_wrong_ones_are_refused() -> None:
     cluster = Answering(done)
-    db = Database(cluster)  # type: ignore[arg-type]
+    db = Database(cluster)
     await together(*(db.execute("DELETE FROM t", timeout=number % 3 + 1) for number in range(30)))
     assert set(cluster.timeouts) == {1, 2, 3}
     with pytest.raises(InvalidArgument, match="timeout"):

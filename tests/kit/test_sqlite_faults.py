@@ -15,6 +15,7 @@ from sqlite_clusters import stores
 from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import RaftServiceClient, RaftTimeout, Refused
+from raftify_ffi._client.caller import Caller
 from raftify_ffi._model.prepare import WAIT
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._sqlite.format import (
@@ -195,7 +196,7 @@ async def test_a_repeated_commit_reports_the_outcome_of_the_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
-        db, propose = SqliteStore.on(raft), type(raft)._propose_once
+        db, propose = SqliteStore.on(raft), Caller.propose
 
         async def lose_answer(*args: Any, **kwargs: Any) -> bytes:
             await propose(*args, **kwargs)
@@ -204,7 +205,7 @@ async def test_a_repeated_commit_reports_the_outcome_of_the_first(
         with pytest.raises(Refused) as again:
             async with db.begin(timeout=TIMEOUT_S) as tx:
                 await tx.execute("CREATE TABLE t (v)")
-                monkeypatch.setattr(type(raft), "_propose_once", lose_answer)
+                monkeypatch.setattr(Caller, "propose", lose_answer)
                 with pytest.raises(RaftTimeout):
                     await tx.commit()
         assert again.value.committed is None

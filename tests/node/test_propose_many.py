@@ -225,7 +225,7 @@ async def test_commands_of_a_cancelled_client_are_given_up(tmp_path: Path) -> No
         waits.cancel()
         with pytest.raises(asyncio.CancelledError):
             await waits
-        connection = client._connection
+        connection = client._caller._connection
         assert connection is not None
         await until(lambda: not connection.bridge.waiters.batches)
         store.gate.set()

@@ -669,7 +669,7 @@ async def test_a_client_says_farewell_elsewhere_than_on_the_loop(
         await closed.close()
         dropped = await RaftServiceClient.build(raft.addr, session=True)
         await dropped.propose(b"a=1")
-        connection = dropped._connection
+        connection = dropped._caller._connection
         assert connection is not None
         del dropped
         gc.collect()

@@ -4,34 +4,31 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Final, Generic, TypeVar
+from typing import Generic, TypeVar
 
-from ..._client.abandoned_batches import AbandonedBatches
 from ..._client.blocking_watch import BlockingWatch
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
 from ..._model.watch import Watch
 from .._common.batcher import ByName
 from .._common.errors import MessagesMissed
-from .._common.part import Place, bounded
+from .._common.part import Place
 from .._common.runner import BlockingHandle
 from .._common.tracker import StateTracker
 from .._common.typed import V, ValueCodec
-from .._common.upgrade import after_upgrade, is_older_release
+from .._common.upgrade import OLDER_RELEASE
 from .._common.values import text_of
 from .state import Channels, Delivery, check_size
 
 T = TypeVar("T")
 
-_FEATURE: Final = "publish and subscribe"
-
 
 class Publisher:
     """Sends a client's messages. Concurrent ones share one command, whatever their channels."""
 
-    def __init__(self, place: Place, abandoned: AbandonedBatches) -> None:
+    def __init__(self, place: Place) -> None:
         self.place = place
-        self._batches = ByName(self._send, abandoned)
+        self._batches = ByName(self._send, place.caller.abandoned)
 
     async def publish(self, name: str, data: bytes, limit: Timeout) -> None:
         check_size(name, data, committed=False)
@@ -42,13 +39,13 @@ class Publisher:
         try:
             return await query()
         except Refused as error:
-            if not is_older_release(error):
+            if error.code != OLDER_RELEASE:
                 raise
         await self._send(limit, [])
         return await query()
 
     async def _send(self, limit: Timeout, messages: list[tuple[str, bytes]]) -> list[None]:
-        await after_upgrade(_FEATURE, bounded(self.place, limit).call(Channels.publish_messages, messages))
+        await self.place.within(limit).call(Channels.publish_messages, messages)
         return [None] * len(messages)
 
 
@@ -70,7 +67,7 @@ class Channel(Generic[V]):
         self._publisher = publisher
         self._codec = codec
         self._limit = limit
-        self._place = bounded(publisher.place, limit)
+        self._place = publisher.place.within(limit)
 
     async def publish(self, value: V) -> None:
         """Sends a message of up to 1 MiB to the current subscribers. Returns once it is committed."""
@@ -85,7 +82,7 @@ class Channel(Generic[V]):
     async def delete(self) -> int:
         """Deletes the channel's messages from the cluster's buffer, and returns their number. Subscribers stay
         subscribed, and get `MessagesMissed` if they had not received them all."""
-        return await after_upgrade(_FEATURE, self._place.call(Channels.delete_messages, self.name))
+        return await self._place.call(Channels.delete_messages, self.name)
 
 
 class Subscription(AsyncIterator[V]):

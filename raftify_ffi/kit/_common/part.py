@@ -1,31 +1,57 @@
-"""Helpers for calling a part of the cluster's state, from a node or a client."""
+"""`Place`: the calls of the kit's handles to one part of the cluster's state."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Generic, TypeVar
 
+from ..._client.caller import Caller
+from ..._errors import Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
-from ..._replicated.calls import ClientAt, NodeAt
+from ..._model.watch import Question, Watch
+from ..._replicated.calls import Path
+from ..._replicated.methods import Method, P, Query
+from ..._replicated.query_calls import OfPart
+from .upgrade import check_release
 
 T = TypeVar("T")
 
-#: A part of the state, with `call`, `within` and `watch`.
-Place = NodeAt | ClientAt
+
+class Place:
+    """A part of the state, and the deadline of the calls to it.
+
+    A call or watch that the cluster does not support yet raises `Refused` with the code `OLDER_RELEASE`.
+    """
+
+    __slots__ = ("_limit", "_path", "caller")
+
+    def __init__(self, caller: Caller, path: Path, limit: Timeout = DEFAULT) -> None:
+        self.caller = caller
+        self._path = path
+        self._limit = limit
+
+    def within(self, limit: Timeout) -> Place:
+        """Returns the same part with another deadline. `DEFAULT` keeps the current one."""
+        return self if limit is DEFAULT else Place(self.caller, self._path, limit)
+
+    async def call(self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        try:
+            return await self.caller.call(method, args, kwargs, self._limit, self._path)
+        except Refused as refusal:
+            check_release(method, refusal)
+            raise
+
+    def watch(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Watch[T]:
+        return self.caller.watch(self.question(method, *args, **kwargs))
+
+    def question(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Question[T]:
+        return _PartQuestion(method, args, kwargs, self._path)
 
 
-def bounded(place: Place, limit: Timeout) -> Place:
-    """Returns the same part, with `limit` as the default deadline of its calls."""
-    if limit is DEFAULT:
-        return place
-    if isinstance(place, ClientAt):
-        call = place._call
-        return ClientAt(
-            lambda method, args, kwargs, timeout: call(method, args, kwargs, limit if timeout is DEFAULT else timeout),
-            place._watch,
-        )
-    within = place._within
-    return NodeAt(lambda timeout, session: within(limit if timeout is DEFAULT else timeout, session), place._watch)
+class _PartQuestion(OfPart):
+    def asks_again(self, error: Refused) -> bool:
+        check_release(self.method, error)
+        return super().asks_again(error)
 
 
 class Values(AsyncIterator[T], Generic[T]):

@@ -10,80 +10,66 @@ import inspect
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from copy import copy
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from dataclasses import dataclass, field, replace
+from typing import Any, Generic, Protocol, TypeVar
 from weakref import WeakSet
 
-from ..._client.blocking import BlockingClient
 from ..._client.client import RaftServiceClient
-from ..._client.direct_calls import call_method
+from ..._client.client_threads import ClientThreads
 from ..._errors import InvalidArgument, RaftError
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
-from ..._replicated.calls import Path
-from ..._replicated.methods import Method, P
 from ..._util.process_hooks import at_exit
-
-if TYPE_CHECKING:
-    from .._connect import Shared
 
 T = TypeVar("T")
 H = TypeVar("H")
+S = TypeVar("S", bound="EntryPoint")
 
-_MIN_CALLS_TO_BATCH: Final = 4
+
+class EntryPoint(Protocol):
+    """The methods of `Shared` that a runner uses."""
+
+    def within(self: S, timeout: Duration | None) -> S: ...
+
+    async def close(self) -> None: ...
 
 
-class Runner:
+@dataclass(frozen=True, eq=False)
+class Runner(Generic[S]):
     """Runs the operations of blocking handles on the client's event loop."""
 
-    def __init__(self, client: BlockingClient, make: Callable[[RaftServiceClient], Shared]) -> None:
-        self._client = client
-        self._make = make
-        #: A `Shared` that never connects. It is only used to validate arguments.
-        self.checker = make(client._new())
-        self._paths: dict[str, Path] = {}
-        #: By process id, because a forked child has its own client.
-        self._shared: dict[int, Shared] = {}
-        #: The deadline set by `within`.
-        self._limit: Timeout = DEFAULT
+    threads: ClientThreads
+    make: Callable[[RaftServiceClient], S]
+    #: A `Shared` that never connects. It is only used to validate arguments.
+    checker: S
+    #: The deadline set by `within`.
+    limit: Timeout = DEFAULT
+    #: By process id, because a forked child has its own client.
+    _shared: dict[int, S] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
         _runners.add(self)
 
-    def run(self, what: str, work: Callable[[Shared], Awaitable[T]]) -> T:
+    def run(self, what: str, work: Callable[[S], Awaitable[T]]) -> T:
         """Runs `work` and returns its result. `what` names the call in error messages."""
 
         def there(client: RaftServiceClient) -> Awaitable[T]:
             shared = self._shared.get(os.getpid())
             if shared is None:
-                shared = self._shared[os.getpid()] = self._make(client)
-            return work(shared if self._limit is DEFAULT else shared.within(self._limit))
+                shared = self._shared[os.getpid()] = self.make(client)
+            return work(shared if self.limit is DEFAULT else shared.within(self.limit))
 
-        return self._client._run(what, there)
+        return self.threads.run(what, there)
 
-    def call(self, what: str, part: str, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Calls one command of the part that has this name in `SharedState`. This is faster than `run`, because it needs
-        no task on the event loop."""
-        if (path := self._paths.get(part)) is None:
-            path = self._paths[part] = Path(self.checker._paths.get(part, (part,)))
-        return call_method(self._client._thread(what), method, args, kwargs, self._limit, path)  # type: ignore[no-any-return]
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether enough threads are making calls for batching to pay off. Only calls through `run` are batched."""
-        thread = self._client._threads.get(os.getpid())
-        return thread is not None and len(thread._calls) >= _MIN_CALLS_TO_BATCH
-
-    def within(self, timeout: Duration | None) -> Runner:
+    def within(self, timeout: Duration | None) -> Runner[S]:
         """Returns a runner for the same client that gives each call a deadline."""
         milliseconds(timeout)
-        same = copy(self)
-        same._limit = timeout
-        _runners.add(same)
-        return same
+        return replace(self, limit=timeout)
 
     def finish(self, *, program_ends: bool = False) -> None:
         """Cancels the calls that other threads are waiting for, then waits a few seconds for pending releases of locks,
         jobs and wait queue positions."""
-        thread, shared = self._client._threads.get(os.getpid()), self._shared.get(os.getpid())
+        thread, shared = self.threads.existing(), self._shared.get(os.getpid())
         if thread is None or shared is None:
             return
         if program_ends:
@@ -91,21 +77,21 @@ class Runner:
 
         async def release(_: RaftServiceClient) -> None:
             await thread.cancel_others()
-            await shared._releases.finish()
+            await shared.close()
 
         with suppress(RaftError):
-            self._client._run("close()", release)
+            self.threads.run("close()", release)
 
     def close(self) -> None:
         """Calls `finish`, then closes the client."""
         try:
             self.finish()
         finally:
-            self._client.close()
+            self.threads.close()
 
 
 #: All live runners, in case the process exits without calling `close`.
-_runners: WeakSet[Runner] = WeakSet()
+_runners: WeakSet[Runner[Any]] = WeakSet()
 
 
 def _finish_all() -> None:
@@ -140,11 +126,11 @@ def plain(what: str, result: T) -> T:
 class BlockingHandle(Generic[H]):
     """The base class of blocking handles. `make` creates the corresponding async handle."""
 
-    def __init__(self, runner: Runner, make: Callable[[Shared], H]) -> None:
+    def __init__(self, runner: Runner[S], make: Callable[[S], H]) -> None:
         #: An async handle that never connects. Creating it validates the arguments.
         self._checker = make(runner.checker)
-        self._runner = runner
-        self._make = make
+        self._runner: Runner[Any] = runner
+        self._make: Callable[[Any], H] = make
 
     def _run(self, what: str, work: Callable[[H], Awaitable[T]]) -> T:
         """Runs `work` with the async handle, and returns its result."""

@@ -11,11 +11,12 @@ from copy import copy
 from typing import Any, Final, Generic, TypeVar
 
 from ..._errors import Refused
-from ..._ffi.timeouts import DEFAULT, Timeout, seconds
-from ..._model.watch import Question, Watch, answer_to
+from ..._ffi.timeouts import DEFAULT, Timeout
+from ..._model.watch import Question, Watch
 from ..._replicated.methods import P, Query
-from ..._replicated.state_id import QUERY_NAME, StateId, split_result, wrap_query
+from ..._replicated.state_id import StateId, split_result, wrap_query
 from .part import Place
+from .upgrade import lacks_state_ids
 
 T = TypeVar("T")
 
@@ -36,7 +37,8 @@ class StateTracker:
         self._has_result = False
         self._instance: bytes | None = None
         self._repair_index: int | None = None
-        self._rejected_at = -math.inf
+        #: When a node last rejected a query with a state id.
+        self.rejected_at = -math.inf
 
     def reset(self) -> None:
         self.was_replaced = self.was_repaired = False
@@ -49,16 +51,13 @@ class StateTracker:
 
     def watch(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Watch[T]:
         """Watches a query. The watch also yields an unchanged result if the state was replaced."""
-        watch = self._place.watch(method, *args, **kwargs)
-        watch._question = _Tracked(watch._question, self)
-        return watch
+        return self._place.caller.watch(_Tracked(self._place.question(method, *args, **kwargs), self))
 
     async def query(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        watch = self.watch(method, *args, **kwargs)
-        answer = await answer_to(watch._ask, watch._question, None, seconds(self._limit, watch._timeout))
-        return watch._question.read(answer.data)
+        question = _Tracked(self._place.question(method, *args, **kwargs), self)
+        return await self._place.caller.answer(question, self._limit)
 
-    def _record(self, state: StateId | None) -> None:
+    def record(self, state: StateId | None) -> None:
         instance = None if state is None else state.instance
         self.was_replaced |= self._has_result and instance != self._instance
         self._has_result, self._instance = True, instance
@@ -77,15 +76,15 @@ class _Tracked(Generic[T]):
 
     def write(self) -> bytes:
         query = self._question.write()
-        return query if time.monotonic() < self._tracker._rejected_at + _PROBE_INTERVAL_S else wrap_query(query)
+        return query if time.monotonic() < self._tracker.rejected_at + _PROBE_INTERVAL_S else wrap_query(query)
 
     def read(self, answer: bytes) -> T:
         state, result = split_result(answer)
-        self._tracker._record(state)
+        self._tracker.record(state)
         return self._question.read(result)
 
     def asks_again(self, error: Refused) -> bool:
-        if error.code == "raftify.wrong_call" and f"has no query {QUERY_NAME!r}" in error.text:
-            self._tracker._rejected_at = time.monotonic()
+        if lacks_state_ids(error):
+            self._tracker.rejected_at = time.monotonic()
             return True
         return self._question.asks_again(error)

@@ -1,34 +1,71 @@
-"""The errors for calls that a cluster does not support until all its members are upgraded."""
+"""The error for calls that a cluster does not support until all its members are upgraded.
+
+Released nodes have one error code for an unknown method, a wrong path and wrong arguments, and a command's refusal is
+part of the log. So only its text tells them apart. The library format cannot: a query depends on the release of the
+node that answers it. No other module of the kit reads that text.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
-from typing import Final, TypeVar
+from typing import Any, Final
 
 from ..._errors import Refused
-
-T = TypeVar("T")
+from ..._replicated.methods import Method
+from ..._replicated.state_id import QUERY_NAME
 
 OLDER_RELEASE: Final = "raftify.older_release"
 
+_NO_CHANNELS: Final = "has no part '_channels'"
+#: How errors describe the methods that older releases lack, if their own names would mean little to an application.
+_FEATURES: Final = {
+    "Channels": "publish and subscribe",
+    "Counters.counter_page": "listing counters",
+    "Dicts.clear_keys": "clear()",
+    "Dicts.increment_key": "increment()",
+    "Dicts.key_count": "size()",
+    "Dicts.key_page": "scan()",
+    "Dicts.key_ttl": "ttl()",
+    "Dicts.name_page": "listing dicts",
+    "Dicts.touch_key": "touch()",
+    "Leases.break_lease": "breaking a lock",
+    "Leases.claimant_page": "listing lock holders",
+    "Leases.claimants": "listing lock holders",
+    "Leases.lease_page": "listing locks",
+    "Limits.limit_page": "listing rate limiters",
+    "Limits.reset_limit": "resetting a rate limiter",
+    "Queues.job_numbered": "job()",
+    "Queues.job_page": "listing jobs by page",
+    "Queues.purge_jobs": "purge()",
+    "Queues.put_jobs": "a TTL or idempotency key for jobs",
+    "Queues.queue_page": "listing queues",
+    "Queues.schedule_timer": "a timer with tz or overlap=False",
+    "Queues.take_from_queues": "taking a batch, or from several queues,",
+    "Queues.timer_named": "timers.get()",
+    "Queues.timer_page": "listing timers by page",
+    "Sets.set_page": "listing sets",
+}
 
-def is_older_release(error: Refused) -> bool:
-    """Returns whether a call was rejected because the node's release or the cluster's library format lacks it."""
-    lacks = ("has no command", "has no query", "has no part '_channels'")
-    return error.code == "raftify.wrong_call" and any(text in error.text for text in lacks)
+
+def check_release(method: Method[Any, Any, Any], refusal: Refused) -> None:
+    """Raises `Refused` with the code `OLDER_RELEASE` if the node's release or the library format lacks the method."""
+    if not _says(refusal, "has no command", "has no query", _NO_CHANNELS):
+        return
+    assert method.owner is not None
+    name = f"{method.owner.__name__}.{method.__name__}"
+    feature = _FEATURES.get(name) or _FEATURES.get(method.owner.__name__, name)
+    hint = '; if it runs your own class, add a field of type kit.Channels and pass channels="…" to kit.on'
+    raise Refused(
+        f"{feature} is not available while a member of the cluster runs an older release of raftify_ffi; upgrade "
+        "all members, and check the library format with `raftify_cli version show`"
+        + (hint if _says(refusal, _NO_CHANNELS) else ""),
+        code=OLDER_RELEASE,
+    ).of_the_library() from None
 
 
-async def after_upgrade(feature: str, call: Awaitable[T]) -> T:
-    """Awaits a call that earlier releases lack. Raises `Refused` with the code `OLDER_RELEASE` if it is unknown."""
-    try:
-        return await call
-    except Refused as error:
-        if not is_older_release(error):
-            raise
-        hint = '; if it runs your own class, add a field of type kit.Channels and pass channels="…" to kit.on'
-        raise Refused(
-            f"{feature} is not available while a member of the cluster runs an older release of raftify_ffi; upgrade "
-            "all members, and check the library format with `raftify_cli version show`"
-            + (hint if "has no part" in error.text else ""),
-            code=OLDER_RELEASE,
-        ).of_the_library() from None
+def lacks_state_ids(refusal: Refused) -> bool:
+    """Returns whether a node has rejected a query because its release cannot add a state id to the result."""
+    return _says(refusal, f"has no query {QUERY_NAME!r}")
+
+
+def _says(refusal: Refused, *texts: str) -> bool:
+    return refusal.code == "raftify.wrong_call" and any(text in refusal.text for text in texts)

@@ -36,14 +36,6 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
             keys = list(keys)  # a generator runs on the caller's thread
         return self._run("get_many()", lambda one: one.get_many(keys))
 
-    def set(self, key: str, value: V, *, ttl: Duration | None = None, if_version: int | None = None) -> int:
-        """Sets a key, and returns its new version."""
-        if if_version is None and self._runner.is_busy:  # only unconditional writes are batched
-            return self._run("set()", lambda one: one.set(key, value, ttl=ttl))
-        values, ttls = self._checker._write_of(key, value, ttl)
-        versions = {} if if_version is None else {key: if_version}
-        return self._runner.call("set()", "dicts", Dicts.write, self._checker.name, values, versions, ttls)
-
     def transaction(self, work: Callable[[BlockingTransaction[V]], T]) -> T:
         """Runs `work` as an atomic transaction over several keys, and returns its result.
 
@@ -101,6 +93,13 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
     def entry(self, key: str) -> Entry[V] | None:
         """Returns the value of a key with its version, or None."""
         return self._run("entry()", lambda handle: handle.entry(key))
+
+    def set(self, key: str, value: V, *, ttl: Duration | None = None, if_version: int | None = None) -> int:
+        """Sets a key, and returns its new version.
+
+        See `Dict.set` for details.
+        """
+        return self._run("set()", lambda handle: handle.set(key, value, ttl=ttl, if_version=if_version))
 
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed. `if_version` works as in `set`."""

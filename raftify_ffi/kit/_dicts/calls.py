@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, Final, NamedTuple
 
-from ..._client.abandoned_batches import AbandonedBatches
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
 from .._common.batcher import RETRY_ALONE, ByName
-from .._common.part import Place, bounded
-from .._common.upgrade import OLDER_RELEASE, after_upgrade
+from .._common.part import Place
+from .._common.upgrade import OLDER_RELEASE
 from .items import Item
 from .state import REJECTED, Dicts
 
@@ -34,10 +33,10 @@ At = tuple[str, Timeout]
 class DictCalls:
     """Sends reads and unconditional writes."""
 
-    def __init__(self, place: Place, abandoned: AbandonedBatches) -> None:
+    def __init__(self, place: Place) -> None:
         self.place = place
         self._reads = ByName(self.find, None)
-        self._writes = ByName(self._write, abandoned)
+        self._writes = ByName(self._write, place.caller.abandoned)
 
     async def read(self, at: At, key: str) -> Item | None:
         return await self._reads.of(at).ask(key)
@@ -48,7 +47,7 @@ class DictCalls:
         return self._writes.of(at).ask(write, size, write.values.keys())
 
     async def find(self, at: At, keys: list[str]) -> list[Item | None]:
-        name, place = at[0], bounded(self.place, at[1])
+        name, place = at[0], self.place.within(at[1])
         if len(keys) == 1:
             return [await place.call(Dicts.get, name, keys[0])]
         found: list[Item | None] = []
@@ -57,7 +56,7 @@ class DictCalls:
         return found
 
     async def _write(self, at: At, writes: list[Write]) -> list[int]:
-        name, place = at[0], bounded(self.place, at[1])
+        name, place = at[0], self.place.within(at[1])
         if len(writes) == 1:
             values, ttls = writes[0]
             if len(values) == 1 and None in values.values():
@@ -73,7 +72,7 @@ class DictCalls:
 async def _delete(place: Place, name: str, key: str) -> int:
     """Deletes a key. Returns the version of that change, or 0 if the key does not exist."""
     try:
-        return (await after_upgrade("delete()", place.call(Dicts.write_each, name, {key: None}, [1], {})))[0]
+        return (await place.call(Dicts.write_each, name, {key: None}, [1], {}))[0]
     except Refused as error:
         if error.code != OLDER_RELEASE:
             raise

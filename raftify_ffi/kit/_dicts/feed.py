@@ -14,7 +14,7 @@ from ..._ffi.timeouts import Timeout
 from .._common.part import Place
 from .._common.retry import with_retries
 from .._common.tracker import StateTracker
-from .._common.upgrade import OLDER_RELEASE, after_upgrade
+from .._common.upgrade import OLDER_RELEASE
 from .state import Change, Dicts, KeyPage
 
 T = TypeVar("T")
@@ -55,7 +55,7 @@ class Feed:
         """Makes a call that depends on `_is_filtered`, and repeats it without the filter if the node lacks that."""
         if self._is_filtered:
             try:
-                return await after_upgrade("a prefix", call())
+                return await call()
             except Refused as error:
                 if error.code != OLDER_RELEASE:
                     raise
@@ -131,7 +131,7 @@ class Copy:
     async def _page(self) -> KeyPage:
         feed = self._feed
         call = partial(feed.tracker.query, Dicts.key_page, feed.name, feed.prefix, self._after, PAGE_KEYS)
-        return await after_upgrade("a scan", feed.ask(call))
+        return await feed.ask(call)
 
     async def _begin(self) -> None:
         feed, page = self._feed, None

@@ -13,9 +13,8 @@ from ..._errors import InvalidArgument, Refused
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from .._common.errors import WrongType
-from .._common.part import Values, bounded
+from .._common.part import Values
 from .._common.typed import V, ValueCodec
-from .._common.upgrade import after_upgrade
 from .._common.values import result_of, text_of, time_of
 from . import state
 from .calls import DictCalls, Write
@@ -75,7 +74,7 @@ class Dict(Generic[V]):
 
     def __init__(self, calls: DictCalls, name: str, limit: Timeout, codec: ValueCodec[V]) -> None:
         self._calls = calls
-        self._place = bounded(calls.place, limit)
+        self._place = calls.place.within(limit)
         self.name = text_of("dict()", name)
         self._at = name, limit
         self._codec = codec
@@ -167,12 +166,11 @@ class Dict(Generic[V]):
         """
         self._codec.check_integers("increment()")
         seconds = None if ttl is None else time_of("ttl", ttl)
-        call = self._place.call(Dicts.increment_key, self.name, text_of("dict key", key), amount, seconds, create)
-        return await after_upgrade("increment()", call)
+        return await self._place.call(Dicts.increment_key, self.name, text_of("dict key", key), amount, seconds, create)
 
     async def ttl(self, key: str) -> float | None:
         """Returns the seconds until a key expires: `math.inf` if it has no TTL, and None if it does not exist."""
-        return await after_upgrade("ttl()", self._place.call(Dicts.key_ttl, self.name, text_of("dict key", key)))
+        return await self._place.call(Dicts.key_ttl, self.name, text_of("dict key", key))
 
     async def touch(self, key: str, ttl: Duration | None) -> bool:
         """Makes a key expire `ttl` from now, or never if that is None. Returns whether the key exists.
@@ -180,8 +178,7 @@ class Dict(Generic[V]):
         The key keeps its value and version, and watchers are not notified.
         """
         seconds = None if ttl is None else time_of("ttl", ttl)
-        call = self._place.call(Dicts.touch_key, self.name, text_of("dict key", key), seconds)
-        return await after_upgrade("touch()", call)
+        return await self._place.call(Dicts.touch_key, self.name, text_of("dict key", key), seconds)
 
     async def clear(self, prefix: str = "") -> int:
         """Deletes all keys, or the keys that start with `prefix`, and returns their number.
@@ -191,14 +188,14 @@ class Dict(Generic[V]):
         """
         total, after, prefix = 0, None, text_of("prefix", prefix)
         while True:
-            count, after = await after_upgrade("clear()", self._place.call(Dicts.clear_keys, self.name, prefix, after))
+            count, after = await self._place.call(Dicts.clear_keys, self.name, prefix, after)
             total += count
             if after is None:
                 return total
 
     async def size(self) -> int:
         """Returns the number of keys."""
-        return await after_upgrade("size()", self._place.call(Dicts.key_count, self.name))
+        return await self._place.call(Dicts.key_count, self.name)
 
     async def scan(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = DEFAULT_SCAN_KEYS
@@ -217,7 +214,7 @@ class Dict(Generic[V]):
         prefix, after = text_of("prefix", prefix), None if after is None else text_of("after", after)
         found: list[KeyEntry[V]] = []
         while size := min((limit or sys.maxsize) - len(found), PAGE_KEYS):
-            page = await after_upgrade("scan()", self._place.call(Dicts.key_page, self.name, prefix, after, size))
+            page = await self._place.call(Dicts.key_page, self.name, prefix, after, size)
             found += [KeyEntry(key, self._decode(key, data), version) for key, data, version in page.items]
             if (after := page.next) is None:
                 break

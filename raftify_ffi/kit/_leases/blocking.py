@@ -10,7 +10,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from types import FrameType, TracebackType
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from ..._client.blocking_watch import BlockingWatch
 from ..._errors import InvalidArgument, RaftError
@@ -18,8 +18,7 @@ from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._util.threads import start_daemon
 from .._common.errors import LeaseLost
-from .._common.runner import BlockingHandle, Runner, plain, refuse_async
-from .._connect import Shared
+from .._common.runner import BlockingHandle, Runner, S, plain, refuse_async
 from .handles import Barrier, Election, Group, Lease, ReadWriteLock, check_callback
 from .held import Acquisitions, Held
 from .keeper import Claimed
@@ -78,7 +77,7 @@ class BlockingLease(BlockingHandle[L]):
     Any number of threads may use the same object, and a block may end on another thread than it began on.
     """
 
-    def __init__(self, runner: Runner, make: Callable[[Shared], L]) -> None:
+    def __init__(self, runner: Runner[S], make: Callable[[S], L]) -> None:
         super().__init__(runner, make)
         self._blocks: list[_Block] = []
         self._acquisitions = Acquisitions()
@@ -164,10 +163,10 @@ class BlockingLease(BlockingHandle[L]):
 class BlockingReadWriteLock:
     """A lock that admits any number of readers, or one writer."""
 
-    def __init__(self, runner: Runner, make: Callable[[Shared], ReadWriteLock]) -> None:
+    def __init__(self, runner: Runner[S], make: Callable[[S], ReadWriteLock]) -> None:
         make(runner.checker)  # raises if an argument is wrong
-        self._runner = runner
-        self._make = make
+        self._runner: Runner[Any] = runner
+        self._make: Callable[[Any], ReadWriteLock] = make
 
     def read(self) -> BlockingLease[Lease]:
         """Returns the read lock, for `with`."""
@@ -217,7 +216,7 @@ class BlockingElection(BlockingLease[Election]):
 class BlockingGroup(BlockingHandle[Group]):
     """Tracks which processes are alive: `with shared.group("web", "10.0.0.5:8000"):`."""
 
-    def __init__(self, runner: Runner, make: Callable[[Shared], Group]) -> None:
+    def __init__(self, runner: Runner[S], make: Callable[[S], Group]) -> None:
         super().__init__(runner, make)
         self._joined: list[tuple[int, Group]] = []
 

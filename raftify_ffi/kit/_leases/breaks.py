@@ -16,7 +16,7 @@ from .._common.part import Place
 from .._common.renewal import clock
 from .._common.retry import until_closed
 from .._common.tracker import StateTracker
-from .._common.upgrade import is_older_release
+from .._common.upgrade import OLDER_RELEASE
 from .state import Leases
 
 if TYPE_CHECKING:
@@ -70,6 +70,6 @@ class BreakWatch:
                         self._renew([one for one in self._granted.values() if one.token < index])
                     self._latest = index
             except Refused as error:
-                if not is_older_release(error):
+                if error.code != OLDER_RELEASE:
                     raise
             await asyncio.sleep(_RETRY_DELAY_S)  # meanwhile, renewals still notice

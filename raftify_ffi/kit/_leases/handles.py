@@ -19,7 +19,6 @@ from ..._model.background import spawn
 from ..._model.watch import Watch
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
-from .._common.part import bounded
 from .._common.renewal import MIN_TTL_S
 from .._common.retry import until_closed
 from .._common.values import MAX_DURATION_S, result_of, seconds_of
@@ -158,7 +157,7 @@ class Lease:
 
     async def holders(self) -> list[Holder]:
         """Returns the value and fencing token of each current holder, in order of acquisition."""
-        return await bounded(self._keeper.leases, self._terms.limit).call(Leases.holders, self._terms.name)
+        return await self._keeper.leases.within(self._terms.limit).call(Leases.holders, self._terms.name)
 
 
 class ReadWriteLock:
@@ -202,7 +201,7 @@ class Election(Lease):
 
     async def leader(self) -> str | None:
         """Returns the current leader's value, or None if there is no leader."""
-        return await bounded(self._keeper.leases, self._terms.limit).call(Leases.leader, self._terms.name)
+        return await self._keeper.leases.within(self._terms.limit).call(Leases.leader, self._terms.name)
 
     def watch(self) -> Watch[str | None]:
         """Returns an async iterator that yields the result of `leader()`, and then each change."""
@@ -244,7 +243,7 @@ class Group:
 
     async def members(self) -> list[str]:
         """Returns the values of the current members, in the order in which they joined."""
-        return await bounded(self._keeper.leases, self._terms.limit).call(Leases.members, self._terms.name)
+        return await self._keeper.leases.within(self._terms.limit).call(Leases.members, self._terms.name)
 
     def watch(self) -> Watch[list[str]]:
         """Returns an async iterator that yields the current members, and then each change."""

@@ -24,7 +24,7 @@ from ..._model.background import CLOSED, spawn
 from ..._util.cancel_scope import CancelScope, finishes
 from ..._util.threads import tell
 from .._common.errors import LeaseLost, NotAcquired, unavailable
-from .._common.part import Place, bounded
+from .._common.part import Place
 from .._common.releases import RELEASE_WAIT_S, Releases
 from .._common.renewal import DEADLINE_FRACTION, MAX_LATE_GRANTS, Renewal, clock
 from .._common.retry import log_failure, with_retries
@@ -323,7 +323,7 @@ class Keeper:
             log_failure(f"the renewal of {claims[0].terms.name}", error)
 
     async def _renew(self, claims: list[Claimed], limit: Timeout) -> None:
-        sent, place = clock(), bounded(self.leases, limit)
+        sent, place = clock(), self.leases.within(limit)
         lapsed = set(await place.call(Leases.renew, [one.owner for one in claims]))
         for one in claims:
             if not one.depth:

@@ -7,7 +7,6 @@ from typing import Final
 
 from .._common.namespace import Namespace
 from .._common.part import Place
-from .._common.upgrade import after_upgrade
 from .state import Claimant, Holder, LeaseInfo, Leases
 
 KINDS: Final = ("barrier", "election", "group", "lock", "partition", "rwlock", "semaphore")
@@ -41,24 +40,21 @@ class Listing:
     async def claimants(self, name: str) -> list[Claimant]:
         """Returns the holders and waiters of the leases of any kind with this name, or of all leases."""
         stored = self._stored(name) if has_kind(name) else name and self._names.stored(name)
-        found = await after_upgrade("listing lock holders", self._leases.call(Leases.claimants, stored))
+        found = await self._leases.call(Leases.claimants, stored)
         return [
             replace(one, name=self._local(one.name)) for one in found if self._names.has(one.name.partition("/")[2])
         ]
 
     async def claimant_page(self, name: str, offset: int, limit: int) -> list[Claimant]:
-        found = await after_upgrade(
-            "listing lock holders",
-            self._leases.call(Leases.claimant_page, self._stored(with_kind(name)), offset, limit),
-        )
+        found = await self._leases.call(Leases.claimant_page, self._stored(with_kind(name)), offset, limit)
         return [replace(one, name=self._local(one.name)) for one in found]
 
     async def page(self, prefix: str, after: str | None, limit: int) -> list[LeaseInfo]:
         kind, _, rest = prefix.partition("/") if has_kind(prefix) else ("", "", prefix)
         arguments = kind and f"{kind}/", self._names.stored(rest), after and self._stored(after), limit
-        found = await after_upgrade("listing locks", self._leases.call(Leases.lease_page, *arguments))
+        found = await self._leases.call(Leases.lease_page, *arguments)
         return [replace(one, name=self._local(one.name)) for one in found]
 
     async def break_lease(self, name: str, token: int | None) -> list[Holder]:
         stored = self._stored(with_kind(name))
-        return await after_upgrade("breaking a lock", self._leases.call(Leases.break_lease, stored, token))
+        return await self._leases.call(Leases.break_lease, stored, token)

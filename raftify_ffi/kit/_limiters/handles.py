@@ -5,9 +5,7 @@ from __future__ import annotations
 from ..._errors import InvalidArgument
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout, seconds
-from .._common.part import bounded
 from .._common.runner import BlockingHandle
-from .._common.upgrade import after_upgrade
 from .._common.values import count_of, text_of
 from .state import MAX_PERMITS, MAX_RATE, MIN_RATE, Limits
 from .waiters import Rule, Waiters
@@ -24,7 +22,7 @@ class Limiter:
             )
         count_of(f"limiter({name!r})", "burst", burst, MAX_PERMITS)
         self._waiters = waiters
-        self._place = bounded(waiters.place, limit)
+        self._place = waiters.place.within(limit)
         self._rule = Rule(name, rate, burst, limit)
 
     async def allows(self, count: int = 1) -> bool:
@@ -47,7 +45,7 @@ class Limiter:
 
         All reservations are dropped, even if their processes have died. Waiters queue up again.
         """
-        return await after_upgrade("resetting a rate limiter", self._place.call(Limits.reset_limit, self.name))
+        return await self._place.call(Limits.reset_limit, self.name)
 
 
 class BlockingLimiter(BlockingHandle[Limiter]):

@@ -17,17 +17,16 @@ from heapq import heappop, heappush
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
-from ..._client.abandoned_batches import AbandonedBatches
 from ..._errors import Closed, RaftError, Refused, plain_copy
 from ..._ffi.timeouts import Timeout
 from ..._model.background import spawn
 from ..._util.cancel_scope import shielded
 from .._common.batcher import ByName
 from .._common.errors import NotAcquired
-from .._common.part import Place, bounded
+from .._common.part import Place
 from .._common.releases import RELEASE_WAIT_S, Releases
 from .._common.retry import log_failure
-from .._common.upgrade import is_older_release
+from .._common.upgrade import OLDER_RELEASE
 from .schedule import Reservation, Schedule, permits_behind
 from .state import Limits
 
@@ -140,11 +139,11 @@ class _TooLate(Exception):
 class Waiters:
     """Reserves permits for a client's waiters. Concurrent reservations share one command."""
 
-    def __init__(self, place: Place, releases: Releases, abandoned: AbandonedBatches) -> None:
+    def __init__(self, place: Place, releases: Releases) -> None:
         self.place = place
         self._releases = releases
-        self._reserves = ByName(self._reserve, abandoned)
-        self._cancels = ByName(self._cancel, abandoned, beside=self._reserves)
+        self._reserves = ByName(self._reserve, place.caller.abandoned)
+        self._cancels = ByName(self._cancel, place.caller.abandoned, beside=self._reserves)
         self._queues: dict[tuple[str, int, asyncio.AbstractEventLoop], _WaitQueue] = {}
         self._pollers: WeakValueDictionary[tuple[str, asyncio.AbstractEventLoop], asyncio.Lock] = WeakValueDictionary()
         #: When the cluster last rejected a reservation because of its library format.
@@ -215,7 +214,7 @@ class Waiters:
             log_failure(f"cancelling a wait at the rate limiter {rule.name}", error, "its permits go unused")
 
     async def _reserve(self, rule: Rule, requests: list[tuple[int, float | None]]) -> list[Reservation]:
-        place = bounded(self.place, rule.limit)
+        place = self.place.within(rule.limit)
         return await place.call(Limits.reserve_permits, rule.name, rule.rate, rule.burst, requests)
 
     async def _cancel(self, queue: tuple[str, int], reservations: list[tuple[int, int]]) -> list[None]:
@@ -227,7 +226,7 @@ class Waiters:
 
         Returns False once the cluster accepts reservations, because they would overtake this waiter indefinitely.
         """
-        loop, place = asyncio.get_running_loop(), bounded(self.place, rule.limit)
+        loop, place = asyncio.get_running_loop(), self.place.within(rule.limit)
         turn = self._pollers.setdefault((rule.name, loop), asyncio.Lock())
         async with turn if deadline == math.inf else nullcontext():  # a timeout must not wait for the others
             while wait := await place.call(Limits.take, rule.name, rule.rate, rule.burst, count):
@@ -250,6 +249,6 @@ class Waiters:
 
     def _note_older_release(self, error: Refused) -> None:
         """Records that the cluster has no reservations yet. Raises the error if it has another cause."""
-        if not is_older_release(error):
+        if error.code != OLDER_RELEASE:
             raise error
         self._rejected_at = time.monotonic()

@@ -10,17 +10,14 @@ from functools import cached_property
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 
-from ..._errors import Refused
 from ..._ffi.durations import Duration
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, plain, refuse_async
 from .._common.typed import V
-from .._common.upgrade import is_older_release
 from .consumer import DEFAULT_LEASE_S, Consumer, Event, check_handler, has_ended, list_of, warn
 from .handles import JobInfo, Letter, Queue, QueueGroup
 from .jobs import Job, is_interruption
 from .messages import Counts, JobState
-from .state import Queues
 from .timer_handles import TimerInfo, Timers
 from .timers import MAX_PAGE_ITEMS
 
@@ -159,6 +156,8 @@ class BlockingQueueGroup(BlockingConsumer[QueueGroup[V], V]):
 class BlockingQueue(BlockingConsumer[Queue[V], V]):
     """The synchronous version of `Queue`: a job queue with at-least-once delivery."""
 
+    # ---- generated from `Queue` by tools/generate_blocking.py; do not edit -------------------------------------------
+
     def put(
         self,
         value: V,
@@ -169,19 +168,16 @@ class BlockingQueue(BlockingConsumer[Queue[V], V]):
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
     ) -> int:
-        """Adds a job to the queue like `Queue.put`, and returns its number."""
-        name, put = self._checker._name, self._checker._put_of(value, priority, delay, attempts, ttl, idempotency_key)
-        if not self._runner.is_busy:
-            if ttl is None and idempotency_key is None:
-                return self._runner.call("put()", "queues", Queues.put, name, *put.job)
-            try:
-                return self._runner.call("put()", "queues", Queues.put_jobs, name, [put])[0]
-            except Refused as error:
-                if not is_older_release(error):  # the async handle explains that one
-                    raise
-        return self._run("put()", lambda queue: queue._calls.put(name, put, queue._limit))
+        """Adds a job to the queue, and returns its number.
 
-    # ---- generated from `Queue` by tools/generate_blocking.py; do not edit -------------------------------------------
+        See `Queue.put` for details.
+        """
+        return self._run(
+            "put()",
+            lambda queue: queue.put(
+                value, priority=priority, delay=delay, attempts=attempts, ttl=ttl, idempotency_key=idempotency_key
+            ),
+        )
 
     def counts(self) -> Counts:
         """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`.

@@ -6,15 +6,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
-from ..._client.abandoned_batches import AbandonedBatches
 from ..._errors import RaftError
 from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import Timeout
 from .._common.batcher import ByName
-from .._common.part import Place, bounded
+from .._common.part import Place
 from .._common.releases import Releases
 from .._common.retry import log_failure
-from .._common.upgrade import after_upgrade
 from .._common.wait_queue import come_near
 from .messages import Batch, Delivery, Held, Put, Taken, Taker, slot_of
 from .state import Queues
@@ -48,13 +46,13 @@ class _Done(NamedTuple):
 class QueueCalls:
     """Sends the commands that enqueue, take, renew and complete jobs."""
 
-    def __init__(self, place: Place, releases: Releases, abandoned: AbandonedBatches) -> None:
+    def __init__(self, place: Place, releases: Releases) -> None:
         self.place = place
         self.releases = releases
-        self._puts = ByName(self._put, abandoned)
-        self._takes = ByName(self._take, abandoned, beside=self._puts)
-        self._dones = ByName(self._done, abandoned, beside=self._puts)
-        self._renewals = ByName(self._renew, abandoned)
+        self._puts = ByName(self._put, place.caller.abandoned)
+        self._takes = ByName(self._take, place.caller.abandoned, beside=self._puts)
+        self._dones = ByName(self._done, place.caller.abandoned, beside=self._puts)
+        self._renewals = ByName(self._renew, place.caller.abandoned)
         #: The answer of `Queues.listener` for a waiting slot, once one has arrived. It is the same for all slots.
         self._waiting: Answer | None = None
 
@@ -63,8 +61,7 @@ class QueueCalls:
 
     async def take(self, request: Request) -> Batch:
         if not request.is_simple:
-            call = self.place.call(Queues.take_from_queues, *request)
-            return await after_upgrade("taking a batch, or from several queues,", call)
+            return await self.place.call(Queues.take_from_queues, *request)
         (queue,), taker = request.queues, request.taker
         taken = await self._takes.of(queue).ask(taker)
         return Batch([] if taken is None else [Delivery(queue, taker.worker, taken)])
@@ -102,9 +99,9 @@ class QueueCalls:
         return await self._dones.of(queue).ask(_Done(job, limit))
 
     async def _put(self, at: tuple[str, Timeout], puts: list[Put]) -> list[int]:
-        queue, place = at[0], bounded(self.place, at[1])
+        queue, place = at[0], self.place.within(at[1])
         if any(put.ttl or put.idempotency_key for put in puts):
-            return await after_upgrade("a TTL or idempotency key for jobs", place.call(Queues.put_jobs, queue, puts))
+            return await place.call(Queues.put_jobs, queue, puts)
         if len(puts) == 1:
             return [await place.call(Queues.put, queue, *puts[0].job)]
         return await place.call(Queues.put_all, queue, [put.job for put in puts])
@@ -115,7 +112,7 @@ class QueueCalls:
         return await self.place.call(Queues.take_all, queue, takers)
 
     async def _renew(self, at: tuple[str, Timeout], jobs: list[tuple[Held, float]]) -> list[bool]:
-        queue, place = at[0], bounded(self.place, at[1])
+        queue, place = at[0], self.place.within(at[1])
         if len(jobs) == 1:
             return [await place.call(Queues.renew, queue, *jobs[0][0], jobs[0][1])]
         # A cluster in library format 1 rejects this command. The renewals are then sent one by one.

@@ -18,7 +18,6 @@ from ..._ffi.timeouts import DEFAULT, Timeout, seconds
 from ..._util.cancel_scope import CancelScope, finishes
 from .._common.errors import LeaseLost, QueueEmpty, unavailable
 from .._common.namespace import Namespace
-from .._common.part import bounded
 from .._common.releases import RELEASE_WAIT_S
 from .._common.renewal import MAX_LATE_GRANTS, clock
 from .._common.retry import MAX_BACKOFF_S, with_retries
@@ -155,7 +154,7 @@ class Consumer(Generic[V]):
             while jobs or waits:
                 is_answered = True
                 if not jobs:
-                    assigned = partial(self._calls.assigned, bounded(self._calls.place, self._limit), request, applied)
+                    assigned = partial(self._calls.assigned, self._calls.place.within(self._limit), request, applied)
                     called = asyncio.ensure_future(with_retries(assigned))
                     if await finishes(called, WAIT_S / 2) and (delivery := called.result()) is not None:
                         jobs = [self._job_of(delivery, length, sent)]  # its lease began after the last call

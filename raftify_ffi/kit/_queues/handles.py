@@ -10,9 +10,9 @@ from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from .._common.errors import WrongType
 from .._common.namespace import Namespace
-from .._common.part import Place, bounded
+from .._common.part import Place
 from .._common.typed import V, ValueCodec
-from .._common.upgrade import OLDER_RELEASE, after_upgrade
+from .._common.upgrade import OLDER_RELEASE
 from .._common.values import text_of, time_of, value_of
 from .calls import QueueCalls
 from .consumer import Consumer, list_of
@@ -80,7 +80,7 @@ class Queue(Consumer[V]):
 
     @property
     def _place(self) -> Place:
-        return bounded(self._calls.place, self._limit)
+        return self._calls.place.within(self._limit)
 
     async def put(
         self,
@@ -147,15 +147,14 @@ class Queue(Consumer[V]):
         found: list[JobInfo] = []
         has_more = True
         while has_more and len(found) < most:
-            call = self._place.call(Queues.job_page, self._name, state, after, page_size(most, found))
-            page, has_more = await after_upgrade("listing jobs by page", call)
+            page, has_more = await self._place.call(Queues.job_page, self._name, state, after, page_size(most, found))
             found += map(self._info_of, page)
             after = page[-1].number if page else after
         return found
 
     async def job(self, number: int) -> JobInfo | None:
         """Returns the job with this number, or None if it is done, removed or expired."""
-        found = await after_upgrade("job()", self._place.call(Queues.job_numbered, self._name, number))
+        found = await self._place.call(Queues.job_numbered, self._name, number)
         return None if found is None else self._info_of(found)
 
     async def dead_letters(self, *, after: int = 0, limit: int | None = MAX_PAGE_ITEMS) -> list[Letter]:
@@ -195,9 +194,7 @@ class Queue(Consumer[V]):
         chosen = [_state_of("purge()", state) for state in states or ("waiting", "delayed")]
         total, up_to = 0, None
         while True:
-            count, up_to = await after_upgrade(
-                "purge()", self._place.call(Queues.purge_jobs, self._name, chosen, up_to)
-            )
+            count, up_to = await self._place.call(Queues.purge_jobs, self._name, chosen, up_to)
             total += count
             if count < MAX_JOBS_PER_COMMAND:
                 return total
@@ -236,7 +233,7 @@ async def list_queues(
     place: Place, namespace: Namespace, prefix: str, after: str | None, limit: int | None
 ) -> list[QueueStats]:
     """Returns one page of the queues in a namespace."""
-    found = await by_name("listing queues", place, Queues.queue_page, namespace, prefix, after, limit)
+    found = await by_name(place, Queues.queue_page, namespace, prefix, after, limit)
     return [one._replace(name=namespace.local(one.name)) for one in found]
 
 

@@ -16,7 +16,6 @@ from ..._ffi.timeouts import Timeout
 from ..._model.background import CLOSED, spawn
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
-from .._common.part import bounded
 from .._common.releases import RELEASE_WAIT_S
 from .._common.renewal import DEADLINE_FRACTION, MIN_TTL_S, Renewal, clock
 from .._common.retry import log_failure
@@ -99,7 +98,7 @@ class Job(Generic[V]):
         """
         backoff = float(min(2 ** min(self.attempt, 32), _MAX_BACKOFF_S))
         delay = backoff if retry_in is None else time_of("retry_in", retry_in, may_be_0=True)
-        text, place = printable(text_of("fail()", reason)), bounded(self._calls.place, self._report_deadline())
+        text, place = printable(text_of("fail()", reason)), self._calls.place.within(self._report_deadline())
         return await self._settle(place.call(Queues.fail, self._queue, self.number, self.token, text, delay))
 
     async def renew(self, lease: Duration | None = None) -> bool:

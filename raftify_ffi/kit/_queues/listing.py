@@ -10,7 +10,6 @@ from ..._errors import InvalidArgument
 from ..._replicated.methods import Query
 from .._common.namespace import Namespace
 from .._common.part import Place
-from .._common.upgrade import after_upgrade
 from .._common.values import text_of
 from .messages import QueueStats
 from .timers import MAX_PAGE_ITEMS, Pending
@@ -30,7 +29,6 @@ def page_size(most: int, found: Sized) -> int:
 
 
 async def by_name(
-    feature: str,
     place: Place,
     query: Query[Any, [str | None, int, str], list[N]],
     namespace: Namespace,
@@ -43,7 +41,7 @@ async def by_name(
     cursor = None if after is None else namespace.stored(text_of("after", after))
     found: list[N] = []
     while size := page_size(most, found):
-        items = await after_upgrade(feature, place.call(query, cursor, size, start))
+        items = await place.call(query, cursor, size, start)
         found += items
         if len(items) < size:
             break

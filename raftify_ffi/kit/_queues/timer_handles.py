@@ -11,7 +11,7 @@ from ..._ffi.durations import Duration
 from ..._ffi.logs import raft_log
 from .._common.namespace import Namespace
 from .._common.part import Place
-from .._common.upgrade import OLDER_RELEASE, after_upgrade, is_older_release
+from .._common.upgrade import OLDER_RELEASE
 from .._common.values import text_of, time_of, value_of, written
 from .cron import text_of_times, times_of
 from .listing import by_name
@@ -136,8 +136,7 @@ class Timers:
         job = self._names.stored(queue), _data(name, value), priority, attempts
         name = self._names.stored(name)
         if zone is not None or overlap is not True:
-            call = self._place.call(Queues.schedule_timer, name, schedule, *job, zone, overlap)
-            return await after_upgrade("a timer with tz or overlap=False", call)
+            return await self._place.call(Queues.schedule_timer, name, schedule, *job, zone, overlap)
         if isinstance(schedule, Times):
             return await self._place.call(Queues.cron, name, schedule, *job)
         return await self._place.call(Queues.every, name, schedule, *job)
@@ -148,7 +147,7 @@ class Timers:
 
     async def get(self, name: str) -> TimerInfo | None:
         """Returns a timer with its value, or None if no timer of this name will fire again."""
-        found = await after_upgrade("timers.get()", self._place.call(Queues.timer_named, self._names.stored(name)))
+        found = await self._place.call(Queues.timer_named, self._names.stored(name))
         if found is None:
             return None
         (info,) = await self._infos_of([found[0]])
@@ -178,9 +177,7 @@ class Timers:
         return {self._names.local(timer.name): _shown(timer, self._names.local(timer.queue)) for timer in timers}
 
     async def _list(self, prefix: str = "", after: str | None = None, limit: int | None = None) -> list[Pending]:
-        return await by_name(
-            "listing timers by page", self._place, Queues.timer_page, self._names, prefix, after, limit
-        )
+        return await by_name(self._place, Queues.timer_page, self._names, prefix, after, limit)
 
     async def _infos_of(self, timers: list[Pending]) -> list[TimerInfo]:
         """Describes the timers, with estimates of when the periodic ones fire next."""
@@ -191,7 +188,7 @@ class Timers:
                 names = periodic[start : start + MAX_PAGE_ITEMS]
                 dates.update(zip(names, await self._place.call(Queues.estimated_firings, names), strict=True))
         except Refused as error:
-            if not is_older_release(error):
+            if error.code != OLDER_RELEASE:
                 raise
         return [self._info_of(timer, dates.get(timer.name)) for timer in timers]
 

@@ -14,22 +14,20 @@ import time
 from collections.abc import Coroutine, Sequence
 from functools import lru_cache
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 import msgspec
 
 from ..._client.abandoned_batches import AbandonedBatches
+from ..._client.caller import Caller
 from ..._errors import Refused
-from ..._ffi.timeouts import Timeout, milliseconds, seconds
+from ..._ffi.timeouts import Timeout, milliseconds
 from .._common.batcher import ByName
 from .format import NOT_PREPARED, Begin, Rows, joined, read_answers, read_command, with_header
 from .syntax import is_leader_only
-from .transactions import SqlTransaction, default_timeout
+from .transactions import SqlTransaction
 from .write_gate import WriteGate, remaining
-
-if TYPE_CHECKING:
-    from .transactions import Cluster
 
 _CHANGES: Final = re.compile(r"\s*(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
 #: Matches SQL that may return rows, or read the last row id or the number of changes. A comment could hide either.
@@ -43,7 +41,7 @@ _MAX_UNBATCHED: Final = 8192
 class _Sent(msgspec.Struct):
     """A command of one caller."""
 
-    cluster: Any
+    caller: Any
     data: bytes
     #: The number of its statements.
     count: int
@@ -64,29 +62,29 @@ class SqlCalls:
         self.gate = WriteGate()
 
     def run(
-        self, cluster: Cluster, texts: Sequence[str], command: bytes, timeout: Timeout
+        self, caller: Caller, texts: Sequence[str], command: bytes, timeout: Timeout
     ) -> Coroutine[Any, Any, Sequence[Rows]]:
         """Runs a command whose statements have these SQL texts, and returns the result of each."""
         if self._unbatched or not texts or not all(map(_may_share, texts)):
             self._unbatched = max(0, self._unbatched - 1)
-            return self._run_alone(cluster, command, len(texts), timeout)
+            return self._run_alone(caller, command, len(texts), timeout)
         together = self._shared.of(milliseconds(timeout))
-        return together.ask(_Sent(cluster, command, len(texts), timeout), len(command))
+        return together.ask(_Sent(caller, command, len(texts), timeout), len(command))
 
     async def _send(self, _: int, commands: list[_Sent]) -> Sequence[Sequence[Rows]]:
-        cluster, timeout = commands[0].cluster, commands[0].timeout
+        caller, timeout = commands[0].caller, commands[0].timeout
         if len(commands) == 1:
-            return [await self._run_alone(cluster, commands[0].data, commands[0].count, timeout)]
+            return [await self._run_alone(caller, commands[0].data, commands[0].count, timeout)]
         begun = time.monotonic()
         try:
-            answer = await self._propose(cluster, joined([(one.data, one.count) for one in commands]), timeout)
+            answer = await self._propose(caller, joined([(one.data, one.count) for one in commands]), timeout)
         except Refused as error:
             if str(error).startswith("database is locked"):
                 error.retryable = True  # so that every caller gets it
                 raise
             self._unbatched = self._after_failure
             self._after_failure = min(2 * self._after_failure, _MAX_UNBATCHED)
-            limit = seconds(timeout, default_timeout(cluster))
+            limit = caller.limit(timeout)
             for one in commands:
                 one.timeout = remaining(limit, begun)
             raise
@@ -97,10 +95,10 @@ class SqlCalls:
         left = iter(rows)
         return [list(islice(left, one.count)) for one in commands]
 
-    async def _run_alone(self, cluster: Cluster, command: bytes, count: int, timeout: Timeout) -> list[Rows]:
+    async def _run_alone(self, caller: Caller, command: bytes, count: int, timeout: Timeout) -> list[Rows]:
         begun = time.monotonic()
         try:
-            return read_answers(await self._propose(cluster, with_header(command, count), timeout), 1)
+            return read_answers(await self._propose(caller, with_header(command, count), timeout), 1)
         except Refused as error:
             needs_leader = False
             if isinstance(error.data, dict) and "statement" in error.data:
@@ -109,16 +107,16 @@ class SqlCalls:
                     needs_leader = is_leader_only(read_command(command)[error.data["statement"]][0])
             if error.code != NOT_PREPARED and not needs_leader:
                 raise
-        limit = remaining(seconds(timeout, default_timeout(cluster)), begun)
+        limit = remaining(caller.limit(timeout), begun)
         if needs_leader:
-            return await self._run_one_by_one(cluster, command, limit)
-        return await self._run_alone(cluster, command, count, limit)
+            return await self._run_one_by_one(caller, command, limit)
+        return await self._run_alone(caller, command, count, limit)
 
-    async def _run_one_by_one(self, cluster: Cluster, command: bytes, limit: float | None) -> list[Rows]:
+    async def _run_one_by_one(self, caller: Caller, command: bytes, limit: float | None) -> list[Rows]:
         """Runs a command as an interactive transaction, whose reads are not logged. `EXPLAIN` needs that."""
         begun = time.monotonic()
         results: list[Rows] = []
-        async with SqlTransaction(cluster, self.gate, Begin(), limit) as tx:
+        async with SqlTransaction(caller, self.gate, Begin(), limit) as tx:
             for sql, *rows in read_command(command):
                 try:
                     results.append(await tx.executemany(sql, rows, timeout=remaining(limit, begun)))
@@ -129,16 +127,16 @@ class SqlCalls:
             await tx.commit(timeout=remaining(limit, begun))
         return results
 
-    async def _propose(self, cluster: Cluster, command: bytes, timeout: Timeout) -> bytes:
+    async def _propose(self, caller: Caller, command: bytes, timeout: Timeout) -> bytes:
         gate = self.gate
-        if cluster._abandoned:  # not inside the gate, where the abandoned batch could be waiting for this one
-            timeout = await cluster._abandoned.wait(seconds(timeout, default_timeout(cluster)))
+        if caller.abandoned:  # not inside the gate, where the abandoned batch could be waiting for this one
+            timeout = await caller.abandoned.wait(caller.limit(timeout))
         if gate.wants_locking_writes:
-            return await SqlTransaction(cluster, gate, Begin(), timeout)._write(command)
+            return await SqlTransaction(caller, gate, Begin(), timeout)._write(command)
         if not gate.try_enter(False):
-            timeout = await gate.enter(False, seconds(timeout, default_timeout(cluster)))
+            timeout = await gate.enter(False, caller.limit(timeout))
         try:
-            return await cluster._propose_once(command, timeout, after_abandoned=False)
+            return await caller.propose(command, timeout, after_abandoned=False)
         finally:
             gate.leave()
 
@@ -147,10 +145,10 @@ class SqlCalls:
 _CALLS: Final[WeakKeyDictionary[Any, SqlCalls]] = WeakKeyDictionary()
 
 
-def calls_of(cluster: Cluster) -> SqlCalls:
+def calls_of(caller: Caller) -> SqlCalls:
     """Returns the `SqlCalls` that all `Database` objects of a node or client share."""
-    found = _CALLS.get(cluster)
-    return _CALLS.setdefault(cluster, SqlCalls(cluster._abandoned)) if found is None else found
+    found = _CALLS.get(caller)
+    return _CALLS.setdefault(caller, SqlCalls(caller.abandoned)) if found is None else found
 
 
 @lru_cache(maxsize=1024)

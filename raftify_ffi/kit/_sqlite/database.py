@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
-import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal, TypeVar
 
-from ..._client.blocking import BlockingClient
+from ..._client.blocking import BlockingClient, threads_of
 from ..._client.blocking_watch import BlockingWatch
-from ..._client.client import RaftServiceClient
-from ..._errors import InvalidArgument, InvalidConfig, Refused
-from ..._ffi.timeouts import DEFAULT, Timeout, seconds
+from ..._client.caller import Caller, Cluster, caller_of
+from ..._errors import InvalidArgument, InvalidConfig
+from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Plain
 from .calls import calls_of
 from .format import Begin, Parameters, Rows, read_rows, write_command, write_query, write_statement
 from .scripts import located_statements, naming_lines
-from .transactions import BlockingSqlTransaction, SqlTransaction, ask_stale, default_timeout
-
-if TYPE_CHECKING:
-    from ..._node.raft import Raft
+from .transactions import BlockingSqlTransaction, SqlTransaction
 
 Level = Literal["linearizable", "stale"]
 T = TypeVar("T")
@@ -38,11 +33,10 @@ class Database:
     error's `code` names the matching `sqlite3` exception, such as `sqlite3.IntegrityError`.
     """
 
-    def __init__(self, cluster: Raft[Any] | RaftServiceClient) -> None:
-        if isinstance(cluster, RaftServiceClient):
-            refuse_prefix(cluster._prefix)
-        self._cluster = cluster
-        self._calls = calls_of(cluster)
+    def __init__(self, cluster: Cluster | Caller) -> None:
+        self._caller = caller_of(cluster)
+        refuse_prefix(self._caller.prefix)
+        self._calls = calls_of(self._caller)
 
     async def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement on every node, in its own transaction. Returns its rows, `rowcount` and `lastrowid`.
@@ -50,12 +44,12 @@ class Database:
         If the leader is lost, the statement is retried, and still applied at most once.
         """
         data = write_statement(sql, parameters)
-        (rows,) = await self._calls.run(self._cluster, (sql,), data, timeout)
+        (rows,) = await self._calls.run(self._caller, (sql,), data, timeout)
         return rows
 
     async def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement once for each row of parameters, all in one transaction."""
-        (found,) = await self._calls.run(self._cluster, (sql,), write_command([(sql, rows)]), timeout)
+        (found,) = await self._calls.run(self._caller, (sql,), write_command([(sql, rows)]), timeout)
         return found
 
     async def transaction(self, statements: Iterable[Statement], *, timeout: Timeout = DEFAULT) -> list[Rows]:
@@ -64,7 +58,7 @@ class Database:
         Each statement is a SQL string, or a tuple of SQL and parameters. If one fails, all are rolled back.
         """
         taken = [_with_parameters(one) for one in _listed(statements)]
-        return list(await self._calls.run(self._cluster, [sql for sql, _ in taken], write_command(taken), timeout))
+        return list(await self._calls.run(self._caller, [sql for sql, _ in taken], write_command(taken), timeout))
 
     async def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
         """Runs a SQL script, such as a schema file, in one transaction."""
@@ -81,7 +75,7 @@ class Database:
             foreign_keys: Whether foreign keys are enforced. Turn them off to rebuild a table.
             timeout: The deadline for getting the write lock, and for the commit.
         """
-        return SqlTransaction(self._cluster, self._calls.gate, Begin(bool(foreign_keys)), timeout)
+        return SqlTransaction(self._caller, self._calls.gate, Begin(bool(foreign_keys)), timeout)
 
     async def query(
         self, sql: str, parameters: Parameters = (), *, level: Level = "linearizable", timeout: Timeout = DEFAULT
@@ -92,38 +86,19 @@ class Database:
         `level="stale"`, one node replies without contacting the others, so the rows may be out of date. A node then
         reads its own state, and a client asks a member that is in contact with a leader.
         """
-        limit = seconds(timeout, default_timeout(self._cluster))
-        asked = write_query(sql, parameters, limit)
+        asked = write_query(sql, parameters, self._caller.limit(timeout))
         if level == "linearizable":
-            return read_rows((await self._cluster._ask(asked, None, timeout)).data)
+            return read_rows((await self._caller.ask(asked, None, timeout)).data)
         if level != "stale":
             raise InvalidArgument(f'level={level!r}: the levels are "linearizable" and "stale"')
-        if isinstance(self._cluster, RaftServiceClient):
-            return read_rows(await ask_stale(self._cluster, asked, timeout))
-        return read_rows(await self._ask_here(self._cluster, asked, limit))
-
-    async def _ask_here(self, raft: Raft[Any], asked: bytes, limit: float | None) -> bytes:
-        """Runs a query on this node's store."""
-
-        async def ask() -> bytes:
-            try:
-                answer = raft.store.query(asked)
-                return await answer if inspect.isawaitable(answer) else answer  # type: ignore[no-any-return]
-            except Refused as error:
-                error.committed = False
-                raise
-
-        node = raft._node()
-        if asyncio.get_running_loop() is node.home:
-            return await ask()
-        return await node.bridge.at_home(ask(), limit)
+        return read_rows(await self._caller.ask_stale(asked, timeout))
 
     def watch(self, sql: str, parameters: Parameters = ()) -> AsyncIterator[Rows]:
         """Returns an async iterator that yields a query's current rows, and new ones whenever they change.
 
         It behaves like `Raft.watch`: `async for rows in db.watch("SELECT …"):`.
         """
-        return self._cluster._watch(RowsOf(write_query(sql, parameters, _WATCH_TIMEOUT_S)))
+        return self._caller.watch(RowsOf(write_query(sql, parameters, _WATCH_TIMEOUT_S)))
 
 
 def refuse_prefix(prefix: str) -> None:
@@ -160,10 +135,10 @@ class BlockingDatabase:
     """The synchronous version of `Database`. `SqliteStore.on(client)` returns it for a `BlockingClient`."""
 
     def __init__(self, client: BlockingClient) -> None:
-        self._client = client
+        self._threads = threads_of(client)
 
     def _run(self, what: str, work: Callable[[Database], Awaitable[T]]) -> T:
-        return self._client._run(what, lambda client: work(Database(client)))
+        return self._threads.run(what, lambda client: work(Database(client)))
 
     def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement once for each row of parameters, all in one transaction."""
@@ -178,13 +153,13 @@ class BlockingDatabase:
     def begin(self, *, foreign_keys: bool = True, timeout: Timeout = DEFAULT) -> BlockingSqlTransaction:
         """Begins an interactive transaction: `with db.begin() as tx:`."""
         return BlockingSqlTransaction(
-            self._client, lambda client: Database(client).begin(foreign_keys=foreign_keys, timeout=timeout)
+            self._threads, lambda client: Database(client).begin(foreign_keys=foreign_keys, timeout=timeout)
         )
 
     def watch(self, sql: str, parameters: Parameters = ()) -> BlockingWatch[Rows]:
         """Returns an iterator that yields a query's current rows, and new ones whenever they change."""
         question = RowsOf(write_query(sql, parameters, _WATCH_TIMEOUT_S))
-        return BlockingWatch(self._client._run, lambda client: client._watch(question))
+        return BlockingWatch(self._threads.run, lambda client: caller_of(client).watch(question))
 
     # ---- generated from `Database` by tools/generate_blocking.py; do not edit ----------------------------------------
 

@@ -15,15 +15,15 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from typing import Final, TypeVar
 
-from ..._client.blocking import _refuse_green_threads
+from ..._client.caller import caller_of
 from ..._client.client import RaftServiceClient
-from ..._client.loop_thread import LoopThread
+from ..._client.loop_thread import ProcessThreads
 from ..._errors import Refused
 from ..._model.reentrancy import refuse_inside_store
 from ..._model.tls import TlsConfig
@@ -88,7 +88,8 @@ class Session:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self._client = RaftServiceClient(*settings.addrs, tls=settings.tls)
-        self.db = Database(self._client)
+        self._caller = caller_of(self._client)
+        self.db = Database(self._caller)
         self.in_transaction = settings.starts_in_transaction
         self.last_row_id = 0
         #: The number of rows that the latest DML changed, and whether it ran in the open transaction.
@@ -173,14 +174,14 @@ class Session:
         id, read_index = self._snapshot or (os.urandom(ID_BYTES), None)
         known_index = 0
         if self.in_transaction and read_index is None:
-            known_index = (await self._client._ask(write_query("SELECT 1", (), timeout), None, timeout)).index
+            known_index = (await self._caller.ask(write_query("SELECT 1", (), timeout), None, timeout)).index
         query = write_session_query(id, sql, parameters, timeout, self.in_transaction, read_index, known_index)
         try:
-            answer = await self._client._ask(query, None, timeout)
+            answer = await self._caller.ask(query, None, timeout)
         except asyncio.CancelledError:
             if read_index is not None:  # a node rejects later queries with a cancelled id
                 self._snapshot = os.urandom(ID_BYTES), read_index
-            await cancel_sql(self._client, id)
+            await cancel_sql(self._caller, id)
             raise
         except Refused as error:
             if not str(error).startswith(NO_QUERY):
@@ -198,13 +199,13 @@ class Session:
     async def _end_snapshot(self) -> None:
         snapshot, self._snapshot = self._snapshot, None
         if snapshot is not None:
-            await cancel_sql(self._client, snapshot[0])
+            await cancel_sql(self._caller, snapshot[0])
 
     async def _locked(self) -> SqlTransaction:
         if self._tx is None:
             flags, timeout = self.settings.flags, max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
             options = Begin("foreign_keys" in flags, self.last_row_id, self._snapshot and self._snapshot[1])
-            tx = await SqlTransaction(self._client, calls_of(self._client).gate, options, timeout)
+            tx = await SqlTransaction(self._caller, calls_of(self._caller).gate, options, timeout)
             pending = [f"PRAGMA {name} = ON" for name in sorted(flags.intersection(SETTING_PRAGMAS))]
             pending += [f"SAVEPOINT {quoted(name)}" for name in self._savepoints]
             self._tx, self.in_transaction = tx, True
@@ -301,41 +302,27 @@ class BlockingSession:
     """
 
     def __init__(self, settings: Settings) -> None:
-        self._settings = settings
-        self._by_pid: dict[int, tuple[Session, LoopThread[Session]]] = {}
-        weakref.finalize(self, _end, self._by_pid).atexit = False
-
-    def _here(self) -> tuple[Session, LoopThread[Session]]:
-        if os.getpid() not in self._by_pid:
-            _refuse_green_threads()
-            session = Session(self._settings)
-            self._by_pid.setdefault(os.getpid(), (session, LoopThread(session)))
-        return self._by_pid[os.getpid()]
+        self._threads = ProcessThreads(partial(Session, settings))
 
     @property
     def session(self) -> Session:
-        return self._here()[0]
+        return self._threads.here().subject
 
     def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
         refuse_inside_store("an SQL connection")
-        return self._here()[1].call(work)
+        return self._threads.here().call(work)
 
     async def call_async(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Like `call`, for any event loop. A pooled connection may outlive the loop that opened it."""
-        session, thread = self._here()
+        thread = self._threads.here()
 
         async def run() -> T:
-            return await work(session)
+            return await work(thread.subject)
 
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(run(), thread._started()))
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(run(), thread.started_loop()))
 
     def close(self, *, wait: bool = True) -> None:
-        _, thread = self._here()
+        thread = self._threads.here()
         thread.end()
         if wait:
             thread.join()
-
-
-def _end(by_pid: dict[int, tuple[Session, LoopThread[Session]]]) -> None:
-    for _, thread in list(by_pid.values()):
-        thread.end()

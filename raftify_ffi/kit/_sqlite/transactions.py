@@ -11,15 +11,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import random
 import time
 from collections.abc import Awaitable, Callable, Generator, Iterable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
+from ..._client.caller import Caller, caller_of
 from ..._client.client import RaftServiceClient
+from ..._client.client_threads import ClientThreads
 from ..._errors import Closed, InvalidArgument, RaftError, RaftTimeout, Refused
-from ..._ffi.event_queue import Answer
-from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds, seconds
+from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from ..._util.cancel_scope import within_seconds
 from .format import (
     CANCEL_PREFIX,
@@ -37,12 +37,6 @@ from .limits import HEARTBEAT_INTERVAL_S
 from .scripts import located_statements, naming_lines
 from .write_gate import WriteGate, remaining
 
-if TYPE_CHECKING:
-    from ..._client.blocking import BlockingClient
-    from ..._node.raft import Raft
-
-    Cluster = Raft[Any] | RaftServiceClient
-
 T = TypeVar("T")
 
 #: How long to try to tell the leader about a rollback. Otherwise the missing heartbeats end the transaction.
@@ -50,32 +44,19 @@ _ROLLBACK_TIMEOUT_S: Final = 2.0
 _LOGGED_ACTIONS: Final = (Action.COMMIT, Action.WRITE)
 
 
-def default_timeout(cluster: Cluster) -> float:
-    """Returns the default deadline of a call, in seconds."""
-    return cluster._timeout if isinstance(cluster, RaftServiceClient) else cluster.config.request_timeout
-
-
-async def ask_stale(cluster: Cluster, query: bytes, timeout: Timeout) -> bytes:
-    """Sends a query that includes a random previous answer. A node then answers it without asking the leader."""
-    return (await cluster._ask(query, Answer(b"", 0, random.getrandbits(64)), timeout)).data
-
-
-async def cancel_sql(cluster: Cluster, id: bytes) -> None:
+async def cancel_sql(caller: Caller, id: bytes) -> None:
     """Tries to stop the SQL with this id, on the node that answers this client's queries."""
     with contextlib.suppress(RaftError):
-        await ask_stale(cluster, CANCEL_PREFIX + id, _ROLLBACK_TIMEOUT_S)
+        await caller.ask_stale(CANCEL_PREFIX + id, _ROLLBACK_TIMEOUT_S)
 
 
-async def _cancel_on_leader(cluster: Cluster, id: bytes) -> None:
+async def _cancel_on_leader(caller: Caller, id: bytes) -> None:
     """Tries to stop a transaction's running statement. A request would wait for it, so this sends a query."""
-    await cancel_sql(cluster, id)  # the leader's own address may be unreachable from here
-    if isinstance(cluster, RaftServiceClient):
-        status, tls = await cluster.status(), cluster._tls
-    else:
-        status, tls = cluster.status, cluster.config.tls
+    await cancel_sql(caller, id)  # the leader's own address may be unreachable from here
+    status = await caller.status()
     peer = status.peers.get(status.leader_id or 0)
-    async with RaftServiceClient.connect(status.addr if peer is None else peer.addr, tls=tls) as leader:
-        await cancel_sql(leader, id)
+    async with RaftServiceClient.connect(status.addr if peer is None else peer.addr, tls=caller.tls) as leader:
+        await cancel_sql(caller_of(leader), id)
 
 
 class SqlTransaction:
@@ -85,9 +66,9 @@ class SqlTransaction:
     call `commit` or `rollback` yourself.
     """
 
-    def __init__(self, cluster: Cluster, gate: WriteGate, options: Begin, timeout: Timeout) -> None:
+    def __init__(self, caller: Caller, gate: WriteGate, options: Begin, timeout: Timeout) -> None:
         milliseconds(timeout)
-        self._cluster = cluster
+        self._caller = caller
         self._gate = gate
         self._options = options
         self._timeout = timeout
@@ -120,10 +101,10 @@ class SqlTransaction:
         return self
 
     async def _begin(self) -> None:
-        limit = seconds(self._timeout, default_timeout(self._cluster))
+        limit = self._caller.limit(self._timeout)
         try:
-            if self._cluster._abandoned and self._id in self._gate.transactions:  # a single write has waited already
-                limit = await self._cluster._abandoned.wait(limit)
+            if self._caller.abandoned and self._id in self._gate.transactions:  # a single write has waited already
+                limit = await self._caller.abandoned.wait(limit)
             limit = await self._gate.enter(True, limit)
             self._active = self._is_admitted = True
             await self._send(Action.BEGIN, b"", limit)
@@ -140,13 +121,13 @@ class SqlTransaction:
 
     async def _write(self, command: bytes) -> bytes:
         """Waits for the write lock, and then runs a command as its own transaction."""
-        limit, started = seconds(self._timeout, default_timeout(self._cluster)), time.monotonic()
+        limit, started = self._caller.limit(self._timeout), time.monotonic()
         try:
             await self._begin()
         except Refused as error:
             if error.code != "sqlite3.NotSupportedError":
                 raise
-            return await self._cluster._propose_once(command, remaining(limit, started))  # format 1 has no lock
+            return await self._caller.propose(command, remaining(limit, started))  # format 1 has no lock
         try:
             return await self._send(Action.WRITE, command, remaining(limit, started))
         finally:
@@ -157,7 +138,9 @@ class SqlTransaction:
         while True:
             await asyncio.sleep(HEARTBEAT_INTERVAL_S)
             try:
-                await self._cluster.propose(write_request(self._id, 0, Action.HEARTBEAT), timeout=_ROLLBACK_TIMEOUT_S)
+                await self._caller.propose(
+                    write_request(self._id, 0, Action.HEARTBEAT), _ROLLBACK_TIMEOUT_S, once=False
+                )
             except (Refused, Closed):
                 return
             except RaftError:
@@ -218,7 +201,7 @@ class SqlTransaction:
         try:
             if is_running:
                 with contextlib.suppress(RaftError, asyncio.TimeoutError):
-                    await within_seconds(_ROLLBACK_TIMEOUT_S, _cancel_on_leader(self._cluster, self._id))
+                    await within_seconds(_ROLLBACK_TIMEOUT_S, _cancel_on_leader(self._caller, self._id))
             with contextlib.suppress(RaftError):
                 await self._propose(Action.ROLLBACK, write_request(self._id, 0, Action.ROLLBACK), _ROLLBACK_TIMEOUT_S)
         finally:
@@ -226,16 +209,16 @@ class SqlTransaction:
 
     async def _propose(self, action: Action, request: bytes, timeout: Timeout) -> bytes:
         """Sends a request. If the outcome of one outside the session is unknown, the session retries it."""
-        cluster = self._cluster
+        caller = self._caller
         if action not in _LOGGED_ACTIONS:
-            limit, started = seconds(timeout, default_timeout(cluster)), time.monotonic()
+            limit, started = caller.limit(timeout), time.monotonic()
             try:
-                return await cluster.propose(request, timeout=timeout)
+                return await caller.propose(request, timeout, once=False)
             except RaftError as error:
                 if error.committed is not None or isinstance(error, RaftTimeout):
                     raise
             timeout = remaining(limit, started)
-        return await cluster._propose_once(request, timeout, after_abandoned=False)
+        return await caller.propose(request, timeout, after_abandoned=False)
 
     async def _send(self, action: Action, command: bytes, timeout: Timeout) -> bytes:
         milliseconds(timeout)
@@ -268,12 +251,12 @@ class SqlTransaction:
 class BlockingSqlTransaction:
     """The synchronous version of `SqlTransaction`. `BlockingDatabase.begin` returns it."""
 
-    def __init__(self, client: BlockingClient, begin: Callable[[RaftServiceClient], SqlTransaction]) -> None:
-        self._client = client
-        self._tx = client._run("begin()", lambda inner: begin(inner).__aenter__())
+    def __init__(self, threads: ClientThreads, begin: Callable[[RaftServiceClient], SqlTransaction]) -> None:
+        self._threads = threads
+        self._tx = threads.run("begin()", lambda inner: begin(inner).__aenter__())
 
     def _run(self, what: str, work: Callable[[SqlTransaction], Awaitable[T]]) -> T:
-        return self._client._run(what, lambda _: work(self._tx))
+        return self._threads.run(what, lambda _: work(self._tx))
 
     @property
     def active(self) -> bool:

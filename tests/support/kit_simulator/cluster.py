@@ -26,7 +26,7 @@ from raftify_ffi._util.cancel_scope import CancelScope
 from raftify_ffi.kit import SharedState
 
 from .loop import Process
-from .network import Link
+from .network import Link, SimulatedCaller
 from .quota import is_accepted
 
 #: The wall clock at loop time 0.
@@ -81,7 +81,7 @@ class Node(Process):
         self.methods = self.machine.methods()
         self.elected = asyncio.Event()
         self.leading: CancelScope | None = None
-        self.spawn(keep_time(self, self.machine))
+        self.spawn(keep_time(self, SimulatedCaller(self.link), self.machine))
 
     def is_finished(self) -> bool:
         return self.cluster.is_finished
@@ -97,14 +97,6 @@ class Node(Process):
         except BaseException as error:
             if scope.ends(type(error)):
                 raise LeadershipLost("deposed") from None
-            raise
-
-    async def _propose_once(self, data: bytes, timeout: object) -> bytes:
-        reply = self.link.put(data, 5000)
-        try:
-            return await reply
-        except asyncio.CancelledError:
-            self.link.give_up(reply)
             raise
 
     def restore_from(self, source: Node) -> None:

@@ -10,14 +10,15 @@ from raftify_ffi import (
     Overloaded,
     PermissionDenied,
     QuotaExceeded,
-    RaftServiceClient,
     RaftTimeout,
     Refused,
     ResultLost,
     SessionExpired,
 )
+from raftify_ffi._client.remote_caller import RemoteCaller
 from raftify_ffi._ffi.event_queue import Answer
-from raftify_ffi._ffi.timeouts import seconds, span
+from raftify_ffi._ffi.timeouts import DEFAULT, span
+from raftify_ffi._model.status import LibraryFormat, Role, Status
 
 #: How often a request tries again while the cluster is unreachable.
 RETRY_S = 0.1
@@ -173,15 +174,25 @@ class Link:
             self.cluster.watch(request.data, answer, request.reply, lambda: self._answer(request, known))
 
 
-class SimulatedClient(RaftServiceClient):
-    """The real client, with a `Link` in place of the native library."""
+class SimulatedCaller(RemoteCaller):
+    """The calls of a real client, with a `Link` in place of the native library."""
+
+    default_timeout = DEFAULT_TIMEOUT_S
 
     def __init__(self, link: Link) -> None:
-        super().__init__("simulated:1")
+        super().__init__()
         self.link = link
 
-    async def _outbox(self, what, *, once=False):
+    def outbox(self, once):
         return self.link
 
-    async def _ask(self, query, known, timeout):
-        return await self.link.ask(query, known, seconds(timeout, DEFAULT_TIMEOUT_S))
+    async def open_outbox(self, once, timeout):
+        return self.link, timeout
+
+    def ask(self, query, known, timeout):
+        return self.link.ask(query, known, self.limit(timeout))
+
+    async def status(self, timeout=DEFAULT):
+        cluster = self.link.cluster
+        leader_id = None if cluster.leader is None else cluster.leader.node_id
+        return Status(2, "simulated:2", Role.FOLLOWER, cluster.term, leader_id, format=LibraryFormat(cluster.format))

@@ -15,9 +15,6 @@ from .world import Client
 class _Runner:
     """Takes the place of the kit's `Runner`, which would start an event loop of its own."""
 
-    #: Makes the handles send every call through `run`.
-    is_busy = True
-
     def __init__(self, shared: kit.Shared) -> None:
         self.checker = shared
         self.requests: SimpleQueue = SimpleQueue()

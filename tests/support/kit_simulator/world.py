@@ -12,7 +12,7 @@ from raftify_ffi import InvalidArgument, RaftError, Refused, kit
 
 from .cluster import Cluster
 from .loop import Process, VirtualLoop
-from .network import RETRY_S, Link, SimulatedClient
+from .network import RETRY_S, Link, SimulatedCaller
 from .profile import Profile
 
 #: The time within which a cancelled call must end: it may wait one second each for a few releases.
@@ -25,7 +25,7 @@ class Client(Process):
     def __init__(self, world: World, name: str) -> None:
         super().__init__(world.loop, name)
         self.link = Link(world.cluster, self)
-        self.shared = kit.on(SimulatedClient(self.link))
+        self.shared = kit.on(SimulatedCaller(self.link))
         self.is_killed = False
         #: The calls that the simulator may cancel.
         self.calls: list[asyncio.Task] = []

@@ -1,0 +1,194 @@
+"""`Caller`: the interface to a cluster for everything above the log, such as typed calls, the kit and SQL.
+
+A node implements it in `_node/caller.py`, and a client in `client_caller.py`. Each provides a transport, and a way to
+find the class name and version under which a command is sent. The rest is shared.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable
+from typing import Any, Protocol, TypeVar
+
+from .._bridge.proposals import Outbox
+from .._errors import InvalidArgument, Refused
+from .._ffi.event_queue import Answer
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._model.reentrancy import inside_store, refuse_inside_store
+from .._model.status import Status
+from .._model.tls import TlsConfig
+from .._model.watch import Question, Watch, answer_to
+from .._replicated.calls import Path
+from .._replicated.methods import Method, Query
+from .abandoned_batches import AbandonedBatches
+from .routes import Route, Routes
+
+T = TypeVar("T")
+
+
+class Caller(ABC):
+    """Sends commands and queries to one cluster. Its methods may be called on any event loop."""
+
+    #: The namespace of the kit's names, or "" for none.
+    prefix = ""
+
+    def __init__(self, routes: Routes, tls: TlsConfig | None) -> None:
+        self._routes = routes
+        #: The certificates for further connections to the cluster.
+        self.tls = tls
+        self.abandoned = AbandonedBatches()
+
+    # ---- the transport -----------------------------------------------------------------------------------------------
+
+    @property
+    @abstractmethod
+    def default_timeout(self) -> float:
+        """The default deadline of a call, in seconds."""
+
+    @abstractmethod
+    def outbox(self, once: bool) -> Outbox | None:
+        """Returns the running event loop's outbox if it is ready. With `once`, it is the one for the session."""
+
+    @abstractmethod
+    async def open_outbox(self, once: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
+        """Prepares that outbox, and returns it with the remaining timeout. Raises if no command can be sent."""
+
+    @abstractmethod
+    def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
+        """Runs a linearizable query. With `known`, it waits for a different answer instead."""
+
+    @abstractmethod
+    async def status(self, timeout: Timeout = DEFAULT) -> Status:
+        """Returns the status of one node, which includes the leader and the active library format."""
+
+    # ---- commands and queries as bytes -------------------------------------------------------------------------------
+
+    def limit(self, timeout: Timeout) -> float | None:
+        """Returns the deadline of a call in seconds, or None for no limit."""
+        return seconds(timeout, self.default_timeout)
+
+    async def propose(self, data: bytes, timeout: Timeout, once: bool = True, *, after_abandoned: bool = True) -> bytes:
+        """Replicates a command, and returns its result.
+
+        With `once`, the command goes through the session: it is retried until its outcome is known, and is applied at
+        most once. It then also waits for the abandoned batches, unless `after_abandoned` is False.
+        """
+        if inside_store():
+            refuse_inside_store("call()" if once else "propose()")
+        if self.abandoned and once and after_abandoned:
+            timeout = await self.abandoned.wait(self.limit(timeout))
+        if (outbox := self.outbox(once)) is None:
+            outbox, timeout = await self.open_outbox(once, timeout)
+        future = outbox.put(data, DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout))
+        try:
+            return await future
+        except asyncio.CancelledError:
+            outbox.give_up(future)
+            raise
+
+    async def ask_stale(self, query: bytes, timeout: Timeout) -> bytes:
+        """Runs a query on one node, which does not contact the others."""
+        # A node replies immediately if its answer differs from the known one.
+        return (await self.ask(query, Answer(b"", 0, random.getrandbits(64)), timeout)).data
+
+    async def answer(self, question: Question[T], timeout: Timeout) -> T:
+        """Runs a query, and returns its decoded result."""
+        return question.read((await answer_to(self.ask, question, None, self.limit(timeout))).data)
+
+    def watch(self, question: Question[T]) -> Watch[T]:
+        return Watch(self.ask, question, self.default_timeout)
+
+    # ---- typed calls -------------------------------------------------------------------------------------------------
+
+    async def call(
+        self,
+        method: Method[Any, Any, T],
+        arguments: tuple[Any, ...],
+        named: dict[str, Any],
+        timeout: Timeout = DEFAULT,
+        path: Path | None = None,
+        once: bool = True,
+    ) -> T:
+        """Calls a command or query of the cluster's `Replicated` class, or of the part that `path` selects.
+
+        A command takes the route of its previous call. It is sent again only after a refusal that proves that it did
+        not run.
+        """
+        try:
+            route: Route | None = self._routes.get(method if path is None else (method, path.data))
+        except TypeError:
+            route = None  # unhashable, such as the result of calling the method by mistake
+        if route is None:
+            if isinstance(method, Query):
+                result: T = await self._query(method, arguments, named, timeout, path)
+                return result
+            route, timeout = await self._first_route(method, path, timeout)
+        begun, left = time.monotonic(), timeout
+        learned: set[str] = set()
+        while True:
+            try:
+                data = route.prefix + route.write(arguments, named) + route.suffix
+            except InvalidArgument as error:
+                route = self._route_after_invalid_arguments(route, error, learned)
+                continue
+            try:
+                return route.result(await self.propose(data, left, once))  # type: ignore[no-any-return]
+            except Refused as refusal:
+                route = await self._route_after_refusal(route, refusal, self._left(timeout, begun), learned)
+                if route is None:
+                    raise
+            left = self._left(timeout, begun)
+
+    def _left(self, timeout: Timeout, begun: float) -> float | None:
+        limit = self.limit(timeout)
+        return None if limit is None else max(0.0, begun + limit - time.monotonic())
+
+    @abstractmethod
+    async def _query(
+        self,
+        method: Query[Any, Any, T],
+        arguments: tuple[Any, ...],
+        named: dict[str, Any],
+        timeout: Timeout,
+        path: Path | None,
+    ) -> T:
+        """Calls a query."""
+
+    @abstractmethod
+    async def _first_route(
+        self, method: Method[Any, Any, Any], path: Path | None, timeout: Timeout
+    ) -> tuple[Route, Timeout]:
+        """Chooses and keeps a command's route. Returns it with the remaining timeout."""
+
+    @abstractmethod
+    def _route_after_invalid_arguments(self, route: Route, error: InvalidArgument, learned: set[str]) -> Route:
+        """Returns a route that may accept the arguments, or raises the error for the application."""
+
+    @abstractmethod
+    async def _route_after_refusal(
+        self, route: Route, refusal: Refused, limit: float | None, learned: set[str]
+    ) -> Route | None:
+        """Returns the route for another attempt, or None if the refusal is final. `learned` records what the cluster
+        has reported during this call."""
+
+    def _keep(self, route: Route) -> Route:
+        """Makes this the route of later calls."""
+        self._routes.keep(
+            route.method if route.path is None else (route.method, route.suffix), route, len(route.suffix)
+        )
+        return route
+
+
+class Cluster(Protocol):
+    """A node or an async client."""
+
+    @property
+    def _caller(self) -> Caller: ...
+
+
+def caller_of(cluster: Cluster | Caller) -> Caller:
+    """Returns the `Caller` of a node or client. It is not a public attribute, because applications must not use it."""
+    return cluster if isinstance(cluster, Caller) else cluster._caller

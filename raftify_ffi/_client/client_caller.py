@@ -1,0 +1,115 @@
+"""`ClientCaller`: the `Caller` of a `RaftServiceClient`. It owns the client's connection."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import weakref
+from collections.abc import Awaitable
+from typing import Any, Final
+
+from .._bridge.proposals import Outbox
+from .._errors import Closed, ConnectionFailed, RaftError, RaftTimeout
+from .._ffi.event_queue import Answer, query_arguments
+from .._ffi.library import lib
+from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, span
+from .._model.reentrancy import refuse_inside_store
+from .._model.status import Status
+from .._model.url import ClusterUrl
+from .connection import Connection
+from .remote_caller import RemoteCaller
+
+#: The library's default deadline for a client's calls, in seconds.
+_DEFAULT_TIMEOUT_S: Final = 5.0
+
+
+class ClientCaller(RemoteCaller):
+    """Calls a cluster through the engine's client. It connects on demand, and disconnects when it is dropped."""
+
+    def __init__(self, url: ClusterUrl, session: bool) -> None:
+        super().__init__(url.tls)
+        self.addrs, self.prefix = url.addrs, url.prefix
+        #: Whether plain proposals use the session too.
+        self.session = session
+        self._timeout = url.timeout or _DEFAULT_TIMEOUT_S
+        self._connection: Connection | None = None
+        self._close_was_called = False
+
+    @property
+    def default_timeout(self) -> float:
+        return self._timeout
+
+    @property
+    def is_closed(self) -> bool:
+        return self._close_was_called or (self._connection is not None and self._connection.closed)
+
+    def open(self) -> Connection:
+        """Returns the connection. The first call creates it on the running event loop."""
+        if self.is_closed:
+            raise Closed("the client is closed")
+        if self._connection is None:
+            tls = {} if self.tls is None else self.tls.settings()
+            self._connection = Connection(
+                ",".join(self.addrs), {**tls, "session": self.session, "request_timeout": self._timeout}
+            )
+            weakref.finalize(self, self._connection.free).atexit = False
+        return self._connection
+
+    async def close(self) -> None:
+        self._close_was_called = True
+        connection = self._connection
+        if connection is None or connection.bridge.home_is_gone():
+            return
+        connection.bridge.check()
+        await connection.close()
+
+    async def _checked_connection(self) -> Connection:
+        """Returns the connection for a call, or raises if the call is not possible."""
+        if self._connection is not None:
+            self._connection.bridge.check()
+        try:
+            return self.open()
+        except Closed:
+            await asyncio.sleep(0)  # let other tasks run before raising
+            raise
+
+    def outbox(self, once: bool) -> Outbox | None:
+        connection = self._connection
+        if connection is None or self._close_was_called:
+            return None
+        return (connection.once_outboxes if once else connection.outboxes).here()
+
+    async def open_outbox(self, once: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
+        return (await self._checked_connection()).outbox(self._timeout, once=once), timeout
+
+    async def request(self, what: str, function: Any, *arguments: Any) -> Any:
+        """Sends one request to the engine and returns its reply. The last of `arguments` is the deadline in
+        milliseconds.
+        """
+        refuse_inside_store(what)
+        connection = await self._checked_connection()
+        pointer = connection.pointer
+        assert pointer is not None
+
+        def submit(token: int) -> None:
+            pointer.call(function, token, *arguments)
+
+        def withdraw(token: int) -> None:
+            with contextlib.suppress(RaftError):  # the client was closed, which also ends the call
+                pointer.call(lib.raftify_client_withdraw, token)
+
+        return await connection.bridge.request(submit, span(arguments[-1], self._timeout), withdraw)
+
+    def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
+        return self.request("query()", lib.raftify_client_query, *query_arguments(query, known), milliseconds(timeout))
+
+    async def status(self, timeout: Timeout = DEFAULT) -> Status:
+        try:
+            return Status.from_json(await self.request("status()", lib.raftify_client_status, milliseconds(timeout)))
+        except (RaftTimeout, ConnectionFailed) as error:
+            if type(error) in (RaftTimeout, ConnectionFailed):  # not subclasses, such as for a bad certificate
+                error.args = (
+                    f"{error}; for a status request, the client only contacts the addresses that it was created with "
+                    f"({', '.join(self.addrs)}), so add more addresses if any member will do",
+                )
+            raise

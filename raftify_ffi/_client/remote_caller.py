@@ -1,0 +1,137 @@
+"""`RemoteCaller`: typed calls from a process that has no copy of the state.
+
+It guesses the cluster's class and version from its own code, and corrects the guess when a call is refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final, TypeVar
+
+from msgspec import msgpack
+
+from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
+from .._ffi.timeouts import Timeout
+from .._model.tls import TlsConfig
+from .._model.watch import Plain
+from .._replicated.calls import Path, check_method, owner_of, with_active_version
+from .._replicated.description import Description, describe_method
+from .._replicated.methods import Command, Method, Query
+from .._replicated.query_calls import late_query, question_of
+from .._replicated.replicated import LIBRARY, Interface, interface_of, layout_of, signature_of, versions_of
+from .caller import Caller
+from .routes import Route, Routes, call_prefix, guessed_route, root_route
+
+T = TypeVar("T")
+
+#: The delay before a retry while the cluster is being bootstrapped.
+_RETRY_DELAY_S: Final = 0.05
+#: The error codes for a call that names the wrong class or version.
+_WRONG_CLASS_CODES: Final = ("raftify.wrong_call", "raftify.version")
+
+
+class RemoteCaller(Caller):
+    """A `Caller` outside the cluster. Subclasses provide the transport."""
+
+    def __init__(self, tls: TlsConfig | None = None) -> None:
+        super().__init__(Routes(), tls)
+        #: The last known active version of each `Replicated` class, by name.
+        self.versions: dict[str, int] = {}
+
+    async def _query(
+        self,
+        method: Query[Any, Any, T],
+        arguments: tuple[Any, ...],
+        named: dict[str, Any],
+        timeout: Timeout,
+        path: Path | None,
+    ) -> T:
+        try:
+            result: T = await self.answer(question_of(method, arguments, named, self.versions, path), timeout)
+        except RaftTimeout as error:
+            raise late_query(error, method) from None
+        return result
+
+    async def _first_route(
+        self, method: Method[Any, Any, Any], path: Path | None, timeout: Timeout
+    ) -> tuple[Route, Timeout]:
+        if path is None:
+            check_method(method, "Accounts.")
+        else:
+            owner_of(method)
+        if not isinstance(method, Command):
+            raise InvalidArgument(f"{method!r}: a client can only call @command or @query methods")
+        signature = signature_of(method)  # raises for a method outside of a class
+        owner = owner_of(method)
+        if path is not None:
+            # A part's command only gains optional arguments unless it changes its name, so any version since its first
+            # one will do.
+            version = layout_of(owner).since.get(method.name, 1)
+            return self._keep(guessed_route(method, signature, owner.__raftify__.name, version, path)), timeout
+        newest = interface_of(owner)
+        known = versions_of(owner).get(self.versions.get(newest.name, newest.version), newest)
+        # The cluster may have been upgraded since it last replied. If not, it reports which version is active.
+        return self._keep(root_route(method, known if method.name in known.commands else newest)), timeout
+
+    def _route_after_invalid_arguments(self, route: Route, error: InvalidArgument, learned: set[str]) -> Route:
+        if route.interface is None:
+            raise error
+        newest = interface_of(owner_of(route.method))
+        if route.interface is newest or "version" in learned:
+            raise with_active_version(error, route.interface, newest.version) from None
+        return root_route(route.method, newest)  # the cluster may have been upgraded
+
+    async def _route_after_refusal(
+        self, route: Route, refusal: Refused, limit: float | None, learned: set[str]
+    ) -> Route | None:
+        if (active := _active_version(route, refusal)) is not None:
+            learned.add("version")
+            self.versions[active.name] = active.version
+            self._routes.clear()
+            return root_route(route.method, active)
+        if refusal.code in _WRONG_CLASS_CODES and "class" not in learned:
+            learned.add("class")
+            return await self._inherited_route(route, limit)
+        if refusal.retryable and (limit is None or limit > _RETRY_DELAY_S):
+            await asyncio.sleep(_RETRY_DELAY_S)
+            return route
+        return None
+
+    async def _inherited_route(self, refused: Route, limit: float | None) -> Route | None:
+        """Returns the route with the name and active version of the cluster's class, if that derives from the method's.
+
+        A logged call must name the exact class, because the version hash excludes base classes. But a client may only
+        know a base class.
+        """
+        method, path = refused.method, refused.path
+        question = Plain(call_prefix(LIBRARY, 1, "interface", path) + msgpack.encode({}) + refused.suffix)
+        try:
+            answer = await self.answer(question, limit)
+        except RaftError:
+            return None
+        theirs = msgpack.decode(answer, type=Description)
+        if owner_of(method).__raftify__.name not in theirs.bases:
+            return None
+        if all(one.name != method.name for one in theirs.methods):
+            raise _wrong_call(f"{theirs.cls} has no command {method.name!r}") from None
+        signature = signature_of(method).at(theirs.version)
+        ours = msgpack.encode(describe_method(method.name, "command", signature))
+        if ours not in map(msgpack.encode, theirs.methods):
+            raise _wrong_call(
+                f"{theirs.cls} does not have {signature.where} with these parameters, defaults and result; call the "
+                f"method of {theirs.cls} instead"
+            ) from None
+        return self._keep(guessed_route(method, signature_of(method), theirs.cls, theirs.version, path))
+
+
+def _wrong_call(text: str) -> Refused:
+    return Refused(text, code="raftify.wrong_call", committed=False)
+
+
+def _active_version(route: Route, refusal: Refused) -> Interface | None:
+    """Returns the version that the refusal reports as active, if that is another one with this command."""
+    if route.interface is None or refusal.code != "raftify.version" or not isinstance(refusal.data, dict):
+        return None
+    version = refusal.data.get("version")
+    active = versions_of(owner_of(route.method)).get(version) if isinstance(version, int) else None
+    return None if active is None or active is route.interface or route.method.name not in active.commands else active

@@ -1,0 +1,288 @@
+"""`NodeCaller`: the `Caller` of a `Raft`, and its access to the running node.
+
+A member has the state, so it knows the active version, and runs typed queries itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, TypeVar
+
+from .._apply.query_threads import SLOW_QUERY_ADVICE, Work
+from .._bridge.proposals import Outbox
+from .._client.caller import Caller
+from .._client.routes import Route, Routes, suffix_of
+from .._errors import Closed, InvalidArgument, RaftTimeout, Refused
+from .._ffi.event_queue import Answer, query_arguments
+from .._ffi.library import lib
+from .._ffi.timeouts import DEFAULT, Timeout, seconds
+from .._model.config import Config
+from .._model.reentrancy import refuse_inside_store
+from .._model.status import Status
+from .._replicated.calls import Path, check_method, with_active_version
+from .._replicated.description import query_at
+from .._replicated.machine import Machine
+from .._replicated.methods import Command, Method, Query
+from .._replicated.part_paths import PartMethod
+from .._replicated.signature import Signature
+from .._replicated.versions.history import refused
+from .initial_state import first_state
+from .lifecycle import RunningNode
+from .read import Read
+
+T = TypeVar("T")
+
+
+class NodeCaller(Caller):
+    """Calls a cluster through one of its members, which may not have started yet."""
+
+    def __init__(self, node_id: int, config: Config, store: Any, machine: Machine | None) -> None:
+        # The machine clears its cache when another version or library format becomes active.
+        super().__init__(Routes() if machine is None else machine.part_methods, config.tls)
+        self._node_id, self._store = node_id, store
+        self.config = config
+        #: The machine that keeps the state if the store derives from `Replicated`.
+        self.machine = machine
+        self.running: RunningNode | None = None
+        #: Whether `close` has been called.
+        self.is_closed = False
+
+    def state(self) -> Any:
+        """Returns the store, which becomes a different object when a new version is activated."""
+        return self._store if self.machine is None else self.machine.state
+
+    # ---- the running node --------------------------------------------------------------------------------------------
+
+    def node(self) -> RunningNode:
+        """Returns the node, or raises if it has not been started."""
+        if self.running is None:
+            if self.is_closed:
+                raise Closed(f"node {self._node_id} is closed")
+            raise InvalidArgument(f"node {self._node_id} is not running; call run() first, or use `async with`")
+        self.running.bridge.check()
+        return self.running
+
+    def _open_node(self) -> RunningNode | None:
+        """Returns the node, or None until startup has finished."""
+        if self.running is None or not self.running.is_open:
+            return None
+        return self.node()
+
+    async def begun(self) -> RunningNode:
+        """Returns the running node. A task for `run()` may have been created without having run yet, so this first
+        yields to the event loop once to let it begin.
+        """
+        if self.running is None and not self.is_closed:
+            await asyncio.sleep(0)
+        return self.node()
+
+    async def opened(self, timeout: Timeout, default: float | None = None) -> tuple[RunningNode, Timeout]:
+        """Waits until startup has finished. Returns the node and the remaining timeout."""
+        node = await self.begun()
+        if not node.is_open:
+            timeout = await node.opened(timeout, self.default_timeout if default is None else default)
+        return node, timeout
+
+    async def _with_state(self, timeout: Timeout) -> tuple[RunningNode, Timeout]:
+        """Like `opened`, but also waits for the initial state. For a `Replicated` class, that state comes from the
+        log, not from this node's `__init__`.
+        """
+        node, timeout = await self.opened(timeout)
+        if self.machine is not None:
+            timeout = await first_state(node, self.machine, timeout)
+        return node, timeout
+
+    def read(self, fn: Callable[[Any], Any] | None, timeout: Timeout) -> Read[Any, Any]:
+        """Returns a linearizable read, which also waits for the initial state."""
+        if self.machine is not None and not self.machine.has_begun:
+            return Read(lambda: None, self._with_state, self.state, fn, timeout)
+        return Read(self._open_node, self.opened, self.state, fn, timeout)
+
+    def caught_up(self) -> Read[Any, None]:
+        """Returns a read that does not wait for the initial state. Awaiting it returns once this node has applied all
+        previously acknowledged writes.
+        """
+        return Read(self._open_node, self.opened, self.state, None, DEFAULT)
+
+    async def request(self, function: Any, *arguments: Any, timeout: Timeout, default: float | None = None) -> Any:
+        """Sends one request to the engine and returns its reply. `default` is the default deadline in seconds for this
+        kind of request, if it is not `request_timeout`.
+        """
+        default = self.default_timeout if default is None else default
+        seconds(timeout, None)  # reject an invalid timeout before anything is awaited
+        node, left = await self.opened(timeout, default)
+        return await node.request(function, *arguments, timeout=left, default=default)
+
+    # ---- the transport -----------------------------------------------------------------------------------------------
+
+    @property
+    def default_timeout(self) -> float:
+        return self.config.request_timeout
+
+    def outbox(self, once: bool) -> Outbox | None:
+        node = self.running
+        return None if node is None else (node.once_outboxes if once else node.outboxes).here()
+
+    async def open_outbox(self, once: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
+        node, timeout = await self.opened(timeout)
+        return node.outbox(once=once), timeout
+
+    def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
+        refuse_inside_store("query()")
+        return self.request(lib.raftify_query, *query_arguments(query, known), timeout=timeout)
+
+    async def ask_stale(self, query: bytes, timeout: Timeout) -> bytes:
+        """Calls the `query` method of this node's store, which works even without a leader."""
+        node = self.node()
+        if asyncio.get_running_loop() is not node.home:
+            return await node.bridge.at_home(self.ask_stale(query, timeout), self.limit(timeout))
+        try:
+            answer = self.state().query(query)
+            return await answer if inspect.isawaitable(answer) else answer  # type: ignore[no-any-return]
+        except Refused as error:
+            error.committed = False
+            raise
+
+    async def status(self, timeout: Timeout = DEFAULT) -> Status:
+        return self.node().status()
+
+    # ---- typed calls -------------------------------------------------------------------------------------------------
+
+    def _class_machine(self) -> Machine:
+        if self.machine is None:
+            raise InvalidArgument(
+                "call() requires a store that derives from Replicated, but this node's store is a "
+                f"{type(self._store).__name__}; use propose() and read()"
+            )
+        return self.machine
+
+    async def _first_route(
+        self, method: Method[Any, Any, Any], path: Path | None, timeout: Timeout
+    ) -> tuple[Route, Timeout]:
+        machine = self._class_machine()
+        if not machine.has_begun:
+            _, timeout = await self._with_state(timeout)
+        return self._route(machine, method, path), timeout
+
+    def _route(self, machine: Machine, method: Method[Any, Any, Any], path: Path | None) -> Route:
+        interface = machine.interface
+        if path is None:
+            signature, prefix = _look_up(machine, method)
+        else:
+            of_part, prefix = path.method_on(machine, method)
+            signature = of_part.signature
+        assert prefix is not None
+        return self._keep(Route(method, path, interface, prefix, signature.write, suffix_of(path), signature.result))
+
+    def _route_after_invalid_arguments(self, route: Route, error: InvalidArgument, learned: set[str]) -> Route:
+        machine = self._class_machine()
+        raise with_active_version(error, machine.interface, max(machine.interfaces)) from None
+
+    async def _route_after_refusal(
+        self, route: Route, refusal: Refused, limit: float | None, learned: set[str]
+    ) -> Route | None:
+        machine = self._class_machine()
+        if refusal.code != "raftify.version" or machine.interface is route.interface:
+            return None
+        # Another version was activated between the call and its position in the log.
+        return self._route(machine, route.method, route.path)
+
+    async def _query(
+        self,
+        method: Query[Any, Any, T],
+        arguments: tuple[Any, ...],
+        named: dict[str, Any],
+        timeout: Timeout,
+        path: Path | None,
+    ) -> T:
+        machine = self._class_machine()
+        if not machine.has_begun:
+            _, timeout = await self._with_state(timeout)
+        while True:
+            interface = machine.interface
+            signature: Signature | PartMethod
+            if path is None:
+                signature, _ = machine.called.get(method) or _look_up(machine, method)
+            else:
+                signature, _ = path.method_on(machine, method)
+            try:
+                data = signature.write(arguments, named)
+            except InvalidArgument as error:
+                raise with_active_version(error, interface, max(machine.interfaces)) from None
+            ask = partial(machine.ask, interface, signature, data)
+            # There is no answer if another version has become active meanwhile.
+            if (answer := await self._run_query(ask, (signature.where, data), timeout)) is not None:
+                return signature.result(answer)  # type: ignore[no-any-return]
+
+    async def _run_query(self, ask: Work, key: tuple[str, bytes], timeout: Timeout) -> bytes | None:
+        """Runs a query on this member, once all previously acknowledged writes are applied. `key` holds the query's
+        name and arguments.
+        """
+        node, timeout = await self.opened(timeout)
+        limit, begun = seconds(timeout, node.request_timeout), time.monotonic()
+        if asyncio.get_running_loop() is not node.home:
+            return await node.bridge.at_home(self._run_query(ask, key, timeout), limit)
+        await self.read(None, timeout)
+        assert node.applier is not None and node.applier.turns.threads is not None
+        answer = node.applier.turns.threads.run(ask, lambda: key[0], key)
+        if type(answer) is bytes or not asyncio.isfuture(answer):
+            return answer
+        if limit is None:
+            return await answer  # type: ignore[no-any-return]
+
+        def end() -> None:
+            if not answer.done():
+                answer.set_exception(
+                    RaftTimeout(
+                        f"{key[0]} did not finish within {limit:g} s on {node.name}; {SLOW_QUERY_ADVICE}",
+                        committed=False,
+                    )
+                )
+
+        # `asyncio.wait_for` would cost as much as a typical query.
+        timer = node.home.call_later(max(0.0, begun + limit - time.monotonic()), end)
+        try:
+            return await answer  # type: ignore[no-any-return]
+        finally:
+            timer.cancel()
+
+
+def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature, bytes | None]:
+    """Returns the method's signature in the active version, and the prefix of its encoded calls (None for a query).
+    Callers may pass the method of any version that this application knows.
+    """
+    interface = machine.interface
+    kinds = {one.cls for one in machine.interfaces.values()}
+    check_method(method, f"{interface.cls.__name__}.")
+    if method.owner is None or not any(issubclass(kind, method.owner) for kind in kinds):
+        places = [part for part in interface.parts.values() if method.owner and issubclass(part.cls, method.owner)]
+        hint = (
+            f"; {places[0].where} is {places[0].text}, so use raft.at({places[0].attribute!r}, …).call(…)"
+            if places
+            else ""
+        )
+        raise InvalidArgument(
+            f"{method!r} is not a method of {interface.cls.__name__}, which is this node's store{hint}"
+        )
+    mine = getattr(interface.cls, method.__name__, None)
+    if isinstance(method, Command):
+        name = mine.name if isinstance(mine, Command) else method.name
+        signature = interface.commands.get(name)
+        beginning = interface.beginning(name)
+    else:
+        signature = query_at(mine, interface.version)
+        beginning = None
+    if signature is None:
+        following = interface.version + 1
+        cure = f"; once every member runs the new application, run: raftify_cli version set ADDR {following}"
+        raise refused(
+            f"{method!r} does not exist in version {interface.version} of {interface.name}, which is the active "
+            f"version{cure if following in machine.interfaces else ''}",
+            interface.version,
+        ).of_the_library()
+    machine.called[method] = signature, beginning
+    return signature, beginning
