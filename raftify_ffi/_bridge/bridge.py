@@ -145,8 +145,9 @@ class Bridge:
 
         Called before every request, and before looking up the running loop, which does not run in a forked child.
         """
-        self.refuse_in_child()
-        if self.home_is_gone():
+        if self._forked or self.loop.is_closed():
+            self.refuse_in_child()
+            self.reap()
             raise gone(False)
 
     def refuse_in_child(self) -> None:

@@ -87,7 +87,9 @@ class ClientCaller(RemoteCaller):
         milliseconds.
         """
         refuse_inside_store(what)
-        connection = await self._checked_connection()
+        connection = self._connection
+        if connection is None or connection.closed or self._close_was_called:
+            connection = await self._checked_connection()
         pointer = connection.pointer
         assert pointer is not None
 

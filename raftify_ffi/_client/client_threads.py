@@ -49,11 +49,7 @@ def _refuse_inside_loop(what: str) -> None:
     In IPython and notebooks, a running cell blocks the event loop anyway, so calls are allowed there. IPython is
     detected by the names that it adds to the builtins while a cell runs.
     """
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return
-    if not hasattr(builtins, "get_ipython"):
+    if asyncio._get_running_loop() is not None and not hasattr(builtins, "get_ipython"):
         raise InvalidArgument(
             f"{what} would block the event loop that is running on this thread; in async code, use "
             "`async with RaftServiceClient.connect(…) as client:` and await its calls, or "

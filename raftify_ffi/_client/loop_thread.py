@@ -104,7 +104,7 @@ class ThreadCall(Generic[T]):
     def finish(self, error: BaseException | None) -> None:
         """Wakes the caller, which raises the error if there is one. Does nothing if the call has finished."""
         if not self._is_over:
-            self._error, self._is_over = error, True
+            self._error, self._is_over, self._task = error, True, None
             self._end.release()
 
     def cancel(self) -> asyncio.Task[None] | None:

@@ -40,10 +40,14 @@ def _take_no_signals() -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK, _BLOCKED_SIGNALS)
 
 
+def _sigpipe_kills() -> bool:
+    return sys.platform != "win32" and signal.getsignal(signal.SIGPIPE) is signal.SIG_DFL
+
+
 @contextlib.contextmanager
 def no_sigpipe() -> Iterator[None]:
     """Suppresses SIGPIPE on this thread, so that writing to a broken pipe is an error instead of a signal."""
-    if sys.platform == "win32" or signal.getsignal(signal.SIGPIPE) is not signal.SIG_DFL:
+    if sys.platform == "win32" or not _sigpipe_kills():
         yield
         return
     before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
@@ -66,7 +70,10 @@ def no_sigpipe() -> Iterator[None]:
 def tell(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object) -> bool:
     """Schedules the callback on `loop` from any thread. Returns False if the loop is closed."""
     try:
-        with no_sigpipe():
+        if _sigpipe_kills():
+            with no_sigpipe():
+                loop.call_soon_threadsafe(callback, *arguments)
+        else:
             loop.call_soon_threadsafe(callback, *arguments)
     except RuntimeError:
         return False

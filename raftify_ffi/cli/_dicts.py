@@ -82,14 +82,15 @@ def _delete(addr: str, name: str, key: str, output: str) -> None:
 async def _all_names(shared: Shared) -> list[str]:
     from ..kit import Dicts
     from ..kit._common.upgrade import OLDER_RELEASE
+    from ..kit._connect import part_of
 
     try:
         return [name for name, _ in await _paging.read_numbers(shared, "dicts", Dicts.name_page)]
     except Refused as error:
         if error.code != OLDER_RELEASE:
             raise
-    names = await shared._part("dicts").call(Dicts.names)
-    return [shared._names.local(name) for name in names if shared._names.has(name)]
+    part, names = part_of(shared, "dicts")
+    return [names.local(name) for name in await part.call(Dicts.names) if names.has(name)]
 
 
 @click.group("dict")

@@ -123,11 +123,13 @@ async def read_numbers(
     shared: Shared, part: str, query: Any, prefix: str = "", after: str | None = None, most: int = sys.maxsize
 ) -> list[tuple[str, int]]:
     """Collects the pages of a query such as `Dicts.name_page`, which maps names to numbers."""
-    names, place = shared._names, shared._part(part)
+    from ..kit._connect import part_of
+
+    place, names = part_of(shared, part)
     rows: list[tuple[str, int]] = []
     while size := min(most - len(rows), MAX_ROWS):
-        call = place.call(query, names.stored(prefix), names.stored(rows[-1][0] if rows else after), size)
-        if not (found := await call):
+        cursor = names.stored(rows[-1][0] if rows else after)
+        if not (found := await place.call(query, names.stored(prefix), cursor, size)):
             break
         rows += sorted((names.local(name), number) for name, number in found.items())
     return rows

@@ -140,6 +140,7 @@ def _show(addr: str, name: str | None, output: str | None) -> None:
 
     async def look(shared: Shared) -> dict[str, dict[str, int]]:
         from ..kit._common.upgrade import OLDER_RELEASE
+        from ..kit._connect import part_of
         from ..kit._queues.messages import Counts
         from ..kit._queues.state import Queues
 
@@ -151,8 +152,8 @@ def _show(addr: str, name: str | None, output: str | None) -> None:
             except Refused as error:
                 if error.code != OLDER_RELEASE:
                     raise
-            stored = await shared._part("queues").call(Queues.names)
-            names = [shared._names.local(one) for one in stored if shared._names.has(one)]
+            part, namespace = part_of(shared, "queues")
+            names = [namespace.local(one) for one in await part.call(Queues.names) if namespace.has(one)]
         return {one: (await shared.queue(one).counts())._asdict() for one in names}
 
     found = _service.ask(addr, look)

@@ -24,9 +24,11 @@ def _sets() -> None:
 async def _pages(shared: Shared, name: str) -> AsyncIterator[list[bytes]]:
     """Yields the encoded members of a set."""
     from ..kit import Sets
+    from ..kit._connect import part_of
 
+    part, names = part_of(shared, "sets")
     after = None
-    while page := await shared._part("sets").call(Sets.member_page, shared._names.stored(name), after):
+    while page := await part.call(Sets.member_page, names.stored(name), after):
         yield page
         after = page[-1]
 
@@ -90,8 +92,10 @@ def _delete(addr: str, name: str, output: str) -> None:
 
     async def delete(shared: Shared) -> int:
         from ..kit import Sets
+        from ..kit._connect import part_of
 
-        part, stored = shared._part("sets"), shared._names.stored(name)
+        part, names = part_of(shared, "sets")
+        stored = names.stored(name)
         removed = 0
         async for page in _pages(shared, name):
             for at in range(0, len(page), _BATCH_MEMBERS):

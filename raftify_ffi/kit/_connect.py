@@ -329,6 +329,11 @@ class Shared:
         await self.close()
 
 
+def part_of(shared: Shared, name: str) -> tuple[Place, Namespace]:
+    """Returns a part of the kit and its namespace, for the CLI's queries that no handle offers."""
+    return shared._part(name), shared._names
+
+
 class Connected(Shared):
     """A `Shared` that owns its client. `connect` returns it."""
 

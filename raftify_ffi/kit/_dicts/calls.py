@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Coroutine
 from typing import Any, Final, NamedTuple
 
 from ..._errors import Refused
@@ -38,8 +38,8 @@ class DictCalls:
         self._reads = ByName(self.find, None)
         self._writes = ByName(self._write, place.caller.abandoned)
 
-    async def read(self, at: At, key: str) -> Item | None:
-        return await self._reads.of(at).ask(key)
+    def read(self, at: At, key: str) -> Awaitable[Item | None]:
+        return self._reads.of(at).ask(key)
 
     def write(self, at: At, write: Write) -> Coroutine[Any, Any, int]:
         """Returns the new version of the keys, or 0 if the write only deletes one key that does not exist."""

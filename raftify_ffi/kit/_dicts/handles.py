@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, Typ
 from ..._errors import InvalidArgument, Refused
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
-from .._common.errors import WrongType
 from .._common.part import Values
 from .._common.typed import V, ValueCodec
 from .._common.values import result_of, text_of, time_of
 from . import state
-from .calls import DictCalls, Write
-from .feed import PAGE_KEYS, Copies, Copy, Feed
+from .calls import DictCalls
+from .feed import PAGE_KEYS, Copies, Copy
 from .feed import BeginAgain as BeginAgain
 from .items import Item
 from .state import Dicts
+from .stored import StoredDict
 
 T = TypeVar("T")
 
@@ -73,17 +73,8 @@ class Dict(Generic[V]):
     """
 
     def __init__(self, calls: DictCalls, name: str, limit: Timeout, codec: ValueCodec[V]) -> None:
-        self._calls = calls
-        self._place = calls.place.within(limit)
         self.name = text_of("dict()", name)
-        self._at = name, limit
-        self._codec = codec
-
-    def _encode(self, key: str, value: V) -> bytes:
-        return self._codec.encode(repr(text_of("dict key", key)), value)
-
-    def _decode(self, key: str, data: bytes) -> V:
-        return self._codec.decode(f"key {key[:100]!r} in the dict {self.name[:100]!r}", data)
+        self._stored = StoredDict(calls, name, limit, codec)
 
     # The first overload matches only a dict without a type, whose results stay `Any`.
     @overload
@@ -94,21 +85,21 @@ class Dict(Generic[V]):
     async def get(self, key: str, default: T) -> V | T: ...
     async def get(self, key: str, default: Any = None) -> Any:
         """Returns the value of a key, or `default`."""
-        item = await self._calls.read(self._at, key)
-        return default if item is None else self._decode(key, item.data)
+        item = await self._stored.read(key)
+        return default if item is None else self._stored.decode(key, item.data)
 
     async def entry(self, key: str) -> Entry[V] | None:
         """Returns the value of a key with its version, or None."""
-        item = await self._calls.read(self._at, key)
-        return None if item is None else Entry(self._decode(key, item.data), item.version)
+        item = await self._stored.read(key)
+        return None if item is None else Entry(self._stored.decode(key, item.data), item.version)
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
         """Returns the values of those keys that exist. Up to 1,000 keys and 1 MiB are read atomically."""
         if isinstance(keys, (str, bytes)) or not isinstance(keys, Iterable):
             raise InvalidArgument(f"get_many(): expected a list of keys, not {keys!r}")
         wanted = [text_of("dict key", key) for key in keys]
-        items = await self._calls.find(self._at, wanted)
-        return {key: self._decode(key, item.data) for key, item in zip(wanted, items) if item is not None}
+        items = await self._stored.find(wanted)
+        return {key: self._stored.decode(key, item.data) for key, item in zip(wanted, items) if item is not None}
 
     async def set(self, key: str, value: V, *, ttl: Duration | None = None, if_version: int | None = None) -> int:
         """Sets a key, and returns its new version.
@@ -123,33 +114,23 @@ class Dict(Generic[V]):
         Raises:
             Refused: The key's version differs from `if_version`. The error's `code` is `changed`.
         """
-        if if_version is not None:
-            return await self._write({key: value}, {key: if_version}, ttl)
-        return await self._calls.write(self._at, self._write_of(key, value, ttl))
-
-    def _write_of(self, key: str, value: V, ttl: Duration | None) -> Write:
-        """Validates and encodes the arguments of `set`."""
-        data = self._encode(key, value)
-        return Write({key: data}, {} if ttl is None else {key: time_of("ttl", ttl)})
+        data = self._stored.encode(key, value)
+        ttls = {} if ttl is None else {key: time_of("ttl", ttl)}
+        return await self._stored.write({key: data}, {} if if_version is None else {key: if_version}, ttls)
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed. `if_version` works as in `set`."""
         values: dict[str, bytes | None] = {text_of("dict key", key): None}
         if if_version is None:
-            return await self._calls.write(self._at, Write(values, {})) != 0
-        await self._place.call(Dicts.write, self.name, values, {key: if_version}, {})
+            return await self._stored.write(values, {}, {}) != 0
+        await self._stored.write(values, {key: if_version}, {})
         return if_version != 0
 
     async def update(self, values: Mapping[str, V], *, ttl: Duration | None = None) -> int:
         """Sets several keys atomically, and returns their new version."""
-        return await self._write(values, {}, ttl)
-
-    async def _write(self, values: Mapping[str, V], versions: Mapping[str, int], ttl: Duration | None) -> int:
-        transaction = Transaction(self)
-        for key, value in values.items():
-            transaction.set(key, value, ttl=ttl)
-        transaction._versions.update(versions)
-        return await transaction._write()
+        data: dict[str, bytes | None] = {key: self._stored.encode(key, value) for key, value in values.items()}
+        ttls = {} if ttl is None or not data else dict.fromkeys(data, time_of("ttl", ttl))
+        return await self._stored.write(data, {}, ttls)
 
     async def increment(self, key: str, amount: int = 1, *, ttl: Duration | None = None, create: bool = True) -> int:
         """Adds to an integer atomically, and returns the sum.
@@ -164,13 +145,15 @@ class Dict(Generic[V]):
             Refused: With the `code` `missing` if the key does not exist and `create` is false, `not_an_integer` if it
                 has another value, and `overflow` if the sum exceeds 64 bits.
         """
-        self._codec.check_integers("increment()")
+        self._stored.codec.check_integers("increment()")
         seconds = None if ttl is None else time_of("ttl", ttl)
-        return await self._place.call(Dicts.increment_key, self.name, text_of("dict key", key), amount, seconds, create)
+        return await self._stored.place.call(
+            Dicts.increment_key, self.name, text_of("dict key", key), amount, seconds, create
+        )
 
     async def ttl(self, key: str) -> float | None:
         """Returns the seconds until a key expires: `math.inf` if it has no TTL, and None if it does not exist."""
-        return await self._place.call(Dicts.key_ttl, self.name, text_of("dict key", key))
+        return await self._stored.place.call(Dicts.key_ttl, self.name, text_of("dict key", key))
 
     async def touch(self, key: str, ttl: Duration | None) -> bool:
         """Makes a key expire `ttl` from now, or never if that is None. Returns whether the key exists.
@@ -178,7 +161,7 @@ class Dict(Generic[V]):
         The key keeps its value and version, and watchers are not notified.
         """
         seconds = None if ttl is None else time_of("ttl", ttl)
-        return await self._place.call(Dicts.touch_key, self.name, text_of("dict key", key), seconds)
+        return await self._stored.place.call(Dicts.touch_key, self.name, text_of("dict key", key), seconds)
 
     async def clear(self, prefix: str = "") -> int:
         """Deletes all keys, or the keys that start with `prefix`, and returns their number.
@@ -188,14 +171,14 @@ class Dict(Generic[V]):
         """
         total, after, prefix = 0, None, text_of("prefix", prefix)
         while True:
-            count, after = await self._place.call(Dicts.clear_keys, self.name, prefix, after)
+            count, after = await self._stored.place.call(Dicts.clear_keys, self.name, prefix, after)
             total += count
             if after is None:
                 return total
 
     async def size(self) -> int:
         """Returns the number of keys."""
-        return await self._place.call(Dicts.key_count, self.name)
+        return await self._stored.place.call(Dicts.key_count, self.name)
 
     async def scan(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = DEFAULT_SCAN_KEYS
@@ -214,8 +197,8 @@ class Dict(Generic[V]):
         prefix, after = text_of("prefix", prefix), None if after is None else text_of("after", after)
         found: list[KeyEntry[V]] = []
         while size := min((limit or sys.maxsize) - len(found), PAGE_KEYS):
-            page = await self._place.call(Dicts.key_page, self.name, prefix, after, size)
-            found += [KeyEntry(key, self._decode(key, data), version) for key, data, version in page.items]
+            page = await self._stored.place.call(Dicts.key_page, self.name, prefix, after, size)
+            found += [KeyEntry(key, self._stored.decode(key, data), version) for key, data, version in page.items]
             if (after := page.next) is None:
                 break
         return found
@@ -223,24 +206,15 @@ class Dict(Generic[V]):
     async def contents(self, prefix: str = "") -> Contents[V]:
         """Returns a consistent copy of the whole dict, or of the keys that start with `prefix`."""
         if text_of("prefix", prefix):
-            copy = Copy(feed := self._feed(prefix, 0, retries=False))
+            copy = Copy(feed := self._stored.feed(prefix, 0, retries=False))
             await copy.update()
             data, version = copy.data, feed.since or 0
         else:
-            items, version = await self._place.call(Dicts.contents, self.name)
+            items, version = await self._stored.place.call(Dicts.contents, self.name)
             data = {key: item.data for key, item in items.items()}
-        found = Contents(self._decoded(data))
+        found = Contents(self._stored.decoded(data))
         found.version = version
         return found
-
-    def _feed(self, prefix: str, since: int | None, *, retries: bool = True) -> Feed:
-        return Feed(self._place, self.name, prefix, since, self._at[1], retries=retries)
-
-    def _decoded(self, data: dict[str, bytes]) -> dict[str, V]:
-        try:
-            return dict(zip(data, map(self._codec.decode, data, data.values())))
-        except WrongType:  # describing each key takes longer than decoding it
-            return {key: self._decode(key, one) for key, one in data.items()}
 
     async def transaction(self, work: Callable[[Transaction[V]], Awaitable[T]]) -> T:
         """Runs `work` as an atomic transaction over several keys, and returns its result.
@@ -284,12 +258,12 @@ class Dict(Generic[V]):
         quickly may be skipped, but the latest always arrives.
         """
         if key is None:
-            return Values(Copies(self._feed(text_of("prefix", prefix), None)), self._decoded)
+            return Values(Copies(self._stored.feed(text_of("prefix", prefix), None)), self._stored.decoded)
         if prefix:
             raise InvalidArgument("watch(): pass either a key or a prefix, not both")
         return Values(
-            self._place.watch(Dicts.data, self.name, key),
-            lambda data: default if data is None else self._decode(key, data),
+            self._stored.place.watch(Dicts.data, self.name, key),
+            lambda data: default if data is None else self._stored.decode(key, data),
         )
 
     def changes(self, *, since: int | None = None, prefix: str = "") -> Changes[V]:
@@ -299,14 +273,14 @@ class Dict(Generic[V]):
         Raises:
             BeginAgain: Some of the changes are no longer retained, or a repair has replaced the state.
         """
-        return Changes(self, since, text_of("prefix", prefix))
+        return Changes(self._stored, since, text_of("prefix", prefix))
 
 
 class Transaction(Generic[V]):
     """The reads and pending writes of one attempt at a `Dict.transaction`."""
 
     def __init__(self, of: Dict[V]) -> None:
-        self._of = of
+        self._of = of._stored
         self._reads: dict[str, Item | None] = {}
         self._versions: dict[str, int] = {}
         self._values: dict[str, bytes | None] = {}
@@ -323,17 +297,17 @@ class Transaction(Generic[V]):
         a key again returns the same value."""
         if key in self._values:
             data = self._values[key]
-            return default if data is None else self._of._decode(key, data)
+            return default if data is None else self._of.decode(key, data)
         if key not in self._reads:
             # Another task of this transaction may read the key concurrently. The first result wins.
-            self._reads.setdefault(key, await self._of._calls.read(self._of._at, key))
+            self._reads.setdefault(key, await self._of.read(key))
         item = self._reads[key]
         self._versions[key] = 0 if item is None else item.version
-        return default if item is None else self._of._decode(key, item.data)
+        return default if item is None else self._of.decode(key, item.data)
 
     def set(self, key: str, value: V, *, ttl: Duration | None = None) -> None:
         """Sets a key when the transaction commits. `ttl` works as in `Dict.set`."""
-        self._values[key] = self._of._encode(key, value)
+        self._values[key] = self._of.encode(key, value)
         self._ttls.pop(key, None)
         if ttl is not None:
             self._ttls[key] = time_of("ttl", ttl)
@@ -341,11 +315,6 @@ class Transaction(Generic[V]):
     def delete(self, key: str) -> None:
         """Deletes a key when the transaction commits."""
         self._values[key] = None
-
-    async def _write(self) -> int:
-        if not self._versions:
-            return await self._of._calls.write(self._of._at, Write(self._values, self._ttls))
-        return await self._of._place.call(Dicts.write, self._of.name, self._values, self._versions, self._ttls)
 
     async def _ends(self, failure: Exception | None, tries: int) -> bool:
         """Commits the transaction. Returns False if it must be retried because another client changed a key that it
@@ -355,7 +324,7 @@ class Transaction(Generic[V]):
             self._values, self._ttls = {}, {}
         if self._versions or self._values:
             try:
-                await self._write()
+                await self._of.write(self._values, self._versions, self._ttls)
             except Refused as refused:
                 if refused.code != "changed":
                     raise
@@ -369,9 +338,9 @@ class Transaction(Generic[V]):
 class Changes(AsyncIterator[Change[V]], Generic[V]):
     """Yields every change of a dict, in order. It waits while there is no leader."""
 
-    def __init__(self, of: Dict[V], since: int | None, prefix: str) -> None:
+    def __init__(self, of: StoredDict[V], since: int | None, prefix: str) -> None:
         self._of = of
-        self._feed = of._feed(prefix, since)
+        self._feed = of.feed(prefix, since)
         self._found: deque[state.Change] = deque()
 
     async def __anext__(self) -> Change[V]:
@@ -380,5 +349,5 @@ class Changes(AsyncIterator[Change[V]], Generic[V]):
                 await self._feed.wait()
             self._found += await self._feed.read()
         _, key, data, version = self._found.popleft()
-        value: Any = None if data is None else self._of._decode(key, data)
+        value: Any = None if data is None else self._of.decode(key, data)
         return Change(key, value, version, data is None)

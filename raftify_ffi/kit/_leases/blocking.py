@@ -20,7 +20,7 @@ from ..._util.threads import start_daemon
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, Runner, S, plain, refuse_async
 from .handles import Barrier, Election, Group, Lease, ReadWriteLock, check_callback
-from .held import Acquisitions, Held
+from .held import Acquisition, Acquisitions, Held
 from .keeper import Claimed
 from .state import Holder
 
@@ -53,12 +53,12 @@ class _Caller:
     _current: ContextVar[_Caller] = ContextVar("raftify_caller")
 
     def __init__(self) -> None:
-        self._thread = threading.get_ident()
+        self.thread = threading.get_ident()
 
     @classmethod
     def current(cls) -> _Caller:
         caller = cls._current.get(None)
-        if caller is None or caller._thread != threading.get_ident():
+        if caller is None or caller.thread != threading.get_ident():
             cls._current.set(caller := cls())
         return caller
 
@@ -66,9 +66,8 @@ class _Caller:
 class _Block(NamedTuple):
     """A `with` block that has been entered."""
 
-    held: Held
+    acquisition: Acquisition
     frame: FrameType
-    caller: _Caller
 
 
 class BlockingLease(BlockingHandle[L]):
@@ -79,6 +78,7 @@ class BlockingLease(BlockingHandle[L]):
 
     def __init__(self, runner: Runner[S], make: Callable[[S], L]) -> None:
         super().__init__(runner, make)
+        self._name = self._checker._terms.name
         self._blocks: list[_Block] = []
         self._acquisitions = Acquisitions()
 
@@ -92,15 +92,14 @@ class BlockingLease(BlockingHandle[L]):
             return self._acquisitions.add(await lease._acquire(timeout, notify), caller)
 
         async def undo(lease: L, held: Held) -> None:
-            await lease._release(self._acquisitions.take(lease._terms.name, held, caller))
+            await lease._release(self._acquisitions.take(self._name, held, caller))
 
         return self._begin("acquire()", begin, undo)
 
     def release(self, held: Held | None = None) -> None:
         """Releases a lease that `acquire` has returned, like `Lease.release`. Any thread may call this. On a thread
         that must not block its event loop, the release continues in the background."""
-        name = self._make(self._runner.checker)._terms.name
-        claimed = self._acquisitions.take(name, held, threading.current_thread())
+        claimed = self._acquisitions.take(self._name, held, threading.current_thread())
         self._end("release()", claimed)
         if claimed.lost:
             raise claimed.error()
@@ -119,22 +118,22 @@ class BlockingLease(BlockingHandle[L]):
         caller, frame = _Caller.current(), sys._getframe(1)
 
         async def begin(lease: L) -> _Block:
-            self._blocks.append(block := _Block(Held(await lease._claim(caller)), frame, caller))
+            self._blocks.append(block := _Block(Acquisition(await lease._claim(caller), caller, []), frame))
             return block
 
         async def undo(lease: L, block: _Block) -> None:
             with suppress(ValueError):  # another thread has ended it in place of its own block
                 self._blocks.remove(block)
-                await lease._release(block.held._claimed)
+                await lease._release(block.acquisition.claimed)
 
-        return self._begin("a lease", begin, undo).held
+        return Held(self._begin("a lease", begin, undo).acquisition)
 
     def _ending_block(self, frame: FrameType) -> _Block:
         """Removes and returns the block that ends. A `with` statement enters and exits in the same frame, even in a
         generator that moves between threads. An `ExitStack` does not, so the caller decides then."""
         caller = _Caller.current()
         while blocks := self._blocks[::-1]:
-            block = max(blocks, key=lambda one: (one.frame is frame, one.caller is caller))
+            block = max(blocks, key=lambda one: (one.frame is frame, one.acquisition.caller is caller))
             with suppress(ValueError):  # another thread has just taken it
                 self._blocks.remove(block)
                 return block
@@ -143,11 +142,11 @@ class BlockingLease(BlockingHandle[L]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        held = self._ending_block(sys._getframe(1)).held
-        claimed = held._claimed
-        if held._pid != os.getpid():
+        acquisition = self._ending_block(sys._getframe(1)).acquisition
+        claimed = acquisition.claimed
+        if acquisition.is_inherited:
             if kind is None:
-                held._check_process()
+                acquisition.check_process()
             return
         self._end("a lease", claimed)
         if kind is None and claimed.lost:
@@ -191,7 +190,7 @@ class BlockingElection(BlockingLease[Election]):
         this client's next term.
         """
         refuse_async("run()", work)
-        name, was_elected = self._make(self._runner.checker)._terms.name, False
+        was_elected = False
         while True:
             try:
                 with self._candidacy(was_elected) as held:
@@ -199,7 +198,7 @@ class BlockingElection(BlockingLease[Election]):
                     term._held = held
                     return plain("run()", work(term))
             except LeaseLost as error:
-                if error.lease != name:
+                if error.lease != self._name:
                     raise  # `work` has lost a lease of its own
             was_elected = True
 

@@ -10,22 +10,41 @@ from .._common.errors import LeaseLost
 from .keeper import Claimed
 
 
+class Acquisition:
+    """A granted claim, and the process and the task or thread that acquired it."""
+
+    __slots__ = ("_pid", "caller", "claimed", "unreleased")
+
+    def __init__(self, claimed: Claimed, caller: object, unreleased: list[Acquisition]) -> None:
+        self.claimed, self.caller = claimed, caller
+        #: If it comes from `acquire`: the list that has it until it is released.
+        self.unreleased = unreleased
+        self._pid = os.getpid()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process was forked from the one that holds the lease."""
+        return self._pid != os.getpid()
+
+    def check_process(self) -> None:
+        if self.is_inherited:
+            name = self.claimed.terms.name
+            text = f"{name} was acquired before this process was forked, so only the parent process holds it"
+            raise LeaseLost(text, lease=name)
+
+
 class Held:
     """A lock or other lease that is held. `acquire` returns it, and so does `with shared.lock("report") as held:`."""
 
-    __slots__ = ("_acquisitions", "_caller", "_claimed", "_pid")
+    __slots__ = ("_acquisition",)
 
-    def __init__(self, claimed: Claimed) -> None:
-        self._claimed = claimed
-        self._pid = os.getpid()
-        #: If `acquire` has returned this object: the list that has it until it is released, and the task or thread.
-        self._acquisitions: list[Held] = []
-        self._caller: object = None
+    def __init__(self, acquisition: Acquisition) -> None:
+        self._acquisition = acquisition
 
     @property
     def token(self) -> int:
         """The fencing token. Later holders get a higher one."""
-        return self._claimed.token
+        return self._acquisition.claimed.token
 
     @property
     def lost(self) -> bool:
@@ -33,40 +52,32 @@ class Held:
 
         Nothing cancels the code that holds it, so check this before each step that must not run twice.
         """
-        return self._pid != os.getpid() or self._claimed.lost
-
-    def _check_process(self) -> None:
-        if self._pid != os.getpid():
-            name = self._claimed.terms.name
-            text = f"{name} was acquired before this process was forked, so only the parent process holds it"
-            raise LeaseLost(text, lease=name)
+        return self._acquisition.is_inherited or self._acquisition.claimed.lost
 
 
 class Acquisitions:
     """The leases that one handle has acquired with `acquire`, and that have not been released. It is thread-safe."""
 
     def __init__(self) -> None:
-        self._held: list[Held] = []
+        self._unreleased: list[Acquisition] = []
 
     def add(self, claimed: Claimed, caller: object) -> Held:
-        held = Held(claimed)
-        held._acquisitions, held._caller = self._held, caller
-        self._held.append(held)
-        return held
+        self._unreleased.append(acquisition := Acquisition(claimed, caller, self._unreleased))
+        return Held(acquisition)
 
     def take(self, name: str, held: Held | None, caller: object) -> Claimed:
         """Removes and returns the claim to release: that of `held`, or else the caller's own, or else the oldest."""
         if held is None:
-            candidates = sorted(self._held, key=lambda one: (one._pid != os.getpid(), one._caller is not caller))
-        elif isinstance(held, Held) and held._claimed.terms.name == name:
-            candidates = [held]
+            candidates = sorted(self._unreleased, key=lambda one: (one.is_inherited, one.caller is not caller))
+        elif isinstance(held, Held) and (given := held._acquisition).claimed.terms.name == name:
+            candidates = [given]
         else:
             raise InvalidArgument(f"release(): expected the result of acquire() for {name}, or no argument")
         for one in candidates:
             with suppress(ValueError):  # it has been released, possibly just now by another thread
-                one._acquisitions.remove(one)
-                one._check_process()
-                return one._claimed
+                one.unreleased.remove(one)
+                one.check_process()
+                return one.claimed
         raise InvalidArgument(
             f"release(): {name} is not held; call it once for each acquire(), on the same object or with its result"
         )

@@ -103,13 +103,6 @@ class Queue(Consumer[V]):
             idempotency_key: Makes it safe to retry this call after an unknown outcome. If one of the cluster's last
                 25,000 puts with a key had this queue and key, its job's number is returned, and no job is added.
         """
-        put = self._put_of(value, priority, delay, attempts, ttl, idempotency_key)
-        return await self._calls.put(self._name, put, self._limit)
-
-    def _put_of(
-        self, value: V, priority: int, delay: Duration, attempts: int, ttl: Duration | None, idempotency_key: str | None
-    ) -> Put:
-        """Validates and encodes the arguments of `put`."""
         if idempotency_key is not None and not text_of("idempotency_key", idempotency_key):
             raise InvalidArgument("put(): the idempotency key must not be empty; pass None for no key")
         job = New(self._codec.encode("put()", value), priority, time_of("delay", delay, may_be_0=True), attempts)
@@ -119,7 +112,7 @@ class Queue(Consumer[V]):
                 f"put(delay={delay!r}, ttl={ttl!r}): the job would expire before it is ready; the TTL includes the "
                 "delay, so it must be longer"
             )
-        return Put(job, lifetime, idempotency_key)
+        return await self._calls.put(self._name, Put(job, lifetime, idempotency_key), self._limit)
 
     async def counts(self) -> Counts:
         """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`.
