@@ -14,6 +14,6 @@
 - `machine.py`: the store. It uses `snapshot/`, `digest/`, `size/` and `versions/`.
 - `timed.py`: alarms. `_node/alarm_clock.py`: how the leader advances their clock.
 - `_node/initial_state.py`: the initial state. `_node/rollout.py`: the initial state and snapshot that a node triggers.
-- `_node/call.py`: calls from members. `_client/call.py`: calls from clients. `calls.py`: calls to parts.
-- `_client/inherited_calls.py`: a client's calls through a base class.
+- `_client/caller.py`: calls, from members (`_node/caller.py`) and clients (`_client/remote_caller.py`).
+- `calls.py`: the paths of parts.
 """

@@ -183,7 +183,7 @@ def test_the_names_and_arguments_are_those_of_the_async_client() -> None:
     other |= {"prepare_change_config", "prepare_conf_change", "prepare_send_message"}
 
     def public(kind: type[Any]) -> set[str]:
-        return {name for name in vars(kind) if not name.startswith("_")}
+        return {name for name in dir(kind) if not name.startswith("_")}
 
     assert public(RaftServiceClient) - other == public(BlockingClient)
     assert public(MemberChanges) == public(BlockingMembers) | {"close", "send", "throw"} & public(MemberChanges)

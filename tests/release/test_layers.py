@@ -30,6 +30,21 @@ LAYERS = [
     ["cli", "compat", "demo"],
 ]
 HEIGHT = {name: height for height, names in enumerate(LAYERS) for name in names}
+#: The same for the inside of the kit, except that names in one row must not import each other.
+KIT_LAYERS = [
+    ["_common"],
+    ["_channels", "_counters", "_dicts", "_leases", "_limiters", "_queues", "_sets", "_sqlite"],
+    ["_shared"],
+    ["_connect"],
+    ["_blocking_shared"],
+    ["_on"],
+    ["__init__"],
+]
+KIT_HEIGHT = {name: height for height, names in enumerate(KIT_LAYERS) for name in names}
+
+
+def files_of(path):
+    return [*PACKAGE.glob(f"{path}.py"), *PACKAGE.glob(f"{path}/**/*.py")]
 
 
 def imports_of(file):
@@ -54,11 +69,28 @@ def test_every_top_level_module_has_a_layer():
 # The package's `__init__` re-exports `run`, and raftify-py's names from `cli` and `compat`.
 @pytest.mark.parametrize("layer", sorted(HEIGHT.keys() - {"__init__"}))
 def test_a_layer_imports_only_from_below(layer):
-    files = [*PACKAGE.glob(f"{layer}.py"), *PACKAGE.glob(f"{layer}/**/*.py")]
     upward = [
         f"{file.relative_to(PACKAGE)} imports {'.'.join(target)}"
-        for file in files
+        for file in files_of(layer)
         for target in imports_of(file)
         if HEIGHT.get(target[0], HEIGHT["__init__"]) > HEIGHT[layer]
     ]
     assert upward == []
+
+
+def test_every_module_of_the_kit_has_a_layer():
+    found = {file.relative_to(PACKAGE).parts[1].removesuffix(".py") for file in files_of("kit")}
+    assert found == set(KIT_HEIGHT)
+
+
+@pytest.mark.parametrize("layer", sorted(KIT_HEIGHT))
+def test_a_layer_of_the_kit_imports_only_from_below(layer):
+    not_below = [
+        f"{file.relative_to(PACKAGE)} imports {'.'.join(target)}"
+        for file in files_of(f"kit/{layer}")
+        for target in imports_of(file)
+        if target[0] == "kit"
+        and (name := target[1] if target[1:] and target[1] in KIT_HEIGHT else "__init__") != layer
+        and KIT_HEIGHT[name] >= KIT_HEIGHT[layer]
+    ]
+    assert not_below == []

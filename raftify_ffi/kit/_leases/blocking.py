@@ -20,7 +20,7 @@ from ..._util.threads import start_daemon
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, Runner, S, plain, refuse_async
 from .handles import Barrier, Election, Group, Lease, ReadWriteLock, check_callback
-from .held import Acquisition, Acquisitions, Held
+from .held import Acquisitions, Held, acquisition_of
 from .keeper import Claimed
 from .state import Holder
 
@@ -66,8 +66,9 @@ class _Caller:
 class _Block(NamedTuple):
     """A `with` block that has been entered."""
 
-    acquisition: Acquisition
+    held: Held
     frame: FrameType
+    caller: _Caller
 
 
 class BlockingLease(BlockingHandle[L]):
@@ -118,22 +119,22 @@ class BlockingLease(BlockingHandle[L]):
         caller, frame = _Caller.current(), sys._getframe(1)
 
         async def begin(lease: L) -> _Block:
-            self._blocks.append(block := _Block(Acquisition(await lease._claim(caller), caller, []), frame))
+            self._blocks.append(block := _Block(Held(await lease._claim(caller)), frame, caller))
             return block
 
         async def undo(lease: L, block: _Block) -> None:
             with suppress(ValueError):  # another thread has ended it in place of its own block
                 self._blocks.remove(block)
-                await lease._release(block.acquisition.claimed)
+                await lease._release(acquisition_of(block.held).claimed)
 
-        return Held(self._begin("a lease", begin, undo).acquisition)
+        return self._begin("a lease", begin, undo).held
 
     def _ending_block(self, frame: FrameType) -> _Block:
         """Removes and returns the block that ends. A `with` statement enters and exits in the same frame, even in a
         generator that moves between threads. An `ExitStack` does not, so the caller decides then."""
         caller = _Caller.current()
         while blocks := self._blocks[::-1]:
-            block = max(blocks, key=lambda one: (one.frame is frame, one.acquisition.caller is caller))
+            block = max(blocks, key=lambda one: (one.frame is frame, one.caller is caller))
             with suppress(ValueError):  # another thread has just taken it
                 self._blocks.remove(block)
                 return block
@@ -142,7 +143,7 @@ class BlockingLease(BlockingHandle[L]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        acquisition = self._ending_block(sys._getframe(1)).acquisition
+        acquisition = acquisition_of(self._ending_block(sys._getframe(1)).held)
         claimed = acquisition.claimed
         if acquisition.is_inherited:
             if kind is None:

@@ -15,10 +15,11 @@ class Acquisition:
 
     __slots__ = ("_pid", "caller", "claimed", "unreleased")
 
-    def __init__(self, claimed: Claimed, caller: object, unreleased: list[Acquisition]) -> None:
-        self.claimed, self.caller = claimed, caller
-        #: If it comes from `acquire`: the list that has it until it is released.
-        self.unreleased = unreleased
+    def __init__(self, claimed: Claimed) -> None:
+        self.claimed = claimed
+        #: If it comes from `acquire`: the list that has it until it is released, and the task or thread.
+        self.unreleased: list[Acquisition] = []
+        self.caller: object = None
         self._pid = os.getpid()
 
     @property
@@ -38,8 +39,8 @@ class Held:
 
     __slots__ = ("_acquisition",)
 
-    def __init__(self, acquisition: Acquisition) -> None:
-        self._acquisition = acquisition
+    def __init__(self, claimed: Claimed) -> None:
+        self._acquisition = Acquisition(claimed)
 
     @property
     def token(self) -> int:
@@ -55,6 +56,10 @@ class Held:
         return self._acquisition.is_inherited or self._acquisition.claimed.lost
 
 
+def acquisition_of(held: Held) -> Acquisition:
+    return held._acquisition
+
+
 class Acquisitions:
     """The leases that one handle has acquired with `acquire`, and that have not been released. It is thread-safe."""
 
@@ -62,14 +67,16 @@ class Acquisitions:
         self._unreleased: list[Acquisition] = []
 
     def add(self, claimed: Claimed, caller: object) -> Held:
-        self._unreleased.append(acquisition := Acquisition(claimed, caller, self._unreleased))
-        return Held(acquisition)
+        acquisition = acquisition_of(held := Held(claimed))
+        acquisition.unreleased, acquisition.caller = self._unreleased, caller
+        self._unreleased.append(acquisition)
+        return held
 
     def take(self, name: str, held: Held | None, caller: object) -> Claimed:
         """Removes and returns the claim to release: that of `held`, or else the caller's own, or else the oldest."""
         if held is None:
             candidates = sorted(self._unreleased, key=lambda one: (one.is_inherited, one.caller is not caller))
-        elif isinstance(held, Held) and (given := held._acquisition).claimed.terms.name == name:
+        elif isinstance(held, Held) and (given := acquisition_of(held)).claimed.terms.name == name:
             candidates = [given]
         else:
             raise InvalidArgument(f"release(): expected the result of acquire() for {name}, or no argument")

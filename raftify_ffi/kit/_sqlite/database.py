@@ -135,7 +135,7 @@ class BlockingDatabase:
     """The synchronous version of `Database`. `SqliteStore.on(client)` returns it for a `BlockingClient`."""
 
     def __init__(self, client: BlockingClient) -> None:
-        self._threads = threads_of(client)
+        self._client, self._threads = client, threads_of(client)
 
     def _run(self, what: str, work: Callable[[Database], Awaitable[T]]) -> T:
         return self._threads.run(what, lambda client: work(Database(client)))
@@ -153,7 +153,7 @@ class BlockingDatabase:
     def begin(self, *, foreign_keys: bool = True, timeout: Timeout = DEFAULT) -> BlockingSqlTransaction:
         """Begins an interactive transaction: `with db.begin() as tx:`."""
         return BlockingSqlTransaction(
-            self._threads, lambda client: Database(client).begin(foreign_keys=foreign_keys, timeout=timeout)
+            self._client, lambda client: Database(client).begin(foreign_keys=foreign_keys, timeout=timeout)
         )
 
     def watch(self, sql: str, parameters: Parameters = ()) -> BlockingWatch[Rows]:

@@ -15,9 +15,9 @@ import time
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, Final, TypeVar
 
-from ..._client.caller import Caller, caller_of
+from ..._client.blocking import BlockingClient, threads_of
+from ..._client.caller import Caller, Cluster, caller_of
 from ..._client.client import RaftServiceClient
-from ..._client.client_threads import ClientThreads
 from ..._errors import Closed, InvalidArgument, RaftError, RaftTimeout, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from ..._util.cancel_scope import within_seconds
@@ -66,9 +66,9 @@ class SqlTransaction:
     call `commit` or `rollback` yourself.
     """
 
-    def __init__(self, caller: Caller, gate: WriteGate, options: Begin, timeout: Timeout) -> None:
+    def __init__(self, cluster: Cluster | Caller, gate: WriteGate, options: Begin, timeout: Timeout) -> None:
         milliseconds(timeout)
-        self._caller = caller
+        self._caller = caller_of(cluster)
         self._gate = gate
         self._options = options
         self._timeout = timeout
@@ -251,9 +251,9 @@ class SqlTransaction:
 class BlockingSqlTransaction:
     """The synchronous version of `SqlTransaction`. `BlockingDatabase.begin` returns it."""
 
-    def __init__(self, threads: ClientThreads, begin: Callable[[RaftServiceClient], SqlTransaction]) -> None:
-        self._threads = threads
-        self._tx = threads.run("begin()", lambda inner: begin(inner).__aenter__())
+    def __init__(self, client: BlockingClient, begin: Callable[[RaftServiceClient], SqlTransaction]) -> None:
+        self._threads = threads_of(client)
+        self._tx = self._threads.run("begin()", lambda inner: begin(inner).__aenter__())
 
     def _run(self, what: str, work: Callable[[SqlTransaction], Awaitable[T]]) -> T:
         return self._threads.run(what, lambda _: work(self._tx))
