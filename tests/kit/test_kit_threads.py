@@ -15,9 +15,9 @@ from raftify_ffi.kit._leases import blocking as _blocking_leases
 from raftify_ffi.kit._queues import blocking as _blocking_queues
 
 BLOCKING = {
-    name.removeprefix("Blocking"): cls
+    name.removeprefix("Blocking"): getattr(module, name)
     for module in (kit, _counters, _sets, _blocking_dicts, _blocking_leases, _blocking_queues)
-    for name, cls in vars(module).items()
+    for name in dir(module)
     if name.startswith("Blocking") and hasattr(kit, name.removeprefix("Blocking"))
 }
 #: The calls that exist only for async code, because they cancel the caller's function.

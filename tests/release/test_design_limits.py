@@ -15,7 +15,7 @@ MAX_CORE_METHODS = 141
 
 MAX_FILES_USING_RAW_NODE = 1
 
-MAX_PRIVATE_ATTRIBUTE_USES = 340
+MAX_PRIVATE_ATTRIBUTE_USES = 210
 
 #: The modules that may use each kind of interpreter internals.
 MODULES_USING = {
