@@ -18,7 +18,7 @@ from .._replicated.calls import Path, check_method, owner_of, with_active_versio
 from .._replicated.description import Description, describe_method
 from .._replicated.methods import Command, Method, Query
 from .._replicated.query_calls import late_query, question_of
-from .._replicated.replicated import LIBRARY, Interface, interface_of, layout_of, signature_of, versions_of
+from .._replicated.replicated import LIBRARY, Interface, interface_of, signature_of, versions_of
 from .caller import Caller
 from .routes import Route, Routes, call_prefix, guessed_route, root_route
 
@@ -66,7 +66,7 @@ class RemoteCaller(Caller):
         if path is not None:
             # A part's command only gains optional arguments unless it changes its name, so any version since its first
             # one will do.
-            version = layout_of(owner).since.get(method.name, 1)
+            version = method.since or 1
             return self._keep(guessed_route(method, signature, owner.__raftify__.name, version, path)), timeout
         newest = interface_of(owner)
         known = versions_of(owner).get(self.versions.get(newest.name, newest.version), newest)

@@ -68,12 +68,13 @@ def command_modules(modules: set[str]) -> set[str]:
 async def test_a_command_loads_only_what_it_uses(raft_cluster, tmp_path):
     cluster = await raft_cluster(kit.SharedState, nodes=1)
     (addr,) = cluster.addrs.values()
-    await kit.on(cluster[1].raft).dict("config").set("colour", "blue")
+    await cluster[1].raft.wait_for(ready=True, timeout=60)
 
-    modules, methods = await asyncio.to_thread(loaded_by, cli("get", addr, "config", "colour"), tmp_path)
-    assert modules & (NODE_MODULES | OPTIONAL_MODULES) == set()
-    assert command_modules(modules) == {"_dicts", "_calls"}
-    assert [name.partition(".")[0] for name in methods] == ["Dicts"]
+    for words in (("set", addr, "config", "colour", "blue"), ("get", addr, "config", "colour")):
+        modules, methods = await asyncio.to_thread(loaded_by, cli(*words), tmp_path)
+        assert modules & (NODE_MODULES | OPTIONAL_MODULES) == set()
+        assert command_modules(modules) == {"_dicts", "_calls"}
+        assert [name.partition(".")[0] for name in methods] == ["Dicts"]
 
     modules, methods = await asyncio.to_thread(loaded_by, cli("health", addr), tmp_path)
     assert modules & {*NODE_MODULES, *OPTIONAL_MODULES, "raftify_ffi.kit"} == set()
