@@ -114,7 +114,7 @@ class Caller(ABC):
     ) -> T:
         """Calls a command or query of the cluster's `Replicated` class, or of the part that `path` selects.
 
-        A command takes the route of its previous call. It is sent again only after a refusal that proves that it did
+        A command takes the route of its previous call. It is retried only after a refusal that proves that it did
         not run.
         """
         try:

@@ -426,7 +426,7 @@ class RaftServiceClient:
         }
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        """Restores the settings. An older release's pickle lacks those that were added since."""
+        """Restores the settings. An older release's pickle lacks the newer ones."""
         url = ClusterUrl(tuple(state["_addrs"]), state.get("_tls"), state.get("_prefix", ""), state.get("_timeout"))
         self._set_up(url, state.get("_session", False))
 
