@@ -18,7 +18,7 @@ import sys
 from pathlib import Path
 
 from cluster import DATA, HERE, drivers, syncs_per_second
-from turns import Cell, Row, Side, positive, table, take_turns
+from turns import OLDER, OLDER_PYTHON, Cell, Row, Side, positive, table, take_turns
 
 WORK = [Cell(128, 1), Cell(128, 16), Cell(128, 64), Cell(128, 256), Cell(128, 1024), Cell(16384, 64)]
 #: The drivers that run by default: hashicorp/raft first, to compare with if it can be built, then
@@ -46,12 +46,13 @@ def rows_of(side: Side, cell: Cell, reads: bool) -> list[Row]:
 
 def standing(drivers: list[tuple[str, Path]], size: int) -> list[Side]:
     sides: list[Side] = []
+    twins = [(name + OLDER, folder) for name, folder in drivers if OLDER_PYTHON and name.startswith("python")]
     try:
-        for number, (name, folder) in enumerate(drivers):
+        for number, (name, folder) in enumerate(drivers + twins):
             side = Side.start(name, folder, size, DATA / str(number))
             sides.append(side)
-            if name in CLIENTS:
-                side.start_client(CLIENTS[name], DATA / str(number) / "client")
+            if client := CLIENTS.get(name.removesuffix(OLDER)):
+                side.start_client(client, DATA / str(number) / "client")
     except BaseException:
         for side in sides:
             side.stop()

@@ -4,6 +4,7 @@ slows all of them alike."""
 from __future__ import annotations
 
 import argparse
+import os
 import socket
 import statistics
 import time
@@ -17,6 +18,10 @@ from cluster import DATA, START_TIMEOUT, Node, device_flushes, free_ports
 #: The shortest part of a window that may lie between MEASURE and END. A driver that begins later
 #: than it says has been idle for the rest.
 SHORTEST_SPAN = 0.95
+#: A Python that has another release of raftify_ffi. Every cluster of ours in Python then gets a twin on that release,
+#: whose name ends with `OLDER`.
+OLDER_PYTHON = os.environ.get("BENCH_OLDER_PYTHON") and os.path.abspath(os.environ["BENCH_OLDER_PYTHON"])
+OLDER = " (older)"
 FIGURES = {
     "a second": "{:.0f}",
     "p50 us": "{:.0f}",
@@ -53,6 +58,10 @@ def positive(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
         raise argparse.ArgumentTypeError(f"{text!r}: a whole number from 1 on")
     return int(text)
+
+
+def python_of(side_name: str) -> str | None:
+    return OLDER_PYTHON if side_name.endswith(OLDER) else None
 
 
 def free_pairs(count: int) -> list[int]:
@@ -116,7 +125,9 @@ class Side:
     def start(cls, name: str, folder: Path, size: int, directory: Path) -> Side:
         ports = free_pairs(size)
         peers = ",".join(f"{i}=127.0.0.1:{port}" for i, port in enumerate(ports, 1))
-        nodes = [Node(folder, i, peers, directory / str(i), label=name) for i in range(1, size + 1)]
+        nodes = [
+            Node(folder, i, peers, directory / str(i), label=name, python=python_of(name)) for i in range(1, size + 1)
+        ]
         try:
             leader = max(int(node.hear_word("READY", START_TIMEOUT)) for node in nodes) or 1
         except BaseException:
@@ -128,7 +139,9 @@ class Side:
     def start_client(self, folder: Path, directory: Path) -> None:
         """Starts a client's program, which begins at the leader."""
         peers = sorted(self.peers.split(","), key=lambda peer: not peer.startswith(f"{self.leader}="))
-        self.client = Node(folder, 0, ",".join(peers), directory, label=f"{self.name}-client")
+        self.client = Node(
+            folder, 0, ",".join(peers), directory, label=f"{self.name}-client", python=python_of(self.name)
+        )
         self.client.hear_word("READY", START_TIMEOUT)
 
     def stop(self) -> None:
@@ -248,4 +261,12 @@ def take_turns(rows: list[Row], rounds: int, seconds: int, warmup: int) -> None:
 
 def table(rows: list[Row]) -> str:
     head = ["| | " + " | ".join(FIGURES) + " |", "|---|" + "---|" * len(FIGURES)]
-    return "\n".join(head + [row.line(rows[0]) for row in rows])
+    lines = head + [row.line(rows[0]) for row in rows]
+    twins = {row.name.replace(OLDER, ""): row for row in rows if OLDER in row.name}
+    for row in rows:
+        if older := twins.get(row.name):
+            cpu, rate = (statistics.median(row.ratios(older, figure)) for figure in ("CPU us", "a second"))
+            lines.append(
+                f"\n{row.name}: {cpu:.2f} times the CPU time and {rate:.2f} times the rate of the older release"
+            )
+    return "\n".join(lines)

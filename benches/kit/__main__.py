@@ -6,7 +6,7 @@ each, in alternating windows.
 A service is raftify, etcd or redis. Ours and etcd have three nodes, Redis has one. Each syncs a write
 before it answers. The figures are those of `make bench`, for each use of the service.
 
-If BENCH_OLDER_PYTHON names a Python that has another release of raftify_ffi, inserts are also measured on that release.
+If BENCH_OLDER_PYTHON names a Python that has another release of raftify_ffi, the workloads with a rate also run on that release.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import sys
 from functools import partial
 
 from cluster import DATA, HERE, START_TIMEOUT, Node, make, syncs_per_second
-from turns import Row, Side, free_pairs, positive, table, take_turns
+from turns import OLDER, OLDER_PYTHON, Row, Side, free_pairs, positive, python_of, table, take_turns
 
 from . import memory
 
@@ -49,8 +49,6 @@ OWN = {"insert": "sql", "propose": "store"}
 NODES = {"raftify": 3, "sql": 3, "store": 3, "etcd": 3, "redis": 1}
 #: The program of each other service. Where there is none, the service is left out.
 PROGRAMS = {"etcd": "etcd", "redis": "redis-server"}
-#: The side that runs `sql` on the release in BENCH_OLDER_PYTHON.
-OLDER = "older release"
 
 
 class Server(Node):
@@ -63,7 +61,7 @@ class Server(Node):
 
 def start(name: str) -> Side:
     """Starts the nodes of a service and a program that uses them."""
-    service, python = ("sql", os.path.abspath(os.environ["BENCH_OLDER_PYTHON"])) if name == OLDER else (name, None)
+    service, python = name.removesuffix(OLDER), python_of(name)
     label = name.replace(" ", "-")
     peers = ",".join(f"{i}=127.0.0.1:{port}" for i, port in enumerate(free_pairs(NODES[service]), 1))
     folder, directory = HERE / "kit", DATA / label
@@ -84,13 +82,13 @@ def rows_of(sides: list[Side], work: str, inflight: int) -> list[Row]:
     if work == "blocking":
         wanted = BLOCKING_ROWS
     else:
-        others = [OLDER, *PROGRAMS] if work == "insert" else PROGRAMS
-        wanted = [("raftify_ffi", OWN.get(work, "raftify"), work), *((name, name, work) for name in others)]
+        wanted = [("raftify_ffi", OWN.get(work, "raftify"), work), *((name, name, work) for name in PROGRAMS)]
     return [
-        Row(name, side, partial("{} {} {} {} {}".format, command, PAYLOAD, inflight), by_client=True)
+        Row(name + suffix, side, partial("{} {} {} {} {}".format, command, PAYLOAD, inflight), by_client=True)
         for name, cluster, command in wanted
+        for suffix in ("", OLDER)
         for side in sides
-        if side.name == cluster
+        if side.name == cluster + suffix
     ]
 
 
@@ -144,8 +142,8 @@ def main() -> int:
         ours = [OWN.get(work, "raftify") for work in args.only] + (["store"] if "blocking" in args.only else [])
         at = services.index("raftify")
         services[at : at + 1] = dict.fromkeys(ours)
-    if "sql" in services and os.environ.get("BENCH_OLDER_PYTHON"):
-        services.append(OLDER)
+    if OLDER_PYTHON:
+        services += [service + OLDER for service in services if service not in PROGRAMS]
     # The servers would keep running if this process exited without running its `finally`.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("bench: terminated"))
     shutil.rmtree(DATA, ignore_errors=True)
