@@ -11,7 +11,9 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
+import pytz
 from cluster import one_node, quick_config
+from dateutil import tz
 from machines import Replica, holder_of
 
 from raftify_ffi import Raft, Replicated, Since, command, query
@@ -77,6 +79,28 @@ async def test_a_restart_changes_no_time(annotation: Any, value: Any, in_pieces:
     replica.state.values["a"] = value
     await replica.restart()
     assert repr(replica.state.values["a"]) == repr(value)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        pytz.timezone("Europe/Paris").localize(datetime(2024, 10, 27, 2, 30), is_dst=True),
+        pytz.timezone("Europe/Paris").localize(datetime(2024, 10, 27, 2, 30), is_dst=False),
+        datetime(2024, 1, 1, tzinfo=pytz.timezone("Europe/Paris")),  # pytz gives it the local mean time
+        datetime(2024, 1, 1, tzinfo=tz.gettz("Europe/Paris")),
+        datetime(2024, 10, 27, 2, 30, fold=1, tzinfo=tz.gettz("Europe/Paris")),
+        datetime(2024, 1, 1, tzinfo=tz.gettz("America/Argentina/Salta")),
+    ],
+    ids=repr,
+)
+async def test_zones_of_pytz_and_dateutil_keep_their_arithmetic(value: datetime) -> None:
+    replica = Replica(holder_of(tuple[datetime, time]))
+    replica.state.values["a"] = value, value.timetz()
+    await replica.restart()
+    restored, clock = replica.state.values["a"]
+    assert restored.tzinfo == clock.tzinfo == value.tzinfo
+    for later in (timedelta(), timedelta(days=180)):
+        assert (restored + later).isoformat() == (value + later).isoformat()
 
 
 class OwnRules(tzinfo):
