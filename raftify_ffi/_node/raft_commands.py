@@ -4,22 +4,27 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, Literal, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from .._bridge.proposals import outcomes_of
 from .._client.selections import NodeAt, Within
 from .._ffi.library import lib
-from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
 from .._model.native_config import checked
 from .._model.prepare import quota_bytes
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.store import Buffer, command_bytes
 from .._model.watch import Watch
 from .._replicated.calls import Path
+from .._replicated.formats import EXTRA_TYPES_UPGRADE_FORMAT
 from .._replicated.methods import Method, P, Query, R
 from .._replicated.query_calls import question_of
+from .pending_format import wait_for_format
 from .raft_base import RaftBase
 from .read import Read, run_reader
+
+if TYPE_CHECKING:
+    from .raft import Raft
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -103,6 +108,9 @@ class RaftCommands(RaftBase[S]):
         """
         refuse_inside_store("set_version()")
         number = checked("version", "count", version)
+        if (requested := self._node_store.requested_format or 1) >= EXTRA_TYPES_UPGRADE_FORMAT:
+            limit = seconds(timeout, self._change_timeout)
+            timeout = await wait_for_format(cast("Raft[Any]", self), requested, limit)
         await self._caller.request(
             lib.raftify_set_machine_version, number, timeout=timeout, default=self._change_timeout
         )

@@ -15,7 +15,7 @@ library format instead, which rises once every member requests the next one. One
 
 A store supports every format up to `NEWEST_FORMAT`, but requests only the newest one that changes it, because a cluster
 cannot roll back past its format. A class requests the newest format that any of these markers names, in itself or in
-one of its parts (`requested_format.py`).
+one of its parts, or that it needs in order to activate a version (`requested_format.py`).
 
 A field that users mark with `Since` works the same way: in the versions that lack it, it counts as `Added(NO_FORMAT, …)`.
 
@@ -37,7 +37,7 @@ CLASS_FORMAT: Final = 2
 #: The newest format that changed `SqliteStore`.
 SQL_FORMAT: Final = 2
 #: The newest format that this release supports.
-NEWEST_FORMAT: Final = 2
+NEWEST_FORMAT: Final = 3
 #: The format of a field that no library format has.
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
@@ -55,6 +55,8 @@ REFUSED_SUBCLASS_FORMAT: Final = 2
 INTERNAL_CALL_FORMAT: Final = 2
 #: A class version is activated only if it passes the strict checks.
 STRICT_UPGRADE_FORMAT: Final = 2
+#: Those checks accept time zones and pydantic dataclasses.
+EXTRA_TYPES_UPGRADE_FORMAT: Final = 3
 #: A part in a dict of parts is kept while it has data, even if its `__len__` is 0.
 EMPTY_PART_FORMAT: Final = 2
 #: A snapshot may split the value of one dict key across rows.

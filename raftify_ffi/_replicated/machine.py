@@ -33,7 +33,7 @@ from .._util.latch import Latch
 from .._util.restore_memory import check_headroom
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digest.passes import DIGEST_VERSION, ClassDigests
-from .formats import INTERNAL_PREFIX, NEWEST_FORMAT
+from .formats import EXTRA_TYPES_UPGRADE_FORMAT, INTERNAL_PREFIX, NEWEST_FORMAT
 from .methods import Method
 from .part_paths import PartMethod, Place, Recent
 from .queries import answer_query, run_query
@@ -66,7 +66,6 @@ class Machine(Store, Digests, Quota):
     restore sets its fields in place.
     """
 
-    format = NEWEST_FORMAT
     activates_format = False
     reserved_prefix = INTERNAL_PREFIX
     queries_on_thread = True
@@ -109,7 +108,7 @@ class Machine(Store, Digests, Quota):
         hashes = tuple((number, one.digest[:8].hex()) for number, one in self.interfaces.items())
         self.supported_versions = hashes[-_MAX_VERSIONS:]
         self.activates_versions = type(state).__raftify__.activate == "auto"
-        self.requested_format = requested_format(type(state))
+        self.format, self.requested_format = NEWEST_FORMAT, requested_format(type(state))
         self.digests = self.quota = self
         self.watched = Watched(self, self._moment)
         #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
@@ -464,7 +463,8 @@ class Machine(Store, Digests, Quota):
         """
         self._rested = time.monotonic()
         # Release 0.2.0 rejects a new state with time zones, and its logs must replay.
-        read_back = ReadBack(new, "strict" if strict else "lenient", {}, keeps_zones=False)
+        keeps_zones = new.format >= EXTRA_TYPES_UPGRADE_FORMAT
+        read_back = ReadBack(new, "strict" if strict else "lenient", {}, keeps_zones=keeps_zones)
         try:
             async for _ in await captured(read_back, state, 0, 0.0, self.versions, self._rest):
                 pass

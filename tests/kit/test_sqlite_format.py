@@ -13,7 +13,7 @@ from polling import until
 
 from raftify_ffi import FormatTooNew, Raft, Refused, cli_main
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import store
+from raftify_ffi.kit._sqlite import node_store
 from raftify_ffi.kit._sqlite.file import remove
 from raftify_ffi.testing import RaftClusters
 
@@ -40,13 +40,13 @@ async def test_the_library_format_and_the_sqlite_version_rise_independently(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, upgrades: tuple[str, str]
 ) -> None:
     versions = [sqlite3.sqlite_version, "9.1.0"]
-    monkeypatch.setattr(store, "NEWEST_FORMAT", 1)
+    monkeypatch.setattr(node_store, "NEWEST_FORMAT", 1)
     cluster = await raft_cluster(lambda node_id: SqliteStore(tmp_path / f"{node_id}.db", versions=versions))
     await SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE t (v)", timeout=PATIENCE)
     format, version = 1, 2
     for upgrade in upgrades:
         if upgrade == "library":
-            monkeypatch.setattr(store, "NEWEST_FORMAT", 2)
+            monkeypatch.setattr(node_store, "NEWEST_FORMAT", 2)
         else:
             monkeypatch.setattr(sqlite3, "sqlite_version", versions[1])
         for node in cluster.nodes:
@@ -87,7 +87,7 @@ async def test_files_snapshots_and_backups_of_format_2_continue_in_format_2(
 
     # The row 'old' exists only if its command is applied in format 1, and 'wrong' only if the next one is, too.
     with monkeypatch.context() as older:
-        older.setattr(store, "NEWEST_FORMAT", 1)
+        older.setattr(node_store, "NEWEST_FORMAT", 1)
         async with node("source") as raft:
             script = "CREATE TABLE t (v); CREATE TABLE temp.a (v); INSERT INTO t VALUES ('old')"
             await SqliteStore.on(raft).executescript(script, timeout=PATIENCE)
@@ -106,7 +106,7 @@ async def test_files_snapshots_and_backups_of_format_2_continue_in_format_2(
     await cli("snapshot", "restore", tmp_path / "backup", "--into", tmp_path / "restored", f"--peers=1={addr}")
     for name in ("source", "restored"):  # from a snapshot
         with monkeypatch.context() as older, pytest.raises(FormatTooNew, match="library format 2"):
-            older.setattr(store, "NEWEST_FORMAT", 1)
+            older.setattr(node_store, "NEWEST_FORMAT", 1)
             async with node(name) as raft:
                 await raft.wait(timeout=PATIENCE)
         await check(name)

@@ -168,7 +168,15 @@ async def test_pydantic_dataclasses_work_in_a_new_cluster_and_its_later_versions
         assert await again.within(60.0).call(LargerHall.book, Seat(2)) == [Seat(1), Seat(9), Seat(2)]
 
 
-async def test_a_version_that_introduces_pydantic_dataclasses_stays_rejected_as_in_0_2_0() -> None:
+async def test_a_later_version_can_introduce_pydantic_dataclasses(tmp_path: Path) -> None:
+    async with one_node(tmp_path, HallV1()) as raft:
+        await raft.read(timeout=60)
+    async with Raft.build(1, raft.addr, Hall(), quick_config(tmp_path)) as again:
+        await again.set_version(2, timeout=60)
+        assert (await again.within(60.0).call(Hall.book, Seat(2)))[-1] == Seat(2)
+
+
+async def test_format_2_rejects_a_version_that_introduces_pydantic_dataclasses() -> None:
     machine = Machine(Hall())
     machine.restore(await Replica(HallV1).snapshot())
     with pytest.raises(TypeError, match=r"version 1 of Hall stays active: Hall\.seats: Seat is a pydantic dataclass"):

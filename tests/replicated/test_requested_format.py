@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import ast
+import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import ModuleType
 from typing import Annotated, Any
 
 import pytest
@@ -27,6 +29,8 @@ from raftify_ffi._replicated.requested_format import requested_format
 from raftify_ffi.kit import SharedState
 
 NEXT = NEWEST_FORMAT + 1
+#: Behaviours that are not worth the ability to roll back, so that only some classes get them.
+OPTIONAL = ("EXTRA_TYPES_UPGRADE_FORMAT", "STRICT_DURATION_FORMAT")
 PACKAGE = Path(raftify_ffi.__file__).parent
 
 
@@ -99,12 +103,46 @@ async def test_class_stays_in_its_format_until_it_has_a_part_that_needs_the_next
             assert await raft.call(cls.format) == expected
 
 
+UPGRADE = """
+from datetime import datetime, timezone
+from raftify_ffi import Replicated
+{imports}
+class Old(Replicated):
+    pass
+class New(Replicated, name="Old", version=2, before=Old):
+    value: {annotation}
+    def upgrade(self, old): ...
+"""
+
+
+@pytest.mark.parametrize(
+    ("imports", "annotation", "expected"),
+    [
+        ("", "datetime", 2),
+        ("import zoneinfo", "int", 2),
+        ("import zoneinfo", "list[datetime]", 3),
+        ("from zoneinfo import ZoneInfo", "datetime", 3),
+        ("from pytz import timezone as zone", "datetime", 3),
+        ("from dateutil import tz", "datetime", 3),
+        ("from dateutil.tz import gettz", "datetime", 3),
+        ("import pydantic.dataclasses\n@pydantic.dataclasses.dataclass\nclass Seat: row: int", "list[Seat]", 3),
+    ],
+)
+def test_only_an_upgrade_with_zones_or_pydantic_requests_format_3(
+    monkeypatch: pytest.MonkeyPatch, imports: str, annotation: str, expected: int
+) -> None:
+    monkeypatch.setitem(sys.modules, "upgrade", module := ModuleType("upgrade"))
+    text = UPGRADE.format(imports=imports, annotation=annotation)
+    exec(compile(text, "upgrade", "exec", dont_inherit=True), vars(module))
+    assert (requested_format(module.Old), requested_format(module.New)) == (2, expected)
+
+
 def compared_formats(path: Path) -> Iterator[int]:
     """Yields the format in which each branch such as `self.raft._format >= JOB_TABLE_FORMAT` changes sides."""
     for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
         match node:
             case ast.Compare(left, [operator], [ast.Name(name)]) if ast.unparse(left).endswith("format"):
-                if name.endswith("_FORMAT") and name not in ("NEWEST_FORMAT", "NO_FORMAT"):
+                if name.endswith("_FORMAT") and name not in ("NEWEST_FORMAT", "NO_FORMAT", *OPTIONAL):
                     yield getattr(formats, name) + isinstance(operator, (ast.Gt, ast.LtE))
 
 
@@ -118,7 +156,7 @@ def test_no_code_depends_on_a_format_that_its_store_does_not_request() -> None:
         "_replicated/timed.py": requested_format(Alarms),
         "_replicated": CLASS_FORMAT,
     }
-    assert max(requests.values()) == NEWEST_FORMAT
+    assert max(requests.values()) <= NEWEST_FORMAT
     assert list(compared_formats(PACKAGE / "kit/_common/lengths.py")), "the branches are not recognised"
     for path in (*PACKAGE.glob("kit/**/*.py"), *PACKAGE.glob("_replicated/**/*.py")):
         requested = next(format for place, format in requests.items() if path.is_relative_to(PACKAGE / place))

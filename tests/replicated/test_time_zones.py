@@ -165,9 +165,13 @@ class InParis(Replicated, name="Calendar", version=3, before=Calendar):
         self.opens = TIMES[0]
 
 
-async def test_an_upgrade_that_returns_a_zone_stays_rejected_as_in_0_2_0() -> None:
+async def test_an_upgrade_can_return_a_zone_from_format_3_on() -> None:
     machine = Machine(InParis())
     machine.restore(await Replica(Calendar).snapshot())
     with pytest.raises(TypeError, match=r"version 2 of Calendar stays active: InParis\.opens holds .*Europe/Paris"):
         await machine.upgrade(3, 10, 2)
     assert machine.interface.version == 2
+    await machine.upgrade(3, 11, 3)
+    restarted = Machine(InParis())
+    restarted.restore(b"".join([piece async for piece in await machine.snapshot()]))
+    assert repr(restarted.state.opens) == repr(TIMES[0])

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from ..codec.annotations import Kind
 from ..description import queries_of
+from ..formats import EXTRA_TYPES_UPGRADE_FORMAT
 from ..signature import Signature
 
 if TYPE_CHECKING:
@@ -33,7 +34,8 @@ def problems_of_upgrade(old: Interface, new: Interface, is_old_strict: bool) -> 
     keep their enum values.
     """
     # Release 0.2.0 rejects every version with warnings, and its logs must replay. It never ran a strict one.
-    problems = [] if is_old_strict and warnings_of(old) else warnings_of(new)
+    is_allowed = new.format >= EXTRA_TYPES_UPGRADE_FORMAT or (is_old_strict and warnings_of(old))
+    problems = [] if is_allowed else warnings_of(new)
     for name in sorted(old.part_commands.keys() & new.part_commands.keys()):
         before, now = (enums_of_command(name, one.part_commands[name]) for one in (old, new))
         problems += [f"{change}; keep its value, or rename the command" for change in renumbered(before, now)]

@@ -31,8 +31,6 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
 
     kind = SQL_STORE
     activates_versions = True
-    format = NEWEST_FORMAT
-    requested_format = SQL_FORMAT
     is_durable = True
     digest_version = DIGEST_VERSION
     watched: Watches
@@ -52,6 +50,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         self._opened: OpenDatabase | None = None
         # Each SQLite version is a separate state machine version (S22 versions).
         self.supported_versions = tuple((number, sqlite_version_hash(name)) for number, name in versions.items())
+        self.format, self.requested_format = NEWEST_FORMAT, SQL_FORMAT
         self.digests = self.quota = self.prepare_step = self
         self.watched = Watches()
         self.reset_diverged = self._reset_diverged
