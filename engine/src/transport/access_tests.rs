@@ -40,6 +40,11 @@ const RIGHTS: [(&str, &str); 4] = [
     ("node", "Message peer-stream snapshot-stream"),
 ];
 
+/// The name of a request's variant, or of its admin command.
+fn name(request: &Request) -> String {
+    format!("{request:?}").trim_start_matches("Admin(").chars().take_while(char::is_ascii_alphabetic).collect()
+}
+
 fn rank(action: &str) -> usize {
     RIGHTS.iter().position(|(_, rights)| rights.split(' ').any(|right| right == action)).expect(action)
 }
@@ -62,7 +67,6 @@ async fn dial(files: &TlsFiles, addr: &str) -> Result<SanitizedChannel, Unreacha
 /// One request of each kind, by the name of its variant.
 fn requests() -> BTreeMap<String, Request> {
     let (mut runner, strategy) = (TestRunner::deterministic(), any_request());
-    let name = |request: &Request| format!("{request:?}").chars().take_while(char::is_ascii_alphabetic).collect();
     (0..500)
         .map(|_| strategy.new_tree(&mut runner).unwrap().current())
         .map(|request| (name(&request), request))
@@ -132,8 +136,7 @@ fn every_route_allows_exactly_the_rights_of_a_role() {
                 while let Some(incoming) = host.heard.recv().await {
                     match incoming {
                         Incoming::Call { request, answer, .. } => {
-                            reached
-                                .push(format!("{request:?}").chars().take_while(char::is_ascii_alphabetic).collect());
+                            reached.push(name(&request));
                             let _ = answer.send(Err(Error::not_done(ErrorCode::Internal, "reached the driver")));
                         }
                         Incoming::Said { message, .. } => log.push(message),

@@ -10,7 +10,7 @@ use crate::types::error::{Committed, ErrorCode};
 use crate::types::request::{MemberChange, Request};
 use crate::{conf_change_of, Core};
 
-/// Returns the membership changes that go into the log. Every write is synced at once.
+/// Returns the membership changes that go into the log. Every write is synced immediately.
 fn changes(core: &mut Core) -> Vec<Vec<(i32, NodeId)>> {
     let mut found = Vec::new();
     loop {
@@ -62,8 +62,8 @@ fn a_change_of_members_waits_until_one_configuration_decides() {
     assert!(changes(&mut core).is_empty());
 }
 
-/// Node 4 is a learner whose promotion is asked for. While it lacks the log, it would vote for
-/// nobody (S11, cluster bootstrap).
+/// Node 4 is a learner whose promotion is asked for. While it lacks the log, it would not vote
+/// (S11, cluster bootstrap).
 #[test]
 fn a_learner_votes_once_it_has_caught_up() {
     let mut core = leader(3, true);

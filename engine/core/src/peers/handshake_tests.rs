@@ -93,7 +93,7 @@ fn s11_a_fresh_founder_counts_founders_alone_and_none_that_was_removed() {
         log.hard_state = raft::eraftpb::HardState { term: 1, vote: 0, commit: 1 };
         log.terms = vec![(1, 1)];
         let mut core = Core::new(options(log)).unwrap();
-        assert!(!core.peers.may_take_part(&core.local, &core.consensus), "it has seen nobody");
+        assert!(!core.peers.may_take_part(&core.local, &core.consensus), "it has seen no other node");
         let incarnation = incarnation.map(Uid::to_bytes).unwrap_or_default();
         let hello = Hello { to: 1, removed, incarnation, ..late_founder(digest) };
         core.receive_hello(&hello);

@@ -7,7 +7,7 @@ use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::membership::change::Change;
 use crate::requests::operation::Operation;
-use crate::requests::{Requests, NOBODY};
+use crate::requests::{Requests, INTERNAL_TOKEN};
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::request::MemberChange;
 
@@ -53,7 +53,7 @@ impl OwnAddress {
         let patience = local.grace();
         self.again_at = local.now.saturating_add(patience);
         let change = MemberChange::UpdateAddress { id: local.id, addr: local.addr.clone() };
-        requests.accept(local, NOBODY, Operation::Change(Change::of(&[change])), Some(patience));
+        requests.accept(local, INTERNAL_TOKEN, Operation::Change(Change::of(&[change])), Some(patience));
     }
 }
 

@@ -18,7 +18,7 @@ use crate::prepare::quota::{quota_exceeded, quota_room};
 use crate::prepare::{has_prepare_format, PrepareStep};
 use crate::repair::pending_repair;
 use crate::requests::operation::Operation;
-use crate::requests::{Requests, NOBODY};
+use crate::requests::{Requests, INTERNAL_TOKEN};
 use crate::types::entry::{Entries, Entry};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::MachineRequest;
@@ -347,7 +347,7 @@ impl Core {
             last = Some(self.consensus.last_index());
         }
         if self.prepare.confirm_answers(last, self.requests.pending.next()) {
-            self.reads.accept_read(&self.local, &mut self.requests, NOBODY, Operation::Read, None);
+            self.reads.accept_read(&self.local, &mut self.requests, INTERNAL_TOKEN, Operation::Read, None);
             self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
         }
     }

@@ -1,5 +1,5 @@
 //! What a leader remembers about the forwards that it has received: their numbers, so that it accepts each only once
-//! (S15, three outcomes), and its answers, so that it can repeat those that were lost with a stream.
+//! (S15, three outcomes), and its answers, so that it can repeat any answer that was lost with a stream.
 
 use std::collections::VecDeque;
 

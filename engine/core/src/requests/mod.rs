@@ -59,7 +59,7 @@ use pending::{Pending, PendingRequests, RequestState};
 use watches::Watches;
 
 /// The token for this node's internal requests, whose completions are discarded.
-pub(crate) const NOBODY: Token = Token::MAX;
+pub(crate) const INTERNAL_TOKEN: Token = Token::MAX;
 
 /// The maximum duration of a join with the default deadline, while a leader keeps serving this node. A
 /// snapshot gets the same time.
@@ -203,7 +203,7 @@ impl Requests {
     }
 
     pub(crate) fn answer(&mut self, token: Token, result: Result<Reply>) {
-        if token != NOBODY {
+        if token != INTERNAL_TOKEN {
             self.completions.push(Completion { token, result });
         }
     }

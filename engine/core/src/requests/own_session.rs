@@ -26,7 +26,7 @@ use bytes::Bytes;
 
 use super::operation::Operation;
 use super::pending::{Pending, RequestState};
-use super::{Requests, NOBODY};
+use super::{Requests, INTERNAL_TOKEN};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::CommandName;
 use crate::consensus::Consensus;
@@ -197,7 +197,7 @@ impl Requests {
         }
         if !own.waiting.is_empty() && own.session.is_none() && own.opening.is_none() {
             own.opening = Some(pending.next());
-            self.accept(local, NOBODY, Operation::OpenSession, None);
+            self.accept(local, INTERNAL_TOKEN, Operation::OpenSession, None);
         }
         self.unsent.len() > before
     }

@@ -81,7 +81,7 @@ impl Requests {
         Ok(())
     }
 
-    /// Turns the unsent requests into a batch of entries, and rejects those that do not fit. Returns the entries,
+    /// Turns the unsent requests into a batch of entries, and rejects any that do not fit. Returns the entries,
     /// their requests, and the requests that must be proposed on their own.
     fn take_unsent(
         &mut self,

@@ -41,7 +41,7 @@ pub(super) fn apply_one(core: &mut Core) {
 
 /// Lets the state machine apply one more command, with these outcomes.
 pub(super) fn apply_with(core: &mut Core, outcomes: &[(u64, Outcome)]) {
-    core.submit(NOBODY, Request::Propose("x".into()), None);
+    core.submit(INTERNAL_TOKEN, Request::Propose("x".into()), None);
     for id in serve(core).applies {
         core.machine_answer(MachineAnswer::Applied { id, outcomes: outcomes.to_vec() });
     }

@@ -282,7 +282,7 @@ impl Watches {
         Some(self.due?.max(self.rests_until()))
     }
 
-    /// Scans the queries whose results may have changed, if that is due, and returns those that must be run.
+    /// Scans the queries whose results may have changed, if that is due, and returns the ones to run.
     pub fn poll(&mut self, applied: u64, now: Micros) -> Vec<Bytes> {
         if self.next_poll().is_none_or(|due| due > now) {
             return Vec::new();

@@ -229,7 +229,7 @@ proptest! {
             let count = program.queries.len();
             match step {
                 Step::Change(key, names) => {
-                    program.core.submit(NOBODY, Request::Propose("x".into()), None);
+                    program.core.submit(INTERNAL_TOKEN, Request::Propose("x".into()), None);
                     let applies = program.serve();
                     program.numbers[key as usize] += 1;
                     let outcomes = if names { naming(&[asked[key as usize]]) } else { Vec::new() };

@@ -216,7 +216,7 @@ impl Tls {
         &self.files.cert
     }
 
-    /// Returns the expiry of the active certificate, followed by those of its intermediates.
+    /// Returns the expiry of the active certificate, followed by each intermediate's.
     pub(super) fn expiries(&self) -> Vec<Expiry> {
         lock(&self.present).loaded.expiries.clone()
     }
