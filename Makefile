@@ -90,6 +90,10 @@ bench-scale: $(INSTALLED) ## measure speed by node count, command size and comma
 bench-kit: $(INSTALLED) ## compare the kit's locks, queues, dicts and rows with etcd and Redis
 	@cd benches && BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python -m kit $(BENCH)
 
+.PHONY: bench-startup
+bench-startup: $(INSTALLED) ## measure the CPU time of imports and of short CLI commands
+	@$(BIN)/python benches/startup.py $(BENCH)
+
 bench-parts: $(INSTALLED) ## benchmark components alone: the core without disk or network, the log engines, and the bridge in C and Python
 	@cargo build --quiet --release --locked --package raftify-engine --example bench_core --example bench_log
 	@mkdir -p benches/out
@@ -280,6 +284,10 @@ test-raftify-py: $(INSTALLED) ## build raftify-py 0.1.67 and run its client prog
 
 header: $(TOOLS) ## regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
 	RAFTIFY_WRITE_HEADER=1 cargo test --package raftify-capi --locked --test header
+
+.PHONY: blocking
+blocking: $(TOOLS) ## regenerate the blocking methods that only forward to an async one (a test fails while they are stale)
+	$(BIN)/python tools/generate_blocking.py
 
 wheel: $(INSTALLED) ## build and install the wheel, and import it from outside the source tree
 	cd / && $(BIN)/python -c 'import raftify_ffi; print("wheel: imports", raftify_ffi.__file__)'

@@ -1,4 +1,4 @@
-"""Generates the blocking methods that only forward to an async method: `python tools/generate_blocking.py`.
+"""Generates the blocking methods that only forward to an async method: `make blocking`.
 
 A blocking class opts in with a `MARKER` comment, which names its async class. The rest of the blocking class is then
 generated: one method for each public `async def` that is not written by hand above the comment. Each gets the

@@ -28,15 +28,14 @@ def public_names(cls: type) -> set[str]:
 
 def test_the_generated_methods_are_up_to_date() -> None:
     stale = [str(path.relative_to(ROOT)) for path in stale_files()]
-    assert not stale, f"run `python tools/generate_blocking.py` to update {', '.join(stale)}"
+    assert not stale, f"run `make blocking` to update {', '.join(stale)}"
 
 
 @pytest.mark.parametrize(("blocking", "asynchronous"), PAIRS, ids=lambda cls: cls.__name__)
 def test_every_async_method_has_a_blocking_one_with_the_same_parameters(blocking: type, asynchronous: type) -> None:
     missing = public_names(asynchronous) - public_names(blocking)
     assert missing == GENERATOR["ASYNC_ONLY"].get(asynchronous.__name__, set()), (
-        f"run `python tools/generate_blocking.py`, add the method to {blocking.__name__} by hand, or list it in the "
-        "generator's ASYNC_ONLY"
+        f"run `make blocking`, add the method to {blocking.__name__} by hand, or list it in the generator's ASYNC_ONLY"
     )
     for name in public_names(asynchronous) - missing:
         methods = getattr(blocking, name), getattr(asynchronous, name)
