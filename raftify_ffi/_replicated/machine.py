@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from types import SimpleNamespace
 from typing import Any, Final
 
 import msgspec
@@ -166,15 +165,6 @@ class Machine(Store, Digests, Quota):
 
     def query(self, data: bytes, ended: Callable[[], None] | None = None) -> bytes:
         return answer_query(self, data, ended)
-
-    def methods(self) -> Any:
-        """For the kit's simulator."""
-
-        def query(data: bytes, repair_index: Callable[[], int]) -> bytes:
-            self.repair_index = repair_index
-            return self.query(data)
-
-        return SimpleNamespace(query=query, frees_space=self.frees_space, watched=self.watched)
 
     def state_size(self) -> int:
         return self.size.estimate()

@@ -78,7 +78,7 @@ class Node(Process):
         self.cluster, self.node_id = cluster, node_id
         self.link = Link(cluster, self, is_reliable=True)
         self.machine = Machine(SharedState())
-        self.methods = self.machine.methods()
+        self.machine.repair_index = lambda: cluster.repair_index
         self.elected = asyncio.Event()
         self.leading: CancelScope | None = None
         self.spawn(keep_time(self, SimulatedCaller(self.link), self.machine))
@@ -183,7 +183,7 @@ class Cluster:
         if self.loop.now >= self.full_until:
             return False
         part, name, arguments = decode(data)
-        frees_space = self.nodes[0].methods.frees_space(data)
+        frees_space = self.nodes[0].machine.frees_space(data)
         verb = "accepted" if frees_space else "rejected"
         self.world.trace("%s.%s is %s at the quota", part, name, verb)
         assert is_accepted(self.state, part, name, arguments) in (None, frees_space), (
@@ -225,18 +225,18 @@ class Cluster:
         if self.profile.has_older_release and self.format == 1 and unwrap_query(data) is not None:
             return Refused(f"the library has no query {QUERY_NAME!r}", code="raftify.wrong_call").of_the_library()
         try:
-            return self.nodes[1].methods.query(data, repair_index=lambda: self.repair_index)
+            return self.nodes[1].machine.query(data)
         except Refused as refusal:
             return refusal.of_the_library()
 
     def watch(self, data: bytes, answer: bytes, reply: asyncio.Future, on_change: Callable[[], None]) -> None:
         """Calls `on_change` once, after a command that the state machine says may have changed the answer."""
         token = self._tokens.setdefault(data, len(self._tokens))
-        self.nodes[1].methods.watched.add(token, data)
+        self.nodes[1].machine.watched.add(token, data)
         self._watches.setdefault(token, Watched(data, answer, [])).callers.append((reply, on_change))
 
     def _wake_watches(self) -> None:
-        changed = self.nodes[1].methods.watched.changed_by(1)
+        changed = self.nodes[1].machine.watched.changed_by(1)
         self._wake(self._watches if changed is None else struct.unpack(f"<{len(changed) // 8}Q", changed))
 
     def _wake(self, tokens: Iterable[int]) -> None:
