@@ -32,7 +32,14 @@ from .._util.latch import Latch
 from .._util.restore_memory import check_headroom
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digest.passes import DIGEST_VERSION, ClassDigests
-from .formats import EXTRA_TYPES_UPGRADE_FORMAT, INTERNAL_PREFIX, NEWEST_FORMAT
+from .formats import (
+    EXTRA_TYPES_UPGRADE_FORMAT,
+    INTERNAL_CALL_FORMAT,
+    INTERNAL_PREFIX,
+    NEWEST_FORMAT,
+    REFUSED_SUBCLASS_FORMAT,
+    STRICT_UPGRADE_FORMAT,
+)
 from .methods import Method
 from .part_paths import PartMethod, Place, Recent
 from .queries import answer_query, run_query
@@ -264,7 +271,7 @@ class Machine(Store, Digests, Quota):
         """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
         self._tidy()
         if isinstance(error, Refused):
-            if self._moment._format >= 2:
+            if self._moment._format >= REFUSED_SUBCLASS_FORMAT:
                 error._include_subclass()
             if self._moment._changed is not None:
                 self.watched.ran(signature)
@@ -276,7 +283,7 @@ class Machine(Store, Digests, Quota):
         if entry.startswith(ROW):
             # Do not parse it: nodes on other releases might interpret it differently.
             raise self._wrong(f"{self.interface.name} already has its initial state")
-        is_internal = format > 1 and entry.startswith(INTERNAL_PREFIX)
+        is_internal = format >= INTERNAL_CALL_FORMAT and entry.startswith(INTERNAL_PREFIX)
         try:
             call = read_call(entry.removeprefix(INTERNAL_PREFIX) if is_internal else entry)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
@@ -402,7 +409,7 @@ class Machine(Store, Digests, Quota):
 
     async def _upgrade_to(self, new: Interface) -> None:
         old, old_state, moment = self.interface, self.state, self._moment
-        strict = new.format >= 2
+        strict = new.format >= STRICT_UPGRADE_FORMAT
         if strict and (problems := problems_of_upgrade(old, new, self.versions.strict)):
             raise TypeError(f"version {old.version} of {new.name} stays active: {problems[0]}")
         for _ in reset_added_fields(old, old_state):

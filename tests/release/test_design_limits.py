@@ -53,6 +53,7 @@ FRAME_ACCESS = re.compile(
     r"_getframe|_current_frames|currentframe|get(inner|outer)frames|set(trace|profile)|walk_(stack|tb)|get_stack"
     r"|(ag|cr|gi|tb)_frame|f_(back|code|globals|locals)"
 )
+LIBRARY_FORMAT = re.compile(r"(\b|_)format(\.active|'\]|\['active'\])?$")
 
 
 def end_of_item(code: str, start: int) -> int:
@@ -108,6 +109,25 @@ def internals_used(tree: ast.AST) -> set[str]:
         elif isinstance(node, ast.Attribute):
             names.add(node.attr)
     return modules & {"ctypes", "gc"} | ({"frames"} if any(map(FRAME_ACCESS.fullmatch, names)) else set())
+
+
+def is_number(node: ast.expr) -> bool:
+    """Returns whether an expression is an integer literal, or a collection or range of them."""
+    match node:
+        case ast.Tuple(items) | ast.List(items) | ast.Set(items) | ast.Call(ast.Name("range"), items):
+            return any(map(is_number, items))
+    return isinstance(node, ast.Constant) and type(node.value) is int
+
+
+def bare_format_comparisons(tree: ast.AST) -> list[str]:
+    """Returns the comparisons of a library format with a number instead of a named constant."""
+    return [
+        ast.unparse(node)
+        for node in ast.walk(tree)
+        if isinstance(node, ast.Compare)
+        and any(map(is_number, operands := [node.left, *node.comparators]))
+        and any(LIBRARY_FORMAT.search(ast.unparse(operand)) for operand in operands)
+    ]
 
 
 @cache
@@ -186,6 +206,30 @@ def test_only_the_listed_modules_use_interpreter_internals(python_files, kind):
         "update MODULES_USING."
     )
     assert listed <= found, f"{sorted(listed - found)} no longer use {kind}. Remove them from MODULES_USING."
+
+
+def test_library_formats_are_compared_only_with_named_constants():
+    sources = {file.relative_to(PACKAGE).as_posix(): file.read_bytes() for file in sorted(PACKAGE.rglob("*.py"))}
+    found = {file: bare_format_comparisons(ast.parse(code)) for file, code in sources.items() if b"format" in code}
+    assert not any(found.values()), (
+        f"Name the behaviour in _replicated/formats.py, and compare the format with that constant.\n{by_file(found)}"
+    )
+
+
+@pytest.mark.parametrize(
+    ("source", "is_bare"),
+    [
+        ("self.raft._format >= 2", True),
+        ("1 < applied.format", True),
+        ("format in (1, 2)", True),
+        ("status.format.active == 1", True),
+        ('header["format"] != 1', True),
+        ("self.raft._format >= JOB_TABLE_FORMAT", False),
+        ("format is None or version > 1", False),
+    ],
+)
+def test_bare_format_comparisons_are_recognised(source, is_bare):
+    assert bool(bare_format_comparisons(ast.parse(source))) is is_bare
 
 
 def test_core_methods_are_counted_outside_comments_literals_and_tests():
