@@ -136,6 +136,18 @@ def test_autocommit_decides_what_survives_close(db: dbapi.Connection, addr: str)
             db.autocommit = invalid
 
 
+@pytest.mark.parametrize("sql", ["INSERT INTO missing VALUES (1)", "UPDATE t SET missing = 1", "DELETE FORM t"])
+def test_invalid_sql_begins_no_transaction(db: dbapi.Connection, sql: str) -> None:
+    with pytest.raises(sqlite3.OperationalError):
+        db.execute(sql)
+    assert not db.in_transaction
+    db.execute("INSERT INTO t (v) VALUES (1)")
+    with pytest.raises(sqlite3.OperationalError):
+        db.execute(sql)
+    db.commit()
+    assert db.execute("SELECT v FROM t").fetchall() == [(1,)]
+
+
 def test_a_failed_commit_does_not_switch_autocommit_on(db: dbapi.Connection, addr: str) -> None:
     with closing(dbapi.connect(f"raftify://{addr}", timeout=60, autocommit=False)) as other:
         other.execute("INSERT INTO t VALUES (1, 1)")

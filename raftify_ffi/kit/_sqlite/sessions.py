@@ -135,8 +135,16 @@ class Session:
         # Only the write connection can have this session's last row id.
         if kind is Kind.READ and self._tx is None and "last_insert_rowid" not in sql.lower():
             return await self._query(sql, rows[0])
-        if self.in_transaction or (begins and kind is Kind.WRITE):
+        if self.in_transaction:
             return await self._run(sql, rows)
+        if begins and kind is Kind.WRITE:
+            try:
+                return await self._run(sql, rows)
+            except Refused as error:
+                # As in `sqlite3`, invalid SQL begins no transaction, so its caller need not release the write lock.
+                if error.code == "sqlite3.OperationalError" and len(rows) == 1:
+                    await self._rollback()
+                raise
         try:
             result = await self._run(sql, rows)
             await self._commit()
