@@ -19,7 +19,7 @@ from msgspec import msgpack
 from raftify_ffi import LeadershipLost, Refused
 from raftify_ffi._model.store import placed
 from raftify_ffi._node.alarm_clock import keep_time
-from raftify_ffi._replicated.formats import INTERNAL_PREFIX, NEWEST_FORMAT
+from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.state_id import QUERY_NAME, unwrap_query
 from raftify_ffi._util.cancel_scope import CancelScope
@@ -158,7 +158,7 @@ class Cluster:
             self.leader.elected.set()
 
     def upgrade(self) -> None:
-        self.format = NEWEST_FORMAT
+        self.format = self.nodes[0].machine.requested_format
 
     def replace_state(self, *, is_repair: bool) -> None:
         """Installs a state that differs from the one that clients have read, as if that had been a diverged replica.
