@@ -65,8 +65,11 @@ def _answer(machine: Machine, data: bytes, ended: Callable[[], None] | None) -> 
         if bytes(asked.path):
             return _encode(description_of_part(interface, _place(machine, asked).part))
         return _encode(description_of(interface))
-    if bytes(asked.path):
-        return run_query(machine, _of_part(machine, asked), asked.arguments, ended)
+    if path := bytes(asked.path):
+        key = "query", path, asked.name, asked.cls, asked.version
+        if (method := machine.part_methods.get(key)) is None:
+            machine.part_methods.keep(key, method := _of_part(machine, asked), len(path))
+        return run_query(machine, method, asked.arguments, ended)
     if asked.cls != interface.name and asked.cls not in base_names(interface.cls):
         raise _wrong(f"the state machine of this cluster is {interface.name}, but the query is for {asked.cls}")
     return run_query(machine, _signature(machine, asked), asked.arguments, ended)
