@@ -19,6 +19,7 @@ from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
 from .._model.quota import default_quota
 from .._model.store_interface import Store
+from .format_request import format_to_request
 from .stored_kind import check_directory
 
 
@@ -91,8 +92,6 @@ class Opening:
         }
         if store.quota is not None and store.quota.in_memory and "state_quota" not in settings:
             settings["state_quota"], settings["enforce_state_quota"] = default_quota(), False
-        if store.requested_format is not None and store.requested_format < store.format:
-            settings["requested_format"] = store.requested_format
         if self._applied_index is not None:
             settings["applied_index"] = self._applied_index
         if store.supported_versions:
@@ -106,6 +105,8 @@ class Opening:
                 self.directory = os.path.abspath(f"{settings['log_dir']}/node-{self._node_id}")
         if self.directory is not None:
             check_directory(Path(self.directory), store.kind)
+        if (requested := format_to_request(store, self.directory)) < store.format:
+            settings["requested_format"] = requested
         config = NativeConfig(settings)
         addr = self._addr.encode()
         out = ffi.new("raftify_node **")

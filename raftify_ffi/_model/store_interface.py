@@ -7,8 +7,9 @@ application's own store (`_apply/byte_store.py`). Apart from queries, a node cal
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
 
 from .digests import StateDigest
@@ -122,6 +123,8 @@ class Store(ABC):
     format: int = 1
     #: The newest library format that the store wants activated, if that is older than `format`.
     requested_format: int | None = None
+    #: The format that the activation of a version needs. A node requests it only until that version is active.
+    activation_formats: Mapping[int, int] = MappingProxyType({})
     #: Whether the node may raise the format of an existing cluster from the start. If not, the store turns on the
     #: setting `activate_format` once it has recognised the log as its own.
     activates_format = True

@@ -16,7 +16,6 @@ from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.store import Buffer, command_bytes
 from .._model.watch import Watch
 from .._replicated.calls import Path
-from .._replicated.formats import EXTRA_TYPES_UPGRADE_FORMAT
 from .._replicated.methods import Method, P, Query, R
 from .._replicated.query_calls import question_of
 from .pending_format import wait_for_format
@@ -108,9 +107,9 @@ class RaftCommands(RaftBase[S]):
         """
         refuse_inside_store("set_version()")
         number = checked("version", "count", version)
-        if (requested := self._node_store.requested_format or 1) >= EXTRA_TYPES_UPGRADE_FORMAT:
+        if needed := self._node_store.activation_formats.get(number):
             limit = seconds(timeout, self._change_timeout)
-            timeout = await wait_for_format(cast("Raft[Any]", self), requested, limit)
+            timeout = await wait_for_format(cast("Raft[Any]", self), number, needed, limit)
         await self._caller.request(
             lib.raftify_set_machine_version, number, timeout=timeout, default=self._change_timeout
         )

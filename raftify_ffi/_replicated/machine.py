@@ -44,7 +44,7 @@ from .methods import Method
 from .part_paths import PartMethod, Place, Recent
 from .queries import answer_query, run_query
 from .replicated import Interface, Replicated, check_fields, in_format, versions_of
-from .requested_format import requested_format
+from .requested_format import activation_formats, requested_format
 from .signature import Signature
 from .size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from .size.frees_space import frees_space
@@ -115,6 +115,7 @@ class Machine(Store, Digests, Quota):
         self.supported_versions = hashes[-_MAX_VERSIONS:]
         self.activates_versions = type(state).__raftify__.activate == "auto"
         self.format, self.requested_format = NEWEST_FORMAT, requested_format(type(state))
+        self.activation_formats = activation_formats(type(state))
         self.digests = self.quota = self
         self.watched = Watched(self, self._moment)
         #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.

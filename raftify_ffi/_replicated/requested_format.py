@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from itertools import pairwise
-from types import FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any
 
 from .formats import CLASS_FORMAT, EXTRA_TYPES_UPGRADE_FORMAT, NO_FORMAT
 from .layout import Layout
 from .replicated import Interface, layout_of, versions_of
 from .versions.class_checks import warnings_of
-
-_ZONE_PACKAGES: Final = ("zoneinfo", "pytz", "dateutil")
 
 
 def requested_format(cls: type[Any]) -> int:
@@ -21,33 +17,24 @@ def requested_format(cls: type[Any]) -> int:
     versions = [interface for _, interface in sorted(versions_of(cls).items())]
     classes = {interface.cls for interface in versions}
     marked = {format for one in classes for format in _marked_formats(one, layout_of(one))}
-    if any(warnings_of(new) or _may_carry_zones(old, new) for old, new in pairwise(versions)):
+    # Release 0.2.0 rejects every such version, so the log may have activated it without effect.
+    if any(map(warnings_of, versions[1:])):
         marked.add(EXTRA_TYPES_UPGRADE_FORMAT)
     return max({CLASS_FORMAT, *marked} - {NO_FORMAT})
 
 
-def _may_carry_zones(old: Interface, new: Interface) -> bool:
-    """Returns whether an upgrade may build a state with time zones. Calls carry only UTC offsets, so a zone comes from
-    the code of the classes. Nodes may disagree about this, because a format needs the request of all of them.
-    """
-    if old.cls is new.cls or not any(field.kind.times for field in new.fields.values()):
-        return False
-    classes = {one for version in (old, new) for one in (version.cls, *(part.cls for part in version.parts.values()))}
-    modules = {base.__module__ for one in classes for base in one.__mro__}
-    return any(
-        _package_of(value) in _ZONE_PACKAGES
-        for name in modules
-        if name in sys.modules and not name.startswith("raftify_ffi.")
-        for value in list(vars(sys.modules[name]).values())
-    )
+def activation_formats(cls: type[Any]) -> dict[int, int]:
+    """Maps each version whose activation may need a newer library format to that format."""
+    versions = [interface for _, interface in sorted(versions_of(cls).items())]
+    return {
+        new.version: EXTRA_TYPES_UPGRADE_FORMAT
+        for old, new in pairwise(versions)
+        if warnings_of(new) or _may_build_zones(old, new)
+    }
 
 
-def _package_of(value: object) -> str:
-    """Returns the top-level package of a module, class, function or instance."""
-    # `isinstance` and `getattr` would evaluate lazy proxies, such as Django's settings.
-    definition: Any = value if issubclass(type(value), (type, FunctionType)) else type(value)
-    name = vars(value).get("__name__") if issubclass(type(value), ModuleType) else definition.__module__
-    return str(name).partition(".")[0]
+def _may_build_zones(old: Interface, new: Interface) -> bool:
+    return old.cls is not new.cls and any(field.kind.times for field in new.fields.values())
 
 
 def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:

@@ -114,7 +114,7 @@ class Alone:
         """Activates the newest version, as a cluster running only this code would. Returns the reason if that fails."""
         assert self.machine is not None
         try:
-            format = max(self.format, self._requested_format)
+            format = max(self.format, self._requested_format, *self.machine.activation_formats.values())
             await self.machine.upgrade(max(self.machine.interfaces), self.machine.state.raft.index + 1, format)
         except Exception as error:
             return text_of(error)

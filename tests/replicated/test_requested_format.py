@@ -5,9 +5,11 @@ from __future__ import annotations
 import ast
 import sys
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 from types import ModuleType
 from typing import Annotated, Any
+from zoneinfo import ZoneInfo
 
 import pytest
 from cluster import free_addrs, quick_config
@@ -25,7 +27,7 @@ from raftify_ffi._replicated.formats import (
     changed_in,
     internal_from,
 )
-from raftify_ffi._replicated.requested_format import requested_format
+from raftify_ffi._replicated.requested_format import activation_formats, requested_format
 from raftify_ffi.kit import SharedState
 
 NEXT = NEWEST_FORMAT + 1
@@ -103,8 +105,36 @@ async def test_class_stays_in_its_format_until_it_has_a_part_that_needs_the_next
             assert await raft.call(cls.format) == expected
 
 
+class Diary(Replicated):
+    pass
+
+
+class DatedDiary(Replicated, name="Diary", version=2, before=Diary):
+    opened: datetime | None
+
+    def __init__(self) -> None:
+        self.opened = None
+
+    def upgrade(self, old: Diary) -> None:
+        self.opened = datetime(2026, 1, 1, tzinfo=ZoneInfo("Europe/Paris"))
+
+
+@pytest.mark.parametrize(("first", "expected"), [(Diary, 3), (DatedDiary, 2)])
+async def test_an_upgrade_with_times_raises_the_format_only_if_it_is_still_to_come(
+    tmp_path: Path, first: type, expected: int
+) -> None:
+    (addr,) = free_addrs(1)
+    async with Raft.build(1, addr, first(), quick_config(tmp_path), peers={1: addr}) as raft:
+        await raft.verify(timeout=60)
+        assert raft.status.format.active == 2
+    async with Raft.build(1, addr, DatedDiary(), quick_config(tmp_path)) as raft:
+        await raft.set_version(2, timeout=60)
+        await raft.verify(timeout=60)
+        assert (raft.status.format.active, raft.status.versions.refused) == (expected, False)
+
+
 UPGRADE = """
-from datetime import datetime, timezone
+from datetime import datetime
 from raftify_ffi import Replicated
 {imports}
 class Old(Replicated):
@@ -118,23 +148,20 @@ class New(Replicated, name="Old", version=2, before=Old):
 @pytest.mark.parametrize(
     ("imports", "annotation", "expected"),
     [
-        ("", "datetime", 2),
-        ("import zoneinfo", "int", 2),
-        ("import zoneinfo", "list[datetime]", 3),
-        ("from zoneinfo import ZoneInfo", "datetime", 3),
-        ("from pytz import timezone as zone", "datetime", 3),
-        ("from dateutil import tz", "datetime", 3),
-        ("from dateutil.tz import gettz", "datetime", 3),
-        ("import pydantic.dataclasses\n@pydantic.dataclasses.dataclass\nclass Seat: row: int", "list[Seat]", 3),
+        ("", "int", {}),
+        ("", "datetime", {2: 3}),
+        ("", "list[datetime]", {2: 3}),
+        ("import pydantic.dataclasses\n@pydantic.dataclasses.dataclass\nclass Seat: row: int", "list[Seat]", {2: 3}),
     ],
 )
-def test_only_an_upgrade_with_zones_or_pydantic_requests_format_3(
-    monkeypatch: pytest.MonkeyPatch, imports: str, annotation: str, expected: int
+def test_only_an_upgrade_with_times_or_pydantic_needs_format_3(
+    monkeypatch: pytest.MonkeyPatch, imports: str, annotation: str, expected: dict[int, int]
 ) -> None:
     monkeypatch.setitem(sys.modules, "upgrade", module := ModuleType("upgrade"))
     text = UPGRADE.format(imports=imports, annotation=annotation)
     exec(compile(text, "upgrade", "exec", dont_inherit=True), vars(module))
-    assert (requested_format(module.Old), requested_format(module.New)) == (2, expected)
+    assert (activation_formats(module.Old), activation_formats(module.New)) == ({}, expected)
+    assert requested_format(module.New) == (3 if "pydantic" in imports else 2)
 
 
 def compared_formats(path: Path) -> Iterator[int]:
