@@ -59,11 +59,11 @@ from .._telemetry.histograms import Histogram
 from .._telemetry.tracing import ApplySpans
 from .._util.eager_step import EagerStep
 from .digests import Digester
-from .error_log import Refusals
+from .error_log import ErrorLog
 from .faults import is_of_this_node
 from .preparer import Preparer
-from .replies import OUTCOME, Answers, text_of
-from .scheduler import TURN_ENTRIES, TURN_SECONDS, Turns
+from .replies import OUTCOME, Replies, text_of
+from .scheduler import TURN_ENTRIES, TURN_SECONDS, Scheduler
 from .snapshotter import Snapshotter
 
 #: How many exceptions are kept for local proposers to look up.
@@ -128,18 +128,18 @@ class Applier:
         #: Local proposers get their outcomes directly through these, bypassing the library.
         self._waiters = waiters
         self._run = Run(waiters)
-        self._answers = Answers(node, node_id, log)
-        self._refusals = Refusals(node_id)
+        self._replies = Replies(node, node_id, log)
+        self._error_log = ErrorLog(node_id)
         #: Exceptions raised by `apply`, by index, for local proposers.
         self.raised: OrderedDict[int, BaseException] = OrderedDict()
         #: The applied index. It is reported to the library at the end of each batch.
         self.told_index = 0
         self._size_failed = False
 
-        self._preparer = Preparer(node_id, store, self._answers.wake_waiting, log)
-        self.turns = Turns()
-        self.snapshots = Snapshotter(node, node_id, store, self.turns, self._answers, log)
-        self._digester = Digester(node_id, store.digests, self.turns, self._answers, log)
+        self._preparer = Preparer(node_id, store, self._replies.wake_waiting, log)
+        self.scheduler = Scheduler()
+        self.snapshots = Snapshotter(node, node_id, store, self.scheduler, self._replies, log)
+        self._digester = Digester(node_id, store.digests, self.scheduler, self._replies, log)
         #: The exception from a failure of the store or of the code that calls it, and whether the library knows.
         self.fault: BaseException | None = None
         self.fault_told = False
@@ -164,7 +164,7 @@ class Applier:
             return
         wake = self._wake
         idle = wake is not None and not wake.done() and not self._step.going_on
-        idle = idle and self._plain and not self.turns.reading and not self._held
+        idle = idle and self._plain and not self.scheduler.reading and not self._held
         if not (idle and type(request) in (ApplyRequest, PrepareRequest) and self._begin(request, turn)):
             self._requests.append(request)
             self._wake_up()
@@ -178,12 +178,12 @@ class Applier:
         """
         if turn != self._turn:
             self._turn = turn
-            self.turns.begin()
+            self.scheduler.begin()
         try:
             if self._step.run(self._apply_batch if type(request) is ApplyRequest else self._serve, request):
                 self._on_progress()
             elif self._step.half_way:
-                self._plain = not (self._is_async and self.turns.busy)
+                self._plain = not (self._is_async and self.scheduler.busy)
                 self._wake_up()
             else:
                 return False
@@ -208,26 +208,26 @@ class Applier:
             self.report_state_size()
             while not self._stopping:
                 if self._requests and not (self._held and self._must_wait()):
-                    if self.turns.reading and not isinstance(self._requests[0], SnapshotRequest):
-                        await self.turns.unread()
+                    if self.scheduler.reading and not isinstance(self._requests[0], SnapshotRequest):
+                        await self.scheduler.unread()
                         if self._stopping:
                             break
                     await self._serve(self._requests.popleft())
                 else:
                     cancelled = await self._wait()
-                    self.turns.begin()
+                    self.scheduler.begin()
                     if not self._step.half_way:
                         continue
                     await self._step.rest(cancelled)
                 self._on_progress()
-                await self.turns.between()
+                await self.scheduler.between()
             await self._preparer.discard()
         except MachineStopped:
             pass
         finally:
             self._stopping = True
-            self._refusals.end()
-            self.turns.let_in()
+            self._error_log.end()
+            self.scheduler.let_in()
 
     async def _wait(self) -> asyncio.CancelledError | None:
         """Waits for the next request.
@@ -256,7 +256,7 @@ class Applier:
                 verdicts = await self._preparer.serve(request)
             except BaseException as error:
                 self._machine_failed(request.request, self.told_index + 1, "prepare", error)
-            self._answers.prepared(request.request, verdicts)
+            self._replies.prepared(request.request, verdicts)
         elif isinstance(request, DigestRequest):
             try:
                 await self._digester.serve(request)
@@ -277,12 +277,12 @@ class Applier:
             except BaseException as error:
                 self._machine_failed(request.request, request.at, "restore", error)
             self._measure_state()
-            self._answers.restore_done(request.request)
+            self._replies.restore_done(request.request)
 
     def report_state_size(self) -> None:
         """Measures the state, and sends its size to the library right away."""
         self._measure_state()
-        self._answers.send_state_size()
+        self._replies.send_state_size()
 
     def _measure_state(self) -> None:
         """Records the size of the state for the next reply. If the store cannot tell it, the last size stays."""
@@ -300,7 +300,7 @@ class Applier:
                 )  # fmt: skip
             self._size_failed = True
         else:
-            self._answers.state_size = size
+            self._replies.state_size = size
 
     # ---- applying a batch --------------------------------------------------------------------------------------------
 
@@ -311,11 +311,11 @@ class Applier:
         request, count, data, version, _, format = batch
         del batch  # a saved exception keeps this frame's variables alive; see the `finally` below
         table = data[: count * ENTRY.size]
-        store, turns, monotonic = self._store, self.turns, time.monotonic
+        store, scheduler, monotonic = self._store, self.scheduler, time.monotonic
         begun = monotonic()
         apply: Any = store.begin_batch(Batch(table, data, version, format, self._held_index))
         if not callable(apply):
-            apply = await turns.wait_for(apply)
+            apply = await scheduler.wait_for(apply)
         if self._spans is not None:
             apply = self._spans.around(apply, table, monotonic() - begun)
         #: The outcomes that the library asked for.
@@ -325,7 +325,7 @@ class Applier:
         #: token one past its end. These are locals because a method call per result would slow proposals by 3%.
         run, proposer = self._run, self._waiters.pending.pop
         add, expected, end = outcomes.append, NO_TOKEN, NO_TOKEN
-        entries, limit, turn_ends = turns.entries, TURN_ENTRIES, turns.began + TURN_SECONDS
+        entries, limit, turn_ends = scheduler.entries, TURN_ENTRIES, scheduler.began + TURN_SECONDS
         try:
             for index, offset, size, wanted, token in ENTRY.iter_unpack(table):
                 try:
@@ -336,9 +336,9 @@ class Applier:
                         and (type(result) is CoroutineType or inspect.isawaitable(result))
                     ):
                         # Update these for any code that runs while `apply` is suspended.
-                        turns.busy, self.told_index, self._is_async = True, index - 1, True
+                        scheduler.busy, self.told_index, self._is_async = True, index - 1, True
                         result = await result
-                        if turns.readers or self._stopping:
+                        if scheduler.readers or self._stopping:
                             limit = 0
                     if result is None:
                         result = b""
@@ -375,16 +375,16 @@ class Applier:
                 # A stop request or a waiting reader can only appear after an await or an exception, which sets `limit`
                 # to 0, or after this thread was blocked, in which case the time slice has expired.
                 if entries >= limit or monotonic() > turn_ends:
-                    turns.busy, turns.entries, self.told_index = False, entries, index
-                    await turns.between()
-                    if turns.reading:
-                        await turns.unread()
+                    scheduler.busy, scheduler.entries, self.told_index = False, entries, index
+                    await scheduler.between()
+                    if scheduler.reading:
+                        await scheduler.unread()
                     if self._stopping:
                         return
-                    entries, limit, turn_ends = turns.entries, TURN_ENTRIES, turns.began + TURN_SECONDS
+                    entries, limit, turn_ends = scheduler.entries, TURN_ENTRIES, scheduler.began + TURN_SECONDS
             self.told_index = index
         finally:
-            turns.busy, turns.entries = False, entries
+            scheduler.busy, scheduler.entries = False, entries
             run.tell()
             # An exception raised here may be saved for its proposer, and its traceback keeps this frame alive. Release
             # the payloads.
@@ -395,7 +395,7 @@ class Applier:
         soon = count == 1 and token and not outcomes and self._step.going_on
         if store.watched is not None and (changed := store.watched.changed_by(count)) is not None:
             outcomes.insert(0, OUTCOME.pack(0, 0, len(changed)) + changed)
-        (self._answers.applied_soon if soon else self._answers.applied)(request, b"".join(outcomes))
+        (self._replies.applied_soon if soon else self._replies.applied)(request, b"".join(outcomes))
 
     async def _enter_version(self, batch: ApplyRequest) -> None:
         """Upgrades the store to the version being activated.
@@ -406,7 +406,7 @@ class Applier:
         request, _, _, version, index, format = batch
         outcomes = b""
         if version:
-            self.turns.busy = True
+            self.scheduler.busy = True
             try:
                 await self._store.upgrade(version, index, format)
             except Exception as error:
@@ -422,10 +422,10 @@ class Applier:
             except BaseException as error:
                 self._machine_failed(request, index, "upgrade", error)
             finally:
-                self.turns.busy = False
+                self.scheduler.busy = False
         self.told_index = index
         self._measure_state()
-        self._answers.applied(request, outcomes)
+        self._replies.applied(request, outcomes)
 
     def _command_failed(self, request: int, index: int, table: bytes, error: Exception, token: int, wanted: int) -> str:
         """Passes an exception from `apply` to the proposer and logs it. Returns the outcome text for other nodes."""
@@ -438,10 +438,10 @@ class Applier:
         if self._stop_on_error:
             self._apply_failed(request, index, error)
         text = text_of(error)
-        if self._refusals.wants_details(self._log):
-            self._refusals.tell(self._log, index, term_of(index, table), text, error)
+        if self._error_log.wants_details(self._log):
+            self._error_log.tell(self._log, index, term_of(index, table), text, error)
         else:
-            self._refusals.count(index, text)
+            self._error_log.count(index, text)
         if token:
             refusal = ApplyError(text, index=index)
             refusal.__cause__ = error
@@ -504,8 +504,8 @@ class Applier:
         self._requests.clear()
         if self._store.prepare_step is not None:
             self._store.prepare_step.interrupt()
-        if self.turns.threads is not None:
-            self.turns.threads.stop()
+        if self.scheduler.threads is not None:
+            self.scheduler.threads.stop()
         self._wake_up()
         self.snapshots.stop()
 
@@ -522,7 +522,7 @@ class Applier:
         """Stops the node because its store has failed. Always raises."""
         then = "; fix the cause and restart the node, which then applies the command again" if method == "apply" else ""
         reason = f"{method} failed at index {index}: {text_of(error)}{then}".encode("utf-8", "replace")
-        if not self._answers.machine_failed(request, index, reason) and isinstance(error, Closed):
+        if not self._replies.machine_failed(request, index, reason) and isinstance(error, Closed):
             raise MachineStopped from error  # the store failed only because the node had already stopped
         self.fault, self.fault_told = error, True
         extra = {"node_id": self._node_id, "term": None, "index": index}
@@ -545,7 +545,7 @@ class Applier:
         )
         # The library accepts this reply only for an apply or a restore. Either the lost request or this one may be a
         # snapshot, but not both, because snapshots are never consecutive. So reply to both.
-        self._answers.machine_failed(self._next, self.told_index + 1, text_of(error).encode())
+        self._replies.machine_failed(self._next, self.told_index + 1, text_of(error).encode())
         try:
             self._machine_failed(request, self.told_index + 1, "request queue", error)
         except MachineStopped:

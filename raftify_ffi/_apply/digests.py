@@ -11,20 +11,20 @@ from .._model.digests import DigestPart, StateDigest
 from .._model.store_interface import Digests
 from .._model.store_requests import DigestRequest
 from .load import LoadMeter
-from .replies import Answers, text_of
-from .scheduler import Turns
+from .replies import Replies, text_of
+from .scheduler import Scheduler
 
 
 class Digester:
     """Serves the library's digest requests for one store. The applier's task awaits `serve`."""
 
     def __init__(
-        self, node_id: int, digests: Digests | None, turns: Turns, answers: Answers, log: logging.Logger
+        self, node_id: int, digests: Digests | None, scheduler: Scheduler, replies: Replies, log: logging.Logger
     ) -> None:
         self._node_id = node_id
         self._digests = digests
-        self._turns = turns
-        self._answers = answers
+        self._scheduler = scheduler
+        self._replies = replies
         self._log = log
         self._load = LoadMeter()
         #: The latest failure that was logged. A broken digest fails in every pass.
@@ -37,7 +37,7 @@ class Digester:
         # The native struct points into these buffers.
         buffers: list[Any] = []
         try:
-            digest = _as_digest(await self._turns.call(self._digests.digest, request.cursor))
+            digest = _as_digest(await self._scheduler.call(self._digests.digest, request.cursor))
             native = _native(digest, time.monotonic() - began, buffers)
         except Exception as error:
             failure = text_of(error)
@@ -51,7 +51,7 @@ class Digester:
             native.failure, native.failure_len = _pinned("char[]", _utf8(failure), buffers)
         # The leader rests in proportion to the highest reported cost, unless the check was requested.
         native.seconds *= self._load.slowdown(request.at, began)
-        self._answers.digest_done(request.request, native)
+        self._replies.digest_done(request.request, native)
 
 
 def _as_digest(result: object) -> StateDigest:

@@ -14,7 +14,7 @@ from typing import Final
 _LOG_INTERVAL_S: Final = 60.0
 
 
-class Refusals:
+class ErrorLog:
     """Logs the failed commands of one node. Used on the home loop only."""
 
     def __init__(self, node_id: int) -> None:

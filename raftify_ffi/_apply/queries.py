@@ -58,16 +58,16 @@ class Queries:
 
     def _serve(self, _: object = None) -> None:
         self._called = False
-        turns, ends = self._applier.turns, time.monotonic() + TURN_SECONDS
+        scheduler, ends = self._applier.scheduler, time.monotonic() + TURN_SECONDS
         while self._waiting:
             if self._applier.has_ended:
                 self._waiting.clear()
-            elif turns.busy:
+            elif scheduler.busy:
                 # Readers are woken as soon as no store method is in progress, and before the next one starts.
                 self._called = True
                 reader: asyncio.Future[bool] = self._loop.create_future()
                 reader.add_done_callback(self._serve)
-                turns.readers.append(reader)
+                scheduler.readers.append(reader)
                 return
             elif time.monotonic() > ends:
                 self._called = True
@@ -77,7 +77,7 @@ class Queries:
                 self._begin(*self._waiting.popleft())
 
     def _begin(self, token: int, data: bytes) -> None:
-        threads, query = self._applier.turns.threads, self._query
+        threads, query = self._applier.scheduler.threads, self._query
         try:
             if threads is None:
                 answer = query(data)
@@ -119,7 +119,7 @@ class Queries:
         self._tell(token, 0, data)
 
     def _failed(self, token: int, error: BaseException) -> None:
-        threads = self._applier.turns.threads
+        threads = self._applier.scheduler.threads
         if isinstance(error, Closed) and threads is not None and threads.is_stopped:
             return  # the query did not fail: the node is stopping, and the caller will ask another one
         text = text_of(error)

@@ -32,7 +32,7 @@ from .._errors import Closed, Refused
 from .._util.threads import start_daemon, tell
 
 if TYPE_CHECKING:
-    from .scheduler import Turns
+    from .scheduler import Scheduler
 
 #: The advice included in messages about slow queries.
 SLOW_QUERY_ADVICE: Final = "have the query return only the data that you need, and process that data in the caller"
@@ -170,11 +170,11 @@ class _Thread:
 class QueryThreads:
     """The query thread pool of one node. Used on its home loop only."""
 
-    def __init__(self, node_id: int, patience: float, turns: Turns, log: logging.Logger) -> None:
+    def __init__(self, node_id: int, patience: float, scheduler: Scheduler, log: logging.Logger) -> None:
         self._node_id = node_id
         #: How long commands wait for a query, in seconds.
         self._patience = patience
-        self._turns = turns
+        self._scheduler = scheduler
         self._log = log
         self._loop = asyncio.get_running_loop()
         #: When each query was last seen to be fast. For a query that blocked the event loop, the time is in the future.
@@ -233,11 +233,11 @@ class QueryThreads:
     def _flush(self, _: object = None) -> None:
         """Dispatches the queued queries to a thread."""
         self._is_due = False
-        if self._line and self._turns.busy:
+        if self._line and self._scheduler.busy:
             self._is_due = True
             reader: asyncio.Future[bool] = self._loop.create_future()
             reader.add_done_callback(self._flush)
-            self._turns.readers.append(reader)
+            self._scheduler.readers.append(reader)
             return
         queries = [query for query in self._line if query.future is not None and not query.future.done()]
         self._one_by_one = len(queries) <= 1

@@ -31,7 +31,7 @@ def text_of(error: BaseException) -> str:
     return f"{type(error).__qualname__}: {text}"[:_MAX_MESSAGE_CHARS]
 
 
-class Answers:
+class Replies:
     """Sends one node's replies to the library. Used on the home loop only."""
 
     def __init__(self, node: Pointer, node_id: int, log: logging.Logger) -> None:

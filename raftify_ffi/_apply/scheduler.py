@@ -23,7 +23,7 @@ TURN_SECONDS: Final = 0.005
 TURN_ENTRIES: Final = 1000
 
 
-class Turns:
+class Scheduler:
     """The scheduler for one node's store. Used on the home loop only."""
 
     def __init__(self) -> None:

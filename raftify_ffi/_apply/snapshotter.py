@@ -16,8 +16,8 @@ from .._model.store_interface import Store
 from .._model.store_requests import RestoreRequest, SnapshotRequest
 from .._util.restore_memory import release_free_memory, reserve
 from . import snapshot_io
-from .replies import Answers, text_of
-from .scheduler import Turns
+from .replies import Replies, text_of
+from .scheduler import Scheduler
 from .snapshot_pause import PauseNotice
 
 
@@ -25,13 +25,13 @@ class Snapshotter:
     """Serves the library's snapshot and restore requests for one store. The applier's task awaits its methods."""
 
     def __init__(
-        self, node: Pointer, node_id: int, store: Store, turns: Turns, answers: Answers, log: logging.Logger
+        self, node: Pointer, node_id: int, store: Store, scheduler: Scheduler, replies: Replies, log: logging.Logger
     ) -> None:
         self._node = node
         self._node_id = node_id
         self._store = store
-        self._turns = turns
-        self._answers = answers
+        self._scheduler = scheduler
+        self._replies = replies
         self._log = log
         self._notice = PauseNotice(node)
         #: The tasks that write a captured state.
@@ -46,7 +46,7 @@ class Snapshotter:
         try:
             self._store.reached(request.at)
             with self._notice.during_pause():
-                chunks = snapshot_io.captured(await self._turns.call(self._store.snapshot))
+                chunks = snapshot_io.captured(await self._scheduler.call(self._store.snapshot))
         except BaseException as error:
             self._done(request, error)
             if isinstance(error, Exception) or _is_of_the_store(error):
@@ -82,13 +82,13 @@ class Snapshotter:
                 exc_info=error,
                 extra={"node_id": self._node_id, "term": None, "index": request.at},
             )
-        self._answers.snapshot_done(request.request, error)
+        self._replies.snapshot_done(request.request, error)
 
     async def restore(self, request: RestoreRequest) -> None:
         """Replaces the store's state. Exceptions from the store propagate."""
         try:
             with self._notice.during_pause(), reserve():
-                await self._turns.call(self._store.restore_chunks, snapshot_io.Reader(self._node, request.request))
+                await self._scheduler.call(self._store.restore_chunks, snapshot_io.Reader(self._node, request.request))
                 self._store.reached(request.at)
         except MemoryError as error:
             traceback.clear_frames(error.__traceback__)  # they hold the partly restored state

@@ -169,7 +169,7 @@ class MonitoringPort(Server):
 
     async def _state(self) -> Any:
         node = self._caller.running
-        if node is None or node.applier is None or not await node.applier.turns.quiet(_LOOP_TIMEOUT_S):
+        if node is None or node.applier is None or not await node.applier.scheduler.quiet(_LOOP_TIMEOUT_S):
             raise TimeoutError
         return self._raft.store
 

@@ -227,8 +227,8 @@ class NodeCaller(Caller):
         if asyncio.get_running_loop() is not node.home:
             return await node.bridge.at_home(self._run_query(ask, key, timeout), limit)
         await self.read(None, timeout)
-        assert node.applier is not None and node.applier.turns.threads is not None
-        answer = node.applier.turns.threads.run(ask, lambda: key[0], key)
+        assert node.applier is not None and node.applier.scheduler.threads is not None
+        answer = node.applier.scheduler.threads.run(ask, lambda: key[0], key)
         if type(answer) is bytes or not asyncio.isfuture(answer):
             return answer
         if limit is None:

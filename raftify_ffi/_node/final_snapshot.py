@@ -31,8 +31,8 @@ async def take_final_snapshot(node: RunningNode, machine: Machine, limit: float)
     while _can_reach(node.status(), last) and time.monotonic() < begun + min(_CATCH_UP_S, limit / 2):
         await node.progressed(_POLL_INTERVAL_S)
     applier.hold()
-    if applier.turns.threads is not None:
-        applier.turns.threads.stop()  # a slow query would delay the snapshot, and closing ends it anyway
+    if applier.scheduler.threads is not None:
+        applier.scheduler.threads.stop()  # a slow query would delay the snapshot, and closing ends it anyway
     status = node.status()
     is_idle = not applier.is_applying and machine.index <= status.snapshot_index
     if is_idle or not machine.has_begun or applier.has_ended or status.role in (Role.REMOVED, Role.STOPPED):

@@ -267,8 +267,8 @@ class RunningNode(NodeCalls):
             spans=self.spans,
         )
         if self._store.queries_on_thread:
-            patience, turns = self._config._hung_program(), self.applier.turns
-            turns.read_on(QueryThreads(self.node_id, patience, turns, self._loggers["raft"]))
+            patience, scheduler = self._config._hung_program(), self.applier.scheduler
+            scheduler.read_on(QueryThreads(self.node_id, patience, scheduler, self._loggers["raft"]))
         if self._machine is not None:
             self._machine.repair_index = self._repair_index
         self._queries = Queries(pointer, self.node_id, self._store.query, self.applier, self._loggers["raft"])
@@ -553,8 +553,8 @@ class RunningNode(NodeCalls):
             except RaftError:
                 pass
             freed = pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)
-        if self.applier is not None and self.applier.turns.threads is not None:
-            self.applier.turns.threads.end_threads()
+        if self.applier is not None and self.applier.scheduler.threads is not None:
+            self.applier.scheduler.threads.end_threads()
         self._over_without_home()
         return freed
 

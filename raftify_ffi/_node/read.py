@@ -68,7 +68,7 @@ class Read(Call[T], Generic[S, T]):
         yield from (node.readers or node.open_readers()).put(timeout_ms).__await__()
         applier = node.applier
         assert applier is not None
-        if applier.turns.busy:
+        if applier.scheduler.busy:
             yield from self._quiet(node, applier, begun).__await__()
         if applier.fault is not None:
             raise MachineFailed(
@@ -80,7 +80,7 @@ class Read(Call[T], Generic[S, T]):
     async def _quiet(self, node: RunningNode, applier: Applier, begun: float) -> None:
         """Waits until the `apply` in progress has finished, or raises at the deadline."""
         limit = seconds(self._timeout, node.request_timeout)
-        if not await applier.turns.quiet(None if limit is None else begun + limit - monotonic()):
+        if not await applier.scheduler.quiet(None if limit is None else begun + limit - monotonic()):
             raise RaftTimeout(
                 f"{node.name}: all acknowledged commands are applied, but the read is waiting for a later apply that "
                 f"did not finish within {limit:g} s",

@@ -39,7 +39,7 @@ async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> N
     while True:
         await size.changed.wait()
         await asyncio.sleep(_FAST_PAUSE_S if is_fast else _SLOW_PAUSE_S)
-        if node.applier is not None and node.applier.turns.busy:
+        if node.applier is not None and node.applier.scheduler.busy:
             continue  # commands are waiting for a snapshot or a digest, which the walk would prolong
         now = time.monotonic()
         saved, saved_at = min(_MAX_SAVED_S, saved + (now - saved_at) * TIME_SHARE), now

@@ -12,7 +12,7 @@ from cluster import free_addrs, quick_config
 from stores import KeyValue
 
 from raftify_ffi import Closed, InvalidArgument, Raft, RaftTimeout
-from raftify_ffi._apply.scheduler import Turns
+from raftify_ffi._apply.scheduler import Scheduler
 from raftify_ffi._util.threads import join_all
 
 
@@ -97,13 +97,13 @@ async def test_a_read_that_waited_for_the_start_has_what_is_left_of_its_deadline
 ) -> None:
     left: list[float] = []
 
-    async def quiet(_: Turns, seconds: float) -> bool:
+    async def quiet(_: Scheduler, seconds: float) -> bool:
         left.append(seconds)
         return True
 
     # Each look at the store finds a method half way.
-    monkeypatch.setattr(Turns, "busy", property(lambda _: True, lambda _, value: None), raising=False)
-    monkeypatch.setattr(Turns, "quiet", quiet)
+    monkeypatch.setattr(Scheduler, "busy", property(lambda _: True, lambda _, value: None), raising=False)
+    monkeypatch.setattr(Scheduler, "quiet", quiet)
     store = Slow()
     raft = build(tmp_path, store)
     start = asyncio.create_task(raft.run())

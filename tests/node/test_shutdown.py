@@ -612,7 +612,7 @@ async def test_a_read_does_not_wait_longer_for_an_apply_than_it_was_given(tmp_pa
 async def quiet(raft: Raft[Any], seconds: float | None) -> bool:
     running = raft._running
     assert running is not None and running.applier is not None
-    return await running.applier.turns.quiet(seconds)
+    return await running.applier.scheduler.quiet(seconds)
 
 
 async def test_a_client_that_is_dropped_without_a_close_is_freed(tmp_path: Path) -> None:

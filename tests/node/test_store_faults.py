@@ -153,7 +153,7 @@ async def test_nobody_reads_what_a_failed_store_has_left_half_done(
     seen = [asyncio.create_task(raft.read(lambda store: list(store.accounts))) for _ in range(5)]
     applier = raft._running.applier  # type: ignore[union-attr]
     assert applier is not None
-    await until(lambda: len(applier.turns.readers) >= len(seen))
+    await until(lambda: len(applier.scheduler.readers) >= len(seen))
     bank.goes_on.set()
     for outcome in await asyncio.gather(*seen, moved, return_exceptions=True):
         assert isinstance(outcome, RaftError), outcome

@@ -212,7 +212,7 @@ async def test_a_command_that_is_half_done_is_seen_by_no_reader(tmp_path: Path) 
 
         def _look(self) -> None:
             applier = self.raft._running.applier  # type: ignore[union-attr]
-            self.looks.append(applier is not None and (applier.turns.busy or self.halves[0] == self.halves[1]))
+            self.looks.append(applier is not None and (applier.scheduler.busy or self.halves[0] == self.halves[1]))
 
     store = Halves()
     raft = store.raft = Raft.build(1, free_addrs(1)[0], store, quick_config(tmp_path))
@@ -620,17 +620,17 @@ async def test_the_next_of_one_who_proposes_one_after_the_other_goes_down_before
 
 async def test_a_busy_store_leaves_turns_to_the_loop(tmp_path: Path) -> None:
     async with one_node(tmp_path, KeyValue()) as raft:
-        turns = 0
+        scheduler = 0
         running = True
 
         async def count() -> None:
-            nonlocal turns
+            nonlocal scheduler
             while running:
-                turns += 1
+                scheduler += 1
                 await asyncio.sleep(0)
 
         counter = asyncio.create_task(count())
         await raft.propose_many([b"a=1"] * 20_000)
         running = False
         await counter
-        assert turns >= 10
+        assert scheduler >= 10
