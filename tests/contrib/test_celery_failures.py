@@ -79,10 +79,9 @@ def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_graceful
         assert during.get(PATIENCE_S) == "during"
 
         last = run.delay("last", gate="last")
-        run.apply_async(["unstarted"], countdown=3600)
-        worker.wait_for_line(f"[{last.id}] received", PATIENCE_S)
-        worker.wait_for_line("] received", PATIENCE_S)
         eventually("the last task starts", lambda: "last" in cluster.records("started"), PATIENCE_S)
+        unstarted = run.apply_async(["unstarted"], countdown=3600)
+        worker.wait_for_line(f"[{unstarted.id}] received", PATIENCE_S)
         worker.interrupt(signal.SIGTERM)
         worker.wait_for_line("Warm shutdown", PATIENCE_S)
         cluster.open_gate("last")
