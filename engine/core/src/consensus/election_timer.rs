@@ -59,3 +59,43 @@ impl ElectionTimer {
         self.ticks
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_cores::{command, founders, log, options};
+    use crate::types::cluster::{ClusterState, Member, Uid};
+    use crate::{Core, CoreOptions};
+
+    #[test]
+    fn a_lone_voter_with_data_leads_immediately_and_one_that_knows_of_others_waits_for_them() {
+        let alone = || ClusterState::founding(&founders().into_iter().take(1).collect());
+        let with_learner = || {
+            let mut cluster = alone();
+            cluster.put_member(Member { id: 2, addr: "h:2".into(), ..Member::default() });
+            cluster.learners = vec![2];
+            cluster
+        };
+        let change = |index| Entry { entry_type: EntryType::EntryConfChangeV2 as i32, ..command(index) };
+        let peers = |count| founders().into_iter().take(count).collect();
+        for (story, cluster, founded, entry, given, leads) in [
+            ("alone", alone(), true, command(10), peers(0), true),
+            ("peers that are itself", alone(), true, command(10), peers(1), true),
+            ("it has still to found", alone(), false, command(10), peers(0), false),
+            ("another one is to come", alone(), true, command(10), peers(2), false),
+            ("another one may have been added", alone(), true, change(10), peers(0), false),
+            ("a learner", with_learner(), true, command(10), peers(0), false),
+            ("three voters", ClusterState::founding(&founders()), true, command(10), peers(0), false),
+        ] {
+            let mut cluster = cluster;
+            let mut state = log(None, (9, cluster.clone()), 10);
+            if founded {
+                cluster.incarnation = Uid(9).to_bytes();
+                (state.identity.incarnation, state.cluster.cluster) = (Some(Uid(9)), cluster);
+            }
+            let mut core = Core::new(CoreOptions { entries: vec![entry], given, ..options(state) }).unwrap();
+            core.poll();
+            assert_eq!(core.is_leader(), leads, "{story}");
+        }
+    }
+}
