@@ -31,12 +31,17 @@ class Limiters:
         self.resets: list[float] = []
         self.users: list[tuple[Client, asyncio.Task]] = []
         self.waits = self.requests = 0
+        self.has_wait_queue = self.was_pruned_early = False
         #: When the last call was made in library format 1, in which waiters poll.
         self.polled_at = 0.0
         world.cluster.observers.append(self._observe)
 
     def _observe(self, entry: Entry) -> None:
+        had_wait_queue = self.has_wait_queue
+        self.has_wait_queue = self.world.cluster.state.limits.limit_schedule("api") is not None
         if entry.arguments["name"] != "api":
+            # After a clock jump, a limit can be pruned as idle while it has waiters. They queue again, as after a reset.
+            self.was_pruned_early |= had_wait_queue and not self.has_wait_queue and self.world.profile.has("clock")
             return
         if entry.name == "take" or entry.refusal:
             self.polled_at = self.world.now
@@ -44,7 +49,8 @@ class Limiters:
             self.resets.append(self.world.now)
         elif entry.name == "reserve_permits":
             self.requests += len(entry.arguments["requests"])
-            assert self.resets or self.requests <= self.waits, "a waiter has reserved its permits twice"
+            may_repeat = self.resets or self.was_pruned_early
+            assert may_repeat or self.requests <= self.waits, "a waiter has reserved its permits twice"
 
     def start(self, client: Client) -> None:
         self.users += [(client, client.spawn(self._user(client))) for _ in range(3)]
