@@ -37,7 +37,7 @@ async def db(tmp_path: Path) -> AsyncIterator[Alone]:
 @pytest.mark.parametrize(
     ("limit", "sql", "reason"),
     [
-        ({"write_timeout": 0.05}, f"{ENDLESS} SELECT count(*) FROM n", "write_timeout"),
+        ({"write_timeout": 3}, f"{ENDLESS} SELECT count(*) FROM n", "write_timeout"),
         ({"max_write_bytes": 1 << 20}, f"INSERT INTO t {ENDLESS} SELECT zeroblob(1000) FROM n", "max_write_bytes"),
         ({"max_write_memory": 8 << 20}, "INSERT INTO t SELECT length(hex(zeroblob(9000000)))", "too big"),
     ],

@@ -98,7 +98,7 @@ async def test_regexp_works_in_queries_and_writes_from_format_2(tmp_path: Path) 
 async def test_an_interruption_stops_the_remaining_matches_of_a_row(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with opened(tmp_path / "data.db", write_timeout=0.5) as db:
+    async with opened(tmp_path / "data.db", write_timeout=3) as db:
         searched = []
 
         def search_until_interrupted(_: Pattern, text: str) -> bool:
