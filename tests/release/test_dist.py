@@ -109,7 +109,7 @@ def test_the_example_in_c_that_lies_beside_it_is_a_cluster(target: Target, prefi
     need("make", "pkg-config")
     loader = {"musl": f"/lib/ld-musl-{target.machine}.so.1", "gnu": "/"}[target.libc]
     if not Path(loader).exists():
-        pytest.skip(f"there is no {loader}, which loads libraries into programs for musl")
+        pytest.skip(f"{loader} is missing; install the musl package")
     found = {**os.environ, "PKG_CONFIG_PATH": str(prefix / "lib" / "pkgconfig")}
     source = prefix / "share" / "doc" / "raftify" / "examples" / "c"
     done = run_command(["make", f"OUT={tmp_path}", f"CC={shlex.join(target.compiler())}"], source, found, timeout=600)
@@ -149,7 +149,7 @@ def test_a_program_that_has_it_inside_runs(target: Target, prefix: Path, tmp_pat
 def test_its_wheel_serves_in_a_fresh_environment(target: Target, tmp_path: Path) -> None:
     wheel = target.wheel()
     if (target.machine, target.libc) != (platform.machine(), "gnu" if platform.libc_ver()[0] == "glibc" else "musl"):
-        pytest.skip("this machine has no Python for it")
+        not_applicable(f"the running Python cannot load a wheel for {target}")
     python = new_environment(sys.executable, tmp_path / "venv")
     done = run_command(
         [str(python), "-m", "pip", "install", "--disable-pip-version-check", str(wheel)], tmp_path, timeout=600
