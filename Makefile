@@ -24,9 +24,9 @@ export PROTOC ?= $(BIN)/protoc
 TOOLS := $(VENV)/.tools
 INSTALLED := $(VENV)/.installed
 RELEASE_LIB := $(CARGO_TARGET_DIR)/release
-SOURCES := $(shell find engine capi interop include raftify_ffi -type f \
+SOURCES := $(shell find engine capi interop sqlite include raftify_ffi -type f \
 	-not -name '*.pyc' -not -name '*.so' -not -name '_native.py' 2>/dev/null) \
-	$(wildcard Cargo.toml Cargo.lock pyproject.toml setup.py MANIFEST.in)
+	$(wildcard .cargo/config.toml Cargo.toml Cargo.lock pyproject.toml setup.py MANIFEST.in)
 
 .PHONY: help setup tools lock install demo check test test-deep bench bench-stress bench-scale bench-kit bench-parts plots clean rust-fmt rust-lint rust-unit rust-test sim known-bugs soak fuzz memcheck header wheel symbols py-lint py-types py-test
 

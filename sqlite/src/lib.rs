@@ -1,0 +1,1 @@
+//! A bundled SQLite whose transactions are replicated as changed pages. `docs/internals/decisions.md` has the design.
