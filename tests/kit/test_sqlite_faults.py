@@ -26,7 +26,7 @@ from raftify_ffi.kit._sqlite.format import (
     write_request,
     write_statement,
 )
-from raftify_ffi.kit._sqlite.leader import Leader
+from raftify_ffi.kit._sqlite.statements.leader import Leader
 from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0

@@ -17,9 +17,10 @@ from sqlite_store import Alone, opened
 
 from raftify_ffi import Refused
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import checkpoints, queries, transactions
+from raftify_ffi.kit._sqlite import transactions
 from raftify_ffi.kit._sqlite.format import Action, Begin, read_indexed_rows, write_request, write_session_query
 from raftify_ffi.kit._sqlite.sessions import Session, Settings
+from raftify_ffi.kit._sqlite.statements import checkpoints, queries
 from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0

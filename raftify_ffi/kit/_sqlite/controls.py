@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ..._errors import Refused
 from .format import HEADER
-from .rules import NO_TRANSACTION
+from .statements.rules import NO_TRANSACTION
 from .syntax import Kind, classify
 
 _WORK: Final = (Kind.READ, Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA)

@@ -13,11 +13,11 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from ..._apply.faults import has_memory, is_of_this_node
-from ..._errors import Refused
-from ..._model.store import Applied
+from ...._apply.faults import has_memory, is_of_this_node
+from ...._errors import Refused
+from ...._model.store import Applied
+from ..format import MAX_ROW_ID, OLD_NOTICING, OLD_SHARED, EncodedRows, read_command, refusal_of
 from .file import DatabaseFile, is_local_damage, says_damaged
-from .format import MAX_ROW_ID, OLD_NOTICING, OLD_SHARED, EncodedRows, read_command, refusal_of
 from .functions import Format1Functions
 from .rules import (
     ATTACH_ACTIONS,

@@ -18,9 +18,9 @@ from datetime import datetime, timedelta, timezone
 from functools import cache, lru_cache, partial
 from typing import Any, Final
 
-from ..._model.store import Applied
-from ..._replicated.random import EntryRandom
-from .regexp import regexp
+from ...._model.store import Applied
+from ...._replicated.random import EntryRandom
+from ..regexp import regexp
 
 #: The date functions, with the positions of their time arguments. An omitted time defaults to now.
 _DATES: Final = {

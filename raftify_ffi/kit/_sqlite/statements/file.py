@@ -18,8 +18,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from ..._apply.faults import is_of_this_node
-from ..._errors import DirectoryInUse, StorageError, WrongDirectory
+from ...._apply.faults import is_of_this_node
+from ...._errors import DirectoryInUse, StorageError, WrongDirectory
 from .rules import PLACE
 
 #: How many seconds to wait for a locked file at startup, when a killed process may not have exited yet.

@@ -11,7 +11,7 @@ import sqlite3
 from pathlib import Path
 from typing import Final
 
-from ..._apply.faults import LocalFault
+from ...._apply.faults import LocalFault
 from .file import BUSY_TIMEOUT_PRAGMA, connect, create_private, remove
 
 CHECK_SCHEMA: Final = "raftify_commit_check"

@@ -16,10 +16,10 @@ from typing import Final
 
 from msgspec import msgpack
 
-from ..._apply.digest_slice import FINER_PREFIX, DigestSlice
-from ..._model.digests import StateDigest
-from ..._util.cancel_scope import shielded
-from ..._util.threads import in_thread, tell
+from ...._apply.digest_slice import FINER_PREFIX, DigestSlice
+from ...._model.digests import StateDigest
+from ...._util.cancel_scope import shielded
+from ...._util.threads import in_thread, tell
 from .digest_rows import Position, read_slice
 from .file import connect
 

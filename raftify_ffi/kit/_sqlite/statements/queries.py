@@ -20,16 +20,16 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
 
-from ..._apply.faults import is_of_this_node
-from ..._errors import Refused
-from ..._util.threads import tell
+from ...._apply.faults import is_of_this_node
+from ...._errors import Refused
+from ...._util.threads import tell
+from ..format import CANCEL_PREFIX, ID_BYTES, EncodedRows, SessionQuery, read_query, refusal_of, stale_snapshot
+from ..limits import Watchdog, WriteLimits, limit_values, resident_bytes, stopping_functions, written_bytes
+from ..syntax import classify, with_numbered_parameters
+from ..workers import Workers
 from .file import BUSY_TIMEOUT_PRAGMA, DatabaseFile, connect
-from .format import CANCEL_PREFIX, ID_BYTES, EncodedRows, SessionQuery, read_query, refusal_of, stale_snapshot
-from .limits import Watchdog, WriteLimits, limit_values, resident_bytes, stopping_functions, written_bytes
 from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
 from .rules import CHANGES, PLACE, QueryRules
-from .syntax import classify, with_numbered_parameters
-from .workers import Workers
 
 #: The most that a node can send.
 _MAX_RESULT_BYTES: Final = (64 << 20) - 4096

@@ -8,21 +8,21 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from ..._model.digests import StateDigest
-from ..._model.prepare import PrepareBatch, Verdict
-from ..._model.store import Answer
-from ..._model.store_interface import Apply, Batch, Digests, Prepare, Quota, Store
-from ..._model.store_kind import SQL_STORE, sqlite_version_hash
-from ..._replicated.formats import NEWEST_FORMAT, SQL_FORMAT
-from ..._util.threads import in_thread
+from ...._model.digests import StateDigest
+from ...._model.prepare import PrepareBatch, Verdict
+from ...._model.store import Answer
+from ...._model.store_interface import Apply, Batch, Digests, Prepare, Quota, Store
+from ...._model.store_kind import SQL_STORE, sqlite_version_hash
+from ...._replicated.formats import NEWEST_FORMAT, SQL_FORMAT
+from ...._util.threads import in_thread
+from ..format import read_entry
+from ..limits import WriteLimits
+from ..watches import Watches
 from .copies import Copy, remove_copies, restore, save_and_reset
 from .digests import DIGEST_VERSION, SqlDigests
 from .file import DatabaseFile
-from .format import read_entry
 from .leader import Leader
-from .limits import WriteLimits
 from .queries import Queries
-from .watches import Watches
 from .writer import Writer
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from itertools import chain, combinations, groupby, islice
 from typing import Final
 
-from .format import Entry
+from ..format import Entry
 
 #: The number of a call in its entry, and the position of a statement in that call.
 Position = tuple[int, int]

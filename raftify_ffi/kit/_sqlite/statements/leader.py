@@ -22,12 +22,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from ..._apply.faults import is_of_this_node
-from ..._errors import Refused
-from ..._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
-from .controls import check_command, check_in_transaction
-from .file import is_local_damage, says_damaged, used_bytes
-from .format import (
+from ...._apply.faults import is_of_this_node
+from ...._errors import Refused
+from ...._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
+from ..controls import check_command, check_in_transaction
+from ..format import (
     NO_RESULTS,
     Action,
     Begin,
@@ -42,10 +41,11 @@ from .format import (
     write_command,
     write_entry,
 )
-from .limits import Budget, LimitExceeded, WriteLimits, stopping_functions
+from ..limits import Budget, LimitExceeded, WriteLimits, stopping_functions
+from ..syntax import Kind, as_query_plan, classify, is_leader_only
+from .file import is_local_damage, says_damaged, used_bytes
 from .plans import LOOP_TIME_LIMIT_S
 from .statements import LeftChanges, Statements
-from .syntax import Kind, as_query_plan, classify, is_leader_only
 from .writer import MAX_LOOP_BATCH_BYTES, Writer
 
 #: A batch takes no more writes after this long, so that the earlier ones are not delayed.

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from ..._util.threads import start_daemon
+from ...._util.threads import start_daemon
 from .file import PAGE_BYTES, connect
 from .syncs import OpenFile
 

@@ -21,19 +21,19 @@ from functools import partial
 from operator import itemgetter
 from typing import Any, Final, TypeVar
 
-from ..._apply.faults import LocalFault, is_of_this_node
-from ..._errors import Closed, Refused, WrongDirectory
-from ..._model.store import Applied
-from ..._replicated.formats import PREPARED_SQL_FORMAT
+from ...._apply.faults import LocalFault, is_of_this_node
+from ...._errors import Closed, Refused, WrongDirectory
+from ...._model.store import Applied
+from ...._replicated.formats import PREPARED_SQL_FORMAT
+from ..format import NO_RESULTS, NOT_PREPARED, Entry, read_entry
+from ..limits import MAX_VALUE_BYTES, Watchdog, limit_values
+from ..workers import Workers
 from .checkpoints import Checkpoints
 from .commit_check import CommitCheck
 from .file import DatabaseFile, connect, used_bytes
-from .format import NO_RESULTS, NOT_PREPARED, Entry, read_entry
 from .format1 import Format1
-from .limits import MAX_VALUE_BYTES, Watchdog, limit_values
 from .plans import LOOP_TIME_LIMIT_S, limit_time
 from .statements import Statements
-from .workers import Workers
 from .zeroed_changes import Position, guesses
 
 T = TypeVar("T")

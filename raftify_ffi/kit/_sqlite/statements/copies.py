@@ -16,8 +16,8 @@ from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 from typing import IO, Final
 
-from ..._errors import StorageError
-from ..._util.threads import in_thread
+from ...._errors import StorageError
+from ...._util.threads import in_thread
 from .file import DatabaseFile, connect, create_private, page_damage, remove
 from .rules import PLACE
 from .syncs import OpenFile, synced_meanwhile

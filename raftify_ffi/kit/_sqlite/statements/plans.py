@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from ..._apply.faults import is_of_this_node
+from ...._apply.faults import is_of_this_node
 
 #: How long SQL may block the event loop, and the number of SQLite steps between checks of the clock.
 LOOP_TIME_LIMIT_S: Final = 0.01

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from ..._util.threads import start_daemon
+from ...._util.threads import start_daemon
 
 #: The seconds between two syncs of `synced_meanwhile`.
 _PAUSE: Final = 0.02

@@ -10,9 +10,9 @@ import re
 import sqlite3
 from typing import Any, Final
 
-from ..._errors import Refused
-from .regexp import regexp
-from .syntax import SETTING_PRAGMAS, STORED_PRAGMAS
+from ...._errors import Refused
+from ..regexp import regexp
+from ..syntax import SETTING_PRAGMAS, STORED_PRAGMAS
 
 #: The library's own table in the database.
 PLACE: Final = "_raftify"
