@@ -32,8 +32,8 @@ def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: floa
     """Runs one statement, as a query if it changes nothing and otherwise on every node, or several in one
     transaction."""
     from ..kit import SqliteStore
+    from ..kit._sqlite.format import CHANGES
     from ..kit._sqlite.scripts import check_comments, statements_of
-    from ..kit._sqlite.statements.rules import CHANGES
 
     check_comments(sql)
     statements = statements_of(sql)

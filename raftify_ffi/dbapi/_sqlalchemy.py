@@ -13,8 +13,8 @@ from sqlalchemy.util import await_only
 
 from .. import dbapi
 from .._ffi.durations import Duration
+from ..kit._sqlite.format import PLACE
 from ..kit._sqlite.sessions import BlockingSession, Session
-from ..kit._sqlite.statements.rules import PLACE
 from ._connection import Connection, Cursor, sqlite_errors
 from ._url import parse_url
 

@@ -18,10 +18,10 @@ from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi import DirectoryInUse, InvalidArgument, InvalidConfig, Refused, WrongDirectory
 from raftify_ffi.kit import Rows, SqliteStore
+from raftify_ffi.kit._sqlite.controls import NO_TRANSACTION
 from raftify_ffi.kit._sqlite.format import read_answers, write_command, write_query
 from raftify_ffi.kit._sqlite.scripts import statements_of
 from raftify_ffi.kit._sqlite.statements import copies as _copies
-from raftify_ffi.kit._sqlite.statements.rules import NO_TRANSACTION
 
 LAST = 2**63 - 1
 

@@ -10,8 +10,9 @@ from typing import Any, Final
 
 from ..._errors import Refused
 from .format import HEADER
-from .statements.rules import NO_TRANSACTION
 from .syntax import Kind, classify
+
+NO_TRANSACTION: Final = "each call is one transaction; use begin() for a transaction that spans several calls"
 
 _WORK: Final = (Kind.READ, Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA)
 _CHANGES: Final = (Kind.WRITE, Kind.SCHEMA)

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from .statements.rules import PLACE
+from .format import PLACE
 
 Query = Callable[[str], Sequence[tuple[Any, ...]]]
 

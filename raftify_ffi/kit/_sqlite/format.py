@@ -66,6 +66,10 @@ ID_BYTES: Final = 16
 
 #: The error code for a command that an older leader logged after format 2 was activated. It is safe to retry.
 NOT_PREPARED: Final = "raftify.sql_not_prepared"
+#: The error code for a query that tries to write.
+CHANGES: Final = "raftify.sql_changes"
+#: The library's own table in a database that replicates statements.
+PLACE: Final = "_raftify"
 #: How the refusal of a malformed query begins, in older releases too.
 NO_QUERY: Final = "that is no query for an SqliteStore"
 

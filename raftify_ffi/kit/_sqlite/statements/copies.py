@@ -18,8 +18,8 @@ from typing import IO, Final
 
 from ...._errors import StorageError
 from ...._util.threads import in_thread
+from ..format import PLACE
 from .file import DatabaseFile, connect, create_private, page_damage, remove
-from .rules import PLACE
 from .syncs import OpenFile, synced_meanwhile
 
 #: The number of pages copied at a time (16 MB), and the size of a snapshot chunk.

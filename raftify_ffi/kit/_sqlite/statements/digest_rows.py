@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import msgpack
 
 from ...._apply.digest_slice import DigestSlice, short_hash
-from .rules import PLACE
+from ..format import PLACE
 
 #: A slice ends after this many bytes, with a fixed cost added for each row. That limits it to 2,000 rows.
 _SLICE_BYTES: Final = 2_048_000

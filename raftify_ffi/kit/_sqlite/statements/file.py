@@ -20,7 +20,7 @@ from typing import Final
 
 from ...._apply.faults import is_of_this_node
 from ...._errors import DirectoryInUse, StorageError, WrongDirectory
-from .rules import PLACE
+from ..format import PLACE
 
 #: How many seconds to wait for a locked file at startup, when a killed process may not have exited yet.
 _OPEN_TIMEOUT_S: Final = 10.0

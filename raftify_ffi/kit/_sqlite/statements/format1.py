@@ -16,7 +16,7 @@ from msgspec import msgpack
 from ...._apply.faults import has_memory, is_of_this_node
 from ...._errors import Refused
 from ...._model.store import Applied
-from ..format import MAX_ROW_ID, OLD_NOTICING, OLD_SHARED, EncodedRows, read_command, refusal_of
+from ..format import MAX_ROW_ID, OLD_NOTICING, OLD_SHARED, PLACE, EncodedRows, read_command, refusal_of
 from .file import DatabaseFile, is_local_damage, says_damaged
 from .functions import Format1Functions
 from .rules import (
@@ -26,7 +26,6 @@ from .rules import (
     INSERT,
     MODULES,
     NODE_TABLES,
-    PLACE,
     PRAGMA,
     READ,
     TEMPORARY_ACTIONS,

@@ -23,13 +23,23 @@ from msgspec import msgpack
 from ...._apply.faults import is_of_this_node
 from ...._errors import Refused
 from ...._util.threads import tell
-from ..format import CANCEL_PREFIX, ID_BYTES, EncodedRows, SessionQuery, read_query, refusal_of, stale_snapshot
+from ..format import (
+    CANCEL_PREFIX,
+    CHANGES,
+    ID_BYTES,
+    PLACE,
+    EncodedRows,
+    SessionQuery,
+    read_query,
+    refusal_of,
+    stale_snapshot,
+)
 from ..limits import Watchdog, WriteLimits, limit_values, resident_bytes, stopping_functions, written_bytes
 from ..syntax import classify, with_numbered_parameters
 from ..workers import Workers
 from .file import BUSY_TIMEOUT_PRAGMA, DatabaseFile, connect
 from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
-from .rules import CHANGES, PLACE, QueryRules
+from .rules import QueryRules
 
 #: The most that a node can send.
 _MAX_RESULT_BYTES: Final = (64 << 20) - 4096

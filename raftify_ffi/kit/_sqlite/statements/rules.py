@@ -11,13 +11,10 @@ import sqlite3
 from typing import Any, Final
 
 from ...._errors import Refused
+from ..controls import NO_TRANSACTION
+from ..format import PLACE
 from ..regexp import regexp
 from ..syntax import SETTING_PRAGMAS, STORED_PRAGMAS
-
-#: The library's own table in the database.
-PLACE: Final = "_raftify"
-#: The error code for a query that tries to write.
-CHANGES: Final = "raftify.sql_changes"
 
 # SQLite's action codes. Some Python releases do not define all of them.
 DELETE, INSERT, UPDATE, READ, PRAGMA = 9, 18, 23, 20, 19
@@ -27,7 +24,6 @@ TEMPORARY_ACTIONS: Final = (3, 4, 5, 6, 12, 13, 14, 15)
 ATTACH_ACTIONS: Final = (24, 25)
 
 _NO_TEMPORARY: Final = "temporary tables, views and triggers are not replicated; use an ordinary table, or WITH"
-NO_TRANSACTION: Final = "each call is one transaction; use begin() for a transaction that spans several calls"
 NO_OWN_TABLE: Final = f"the table {PLACE} belongs to the library"
 _REJECTED_ACTIONS: Final = {
     **dict.fromkeys(TEMPORARY_ACTIONS, _NO_TEMPORARY),

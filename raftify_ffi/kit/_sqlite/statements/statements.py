@@ -19,7 +19,7 @@ from msgspec import msgpack
 
 from ...._apply.faults import is_of_this_node
 from ...._errors import Refused
-from ..format import HEADER, MAX_ROW_ID, NOTICING, OLD_SHARED, SHARED, EncodedRows
+from ..format import HEADER, MAX_ROW_ID, NOTICING, OLD_SHARED, PLACE, SHARED, EncodedRows
 from ..syntax import (
     VIRTUAL_TABLE_IN_DUMP,
     Kind,
@@ -34,7 +34,7 @@ from .commit_check import CHECK_SCHEMA
 from .file import DatabaseFile
 from .functions import Functions
 from .plans import plan_of
-from .rules import MODULES, NO_OWN_TABLE, PLACE, Effects, WriteRules
+from .rules import MODULES, NO_OWN_TABLE, Effects, WriteRules
 
 MAX_RESULT_BYTES: Final = 16 << 20
 #: Less than the size of the statement cache, so that a statement known here is still prepared.
