@@ -17,10 +17,18 @@ from sqlite_store import Alone, opened
 
 from raftify_ffi import Refused
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import transactions
-from raftify_ffi.kit._sqlite.format import Action, Begin, read_indexed_rows, write_request, write_session_query
+from raftify_ffi.kit._sqlite import queries, transactions
+from raftify_ffi.kit._sqlite.format import (
+    CANCEL_PREFIX,
+    ID_BYTES,
+    Action,
+    Begin,
+    read_indexed_rows,
+    write_request,
+    write_session_query,
+)
 from raftify_ffi.kit._sqlite.sessions import Session, Settings
-from raftify_ffi.kit._sqlite.statements import checkpoints, queries
+from raftify_ffi.kit._sqlite.statements import checkpoints
 from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0
@@ -168,3 +176,24 @@ async def test_a_last_row_id_out_of_range_does_not_stop_the_leader(tmp_path: Pat
     async with opened(tmp_path / "data.db") as db:
         (verdict,) = await db.prepare(write_request(b"id", 1, Action.BEGIN, begin=Begin(last_row_id=1 << 63)))
         assert isinstance(verdict, Refused) and verdict.code == "sqlite3.ProgrammingError"
+
+
+async def test_slow_queries_do_not_block_others_and_start_again_when_a_thread_is_free(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(queries, "_MAX_THREADS", 1)
+    monkeypatch.setattr(queries, "_SLOW_QUERY_S", 0.1)
+    ids = [bytes([number]) * ID_BYTES for number in range(3)]
+    async with opened(tmp_path / "data.db") as db:
+        await db.run("CREATE TABLE t (v)")
+        sql = f"{ENDLESS} SELECT count(*) FROM n"
+        asked = (db.methods.query(write_session_query(id, sql, (), 3600, False, None, 0)) for id in ids)
+        slow = [asyncio.ensure_future(one) for one in asked]
+        await until(lambda: len(db.store._opened.queries._slow_threads._waiters or ()) == 2)
+        monkeypatch.setattr(queries, "_SLOW_QUERY_S", TIMEOUT_S)
+        assert await db.ask("SELECT 1") == [(1,)]
+        for id, task in zip(ids, slow):
+            assert not task.done()
+            db.methods.query(CANCEL_PREFIX + id)
+            with pytest.raises(Refused, match="was cancelled"):
+                await task

@@ -22,7 +22,7 @@ MODULES_USING = {
     "ctypes": [
         "_util/collector.py",
         "_util/restore_memory.py",
-        "kit/_sqlite/limits.py",
+        "kit/_sqlite/statements/budget.py",
         "testing/_clock.py",
     ],
     "gc": [

@@ -8,5 +8,6 @@
 - `store.py`: the store that a node uses. `statements/` replicates its writes.
 - `syntax.py` classifies statements, `controls.py` checks those that control a transaction, and `limits.py` limits them.
   `workers.py` has the threads that run them. `regexp.py` implements `REGEXP`.
+- `write_lock.py`: the leader's queue of writers. `queries.py`: the threads and transactions of queries.
 - `watches.py`: which watched queries a write affects.
 """

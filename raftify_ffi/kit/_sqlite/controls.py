@@ -66,3 +66,11 @@ def check_in_transaction(statements: list[list[Any]], foreign_keys: bool) -> Non
             raise _rejected(f"{verb} is not allowed in a transaction; call commit() or rollback()", position)
         if kind is Kind.FOREIGN_KEYS and enabled != foreign_keys:
             raise _rejected(_FOREIGN_KEYS, position)
+
+
+def frees_space(statements: list[list[Any]]) -> bool:
+    """Returns whether a command is accepted above the quota."""
+    return all(
+        syntax.verb in ("DELETE", "DROP") or syntax.kind not in (Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA)
+        for syntax in (classify(sql) for sql, *_ in statements)
+    )

@@ -6,21 +6,15 @@ The watchdog polls, because a progress handler would take the GIL for every few 
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import math
-import mmap
-import os
-import resource
 import sqlite3
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cached_property
-from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 from ..._errors import InvalidConfig, Refused
 from ..._util.threads import start_daemon
@@ -31,9 +25,9 @@ _POLL_INTERVAL_S: Final = 0.01
 #: The watchdog thread exits after this many polls with nothing to watch.
 _MAX_IDLE_POLLS: Final = 20
 _MAX_CANCELLED_IDS: Final = 1024
-_SQLITE_LIMIT_LENGTH: Final = 0
 #: SQLite's own limit on the size of a value.
 MAX_VALUE_BYTES: Final = 1_000_000_000
+DEADLINE_PASSED: Final = "did not finish before the caller's deadline; pass a larger timeout="
 
 
 @dataclass(frozen=True)
@@ -64,6 +58,15 @@ class WriteLimits:
         """The limit for one value or row. SQLite cannot be interrupted while it builds one, and makes a few copies."""
         return min(max(self.max_write_memory // 4, 1 << 20), MAX_VALUE_BYTES)
 
+    def exceeded(self, setting: str) -> str:
+        """Describes a write that was stopped by this setting."""
+        values = {
+            "write_timeout": f"{self.write_timeout:g} seconds",
+            "max_write_bytes": self.max_write_bytes,
+            "max_write_memory": f"{self.max_write_memory} bytes",
+        }
+        return f"exceeded {setting}={values[setting]}; split the work, or raise that setting of SqliteStore"
+
 
 class LimitExceeded(Refused):
     """A write was stopped by a limit."""
@@ -72,78 +75,14 @@ class LimitExceeded(Refused):
         super().__init__(message, code="sqlite3.OperationalError")
 
 
-def limit_values(db: sqlite3.Connection, size: int) -> None:
-    """Limits the size of a string, blob or row."""
-    if sys.version_info >= (3, 11):
-        db.setlimit(_SQLITE_LIMIT_LENGTH, size)
-    elif sys.implementation.name == "cpython":
-        # Python 3.10 has no `setlimit`. Its connection object has the SQLite handle as its first field.
-        with contextlib.suppress(OSError, AttributeError):
-            library = ctypes.CDLL(getattr(sys.modules["_sqlite3"], "__file__", None))
-            handle = ctypes.c_void_p.from_address(id(db) + object.__basicsize__)
-            library.sqlite3_limit(handle, _SQLITE_LIMIT_LENGTH, size)
-
-
-def _proc_number(path: str, position: int) -> int:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        return int(os.read(descriptor, 128).split()[position])
-    finally:
-        os.close(descriptor)
-
-
-def resident_bytes() -> int:
-    try:
-        return _proc_number("/proc/self/statm", 1) * mmap.PAGESIZE
-    except OSError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-
-
-def written_bytes(thread_id: int, wal: Path | None = None) -> int:
-    """Returns a counter of the bytes that a thread has written. Only Linux counts temporary files, too."""
-    with contextlib.suppress(OSError):
-        return _proc_number(f"/proc/self/task/{thread_id}/io", 3)
-    with contextlib.suppress(OSError):
-        return 0 if wal is None else wal.stat().st_size
-    return 0
-
-
-class Budget:
-    """Measures the SQL that the current thread runs. `earlier` is the budget of the transaction's last statement."""
-
-    def __init__(self, limits: WriteLimits, wal: Path, deadline: float | None, earlier: Budget | None = None) -> None:
-        self._limits = limits
-        self._wal = wal
-        self._deadline = math.inf if deadline is None else deadline
-        self._thread_id = threading.get_native_id()
-        self.seconds: float = earlier.seconds if earlier else 0.0
-        self.written: int = earlier.written if earlier else 0
-        self._start = time.monotonic() - self.seconds
-        self._written_before = written_bytes(self._thread_id, wal) - self.written
-        self._memory_before = resident_bytes()
-
-    def exceeded(self, written: int = 0) -> str:
-        """Describes the limit that is exceeded, if any. `written` is a lower bound for the bytes written."""
-        limits, now = self._limits, time.monotonic()
-        self.seconds = now - self._start
-        self.written = max(written, written_bytes(self._thread_id, self._wal) - self._written_before)
-        if now > self._deadline:
-            return "did not finish before the caller's deadline; pass a larger timeout="
-        if self.seconds > limits.write_timeout:
-            setting = f"write_timeout={limits.write_timeout:g} seconds"
-        elif self.written > limits.max_write_bytes:
-            setting = f"max_write_bytes={limits.max_write_bytes}"
-        elif resident_bytes() - self._memory_before > limits.max_write_memory:
-            setting = f"max_write_memory={limits.max_write_memory} bytes"
-        else:
-            return ""
-        return f"exceeded {setting}; split the work, or raise that setting of SqliteStore"
+class Interruptible(Protocol):
+    def interrupt(self) -> None: ...
 
 
 class RunningSql:
     """The SQL that is running on one connection."""
 
-    def __init__(self, db: sqlite3.Connection, check: Callable[[], str]) -> None:
+    def __init__(self, db: Interruptible, check: Callable[[], str]) -> None:
         self.db = db
         self.check = check
         #: Why it was interrupted, or an empty string.
@@ -185,7 +124,7 @@ class Watchdog:
             del self.cancelled[next(iter(self.cancelled))]
 
     @contextlib.contextmanager
-    def watching(self, db: sqlite3.Connection, check: Callable[[], str]) -> Iterator[RunningSql]:
+    def watching(self, db: Interruptible, check: Callable[[], str]) -> Iterator[RunningSql]:
         """Interrupts the block's statements once `check` returns a reason. It never interrupts later ones."""
         watch = RunningSql(db, check)
         with self._lock:

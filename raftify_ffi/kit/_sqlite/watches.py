@@ -7,7 +7,7 @@ from typing import Final
 
 from ..._errors import Refused
 from .format import read_query
-from .statements.queries import Queries
+from .queries import Queries
 
 #: It exceeds a node's limit on concurrent watches.
 _MAX_WATCHES: Final = 20_000

@@ -4,7 +4,7 @@
   `writer.py` applies entries, and `format1.py` applies format 1 commands. `zeroed_changes.py` reproduces the results of
   a leader of release 0.2.0.
 - `statements.py` runs statements. `rules.py` restricts them, `functions.py` makes them deterministic, and `plans.py`
-  decides whether they need a thread. `queries.py` runs queries.
+  decides whether they need a thread. `reader.py` runs queries. `budget.py` measures what SQL uses.
 - `file.py`: the file. `checkpoints.py` and `syncs.py`: its write-ahead log and syncs. `copies.py`: snapshots.
   `digests.py` and `digest_rows.py`: digests.
 """

@@ -1,31 +1,23 @@
 """The leader's step (S27): runs each write before it is logged, and holds the open interactive transaction.
 
-Invariants:
-- A write is logged only if it has succeeded and its `COMMIT` would succeed. Any error here is a rejection, except
-  damage to the file.
-- Writers get the write lock in the order in which they arrived.
-- A transaction exists only in this leader's memory until its commit is logged. A request for an unknown transaction
-  therefore means that it was rolled back.
+A write is logged only if it has succeeded and its `COMMIT` would succeed. Any error here is a rejection, except damage
+to the file.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import math
 import random
 import sqlite3
 import time
-from collections import OrderedDict
 from collections.abc import Awaitable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, Final
 
 from ...._apply.faults import is_of_this_node
 from ...._errors import Refused
 from ...._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
-from ..controls import check_command, check_in_transaction
+from ..controls import check_command, check_in_transaction, frees_space
 from ..format import (
     NO_RESULTS,
     Action,
@@ -33,69 +25,44 @@ from ..format import (
     Call,
     Entry,
     Request,
-    database_locked,
     read_command,
-    read_request,
     refusal_of,
     stale_snapshot,
     write_command,
     write_entry,
 )
-from ..limits import Budget, LimitExceeded, WriteLimits, stopping_functions
+from ..limits import LimitExceeded, WriteLimits, stopping_functions
 from ..syntax import Kind, as_query_plan, classify, is_leader_only
+from ..write_lock import BATCH_TIME_LIMIT_S, OpenTransaction, WriteLock
+from .budget import Budget
 from .file import is_local_damage, says_damaged, used_bytes
 from .plans import LOOP_TIME_LIMIT_S
 from .statements import LeftChanges, Statements
 from .writer import MAX_LOOP_BATCH_BYTES, Writer
 
-#: A batch takes no more writes after this long, so that the earlier ones are not delayed.
-_BATCH_TIME_LIMIT_S: Final = 0.05
-#: How long before its deadline a waiting writer is told that the database is locked.
-_LOCK_TIMEOUT_MARGIN_S: Final = 0.05
-_MAX_ENDED_TRANSACTIONS: Final = 1024
 _CALL_OVERHEAD_BYTES: Final = 32
 _SQL_ERRORS: Final = (sqlite3.Error, sqlite3.Warning, Refused, MemoryError, ValueError, OverflowError)
-_LEADER_CHANGED: Final = "the leader changed"
-
-_DONE: Final = Reply(NO_RESULTS)
 
 _seeds: Final = random.SystemRandom()
 
 
-@dataclass
-class OpenTransaction:
-    """The interactive transaction that holds the write lock."""
+@dataclass(kw_only=True)
+class StatementTransaction(OpenTransaction):
+    """An interactive transaction, with the commands that its entry will hold."""
 
-    id: bytes
-    options: Begin
     statements: Statements
-    #: When it is rolled back unless it runs a statement, and when another writer may take the lock unless the client
-    #: sends anything. Both are infinite until the batch with its latest request ends.
-    idle_deadline: float = math.inf
-    heartbeat_deadline: float = math.inf
-    #: The number of its last request, and the verdict for a retry of it.
-    number: int = 1
-    verdict: Verdict = _DONE
     calls: list[Call] = field(default_factory=list)
     size: int = 0
     budget: Budget | None = None
 
 
-class Leader:
+class Leader(WriteLock[StatementTransaction]):
     """Gives verdicts on proposed commands."""
 
     def __init__(self, writer: Writer, limits: WriteLimits) -> None:
+        super().__init__(limits)
         self._writer = writer
-        self._limits = limits
         self._wal = writer.file.path.with_name(f"{writer.file.path.name}-wal")
-        #: Set when the node begins to stop.
-        self.is_interrupted = False
-        self._open: OpenTransaction | None = None
-        #: Why recent transactions were rolled back, by id.
-        self._ended: OrderedDict[bytes, str] = OrderedDict()
-        #: When the waiting writers must be offered again.
-        self._timer: asyncio.TimerHandle | None = None
-        self._wake_at = math.inf
 
     def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
         if self._open is None and not batch.waiting and not batch.full and (verdicts := self._prepare_on_loop(batch)):
@@ -108,16 +75,6 @@ class Leader:
         self.forget_transaction()
         if self._writer.is_dirty and not self._writer.closing:
             await self._writer.on_thread(self._writer.roll_back)
-
-    def forget_transaction(self) -> None:
-        """Called before the writer applies entries or restores a snapshot, which undoes an open transaction."""
-        if self._open is not None:
-            self._end(_LEADER_CHANGED)
-
-    def stop_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer, self._wake_at = None, math.inf
 
     # ---- batches -----------------------------------------------------------------------------------------------------
 
@@ -148,68 +105,12 @@ class Leader:
         return self._writer.on_loop(decoded, run)
 
     async def _prepare_later(self, batch: PrepareBatch) -> list[Verdict]:
-        verdicts = await self._writer.on_thread(partial(self._prepare_on_thread, batch))
-        waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
-        if not (waiting or batch.waiting):
-            self.stop_timer()
-        elif self._open is None:
-            self.stop_timer()
-            batch.wake()
-        else:
-            deadlines = [one.deadline - _LOCK_TIMEOUT_MARGIN_S for one in waiting if one.deadline is not None]
-            wake_at = min(self._open.idle_deadline, self._open.heartbeat_deadline, self._wake_at, *deadlines)
-            self.stop_timer()
-            self._wake_at = wake_at
-            self._timer = asyncio.get_running_loop().call_later(wake_at - time.monotonic(), self._wake, batch)
-        return verdicts
+        def run() -> list[Verdict]:
+            if self._open is None and self._writer.is_dirty:
+                self._writer.roll_back()
+            return self._judge(batch)
 
-    def _wake(self, batch: PrepareBatch) -> None:
-        self.stop_timer()
-        batch.wake()
-
-    def _prepare_on_thread(self, batch: PrepareBatch) -> list[Verdict]:
-        writer, started = self._writer, time.monotonic()
-        requests = [read_request(proposal.command) for proposal in batch.proposals]
-        tx = self._open
-        if tx is None:
-            if writer.is_dirty:
-                writer.roll_back()
-        elif any(one is not None and one.id == tx.id for one in requests):
-            tx.heartbeat_deadline = math.inf
-        elif started >= tx.idle_deadline:
-            self._abort_idle()
-        elif started >= tx.heartbeat_deadline:
-            self._abort(f"its client sent no heartbeat for {self._limits.heartbeat_timeout:.3g} seconds")
-        verdicts: list[Verdict] = []
-        must_wait = batch.waiting > 0
-        for proposal, request in zip(batch.proposals, requests):
-            verdict: Verdict
-            has_turn = False
-            if request is not None and request.action is Action.WRITE:
-                if has_turn := self._open is not None and self._open.id == request.id:
-                    self._abort("it has ended")
-                proposal, request = Proposal(request.command, proposal.deadline), None
-            if request is not None and not self._needs_lock(request):
-                verdict = self._continue(request, proposal, batch)
-                must_wait |= type(verdict) is bytes
-            elif self._open is not None:
-                is_late = (
-                    proposal.deadline is not None and time.monotonic() >= proposal.deadline - _LOCK_TIMEOUT_MARGIN_S
-                )
-                verdict = database_locked() if is_late else WAIT
-            elif (must_wait and not has_turn) or (request is not None and writer.prepared):
-                verdict = WAIT
-            elif request is not None:
-                verdict = self._begin(request)
-            else:
-                verdict, is_last = self._write(proposal, batch)
-                must_wait |= is_last or time.monotonic() - started > _BATCH_TIME_LIMIT_S
-            must_wait |= verdict is WAIT
-            verdicts.append(verdict)
-        if (tx := self._open) is not None:
-            tx.idle_deadline = min(tx.idle_deadline, time.monotonic() + self._limits.idle_timeout)
-            tx.heartbeat_deadline = min(tx.heartbeat_deadline, time.monotonic() + self._limits.heartbeat_timeout)
-        return verdicts
+        return self._schedule_waiting(batch, await self._writer.on_thread(run))
 
     # ---- running SQL -------------------------------------------------------------------------------------------------
 
@@ -238,7 +139,7 @@ class Leader:
             if (
                 writer.closing
                 or self.is_interrupted
-                or (is_crowded and time.monotonic() - started > _BATCH_TIME_LIMIT_S)
+                or (is_crowded and time.monotonic() - started > BATCH_TIME_LIMIT_S)
             ):
                 return "was interrupted"
             return budget.exceeded()
@@ -292,7 +193,7 @@ class Leader:
             foreign_keys = is_plain or check_command(command)
         except Refused as error:
             return error, False
-        if batch.full and not _frees_space(command):
+        if batch.full and not frees_space(command):
             return FULL, False
         is_crowded = bool(writer.prepared)
         if is_crowded and not is_plain:
@@ -334,59 +235,18 @@ class Leader:
 
     # ---- interactive transactions ------------------------------------------------------------------------------------
 
-    def _needs_lock(self, request: Request) -> bool:
-        is_known = request.id in self._ended or (self._open is not None and self._open.id == request.id)
-        return request.action is Action.BEGIN and not is_known
-
-    def _begin(self, request: Request) -> Verdict:
-        options = request.begin or Begin()
+    def _begin(self, id: bytes, options: Begin) -> StatementTransaction | Refused:
         if options.read_index is not None and self._writer.file.changed_at > options.read_index:
             return stale_snapshot()
         statements = self._writer.begin(options.foreign_keys)
         self._writer.limit_values(self._limits.max_value_bytes)
         statements.begin_write(is_interactive=True, last_row_id=options.last_row_id)
-        self._open = OpenTransaction(request.id, options, statements)
-        return self._open.verdict
+        return StatementTransaction(id, options, statements=statements)
 
-    def _end(self, reason: str, id: bytes | None = None) -> None:
-        if id is None:
-            assert self._open is not None
-            id, self._open = self._open.id, None
-        self._ended.setdefault(id, reason)
-        if len(self._ended) > _MAX_ENDED_TRANSACTIONS:
-            self._ended.popitem(last=False)
-
-    def _abort(self, reason: str) -> None:
-        self._end(reason)
+    def _roll_back(self) -> None:
         self._writer.roll_back()
 
-    def _abort_idle(self) -> None:
-        self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
-
-    def _continue(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
-        tx = self._open
-        if request.action is Action.ROLLBACK:
-            if tx is not None and tx.id == request.id:
-                self._abort("its caller asked for it")
-            self._end("its caller asked for it", request.id)  # its BEGIN may still be waiting
-            return Reply(NO_RESULTS)
-        if tx is not None and tx.id == request.id:
-            if request.number <= tx.number and request.action is not Action.HEARTBEAT:
-                return tx.verdict
-            if time.monotonic() >= tx.idle_deadline:
-                self._abort_idle()
-            elif request.action is Action.HEARTBEAT:
-                return _DONE
-            elif request.number > tx.number + 1:  # a delayed copy of its BEGIN has reopened it, without its changes
-                self._abort(_LEADER_CHANGED)
-            else:
-                tx.number, tx.idle_deadline = request.number, math.inf
-                tx.verdict = self._step(tx, request, proposal, batch)
-                return tx.verdict
-        reason = self._ended.get(request.id, _LEADER_CHANGED)
-        return LimitExceeded(f"the transaction was rolled back, because {reason}; run it again from the start")
-
-    def _step(self, tx: OpenTransaction, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+    def _step(self, tx: StatementTransaction, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
         """Runs a request of the open transaction."""
         writer, statements = self._writer, tx.statements
         statements.position, statements.rules.refused, statements.functions.refused = -1, "", ""
@@ -396,7 +256,7 @@ class Leader:
             command = read_command(request.command) if request.action is Action.RUN else []
             check_in_transaction(command, tx.options.foreign_keys)
             if any(classify(sql).kind is not Kind.READ for sql, *_ in command):
-                if batch.full and not _frees_space(command):
+                if batch.full and not frees_space(command):
                     self._abort("the database has reached its quota")
                     return FULL
                 call = self._add_call(tx, request.command, batch.time)
@@ -428,7 +288,7 @@ class Leader:
         self._end("its commit did not reach the log")
         return self._accept(entry, NO_RESULTS)
 
-    def _add_call(self, tx: OpenTransaction, command: bytes, now: float) -> Call:
+    def _add_call(self, tx: StatementTransaction, command: bytes, now: float) -> Call:
         """Adds a command to the transaction's log entry."""
         tx.size += len(command) + _CALL_OVERHEAD_BYTES
         if tx.size > self._limits.max_transaction_size:
@@ -439,7 +299,7 @@ class Leader:
         tx.calls.append(Call(command, now, _seeds.getrandbits(63)))
         return tx.calls[-1]
 
-    def _read(self, tx: OpenTransaction, command: list[list[Any]], now: float) -> bytes:
+    def _read(self, tx: StatementTransaction, command: list[list[Any]], now: float) -> bytes:
         """Runs reads, which are not logged. `EXPLAIN` of DML sets `changes()` to 0, so the followers get its
         `EXPLAIN QUERY PLAN`, which does the same."""
         statements, before = tx.statements, tx.statements.changes()
@@ -452,7 +312,7 @@ class Leader:
             if self._writer.file.db.in_transaction and statements.changes() != before:
                 self._log_query_plans(tx, command, now)
 
-    def _log_query_plans(self, tx: OpenTransaction, command: list[list[Any]], now: float) -> None:
+    def _log_query_plans(self, tx: StatementTransaction, command: list[list[Any]], now: float) -> None:
         statements, position = tx.statements, tx.statements.position
         if plans := [(plan, rows[:1]) for sql, *rows in command if rows and (plan := as_query_plan(sql))]:
             call = self._add_call(tx, write_command(plans), now)
@@ -465,11 +325,3 @@ class Leader:
             "repeat it; run it outside the transaction",
             code="sqlite3.NotSupportedError",
         )
-
-
-def _frees_space(command: list[list[Any]]) -> bool:
-    """Returns whether a command is accepted above the quota."""
-    return all(
-        syntax.verb in ("DELETE", "DROP") or syntax.kind not in (Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA)
-        for syntax in (classify(sql) for sql, *_ in command)
-    )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +18,13 @@ from ...._replicated.formats import NEWEST_FORMAT, SQL_FORMAT
 from ...._util.threads import in_thread
 from ..format import read_entry
 from ..limits import WriteLimits
+from ..queries import Queries
 from ..watches import Watches
 from .copies import Copy, remove_copies, restore, save_and_reset
 from .digests import DIGEST_VERSION, SqlDigests
 from .file import DatabaseFile
 from .leader import Leader
-from .queries import Queries
+from .reader import StatementReader
 from .writer import Writer
 
 
@@ -126,7 +128,9 @@ class OpenDatabase:
         self.digests = SqlDigests(file.path)
         self.writer = Writer(file, limits.max_wal_bytes, self._committed, lambda: self.queries.end_old_reads())
         self.leader = Leader(self.writer, limits)
-        self.queries: Queries = Queries(file, limits, self.writer.watchdog, self.writer.workers)
+        watchdog = self.writer.watchdog
+        connect = partial(StatementReader, file.path, limits, watchdog)
+        self.queries: Queries = Queries(connect, lambda: file.changed_at, limits, watchdog, self.writer.workers)
         watches.queries = self.queries
         self._watches = watches
         #: Cleared while a snapshot is restored into an empty database, because SQLite locks the file meanwhile.

@@ -26,8 +26,9 @@ from ...._errors import Closed, Refused, WrongDirectory
 from ...._model.store import Applied
 from ...._replicated.formats import PREPARED_SQL_FORMAT
 from ..format import NO_RESULTS, NOT_PREPARED, Entry, read_entry
-from ..limits import MAX_VALUE_BYTES, Watchdog, limit_values
+from ..limits import MAX_VALUE_BYTES, Watchdog
 from ..workers import Workers
+from .budget import limit_values
 from .checkpoints import Checkpoints
 from .commit_check import CommitCheck
 from .file import DatabaseFile, connect, used_bytes

@@ -1,0 +1,200 @@
+"""The leader's write lock (S27): the order of writers, and the interactive transaction that holds the lock.
+
+Invariants:
+- Writers get the write lock in the order in which they arrived.
+- A transaction exists only in this leader's memory until its commit is logged. A request for an unknown transaction
+  therefore means that it was rolled back.
+- A transaction begins only in a round that logs nothing, because applying an entry ends it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from abc import ABC, abstractmethod
+from collections import OrderedDict
+from dataclasses import dataclass
+from typing import Final, Generic, TypeVar
+
+from ..._errors import Refused
+from ..._model.prepare import WAIT, PrepareBatch, Proposal, Reply, Verdict
+from .format import NO_RESULTS, Action, Begin, Request, database_locked, read_request
+from .limits import LimitExceeded, WriteLimits
+
+#: A batch takes no more writes after this long, so that the earlier ones are not delayed.
+BATCH_TIME_LIMIT_S: Final = 0.05
+#: How long before its deadline a waiting writer is told that the database is locked.
+_LOCK_TIMEOUT_MARGIN_S: Final = 0.05
+_MAX_ENDED_TRANSACTIONS: Final = 1024
+_LEADER_CHANGED: Final = "the leader changed"
+
+_DONE: Final = Reply(NO_RESULTS)
+
+
+@dataclass
+class OpenTransaction:
+    """The interactive transaction that holds the write lock."""
+
+    id: bytes
+    options: Begin
+    #: When it is rolled back unless it runs a statement, and when another writer may take the lock unless the client
+    #: sends anything. Both are infinite until the batch with its latest request ends.
+    idle_deadline: float = math.inf
+    heartbeat_deadline: float = math.inf
+    #: The number of its last request, and the verdict for a retry of it.
+    number: int = 1
+    verdict: Verdict = _DONE
+
+
+T = TypeVar("T", bound=OpenTransaction)
+
+
+class WriteLock(ABC, Generic[T]):
+    """Decides which proposed commands may run. A subclass runs them."""
+
+    def __init__(self, limits: WriteLimits) -> None:
+        self._limits = limits
+        #: Set when the node begins to stop.
+        self.is_interrupted = False
+        self._open: T | None = None
+        #: Why recent transactions were rolled back, by id.
+        self._ended: OrderedDict[bytes, str] = OrderedDict()
+        #: When the waiting writers must be offered again.
+        self._timer: asyncio.TimerHandle | None = None
+        self._wake_at = math.inf
+
+    @abstractmethod
+    def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
+        """Runs a command as its own transaction. Returns the verdict, and whether later writes must wait."""
+
+    @abstractmethod
+    def _begin(self, id: bytes, options: Begin) -> T | Refused:
+        """Begins an interactive transaction."""
+
+    @abstractmethod
+    def _step(self, tx: T, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        """Runs a statement or the commit of the open transaction."""
+
+    @abstractmethod
+    def _roll_back(self) -> None:
+        """Undoes the changes of the open transaction."""
+
+    def forget_transaction(self) -> None:
+        """Called before entries are applied or a snapshot is restored, which undoes an open transaction."""
+        if self._open is not None:
+            self._end(_LEADER_CHANGED)
+
+    def stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._wake_at = None, math.inf
+
+    # ---- batches -----------------------------------------------------------------------------------------------------
+
+    def _judge(self, batch: PrepareBatch) -> list[Verdict]:
+        """Returns the verdicts for a batch. Blocks while its SQL runs."""
+        started = time.monotonic()
+        requests = [read_request(proposal.command) for proposal in batch.proposals]
+        if (tx := self._open) is not None:
+            if any(one is not None and one.id == tx.id for one in requests):
+                tx.heartbeat_deadline = math.inf
+            elif started >= tx.idle_deadline:
+                self._abort_idle()
+            elif started >= tx.heartbeat_deadline:
+                self._abort(f"its client sent no heartbeat for {self._limits.heartbeat_timeout:.3g} seconds")
+        verdicts: list[Verdict] = []
+        must_wait, has_logged = batch.waiting > 0, False
+        for proposal, request in zip(batch.proposals, requests):
+            verdict: Verdict
+            has_turn = False
+            if request is not None and request.action is Action.WRITE:
+                if has_turn := self._open is not None and self._open.id == request.id:
+                    self._abort("it has ended")
+                proposal, request = Proposal(request.command, proposal.deadline), None
+            if request is not None and not self._needs_lock(request):
+                verdict = self._continue(request, proposal, batch)
+                must_wait |= type(verdict) is bytes
+            elif self._open is not None:
+                is_late = (
+                    proposal.deadline is not None and time.monotonic() >= proposal.deadline - _LOCK_TIMEOUT_MARGIN_S
+                )
+                verdict = database_locked() if is_late else WAIT
+            elif (must_wait and not has_turn) or (request is not None and has_logged):
+                verdict = WAIT
+            elif request is not None:
+                begun = self._begin(request.id, request.begin or Begin())
+                self._open, verdict = (None, begun) if isinstance(begun, Refused) else (begun, _DONE)
+            else:
+                verdict, is_last = self._write(proposal, batch)
+                must_wait |= is_last or time.monotonic() - started > BATCH_TIME_LIMIT_S
+            must_wait |= verdict is WAIT
+            has_logged |= type(verdict) is bytes
+            verdicts.append(verdict)
+        if (tx := self._open) is not None:
+            tx.idle_deadline = min(tx.idle_deadline, time.monotonic() + self._limits.idle_timeout)
+            tx.heartbeat_deadline = min(tx.heartbeat_deadline, time.monotonic() + self._limits.heartbeat_timeout)
+        return verdicts
+
+    def _schedule_waiting(self, batch: PrepareBatch, verdicts: list[Verdict]) -> list[Verdict]:
+        """Has the waiting writers offered again once the lock may be free, and returns the verdicts."""
+        waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
+        if not (waiting or batch.waiting):
+            self.stop_timer()
+        elif self._open is None:
+            self._wake(batch)
+        else:
+            deadlines = [one.deadline - _LOCK_TIMEOUT_MARGIN_S for one in waiting if one.deadline is not None]
+            wake_at = min(self._open.idle_deadline, self._open.heartbeat_deadline, self._wake_at, *deadlines)
+            self.stop_timer()
+            self._wake_at = wake_at
+            self._timer = asyncio.get_running_loop().call_later(wake_at - time.monotonic(), self._wake, batch)
+        return verdicts
+
+    def _wake(self, batch: PrepareBatch) -> None:
+        self.stop_timer()
+        batch.wake()
+
+    # ---- interactive transactions ------------------------------------------------------------------------------------
+
+    def _needs_lock(self, request: Request) -> bool:
+        is_known = request.id in self._ended or (self._open is not None and self._open.id == request.id)
+        return request.action is Action.BEGIN and not is_known
+
+    def _end(self, reason: str, id: bytes | None = None) -> None:
+        if id is None:
+            assert self._open is not None
+            id, self._open = self._open.id, None
+        self._ended.setdefault(id, reason)
+        if len(self._ended) > _MAX_ENDED_TRANSACTIONS:
+            self._ended.popitem(last=False)
+
+    def _abort(self, reason: str) -> None:
+        self._end(reason)
+        self._roll_back()
+
+    def _abort_idle(self) -> None:
+        self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
+
+    def _continue(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        tx = self._open
+        if request.action is Action.ROLLBACK:
+            if tx is not None and tx.id == request.id:
+                self._abort("its caller asked for it")
+            self._end("its caller asked for it", request.id)  # its BEGIN may still be waiting
+            return _DONE
+        if tx is not None and tx.id == request.id:
+            if request.number <= tx.number and request.action is not Action.HEARTBEAT:
+                return tx.verdict
+            if time.monotonic() >= tx.idle_deadline:
+                self._abort_idle()
+            elif request.action is Action.HEARTBEAT:
+                return _DONE
+            elif request.number > tx.number + 1:  # a delayed copy of its BEGIN has reopened it, without its changes
+                self._abort(_LEADER_CHANGED)
+            else:
+                tx.number, tx.idle_deadline = request.number, math.inf
+                tx.verdict = self._step(tx, request, proposal, batch)
+                return tx.verdict
+        reason = self._ended.get(request.id, _LEADER_CHANGED)
+        return LimitExceeded(f"the transaction was rolled back, because {reason}; run it again from the start")
