@@ -13,6 +13,7 @@ from typing import Any
 MODULE = "raftify_ffi._native"
 HERE = Path(__file__).resolve().parent
 HEADER = HERE.parent / "include" / "raftify.h"
+SQL_HEADER = HERE.parent / "capi" / "raftify_sql.h"
 
 _COMMENT = re.compile(r"/\*.*?\*/|//[^\n]*", re.DOTALL)
 _CONTINUED = re.compile(r"\\\n")
@@ -90,7 +91,8 @@ def ffibuilder() -> Any:
     from cffi import FFI
 
     ffi = FFI()
-    ffi.cdef(declarations(HEADER.read_text(encoding="utf-8")))
+    for header in (HEADER, SQL_HEADER):
+        ffi.cdef(declarations(header.read_text(encoding="utf-8")))
     ffi.set_source(MODULE, None)
     return ffi
 

@@ -68,7 +68,8 @@ def check_library(ffi: Any, library: Any, path: Path) -> None:
     try:
         version = library.raftify_abi_version()
         for name in dir(library):
-            getattr(library, name)
+            if not name.startswith("raftify_sql_"):  # a library can be built without SQLite
+                getattr(library, name)
     except AttributeError as error:
         raise ImportError(
             f"{path}: {error}; the native library and raftify_ffi are from different versions, so reinstall the package"

@@ -1,0 +1,1 @@
+"""Replicates SQL as the pages that the leader's writes have changed."""
