@@ -11,7 +11,7 @@ import sqlite3
 import stat
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from pathlib import Path
 from typing import IO, Any, Final
@@ -21,10 +21,10 @@ from rich.progress import Progress
 
 from .._errors import InvalidArgument, RaftError, Refused
 from ..kit import Rows
-from ..kit._sqlite.dumps import Query, TableRows, dump_steps, literal, schema_of
+from ..kit._sqlite.dumps import Query, TableRows, dump_steps, literal, quoted, schema_of
 from ..kit._sqlite.scripts import check_comments, line_ending, located_statements, naming_lines
 from ..kit._sqlite.sessions import BlockingSession
-from ..kit._sqlite.syntax import Kind, classify
+from ..kit._sqlite.syntax import Kind, classify, words_of
 from . import _render
 from ._exit import CliError, ExitCode, code_of, one_line
 from ._temporary import temporary_directory
@@ -39,6 +39,15 @@ CHUNK_BYTES: Final = 512 << 10
 #: The approximate cost of a value in a chunk, in addition to its length.
 _VALUE_BYTES: Final = 9
 _PAGE_ROWS: Final = 5000
+_FIRST_WORDS: Final = frozenset(
+    (
+        *("ALTER", "ANALYZE", "ATTACH", "BEGIN", "COMMIT", "CREATE", "DELETE", "DETACH", "DROP", "END", "EXPLAIN"),
+        *("INSERT", "PRAGMA", "REINDEX", "RELEASE", "REPLACE", "ROLLBACK", "SAVEPOINT", "SELECT", "UPDATE", "VACUUM"),
+        *("VALUES", "WITH"),
+    )
+)
+#: Virtual tables come first, because they drop the tables that store them.
+_TABLES_AND_VIEWS: Final = "SELECT type, name FROM sqlite_master WHERE type IN ('table', 'view') ORDER BY rootpage > 0"
 
 Located = list[tuple[int, str]]
 
@@ -166,29 +175,74 @@ def import_source(session: BlockingSession, source: Source) -> int:
         return _import_database(session, path)
 
 
+class Import:
+    """An import in several transactions."""
+
+    def __init__(self, session: BlockingSession, progress: Progress, total: int | None) -> None:
+        self._session, self._progress = session, progress
+        self.task = progress.add_task("Importing", total=total)
+        self.has_committed = False
+        #: The types and names of what it has created. Other clients may create tables meanwhile.
+        self._created: set[tuple[Any, ...]] = set()
+
+    def commit(self, statements: list[Any], amount: int, lines: Iterable[int] = ()) -> int:
+        """Commits a chunk, advances the progress bar by `amount`, and returns the number of changed rows."""
+        numbered = [(line, "") for line in lines]
+        with naming_lines([*numbered[:1] * 2, *numbered]):
+            _, before, *results, after = _commit(
+                self._session, [_NO_FOREIGN_KEYS, _TABLES_AND_VIEWS, *statements, _TABLES_AND_VIEWS]
+            )
+        self._created |= set(after) - set(before)
+        self.has_committed = True
+        self._progress.advance(self.task, amount)
+        return sum(rows.rowcount for rows in results)
+
+    def undo(self) -> None:
+        """Drops the tables and views that it has created."""
+        drops = [
+            f"DROP {kind} IF EXISTS {quoted(name)}"
+            for kind, name in _query_of(self._session)(_TABLES_AND_VIEWS)
+            if (kind, name) in self._created and not name.startswith("sqlite_")
+        ]
+        _commit(self._session, [_NO_FOREIGN_KEYS, *drops, "SELECT 1"])
+
+
 @contextlib.contextmanager
-def _importing(session: BlockingSession, total: int | None) -> Iterator[Callable[[int], None]]:
-    """Shows a progress bar on a terminal, and adds to an error that the import is incomplete."""
+def _importing(session: BlockingSession, total: int | None) -> Iterator[Import]:
+    """Shows a progress bar on a terminal, and undoes an import that fails."""
     advice = "the import is incomplete, so drop its tables or use a new cluster before you retry"
-    has_advanced = False
-
-    def advance(amount: int) -> None:
-        nonlocal has_advanced
-        has_advanced = True
-        progress.advance(task, amount)
-
+    progress = Progress(console=Console(stderr=True), disable=not sys.stderr.isatty())
+    running = Import(session, progress, total)
     try:
-        with Progress(console=Console(stderr=True), disable=not sys.stderr.isatty()) as progress:
-            task = progress.add_task("Importing", total=total)
-            yield advance
-            progress.update(task, total=1, completed=1)
+        with progress:
+            yield running
+            progress.update(running.task, total=1, completed=1)
     except KeyboardInterrupt:
         raise CliError(f"interrupted; {advice}", ExitCode.INTERRUPTED) from None
     except (RaftError, CliError) as error:
-        if not has_advanced:
+        if not running.has_committed:
             raise
         code = error.code if isinstance(error, CliError) else code_of(error)
+        cause = error.__cause__ if isinstance(error, CliError) else error
+        if not isinstance(cause, RaftError) or isinstance(cause, InvalidArgument) or cause.committed is False:
+            with contextlib.suppress(RaftError):
+                running.undo()
+                advice = "the import was undone"
         raise CliError(f"{one_line(error)}; {advice}", code) from error
+
+
+def _checked_as_sql(lines: Iterable[str]) -> Iterator[str]:
+    """Yields the lines, but rejects another kind of text, such as CSV, before all of it is read."""
+    lines = iter(lines)
+    head = list(islice(lines, _PAGE_ROWS))
+    words = list(islice(words_of("".join(head)), 2))
+    if words and (words[0] not in _FIRST_WORDS or words[1:] == [","]):
+        raise CliError(
+            "the file is neither SQL nor an SQLite database, because it does not begin with a statement; load other "
+            "formats, such as CSV, into a database with the sqlite3 shell, and import that",
+            ExitCode.REJECTED,
+        )
+    return chain(head, lines)
 
 
 def _statements(lines: Iterable[str]) -> Iterator[tuple[int, str]]:
@@ -230,14 +284,11 @@ def _chunks(statements: Iterable[tuple[int, str]]) -> Iterator[Located]:
 
 
 def _import_dump(session: BlockingSession, lines: Iterable[str], size: int | None) -> int:
-    changed = 0
-    with _importing(session, size) as advance:
-        for chunk in _chunks(_statements(lines)):
-            statements = [(chunk[0][0], _NO_FOREIGN_KEYS), *chunk]
-            with naming_lines(statements):
-                changed += sum(rows.rowcount for rows in _commit(session, [sql for _, sql in statements]))
-            advance(sum(len(sql) + 1 for _, sql in chunk))
-    return changed
+    with _importing(session, size) as running:
+        return sum(
+            running.commit([sql for _, sql in chunk], sum(len(sql) + 1 for _, sql in chunk), (at for at, _ in chunk))
+            for chunk in _chunks(_statements(_checked_as_sql(lines)))
+        )
 
 
 def _import_database(session: BlockingSession, path: Path) -> int:
@@ -247,29 +298,25 @@ def _import_database(session: BlockingSession, path: Path) -> int:
             steps = list(dump_steps(lambda sql: db.execute(sql).fetchall()))
             tables = [step.name for step in steps if isinstance(step, TableRows)]
             total: int = sum(db.execute(f"SELECT count(*) FROM {name}").fetchone()[0] for name in tables)
-            with _importing(session, total) as advance:
+            with _importing(session, total) as running:
                 for step in steps:
-                    _import_step(session, db, step, advance)
+                    _import_step(running, db, step)
             return total
     except sqlite3.Error as error:
         raise CliError(f"{path}: {error}; check the file with PRAGMA integrity_check", ExitCode.CORRUPT) from None
 
 
-def _import_step(
-    session: BlockingSession, db: sqlite3.Connection, step: str | TableRows, advance: Callable[[int], None]
-) -> None:
+def _import_step(running: Import, db: sqlite3.Connection, step: str | TableRows) -> None:
     try:
         if isinstance(step, str):
             if classify(step).kind is not Kind.SKIPPED:
-                _commit(session, [_NO_FOREIGN_KEYS, step])
-                advance(0)
+                running.commit([step], 0)
             return
         # An external-content full-text index refers to rowids, so they are kept.
         columns = [*step.key, *step.columns] if step.has_hidden_key else step.columns
         insert = f"INSERT INTO {step.name} ({', '.join(columns)}) VALUES ({', '.join('?' * len(columns))})"
         for rows in _row_chunks(db.execute(f"SELECT {', '.join(columns)} FROM {step.name}")):
-            _commit(session, [_NO_FOREIGN_KEYS, *((insert, row) for row in rows)])
-            advance(len(rows))
+            running.commit([(insert, row) for row in rows], len(rows))
     except (RaftError, sqlite3.Error) as error:
         what = _render.short(step) if isinstance(step, str) else f"table {step.name}"
         raise CliError(f"{what}: {one_line(error)}", code_of(error)) from error

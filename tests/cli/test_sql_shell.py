@@ -155,16 +155,27 @@ def test_a_database_file_is_imported_and_dumped(
 @pytest.mark.parametrize(
     ("ending", "message"),
     [
-        (b"INSERT INTO t VALUES(5);\nCOMMIT;\n", "UNIQUE constraint failed: t.id (line 24); the import is incomplete"),
+        (b"INSERT INTO t VALUES(5);\nCOMMIT;\n", "UNIQUE constraint failed: t.id (line 24); the import was undone"),
         (b"INSERT INTO t VALUES('\xeb');\nCOMMIT;\n", "line 24 of the SQL script is not valid UTF-8"),
         (b"", "the dump is truncated"),
     ],
 )
-def test_a_failed_import_names_the_line(sql: Sql, monkeypatch: pytest.MonkeyPatch, ending: bytes, message: str) -> None:
+def test_a_failed_import_names_the_line_and_leaves_no_tables(
+    sql: Sql, monkeypatch: pytest.MonkeyPatch, ending: bytes, message: str
+) -> None:
     monkeypatch.setattr(_sql_dumps, "CHUNK_BYTES", 200)
-    dump = b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t (id INTEGER PRIMARY KEY);\n"
+    dump = b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t (id INTEGER PRIMARY KEY);"
+    dump += b"CREATE VIRTUAL TABLE s USING fts5(a); CREATE VIEW v AS SELECT 1; CREATE INDEX i ON t (id);\n"
     code, output = sql("-", stdin=dump + b"".join(b"INSERT INTO t VALUES(%d);\n" % n for n in range(20)) + ending)
     assert code != 0 and message in output
+    assert sql(".tables") == (0, "")
+
+
+@pytest.mark.parametrize("head", [b"id,name\n", b"\xef\xbb\xbfbegin,end\r\n", b'{"a": 1}\n'])
+def test_an_import_rejects_other_text_without_reading_it_all(sql: Sql, head: bytes) -> None:
+    code, output = sql(stdin=head + b"1,ann\n" * 100_000, options=("--import=-",))
+    assert code == ExitCode.REJECTED and "neither SQL nor an SQLite database" in " ".join(output.split())
+    assert sys.stdin.buffer.tell() < 100_000
 
 
 def test_a_piped_shell_stops_at_the_first_error(sql: Sql) -> None:
