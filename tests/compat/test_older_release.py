@@ -26,6 +26,8 @@ from skips import not_applicable
 
 from raftify_ffi import InvalidArgument, MembershipError, connect_blocking, kit
 from raftify_ffi._ffi.library import PATH_VARIABLE
+from raftify_ffi._replicated.formats import SQL_FORMAT
+from raftify_ffi._replicated.requested_format import requested_format
 
 PATIENCE = 90.0
 #: The newest library format of each release that has the kit and SQL.
@@ -151,7 +153,8 @@ def upgraded_under_load(
     """
     releases = {"old": older_environment(commit), "new": environment()}
     old_format = LIBRARY_FORMATS[commit]
-    keeps_format = old_format == 2
+    new_format = requested_format(kit.SharedState) if service == "kit" else SQL_FORMAT
+    keeps_format = old_format == new_format
     with ExitStack() as running:
         nodes: dict[int, Process] = {}
 
@@ -201,7 +204,7 @@ def upgraded_under_load(
         wait_for_format(peers[2], old_format, waiting_for=[] if keeps_format else [3])
         restart(3, "new")
         for addr in peers.values():
-            wait_for_format(addr, 2, waiting_for=[])
+            wait_for_format(addr, new_format, waiting_for=[])
         # Node 1 restarts from a snapshot in the new format, and node 2 replays across the change of format.
         snapshot(1)
         restart(1, "new")

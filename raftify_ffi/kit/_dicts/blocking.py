@@ -101,6 +101,10 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
         """
         return self._run("set()", lambda handle: handle.set(key, value, ttl=ttl, if_version=if_version))
 
+    def replace(self, key: str, value: V, *, ttl: Duration | None = None) -> bool:
+        """Sets a key only if it exists, and returns whether it does. `ttl` works as in `set`."""
+        return self._run("replace()", lambda handle: handle.replace(key, value, ttl=ttl))
+
     def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed. `if_version` works as in `set`."""
         return self._run("delete()", lambda handle: handle.delete(key, if_version=if_version))
@@ -115,6 +119,32 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
         See `Dict.increment` for details.
         """
         return self._run("increment()", lambda handle: handle.increment(key, amount, ttl=ttl, create=create))
+
+    def hit_sliding_window(
+        self, key: str, amount: int = 1, *, limit: int, previous: str, weight: float, ttl: Duration
+    ) -> bool:
+        """Counts a hit in a sliding window, unless it would exceed the limit. Returns whether it was counted.
+
+        See `Dict.hit_sliding_window` for details.
+        """
+        return self._run(
+            "hit_sliding_window()",
+            lambda handle: handle.hit_sliding_window(
+                key, amount, limit=limit, previous=previous, weight=weight, ttl=ttl
+            ),
+        )
+
+    def hit_moving_window(
+        self, key: str, amount: int = 1, *, limit: int, window: Duration, now: float | None = None
+    ) -> bool:
+        """Records a hit in a moving window, unless it would exceed the limit. Returns whether it was recorded.
+
+        See `Dict.hit_moving_window` for details.
+        """
+        return self._run(
+            "hit_moving_window()",
+            lambda handle: handle.hit_moving_window(key, amount, limit=limit, window=window, now=now),
+        )
 
     def ttl(self, key: str) -> float | None:
         """Returns the seconds until a key expires: `math.inf` if it has no TTL, and None if it does not exist."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import sys
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, TypeVar, overload
@@ -118,6 +119,11 @@ class Dict(Generic[V]):
         ttls = {} if ttl is None else {key: time_of("ttl", ttl)}
         return await self._stored.write({key: data}, {} if if_version is None else {key: if_version}, ttls)
 
+    async def replace(self, key: str, value: V, *, ttl: Duration | None = None) -> bool:
+        """Sets a key only if it exists, and returns whether it does. `ttl` works as in `set`."""
+        data, seconds = self._stored.encode(key, value), None if ttl is None else time_of("ttl", ttl)
+        return await self._stored.place.call(Dicts.replace_key, self.name, key, data, seconds)
+
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed. `if_version` works as in `set`."""
         values: dict[str, bytes | None] = {text_of("dict key", key): None}
@@ -150,6 +156,40 @@ class Dict(Generic[V]):
         return await self._stored.place.call(
             Dicts.increment_key, self.name, text_of("dict key", key), amount, seconds, create
         )
+
+    async def hit_sliding_window(
+        self, key: str, amount: int = 1, *, limit: int, previous: str, weight: float, ttl: Duration
+    ) -> bool:
+        """Counts a hit in a sliding window, unless it would exceed the limit. Returns whether it was counted.
+
+        Args:
+            key: The counter of the current period.
+            amount: The cost of the hit.
+            limit: The most that the window may hold.
+            previous: The counter of the previous period.
+            weight: The share of that period that is still in the window, from 0 to 1.
+            ttl: The TTL of `key` if this call creates it.
+        """
+        self._stored.codec.check_integers("hit_sliding_window()")
+        key, previous, seconds = text_of("dict key", key), text_of("previous", previous), time_of("ttl", ttl)
+        return await self._stored.place.call(
+            Dicts.hit_sliding_window, self.name, key, amount, limit, previous, weight, seconds
+        )
+
+    async def hit_moving_window(
+        self, key: str, amount: int = 1, *, limit: int, window: Duration, now: float | None = None
+    ) -> bool:
+        """Records a hit in a moving window, unless it would exceed the limit. Returns whether it was recorded.
+
+        Args:
+            key: The name of the window. It owns all keys that start with this name and a tab.
+            amount: The cost of the hit.
+            limit: The most that the window may hold.
+            window: The length of the window.
+            now: The time of the hit, by default `time.time()`.
+        """
+        key, seconds, now = text_of("dict key", key), time_of("window", window), time.time() if now is None else now
+        return await self._stored.place.call(Dicts.hit_moving_window, self.name, key, amount, limit, seconds, now)
 
     async def ttl(self, key: str) -> float | None:
         """Returns the seconds until a key expires: `math.inf` if it has no TTL, and None if it does not exist."""

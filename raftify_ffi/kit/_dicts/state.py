@@ -18,7 +18,7 @@ import math
 import time
 from bisect import bisect_right
 from collections.abc import Iterable
-from itertools import accumulate, islice, repeat
+from itertools import accumulate, islice, repeat, takewhile
 from typing import Annotated, ClassVar, Final, Literal, NamedTuple
 
 from msgspec import Meta, msgpack
@@ -49,6 +49,7 @@ _QUOTED_CHARS: Final = 100
 REJECTED: Final = -1
 
 PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_KEYS)]
+_Share = Annotated[float, Meta(ge=0, le=1)]
 
 
 class Change(NamedTuple):
@@ -99,6 +100,21 @@ class _Edit(NamedTuple):
     name: str
     key: str
     changes: Literal["value", "ttl"]
+
+
+def _describe(name: str, key: str) -> str:
+    return f"key {key[:_QUOTED_CHARS]!r} in the dict {name[:_QUOTED_CHARS]!r}"
+
+
+def _sum(name: str, key: str, item: Item | None, amount: int) -> int:
+    """Adds `amount` to the integer in a key. An absent key counts as 0."""
+    before = 0 if item is None else value_of(item.data)
+    if type(before) is not int:
+        text = f"{_describe(name, key)} does not hold an integer; set it to one, or delete it"
+        raise Refused(text, code="not_an_integer")
+    if (total := before + amount) not in _INTEGERS:
+        raise Refused(f"{_describe(name, key)} would exceed 64 bits; set it to a smaller number", code="overflow")
+    return total
 
 
 @declared_fields_only
@@ -242,14 +258,9 @@ class Dicts(Timed):
     def increment_key(self, name: str, key: str, amount: int, ttl: Seconds | None, create: bool) -> int:
         """Adds to an integer, and returns the sum. An existing key keeps its TTL, and a new one gets `ttl`."""
         item = self.items.get(name, key)
-        before = 0 if item is None else value_of(item.data)
-        where = f"key {key[:_QUOTED_CHARS]!r} in the dict {name[:_QUOTED_CHARS]!r}"
         if item is None and not create:
-            raise Refused(f"{where} does not exist; set it first, or pass create=True", code="missing")
-        if type(before) is not int:
-            raise Refused(f"{where} does not hold an integer; set it to one, or delete it", code="not_an_integer")
-        if (total := before + amount) not in _INTEGERS:
-            raise Refused(f"{where} would exceed 64 bits; set it to a smaller number", code="overflow")
+            raise Refused(f"{_describe(name, key)} does not exist; set it first, or pass create=True", code="missing")
+        total = _sum(name, key, item, amount)
         if item is None:
             self.write(name, {key: msgpack.encode(total)}, {}, {} if ttl is None else {key: ttl})
         else:
@@ -281,6 +292,63 @@ class Dicts(Timed):
         if values:
             self.write(name, values, {}, {})
         return count, keys[-2] if len(keys) > _MAX_CLEARED_KEYS else None
+
+    @added_in(3)
+    @command
+    def replace_key(self, name: str, key: str, data: bytes, ttl: Seconds | None) -> bool:
+        """Sets a key only if it exists, and returns whether it does."""
+        if exists := self.items.get(name, key) is not None:
+            self.write(name, {key: data}, {}, {} if ttl is None else {key: ttl})
+        return exists
+
+    # A rejected hit writes nothing, so it is answered at the quota too.
+
+    def _exceeds_sliding_window(
+        self, name: str, key: str, amount: int, limit: int, previous: str, weight: float, *_: object
+    ) -> bool:
+        carried_over = int(weight * _sum(name, previous, self.items.get(name, previous), 0))
+        return carried_over + _sum(name, key, self.items.get(name, key), amount) > limit
+
+    @added_in(3)
+    @command(frees_space=_exceeds_sliding_window)
+    def hit_sliding_window(
+        self, name: str, key: str, amount: int, limit: int, previous: str, weight: _Share, ttl: Seconds
+    ) -> bool:
+        """Increments a key, unless it would exceed `limit` together with a share of the key `previous`."""
+        if self._exceeds_sliding_window(name, key, amount, limit, previous, weight):
+            return False
+        self.increment_key(name, key, amount, ttl, True)
+        return True
+
+    def _displaced_hits(self, name: str, key: str, amount: int, limit: int, since: float) -> list[str] | None:
+        """Returns the keys of the hits that a new one displaces, or None if one of them is still in the window."""
+        prefix = f"{key}\t"
+        end = f"{prefix}{max(0, _sum(name, prefix, self.items.get(name, prefix), amount) - limit):020d}"
+        displaced = []
+        for hit in takewhile(end.__gt__, self.items.sorted_keys(name, prefix, prefix)):
+            if (item := self.items.get(name, hit)) and type(at := value_of(item.data)) is float and at > since:
+                return None
+            displaced.append(hit)
+        return displaced if amount <= limit else None
+
+    def _exceeds_moving_window(self, name: str, key: str, amount: int, limit: int, seconds: float, now: float) -> bool:
+        return self._displaced_hits(name, key, amount, limit, now - seconds) is None
+
+    @added_in(3)
+    @command(frees_space=_exceeds_moving_window)
+    def hit_moving_window(self, name: str, key: str, amount: int, limit: int, seconds: Seconds, now: float) -> bool:
+        """Records a hit, unless those in the last `seconds` would then exceed `limit`.
+
+        The key followed by a tab holds the running total. Each hit has a key that adds the total before it, in 20
+        digits, and holds its time. Displaced hits are deleted, so the cost does not depend on the limit.
+        """
+        if (displaced := self._displaced_hits(name, key, amount, limit, now - seconds)) is None:
+            return False
+        prefix = f"{key}\t"
+        total = _sum(name, prefix, self.items.get(name, prefix), amount)
+        added = {prefix: msgpack.encode(total), f"{prefix}{total - amount:020d}": msgpack.encode(now)}
+        self.write(name, {**dict.fromkeys(displaced[:_MAX_CLEARED_KEYS]), **added}, {}, dict.fromkeys(added, seconds))
+        return True
 
     def _next_version(self, changes: int) -> int:
         """Reserves versions for a write with this many changes, and returns the last one."""

@@ -1,4 +1,4 @@
-"""The workload for counters and sets, with their watches and listings."""
+"""The workload for counters and sets, with their watches and listings. It also runs `Windows`."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from .dicts import Awaited
 from .quota import needs_no_space
 from .threads import in_thread
 from .watchers import Watcher
+from .windows import Windows
 from .world import Client, World
 
 NAMES = ("red", "green")
@@ -29,10 +30,13 @@ class CountersAndSets:
         self.unapplied: Counter[tuple] = Counter()
         self.results: Counter[tuple] = Counter()
         self.users: list[tuple[Client, asyncio.Task]] = []
+        self.windows = Windows(world)
         world.cluster.observers.append(self._observe)
         world.cluster.divergences.append(self._diverge)
 
     def _observe(self, entry: Entry) -> None:
+        if entry.part == "dicts":
+            return
         name = entry.arguments["name"]
         if entry.part == "counters":
             before = self.numbers[name]
@@ -66,6 +70,7 @@ class CountersAndSets:
     async def _user(self, client: Client) -> None:
         while not self.world.is_healed:
             await self.world.attempt(client, self._use(client))
+            await self.world.attempt(client, self.windows.use(client))
             await self.world.think(4)
 
     async def _use(self, client: Client) -> None:

@@ -19,7 +19,11 @@ ACCEPTED = {
     "limits": "cancel_permits reset_limit",
     "_channels": "delete_messages",
 }
-REJECTED = {"dicts": "increment_key", "sets": "add", "queues": "put put_all put_jobs every at cron schedule_timer"}
+REJECTED = {
+    "dicts": "increment_key replace_key",
+    "sets": "add",
+    "queues": "put put_all put_jobs every at cron schedule_timer",
+}
 
 
 def is_accepted(state: SharedState, part: str, name: str, arguments: dict[str, Any]) -> bool | None:
@@ -31,6 +35,8 @@ def is_accepted(state: SharedState, part: str, name: str, arguments: dict[str, A
     if name in ("write", "write_each"):
         deletes = [data is None for data in arguments["values"].values()]
         return all(deletes) or (None if any(deletes) else False)
+    if name in ("hit_moving_window", "hit_sliding_window"):  # only a hit that is over the limit needs no space
+        return arguments["amount"] > arguments["limit"] or (None if arguments["name"] in state.dicts.names() else False)
     if name == "claim":
         return arguments["owner"] in state.leases.claims
     if name == "publish_messages":
