@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import Any, ClassVar, Final
 
 from .. import Replicated, command, query
@@ -120,7 +121,21 @@ class Set:
 
     def watch(self) -> Values[set[Any]]:
         """Returns an async iterator that yields the current members, and then the whole set after each change."""
-        return Values(self._place.watch(Sets.contents, self.name), _members)
+        return Values(_MemberChanges(self._place.watch(Sets.contents, self.name)), _members)
+
+
+class _MemberChanges(AsyncIterator[list[bytes]]):
+    """Skips the results that differ only in order, as when a member was removed and added again."""
+
+    def __init__(self, watch: AsyncIterator[list[bytes]]) -> None:
+        self._watch = watch
+        self._last: frozenset[bytes] | None = None
+
+    async def __anext__(self) -> list[bytes]:
+        while (members := frozenset(await anext(self._watch))) == self._last:
+            pass
+        self._last = members
+        return list(members)
 
 
 def _members(found: list[bytes]) -> set[Any]:
