@@ -514,6 +514,18 @@
 #define RAFTIFY_VERDICT_WAIT 5
 
 /**
+ * Log `data`, which must not be empty, as a part of the command, and offer the command again in a PREPARE
+ * of its own. Use it for a command that is too large for one entry, and end with RAFTIFY_VERDICT_REWRITE.
+ * It needs prepare = always and library format 3, and all later commands of the batch must get
+ * RAFTIFY_VERDICT_WAIT.
+ *
+ * Every node gets each fragment as a command that has no result. Stage it, and apply the staged fragments
+ * together with the command that completes them. An empty command or a RESTORE drops them. A snapshot
+ * excludes them, and a durable state machine must not store an applied index at or above the first one.
+ */
+#define RAFTIFY_VERDICT_FRAGMENT 6
+
+/**
  * A client of a cluster. It finds the leader, follows leader changes, and retries requests that are
  * known not to have taken effect.
  *

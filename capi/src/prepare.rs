@@ -22,6 +22,15 @@ pub const RAFTIFY_VERDICT_REJECT: u32 = 3;
 pub const RAFTIFY_VERDICT_FULL: u32 = 4;
 /// Keep the command on the leader until raftify_prepare_wake, or until its deadline.
 pub const RAFTIFY_VERDICT_WAIT: u32 = 5;
+/// Log `data`, which must not be empty, as a part of the command, and offer the command again in a PREPARE
+/// of its own. Use it for a command that is too large for one entry, and end with RAFTIFY_VERDICT_REWRITE.
+/// It needs prepare = always and library format 3, and all later commands of the batch must get
+/// RAFTIFY_VERDICT_WAIT.
+///
+/// Every node gets each fragment as a command that has no result. Stage it, and apply the staged fragments
+/// together with the command that completes them. An empty command or a RESTORE drops them. A snapshot
+/// excludes them, and a durable state machine must not store an applied index at or above the first one.
+pub const RAFTIFY_VERDICT_FRAGMENT: u32 = 6;
 
 fn unpack(mut rest: &[u8]) -> Result<Vec<PrepareVerdict>> {
     let truncated = || invalid("verdicts must not end within a verdict; check each length");
@@ -35,6 +44,7 @@ fn unpack(mut rest: &[u8]) -> Result<Vec<PrepareVerdict>> {
         verdicts.push(match u32::from_le_bytes(*kind) {
             RAFTIFY_VERDICT_LOG => PrepareVerdict::Log,
             RAFTIFY_VERDICT_REWRITE => PrepareVerdict::Rewrite(data.to_vec().into()),
+            RAFTIFY_VERDICT_FRAGMENT => PrepareVerdict::Fragment(data.to_vec().into()),
             RAFTIFY_VERDICT_REPLY => PrepareVerdict::Reply(data.to_vec().into()),
             RAFTIFY_VERDICT_REJECT => PrepareVerdict::Reject(String::from_utf8_lossy(data).into_owned()),
             RAFTIFY_VERDICT_FULL => PrepareVerdict::Full,
@@ -109,6 +119,6 @@ mod tests {
         for cut in (1..packed.len()).filter(|cut| *cut != 10) {
             assert!(unpack(&packed[..cut]).is_err(), "cut at {cut}");
         }
-        assert!(unpack(&[6, 0, 0, 0, 0, 0, 0, 0]).is_err());
+        assert!(unpack(&[7, 0, 0, 0, 0, 0, 0, 0]).is_err());
     }
 }

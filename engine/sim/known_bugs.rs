@@ -39,7 +39,7 @@ impl Fault {
 
 /// The number of seeds within which each fault must be found. It is several times the number that
 /// was needed when this was last measured, from several bases.
-const BOUNDS: [(Fault, u64); 55] = [
+const BOUNDS: [(Fault, u64); 57] = [
     (Fault::Core(Bug::AcknowledgesBeforeSync), 50),
     (Fault::Core(Bug::ForgetsItsVote), 50),
     (Fault::Core(Bug::VotesPassTheDisk), 50),
@@ -83,6 +83,8 @@ const BOUNDS: [(Fault, u64); 55] = [
     (Fault::Core(Bug::PreparesRetries), 500),
     (Fault::Core(Bug::RejectsRetriesUnlogged), 500),
     (Fault::Core(Bug::AnswersUnconfirmed), 500),
+    (Fault::Core(Bug::SnapshotsBetweenFragments), 300),
+    (Fault::Core(Bug::KeepsFragmentsOfOldTerms), 500),
     (Fault::Core(Bug::HashesAtAnyIndex), 1500),
     (Fault::Core(Bug::AppliesPastRepair), 1500),
     (Fault::Core(Bug::ReplacesStateWithoutBackup), 1500),

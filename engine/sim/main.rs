@@ -16,6 +16,7 @@
 
 mod failover;
 mod founding;
+mod fragments;
 mod resets;
 mod rules;
 mod sim;

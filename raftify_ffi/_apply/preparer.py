@@ -10,7 +10,7 @@ from typing import Final
 
 from .._errors import Refused
 from .._ffi.library import lib
-from .._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
+from .._model.prepare import FULL, WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
 from .._model.store_interface import Store
 from .._model.store_requests import PrepareRequest
 from .replies import text_of
@@ -96,6 +96,8 @@ def _pack(verdict: Verdict, command: bytes) -> bytes:
         return _VERDICT.pack(lib.RAFTIFY_VERDICT_REWRITE, len(verdict)) + verdict
     if isinstance(verdict, Reply):
         return _VERDICT.pack(lib.RAFTIFY_VERDICT_REPLY, len(verdict.result)) + verdict.result
+    if isinstance(verdict, Fragment):
+        return _VERDICT.pack(lib.RAFTIFY_VERDICT_FRAGMENT, len(verdict.data)) + verdict.data
     if isinstance(verdict, Exception):
         text = (verdict.to_text() if isinstance(verdict, Refused) else text_of(verdict)).encode("utf-8", "replace")
         return _VERDICT.pack(lib.RAFTIFY_VERDICT_REJECT, len(text)) + text

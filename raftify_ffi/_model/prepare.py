@@ -42,6 +42,16 @@ class Reply(NamedTuple):
     result: bytes
 
 
+class Fragment(NamedTuple):
+    """A part of a command that spans entries (S34, fragments). The command is offered again, in a batch of its own.
+
+    All later commands of the batch must get `WAIT`. Every node applies `data` as a command without a result, and gets an
+    empty command if the fragments will never be completed.
+    """
+
+    data: bytes
+
+
 class Hold(enum.Enum):
     """The verdicts that carry no data."""
 
@@ -55,7 +65,7 @@ WAIT: Final = Hold.WAIT
 FULL: Final = Hold.FULL
 
 #: Bytes are logged in place of the command. An exception rejects the command, and is raised to its caller.
-Verdict = bytes | Reply | Exception | Hold
+Verdict = bytes | Fragment | Reply | Exception | Hold
 
 
 def quota_bytes(quota: object) -> int:

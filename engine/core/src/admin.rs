@@ -107,6 +107,9 @@ impl Core {
     /// On the leader, lets the command's feature check it, and appends its entry.
     pub(crate) fn propose_admin(&mut self, command: AdminCommand, origin: Origin) -> Result<Proposed> {
         let planned = match command {
+            AdminCommand::SetVersion(_) | AdminCommand::Repair(_) if self.prepare.has_open_fragments() => {
+                Planned::Later
+            }
             AdminCommand::SetVersion(number) => {
                 self.program.plan_version(&self.local, &self.consensus, &self.peers, number)?
             }

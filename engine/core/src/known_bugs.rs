@@ -115,6 +115,10 @@ pub enum Bug {
     RejectsRetriesUnlogged,
     /// Replies and rejections are released before the state that they came from is confirmed.
     AnswersUnconfirmed,
+    /// A snapshot is taken between the fragments of a command (S34, fragments).
+    SnapshotsBetweenFragments,
+    /// The state machine is not told that a new term has cut off a command's fragments.
+    KeepsFragmentsOfOldTerms,
     /// A slice is hashed wherever the current batch ends, instead of at its entry (S25, state digests).
     HashesAtAnyIndex,
     /// A member keeps applying commands to its own state after a repair entry (S26, repair).
@@ -135,7 +139,7 @@ pub enum Bug {
 
 #[cfg(feature = "known-bugs")]
 impl Bug {
-    pub const ALL: [Bug; 50] = [
+    pub const ALL: [Bug; 52] = [
         Bug::AcknowledgesBeforeSync,
         Bug::ForgetsItsVote,
         Bug::VotesPassTheDisk,
@@ -179,6 +183,8 @@ impl Bug {
         Bug::PreparesRetries,
         Bug::RejectsRetriesUnlogged,
         Bug::AnswersUnconfirmed,
+        Bug::SnapshotsBetweenFragments,
+        Bug::KeepsFragmentsOfOldTerms,
         Bug::HashesAtAnyIndex,
         Bug::AppliesPastRepair,
         Bug::ReplacesStateWithoutBackup,

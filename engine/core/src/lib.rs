@@ -69,7 +69,7 @@ pub use divergence::digest_notes::{noted_applied, MAX_NOTES};
 pub use log_cache::entry_context::{in_session, is_too_new, note_session, Context, EntryKind, Origin};
 pub use log_cache::entry_slice::{Append, EntrySlice};
 pub use peers::bootstrap::{founder_is_fresh, founding_digest};
-pub use prepare::PREPARE_FORMAT;
+pub use prepare::{FRAGMENT_FORMAT, PREPARE_FORMAT};
 pub use rng::Rng;
 pub use snapshot::SnapshotFile;
 pub use start::{new_log, CoreOptions};
@@ -385,7 +385,7 @@ impl Core {
         self.peers.allow_bootstrap(&self.local, &self.consensus);
         let mut entries = self.own_entries();
         self.peers.bootstrap(&self.local, &self.consensus, &mut self.rng, &mut entries);
-        if self.takes_proposals() {
+        if self.takes_proposals() && !self.prepare.has_open_fragments() {
             self.format_proposal.raise(&self.local, &self.consensus, &self.peers, &self.pipeline, &mut entries);
         }
         self.append_own(entries);

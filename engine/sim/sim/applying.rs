@@ -42,6 +42,8 @@ impl World {
         let request_id = request.id();
         let mut answer = None;
         let mode = self.profile.config.prepare;
+        let spans = self.profile.fragments;
+        let mut fragments = Vec::new();
         let mut wakes = false;
         match request {
             MachineRequest::Apply(batch) => {
@@ -64,6 +66,14 @@ impl World {
                 );
                 let mut outcomes = Vec::new();
                 for entry in &batch.entries[..upto] {
+                    if spans && life.machine.stage(id, entry, batch.command(entry), format) {
+                        fragments.push(if batch.command(entry).is_empty() {
+                            "fragments dropped"
+                        } else {
+                            "fragments staged"
+                        });
+                        continue;
+                    }
                     let command = machine::decode(batch.command(entry));
                     assert!(
                         entry.index > life.machine.applied,
@@ -106,12 +116,16 @@ impl World {
             }
             _ if gives_up => {}
             MachineRequest::Prepare(batch) => {
-                let verdicts = life.machine.prepare(&batch, mode, self.draws.machine(id));
+                let verdicts = life.machine.prepare(&batch, mode, spans, self.draws.machine(id));
                 wakes = verdicts.contains(&PrepareVerdict::Wait);
                 answer = Some(MachineAnswer::Prepared { id: batch.id, verdicts });
             }
             MachineRequest::Snapshot { id: request, index, .. } => {
                 assert!(life.machine.applied <= index, "VIOLATION: node {id} takes a snapshot of its past");
+                if let Some(first) = life.machine.fragments.first_index() {
+                    assert!(index < first, "VIOLATION: node {id} takes a snapshot between fragments (S34)");
+                    fragments.push("snapshots before staged fragments");
+                }
                 if fails {
                     let result = Err("injected: no snapshot today".into());
                     answer = Some(MachineAnswer::Snapshot { id: request, result });
@@ -157,6 +171,7 @@ impl World {
             let error = Error::unknown(ErrorCode::MachineFailed, "injected: the machine gives up");
             answer = Some(MachineAnswer::Failed { id: request_id, index, error });
         }
+        fragments.into_iter().for_each(|what| self.count(what));
         let mut tokens = Vec::new();
         for (token, index, term, position) in told {
             // A request that has ended before, at its deadline, has had its answer.

@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 
 use raftify_engine::machine::MachineRequest;
 
+use super::fragments::Fragments;
+
 #[derive(Default)]
 pub struct Machine {
     pub applied: u64,
@@ -16,6 +18,7 @@ pub struct Machine {
     pub taint: u64,
     /// The index of the latest repair whose source this state descends from.
     pub repaired: u64,
+    pub fragments: Fragments,
     pub queue: VecDeque<MachineRequest>,
     pub busy: bool,
     /// The states that it has reached in this life: (index, commands, hash, taint, repaired).
@@ -70,6 +73,7 @@ impl Machine {
 
     /// Notes that a batch is done. A durable machine may have this state on its disk.
     pub fn reach(&mut self, index: u64) {
+        let index = self.fragments.first_index().map_or(index, |first| first - 1);
         self.applied = index;
         self.marks.push((index, self.commands.len(), self.hash, self.taint, self.repaired));
     }
@@ -121,6 +125,7 @@ impl Machine {
         self.hash = self.commands.iter().fold(0, |hash, command| mix(hash, *command));
         self.last = registers(&self.commands);
         self.marks.clear();
+        self.fragments.staged.clear();
         self.reach(self.applied);
     }
 }

@@ -14,6 +14,7 @@ pub mod faults;
 pub mod files;
 pub mod fingerprint;
 mod formats;
+pub mod fragments;
 pub mod history;
 pub mod host;
 pub mod integrity;

@@ -9,12 +9,13 @@ use raftify_engine::request::Reply;
 use raftify_engine::{Committed, Error, ErrorCode, Rng};
 
 use super::clients::SCRIPTED;
+use super::fragments::fragment_count;
 use super::machine::{self, key, mix, Machine};
 use super::world::{Retry, World};
 
 /// The quota of runs that have one. The size of the state rises above it and then starts again from 0.
 pub const QUOTA_BYTES: u64 = 50_000;
-const SEEN: &str = "seen";
+pub const SEEN: &str = "seen";
 
 impl Machine {
     pub fn size(&self) -> u64 {
@@ -23,7 +24,16 @@ impl Machine {
 
     /// Runs the batch on a copy of the state. With [`PrepareMode::Always`], an accepted command is rewritten to end with
     /// the hash of the state that it ran on.
-    pub fn prepare(&self, batch: &PrepareBatch, mode: PrepareMode, rng: &mut Rng) -> Vec<PrepareVerdict> {
+    pub fn prepare(
+        &mut self,
+        batch: &PrepareBatch,
+        mode: PrepareMode,
+        spans: bool,
+        rng: &mut Rng,
+    ) -> Vec<PrepareVerdict> {
+        if let Some(verdict) = self.continue_fragments(batch, rng) {
+            return vec![verdict];
+        }
         let (mut hash, mut last, mut position) = (self.hash, self.last, self.commands.len());
         let mut waits = batch.waiting > 0;
         let judge = |data: &[u8]| {
@@ -39,6 +49,10 @@ impl Machine {
                 _ if self.commands.contains(&command) => PrepareVerdict::Reject(seen),
                 _ if may_fail && command % 23 == 5 => PrepareVerdict::Reply(seen.into()),
                 _ if may_fail && command % 3 == 1 && hash.is_multiple_of(2) => PrepareVerdict::Reject(seen),
+                _ if spans && fragment_count(command, batch.format) > 0 => {
+                    waits = true;
+                    self.fragments.begin(command, hash)
+                }
                 _ => {
                     let rewritten = [data, &hash.to_le_bytes()].concat();
                     (hash, last[key(command)], position) = (mix(hash, command), command, position + 1);

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use raftify_engine::config::Config;
+use raftify_engine::core::FRAGMENT_FORMAT;
 use raftify_engine::prepare::PrepareMode;
 use serde::{Deserialize, Serialize};
 
@@ -152,6 +153,9 @@ pub struct Profile {
     /// library format).
     #[serde(default)]
     pub formats: u32,
+    /// Whether some prepared commands span entries, from library format 3 on (S34, fragments).
+    #[serde(default)]
+    pub fragments: bool,
     /// Whether states are compared, corrupted and repaired (S25, state digests; S26, repair).
     #[serde(default)]
     pub digests: bool,
@@ -225,6 +229,7 @@ impl Profile {
             spares: true,
             versions: 0,
             formats: 0,
+            fragments: false,
             digests: false,
             resets: 0.0,
             steady: false,
@@ -350,6 +355,12 @@ impl Profile {
         }
         profile.digests = rng.chance(0.3);
         profile.draw_resets(rng);
+        if profile.config.prepare == PrepareMode::Always && rng.chance(0.6) {
+            (profile.fragments, profile.formats) = (true, FRAGMENT_FORMAT);
+            if rng.chance(0.7) {
+                profile.config.format = FRAGMENT_FORMAT;
+            }
+        }
         profile
     }
 

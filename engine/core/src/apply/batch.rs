@@ -6,6 +6,7 @@ use prost::Message as _;
 use raft::eraftpb::EntryType;
 
 use super::sessions::{self, CommandName, SessionVerdict, Sessions};
+use super::staged::Staged;
 use crate::known_bugs::{self, Bug};
 use crate::log_cache::entry_context::{in_session, is_too_new, Context, EntryKind};
 use crate::types::cluster::ClusterState;
@@ -55,6 +56,7 @@ pub(crate) struct BatchBuilder<'a> {
     pub max_bytes: u64,
     pub verify_results_after: u64,
     pub sessions: &'a mut Sessions,
+    pub staged: &'a mut Option<Staged>,
     /// The session of this node's own application.
     pub own_session: Option<u64>,
     /// The index up to which the state machine has already applied every command.
@@ -70,16 +72,19 @@ impl BatchBuilder<'_> {
         let Some(entry) = chunk.get(at) else { return false };
         let context = (entry.entry_type == EntryType::EntryNormal as i32).then(|| Context::of(entry)).flatten();
         if let Some(context) = context.filter(|c| c.kind.is_of_machine()) {
-            let bytes = self.result.batch.bytes().saturating_add(entry.data.len()) as u64;
-            let full = self.result.batch.entries.len() as u64 >= self.max_entries || bytes > self.max_bytes;
-            if full && !self.result.batch.entries.is_empty() {
+            if !self.has_room_for(entry) {
                 return false;
             }
+            *self.staged = Staged::after(*self.staged, entry, &context);
             let origin = context.origin;
             let ours = (origin.node, origin.start) == self.proposer || known_bugs::on(Bug::RepliesByBareCounter);
             let token = ours.then(|| token_of(origin.sequence)).flatten();
             let keeping = match context.kind {
                 EntryKind::Command => Some(false),
+                EntryKind::Fragment => {
+                    self.add_without_outcome(chunk, at, entry, context.time_us);
+                    None
+                }
                 _ => self.decide(entry, &context, token.is_some()),
             };
             if let Some(kept) = keeping.filter(|_| entry.index > self.applied_before) {
@@ -99,6 +104,12 @@ impl BatchBuilder<'_> {
                 };
                 self.result.batch.push(chunk, at, command);
             }
+        } else if let Some(staged) = self.staged.filter(|staged| staged.is_cut_off_by(entry)) {
+            if !self.has_room_for(entry) {
+                return false;
+            }
+            *self.staged = None;
+            self.add_without_outcome(chunk, at, entry, staged.time_us);
         } else if let Some(context) = context.filter(|context| self.sets_version(entry, context)) {
             // A version change gets its own batch, so that each batch has a single version.
             self.result.sets_version = self.result.batch.entries.is_empty();
@@ -119,6 +130,20 @@ impl BatchBuilder<'_> {
         }
         self.result.last = Some((entry.index, entry.term));
         true
+    }
+
+    fn has_room_for(&self, entry: &Entry) -> bool {
+        let batch = &self.result.batch;
+        let bytes = batch.bytes().saturating_add(entry.data.len()) as u64;
+        batch.entries.is_empty() || ((batch.entries.len() as u64) < self.max_entries && bytes <= self.max_bytes)
+    }
+
+    /// Adds a fragment, or the empty command that drops the staged ones.
+    fn add_without_outcome(&mut self, chunk: &Arc<Vec<Entry>>, at: usize, entry: &Entry, time_us: u64) {
+        if entry.index > self.applied_before {
+            let (index, term, location) = (entry.index, entry.term, EntryLocation::default());
+            self.result.batch.push(chunk, at, ApplyEntry { index, term, time_us, wanted: false, token: 0, location });
+        }
     }
 
     /// Whether the entry sets the version that is active after it, and the state machine has not seen it yet.

@@ -10,3 +10,4 @@ mod durable_machine_tests;
 pub(super) mod pipeline;
 pub(super) mod session_notes;
 pub(super) mod sessions;
+mod staged;

@@ -11,6 +11,7 @@ use super::batch::{verified_after, BatchBuilder, BatchResult, DecidedRequest, Se
 use super::committed::entry_too_new;
 use super::delay::ApplyDelay;
 use super::sessions::{CommandName, EarlierApply, SessionVerdict, Sessions};
+use super::staged::Staged;
 use crate::consensus::Consensus;
 use crate::divergence::digest_notes::DigestNotes;
 use crate::divergence::result_digest::{self, ResultDigest};
@@ -78,6 +79,8 @@ pub(crate) struct ApplyPipeline {
     /// Requests that retried a session command while its first entry is still being applied. The key is the
     /// index of that first entry, whose outcome answers them all.
     duplicates: BTreeMap<u64, Vec<u64>>,
+    /// The fragments at the end of the entries that were put into a batch.
+    staged: Option<Staged>,
     pub delay: ApplyDelay,
     /// The client sessions, as of the last entry that was put into a batch for the state machine.
     pub sessions: Sessions,
@@ -139,6 +142,7 @@ impl ApplyPipeline {
             applied,
             applied_before: applied,
             duplicates: BTreeMap::new(),
+            staged: None,
             start_from: snapshot
                 .filter(|s| s.has_file && durable.is_none() && !known_bugs::on(Bug::DoesNotRestoreAtStart))
                 .map(|s| Arc::new(s.clone())),
@@ -164,6 +168,7 @@ impl ApplyPipeline {
     /// Skips a snapshot whose version the application does not support. The state machine is left unchanged.
     fn pass_over(&mut self, meta: Arc<SnapshotMeta>) {
         self.next_index = meta.index.saturating_add(1);
+        self.staged = None;
         self.start_from = Some(meta);
     }
 
@@ -185,6 +190,18 @@ impl ApplyPipeline {
         self.next_index.saturating_sub(1)
     }
 
+    /// The index of a snapshot that is requested now. Staged fragments change neither the state nor the session table,
+    /// so it is the index before them (S34, fragments).
+    pub fn snapshot_index(&self) -> u64 {
+        let staged = self.staged.filter(|_| !known_bugs::on(Bug::SnapshotsBetweenFragments));
+        staged.map_or(self.next_index, |staged| staged.first_index).saturating_sub(1)
+    }
+
+    /// The size of the fragments after [`Self::snapshot_index`].
+    pub fn staged_bytes(&self) -> u64 {
+        self.staged.map_or(0, |staged| staged.bytes)
+    }
+
     /// Returns the number of the next request to the log reader.
     pub fn next_fetch(&mut self) -> u64 {
         self.next_fetch = self.next_fetch.saturating_add(1);
@@ -204,6 +221,7 @@ impl ApplyPipeline {
         self.outstanding.push_back(Outstanding::Restore { id, meta });
         let replayed = if known_bugs::on(Bug::ReplaysOverTheSnapshot) { 1 } else { 0 };
         self.next_index = index.saturating_add(1).saturating_sub(replayed);
+        self.staged = None;
         self.fetched = Arc::default();
         self.fetching = None;
         id
@@ -320,6 +338,7 @@ impl ApplyPipeline {
             max_bytes: if is_unlimited { u64::MAX } else { local.config.machine_batch_bytes },
             verify_results_after: local.cluster.verify_results_after,
             sessions: &mut self.sessions,
+            staged: &mut self.staged,
             own_session: requests.own.session,
             applied_before: self.applied_before,
             cluster: &local.cluster,
@@ -548,8 +567,9 @@ impl Core {
         if let Some(meta) = self.snapshots.prune.take_if(|meta| !self.pipeline.restores_below(meta.index)) {
             self.out.prune = Some(meta);
         }
-        let applied = self.pipeline.applied;
-        while self.local.cluster_history.get(1).is_some_and(|(index, _)| *index <= applied) {
+        let oldest =
+            self.pipeline.applied.min(self.pipeline.staged.map_or(u64::MAX, |_| self.pipeline.snapshot_index()));
+        while self.local.cluster_history.get(1).is_some_and(|(index, _)| *index <= oldest) {
             self.local.cluster_history.pop_front();
         }
         // Keep in memory the entries that raft still needs, plus a bounded tail for slightly lagging
@@ -606,7 +626,7 @@ impl Core {
             MachineAnswer::Digested { id, digest } => {
                 self.pipeline.finish_digest(id).map(|at| self.slice_hashed(at, digest))
             }
-            MachineAnswer::Prepared { id, verdicts } => self.prepare.prepared(id, verdicts),
+            MachineAnswer::Prepared { id, verdicts } => self.prepare.prepared(&self.local, id, verdicts),
             MachineAnswer::Wake => {
                 self.prepare.wake();
                 Ok(())

@@ -51,6 +51,8 @@ pub enum EntryKind {
     /// Stands in for a session command that the prepare step did not log (S27, prepare step). Data: its error, which
     /// counts unless the session table already has an outcome.
     Rejection,
+    /// A part of a command that spans entries (S34, fragments). Without data, it drops the parts before it.
+    Fragment,
     /// Sets the state quota (S28, state quota). Data: u64, the bytes.
     SetQuota,
     /// A roll call: the members' latest starts, as recorded by the leader (S21 older copies). Data:
@@ -84,6 +86,7 @@ impl EntryKind {
             EntryKind::SetFormat => 10,
             EntryKind::Rejection => 16,
             EntryKind::SetQuota => 17,
+            EntryKind::Fragment => 18,
             EntryKind::Repair => 11,
             EntryKind::RollCall => 128,
             EntryKind::Slice => 129,
@@ -107,6 +110,7 @@ impl EntryKind {
             10 => EntryKind::SetFormat,
             16 => EntryKind::Rejection,
             17 => EntryKind::SetQuota,
+            18 => EntryKind::Fragment,
             11 => EntryKind::Repair,
             128 => EntryKind::RollCall,
             129 => EntryKind::Slice,
@@ -130,6 +134,7 @@ impl EntryKind {
             EntryKind::SetVersion => "set_version",
             EntryKind::SetFormat => "set_format",
             EntryKind::Rejection => "rejection",
+            EntryKind::Fragment => "fragment",
             EntryKind::SetQuota => "set_quota",
             EntryKind::Repair => "repair",
             EntryKind::RollCall => "roll_call",
@@ -141,7 +146,8 @@ impl EntryKind {
 
     /// Whether a leader appends proposals of this kind as they come, many at a time.
     pub fn is_batched(self) -> bool {
-        (self.is_of_machine() && self != EntryKind::Rejection) || self == EntryKind::ReserveId
+        let is_of_leader = matches!(self, EntryKind::Rejection | EntryKind::Fragment);
+        (self.is_of_machine() && !is_of_leader) || self == EntryKind::ReserveId
     }
 
     /// Whether it may be appended while a batch is being prepared (S27, prepare step).
@@ -173,6 +179,7 @@ impl EntryKind {
                 | EntryKind::OpenSession
                 | EntryKind::CloseSession
                 | EntryKind::Rejection
+                | EntryKind::Fragment
         )
     }
 }

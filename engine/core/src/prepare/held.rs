@@ -7,6 +7,8 @@ use bytes::Bytes;
 use crate::apply::sessions::CommandName;
 use crate::clock::Micros;
 use crate::log_cache::entry_context::{EntryKind, Origin};
+use crate::requests::Requests;
+use crate::types::prepare::Proposal;
 use crate::types::request::InSession;
 
 /// A request that waits for a held command.
@@ -31,6 +33,10 @@ pub(super) struct Held {
 impl Held {
     pub fn name(&self) -> Option<CommandName> {
         self.place.map(|place| (place.session, place.sequence))
+    }
+
+    pub fn proposal(&self, now: Micros) -> Proposal {
+        Proposal { data: self.data.clone(), timeout: self.deadline.map(|deadline| deadline.saturating_sub(now)) }
     }
 
     /// Whether another copy of the command may still reach a leader.
@@ -89,6 +95,21 @@ impl HeldCommands {
         if waits { &mut self.waiting } else { &mut self.ready }.insert(ticket);
     }
 
+    /// Whether a request still waits for this command. If none does, the command is removed.
+    pub fn is_awaited(&mut self, ticket: Ticket, requests: &Requests, term: u64) -> bool {
+        let Some(command) = self.all.get_mut(&ticket) else { return false };
+        command.waiters.retain(|it| it.forward.is_some() || requests.is_forwarded(it.origin.sequence, term));
+        let is_awaited = !command.waiters.is_empty();
+        if !is_awaited {
+            self.remove(ticket);
+        }
+        is_awaited
+    }
+
+    pub fn get(&self, ticket: Ticket) -> Option<&Held> {
+        self.all.get(&ticket)
+    }
+
     pub fn first_ready(&mut self) -> Option<(Ticket, &mut Held)> {
         let ticket = *self.ready.first()?;
         Some((ticket, self.all.get_mut(&ticket)?))
@@ -114,9 +135,9 @@ impl HeldCommands {
         Some(command)
     }
 
-    pub fn pop_expired(&mut self, now: Micros) -> Option<Held> {
-        let (_, ticket) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
-        self.remove(*ticket)
+    pub fn pop_expired(&mut self, now: Micros) -> Option<(Ticket, Held)> {
+        let (_, ticket) = *self.deadlines.first().filter(|(deadline, _)| *deadline <= now)?;
+        Some((ticket, self.remove(ticket)?))
     }
 
     pub fn next_deadline(&self) -> Option<Micros> {

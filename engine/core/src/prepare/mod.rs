@@ -9,13 +9,14 @@
 //! ```
 //!
 //! A held request is in the state `Forwarded`, on the leader too. `routes` takes requests in and answers them, `round`
-//! runs one batch, and `quota` decides how many commands fit.
+//! runs one batch, `fragments` lets a command span rounds, and `quota` decides how many commands fit.
 //!
 //! Invariants:
 //! - At most one batch is prepared or uncommitted at a time.
 //! - Between the start of a round and its end, no entry is appended that changes the state or the session table.
 //! - Everything in [`PrepareStep`] belongs to one term of leadership.
 
+mod fragments;
 mod held;
 pub(crate) mod quota;
 pub(crate) mod rejection;
@@ -39,6 +40,8 @@ use crate::types::machine::MachineRequest;
 use crate::types::prepare::{PrepareBatch, PrepareMode};
 use crate::types::wire::ForwardAnswer;
 use crate::{Actions, Core};
+use fragments::Spanning;
+pub use fragments::FRAGMENT_FORMAT;
 use held::{Held, HeldCommands, Waiter};
 use quota::Growth;
 use round::Round;
@@ -62,6 +65,7 @@ pub(crate) struct PrepareStep {
     /// Entries that need no verdict. They follow the accepted commands of the current or next round.
     extra: Vec<Held>,
     round: Option<Round>,
+    spanning: Option<Spanning>,
     /// The answers of the current round.
     answers: Vec<(Waiter, Answer)>,
     unconfirmed: VecDeque<Unconfirmed>,
@@ -189,6 +193,7 @@ impl PrepareStep {
             self.held.put_back(ticket, false);
         }
         self.held.wake();
+        self.abandon_fragments();
         self.accepted = None;
         if std::mem::take(&mut self.dirty) {
             let id = pipeline.next_id();
@@ -223,6 +228,11 @@ impl Core {
         self.deliver_held_answers();
         if self.takes_proposals() {
             self.finish_round();
+            if self.prepare.discard_abandoned(&mut self.pipeline, &self.requests, &mut self.out) {
+                let mut entries = self.own_entries();
+                entries.push(EntryKind::Fragment, Vec::new());
+                self.append_own(entries);
+            }
             if self.prepare.has_round_work()
                 && self.prepare.may_begin_round(
                     &self.local,

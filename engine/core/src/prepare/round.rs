@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::fragments::{check_fragments, exceeds_disk_quota, Spanning};
 use super::held::{Held, Ticket, Waiter};
 use super::rejection::Rejection;
 use super::unlogged::Answer;
@@ -42,6 +43,8 @@ struct Judged {
     proposals: Vec<Held>,
     /// How many of the first ones the state machine has accepted.
     accepted: u64,
+    /// Follows the proposals, which are then all accepted ones.
+    fragment: Option<Bytes>,
     time_us: u64,
 }
 
@@ -50,8 +53,8 @@ impl Judged {
         self.proposals.iter().flat_map(|held| held.waiters.iter().map(move |waiter| (held, *waiter)))
     }
 
-    /// Returns one entry for each waiter.
-    fn entries(&self) -> Vec<Entry> {
+    /// Returns one entry for each waiter, and one for the fragment.
+    fn entries(&self, local: &Local) -> Vec<Entry> {
         // Copy the data, because the receive buffer of a forward may be much larger and entries are long-lived.
         let bytes = self.waiters().fold(0usize, |bytes, (held, _)| bytes.saturating_add(held.data.len()));
         let mut entries = Entries::with_capacity(self.proposals.len(), bytes);
@@ -62,7 +65,10 @@ impl Judged {
             }
             entries.push(Entry { context, ..Entry::default() }, &held.data);
         }
-        entries.whole()
+        let context = Context { kind: EntryKind::Fragment, time_us: self.time_us, origin: local.origin(u64::MAX) };
+        let mut entries = entries.whole();
+        entries.extend(self.fragment.clone().map(|data| Entry { data, context: context.encode(), ..Entry::default() }));
+        entries
     }
 }
 
@@ -109,10 +115,18 @@ impl PrepareStep {
         log_time: &mut LogTime,
         out: &mut Actions,
     ) {
-        let room = quota_room(local, peers, pipeline);
+        // The state machine has already admitted a command that has fragments.
+        let continued = self.spanning.and_then(|spanning| spanning.ticket);
+        let room = quota_room(local, peers, pipeline).filter(|_| continued.is_none());
         let full = room == Some(0);
         let asks = has_prepare_format(local) && (local.config.prepare == PrepareMode::Always || full);
-        let (tickets, proposals) = self.take_batch(local, pipeline, requests, asks, room.filter(|_| !full));
+        let (tickets, proposals) = match continued {
+            Some(ticket) => {
+                self.held.take(ticket);
+                (vec![ticket], self.held.get(ticket).map(|command| command.proposal(local.now)).into_iter().collect())
+            }
+            None => self.take_batch(local, pipeline, requests, asks, room.filter(|_| !full)),
+        };
         let time_us = log_time.next(local.wall_us, local.now);
         let request = (asks && !tickets.is_empty()).then(|| pipeline.next_id());
         let verdicts = request.is_none().then(|| vec![PrepareVerdict::Log; tickets.len()]);
@@ -126,7 +140,7 @@ impl PrepareStep {
             version: if local.config.versions.is_empty() { 0 } else { local.cluster.machine_version().number },
             format: local.cluster.format().number,
             full,
-            waiting: self.held.waiting(),
+            waiting: if continued.is_some() { 0 } else { self.held.waiting() },
         }));
     }
 
@@ -145,14 +159,10 @@ impl PrepareStep {
         let max_count = local.config.machine_batch_entries.min(pipeline.sessions.room());
         let (mut tickets, mut proposals, mut bytes) = (Vec::new(), Vec::new(), 0u64);
         while let Some((ticket, command)) = self.held.first_ready() {
-            let term = self.term;
-            command.waiters.retain(|it| it.forward.is_some() || requests.is_forwarded(it.origin.sequence, term));
-            if command.waiters.is_empty() {
-                self.held.remove(ticket);
+            let proposal = command.proposal(local.now);
+            if !self.held.is_awaited(ticket, requests, self.term) {
                 continue;
             }
-            let timeout = command.deadline.map(|deadline| deadline.saturating_sub(local.now));
-            let proposal = Proposal { data: command.data.clone(), timeout };
             let count = (tickets.len() as u64).saturating_add(1);
             let total = bytes.saturating_add(proposal.data.len() as u64);
             let fits = count <= max_count
@@ -195,13 +205,14 @@ impl PrepareStep {
     }
 
     /// Records the state machine's verdicts. They are ignored if their round was discarded.
-    pub(crate) fn prepared(&mut self, id: u64, verdicts: Vec<PrepareVerdict>) -> Result<()> {
+    pub(crate) fn prepared(&mut self, local: &Local, id: u64, verdicts: Vec<PrepareVerdict>) -> Result<()> {
         let Some(round) = self.round.as_mut().filter(|round| round.request == Some(id)) else { return Ok(()) };
         let (expected, got) = (round.tickets.len(), verdicts.len());
         if got != expected {
             let text = format!("the state machine gave {got} verdicts for {expected} commands; give one for each");
             return Err(Error::unknown(ErrorCode::MachineFailed, text));
         }
+        check_fragments(local, &verdicts)?;
         round.verdicts = Some(verdicts);
         Ok(())
     }
@@ -221,16 +232,36 @@ impl PrepareStep {
         let round = self.round.take_if(|round| round.verdicts.is_some())?;
         let asked = round.request.is_some();
         let mut logged = Vec::with_capacity(round.tickets.len());
+        let mut fragment = None;
         for (ticket, verdict) in round.tickets.into_iter().zip(round.verdicts.unwrap_or_default()) {
-            if verdict == PrepareVerdict::Wait {
+            if let PrepareVerdict::Fragment(data) = verdict {
+                self.spanning = Some(Spanning { ticket: Some(ticket), bytes: self.bytes_with(&data) });
+                self.held.put_back(ticket, false);
+                fragment = Some(data);
+            } else if verdict == PrepareVerdict::Wait {
                 self.held.put_back(ticket, true);
             } else if let Some(command) = self.held.remove(ticket) {
                 logged.extend(self.follow_verdict(local, peers, pipeline, command, verdict, asked));
             }
         }
-        let accepted = if asked { logged.len() as u64 } else { 0 };
-        logged.append(&mut self.extra);
-        Some(Judged { proposals: logged, accepted, time_us: round.time_us })
+        if fragment.is_none() && self.spanning.is_some() {
+            // The batch had only the command with the fragments.
+            self.held.wake();
+            match logged.is_empty() {
+                true => self.abandon_fragments(),
+                false => self.spanning = None,
+            }
+        }
+        let accepted = if asked { (logged.len() as u64).saturating_add(u64::from(fragment.is_some())) } else { 0 };
+        if self.spanning.is_none() {
+            logged.append(&mut self.extra);
+        }
+        Some(Judged { proposals: logged, accepted, fragment, time_us: round.time_us })
+    }
+
+    /// The size of a command's fragments once this one is logged.
+    fn bytes_with(&self, fragment: &Bytes) -> u64 {
+        self.spanning.map_or(0, |spanning| spanning.bytes).saturating_add(fragment.len() as u64)
     }
 
     /// Rejects the commands that were rewritten to more than the log accepts. Returns whether there were any.
@@ -238,19 +269,23 @@ impl PrepareStep {
         let Some(Round { tickets, verdicts: Some(verdicts), .. }) = &self.round else { return false };
         let limit = local.config.max_proposal_size;
         let oversized = tickets.iter().zip(verdicts).filter_map(|(ticket, verdict)| match verdict {
-            PrepareVerdict::Rewrite(data) if data.len() as u64 > limit.saturating_add(REWRITE_SLACK_BYTES) => {
-                Some((*ticket, data.len()))
+            PrepareVerdict::Rewrite(data) | PrepareVerdict::Fragment(data)
+                if data.len() as u64 > limit.saturating_add(REWRITE_SLACK_BYTES) =>
+            {
+                let text = format!(
+                    "the command needs a log entry of {} bytes, which exceeds max_proposal_size ({limit}); split the command or \
+                     raise the limit on every node",
+                    data.len()
+                );
+                Some((*ticket, text))
             }
+            PrepareVerdict::Fragment(data) => Some((*ticket, exceeds_disk_quota(local, self.bytes_with(data))?)),
             _ => None,
         });
-        let oversized: Vec<(Ticket, usize)> = oversized.collect();
-        for (ticket, bytes) in &oversized {
-            let text = format!(
-                "the command needs a log entry of {bytes} bytes, which exceeds max_proposal_size ({limit}); split the command or raise \
-                 the limit on every node"
-            );
+        let oversized: Vec<(Ticket, String)> = oversized.collect();
+        for (ticket, text) in &oversized {
             if let Some(command) = self.held.remove(*ticket) {
-                self.answer_unlogged(command, Err(Rejection::new(ErrorCode::ProposalTooLarge, &text)));
+                self.answer_unlogged(command, Err(Rejection::new(ErrorCode::ProposalTooLarge, text)));
             }
         }
         !oversized.is_empty()
@@ -335,7 +370,7 @@ impl Core {
         let Some(judged) = self.prepare.take_judged(&self.local, &self.peers, &mut self.pipeline, &mut self.out) else {
             return;
         };
-        let (entries, mut last) = (judged.entries(), None);
+        let (entries, mut last) = (judged.entries(&self.local), None);
         if !entries.is_empty() {
             let Some((first, _)) = self.append(entries) else {
                 // Unreachable: a leader that takes proposals appends them. The state machine is now ahead of the log.

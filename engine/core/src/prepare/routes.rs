@@ -178,14 +178,20 @@ impl PrepareStep {
 
     /// Fails the commands that are still queued at their deadline.
     pub(super) fn expire_held(&mut self, local: &Local) {
-        const TEXT: &str =
-            "the command timed out while it waited on the leader behind other writes, and was not committed";
-        while let Some(command) = self.held.pop_expired(local.now) {
+        while let Some((ticket, command)) = self.held.pop_expired(local.now) {
+            let text = match self.spanning.is_some_and(|spanning| spanning.ticket == Some(ticket)) {
+                true => {
+                    "the command timed out while its changes were replicated, and was not committed; raise its timeout"
+                }
+                false => {
+                    "the command timed out while it waited on the leader behind other writes, and was not committed"
+                }
+            };
             if command.is_retry() && has_prepare_format(local) {
-                self.answer_unlogged(command, Err(Rejection::new(ErrorCode::Timeout, TEXT)));
+                self.answer_unlogged(command, Err(Rejection::new(ErrorCode::Timeout, text)));
             } else {
                 // A client would otherwise use its last moments for a retry, and end with an unknown outcome.
-                let error = Error { lasting: command.place.is_some(), ..Error::not_done(ErrorCode::Timeout, TEXT) };
+                let error = Error { lasting: command.place.is_some(), ..Error::not_done(ErrorCode::Timeout, text) };
                 self.fail_held(&command, &error);
             }
         }

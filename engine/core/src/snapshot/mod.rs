@@ -186,10 +186,10 @@ impl Snapshots {
     ) {
         let present = consensus.snapshot();
         let present_index = present.as_ref().map_or(0, |s| s.index);
-        let at = pipeline.queued();
+        let at = pipeline.snapshot_index();
         let grown = at.saturating_sub(present_index);
         let asked = !self.asked.is_empty();
-        if at > local.core_applied || at < pipeline.applied() {
+        if pipeline.queued() > local.core_applied || pipeline.queued() < pipeline.applied() {
             // A durable state machine may be ahead of what the core has applied or scanned. The members and
             // sessions at its index are then not known yet (S13 members at their index).
             return;
@@ -276,7 +276,7 @@ impl Snapshots {
         let id = pipeline.next_id();
         let asked = std::mem::take(&mut self.asked);
         self.wanted = false;
-        self.bytes_at_making = self.bytes_since;
+        self.bytes_at_making = self.bytes_since.saturating_sub(pipeline.staged_bytes());
         self.put_off = false;
         self.making = Some(SnapshotInProgress {
             id,

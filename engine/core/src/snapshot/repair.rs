@@ -64,8 +64,8 @@ impl Snapshots {
         if backup.is_none() && repair.is_none() {
             return false;
         }
-        let at = pipeline.queued();
-        let has_arrived = is_machine_waiting && at >= pipeline.applied();
+        let at = pipeline.snapshot_index();
+        let has_arrived = is_machine_waiting && pipeline.queued() >= pipeline.applied();
         let has_failed = repairs.failure.is_some() || (sender.is_some() && catch_up.failure.is_some());
         let retries = has_failed && local.now < self.not_before;
         if has_arrived && !retries && !pipeline.is_replaced() {

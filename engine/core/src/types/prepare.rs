@@ -47,6 +47,9 @@ pub enum PrepareVerdict {
     Log,
     /// Logs these bytes instead.
     Rewrite(Bytes),
+    /// Logs these bytes as a part of the command, and offers the command again, alone. All later commands of the batch
+    /// must wait (S34, fragments).
+    Fragment(Bytes),
     /// Returns this result without logging the command.
     Reply(Bytes),
     /// Fails the command with this text without logging it.
