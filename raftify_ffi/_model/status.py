@@ -138,6 +138,8 @@ class Status:
     certificate_expires: int | None = None
     #: When the warnings about `certificate_expires` begin. None without TLS, or if the node is too old to report it.
     certificate_renewal_due: int | None = None
+    #: A condition that the store reports. For SQL, it names a transaction that has held the write lock for seconds.
+    store_notice: str | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""
@@ -155,6 +157,7 @@ class Status:
             "release",
             "certificate_expires",
             "certificate_renewal_due",
+            "store_notice",
         ):
             if facts[name] is None:
                 del facts[name]
@@ -196,6 +199,7 @@ class Status:
             release=facts.get("release"),
             certificate_expires=facts.get("certificate_expires"),
             certificate_renewal_due=facts.get("certificate_renewal_due"),
+            store_notice=facts.get("store_notice"),
         )
 
 

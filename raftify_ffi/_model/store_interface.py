@@ -1,6 +1,6 @@
 """`Store`: the one interface between a node and its state, and the optional `Digests`, `Quota` and `Prepare`.
 
-It is implemented for replicated classes (`_replicated/machine.py`), for SQL (`kit/_sqlite/statements/node_store.py`), and for an
+It is implemented for replicated classes (`_replicated/machine.py`), for SQL (`kit/_sqlite/node_store.py`), and for an
 application's own store (`_apply/byte_store.py`). Apart from queries, a node calls one method at a time.
 """
 
@@ -110,6 +110,16 @@ class WatchIndex(Protocol):
     def changed_by(self, commands: int) -> bytes | None: ...
 
 
+class Host(NamedTuple):
+    """What a store may use of its node. The functions must be called on the node's event loop."""
+
+    max_proposal_size: int = 16 << 20
+    #: Logs a warning.
+    warn: Callable[[str], None] = lambda text: None
+    #: Sets the `store_notice` of the node's status. An empty string clears it.
+    set_notice: Callable[[str], None] = lambda text: None
+
+
 class Store(ABC):
     """The state of one node."""
 
@@ -136,6 +146,8 @@ class Store(ABC):
     #: Whether `query` runs on a thread while no commands are applied. It then gets a second argument, a callback that
     #: it calls once it no longer needs the state.
     queries_on_thread = False
+    #: The node of a durable store sets this before it calls `open`.
+    host = Host()
 
     # The optional interfaces. They are attributes because ByteStore detects them at run time.
     digests: Digests | None = None

@@ -42,6 +42,7 @@ def _warnings(status: Status, now: float) -> list[str]:
         "this node reports an error; for details, run raftify_cli status" if status.error else "",
         "the members' states differ; for details, run raftify_cli status" if differs else "",
         "a snapshot replaced a state that differed; for details, run raftify_cli status" if replaced else "",
+        status.store_notice or "",
         quota_warning(quota.size, quota.limit, quota.enforced, status.addr) if quota else "",
         certificate_warning(status.node_id, expires, status.certificate_renewal_due, now)
         if expires is not None

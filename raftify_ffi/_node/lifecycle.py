@@ -14,6 +14,7 @@ it has stopped. If the loop is blocked or closed, the node is shut down without 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import time
 import warnings
@@ -38,7 +39,7 @@ from .._model.events import event_from_json
 from .._model.native_config import checked
 from .._model.reentrancy import as_store
 from .._model.status import Role
-from .._model.store_interface import Store
+from .._model.store_interface import Host, Store
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._replicated.machine import Machine
 from .._replicated.state_id import repair_index_of
@@ -212,7 +213,15 @@ class RunningNode(NodeCalls):
         """Returns the applied index of a durable store, or None for a store that starts empty."""
         if not self._store.is_durable:
             return None
+        self._store.host = Host(self._config.max_proposal_size, self._warn, self._set_store_notice)
         return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
+
+    def _warn(self, text: str) -> None:
+        self._loggers["raft"].warning("node %d: %s", self.node_id, text, extra={"node_id": self.node_id, "term": None})
+
+    def _set_store_notice(self, text: str) -> None:
+        with contextlib.suppress(RaftError):  # the node has stopped
+            self.change_setting("store_notice", text)
 
     def _started(self, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()

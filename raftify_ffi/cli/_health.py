@@ -66,7 +66,7 @@ def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     if _render.wants_json(output):
         _render.print_json({"healthy": healthy, "reason": why, "advice": advice})
     elif healthy:
-        _render.console().print(_render.styled(f"healthy: {why}", style="green"))
+        _render.console().print(_render.styled("; ".join([f"healthy: {why}", *advice]), style="green"))
     if not healthy:
         raise CliError("; ".join([f"unhealthy: {why}", *advice]), ExitCode.UNHEALTHY)
 

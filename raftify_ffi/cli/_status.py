@@ -36,7 +36,7 @@ class Advice(NamedTuple):
     commands: tuple[str, ...]
 
     def __str__(self) -> str:
-        return f"{self.reason}: {', or: '.join(self.commands)}"
+        return f"{self.reason}: {', or: '.join(self.commands)}" if self.commands else self.reason
 
 
 class Verdict(NamedTuple):
@@ -295,7 +295,7 @@ class View:
         silent = {node: since for node in missing if (since := self._silence(node)) >= REPLACE_AFTER_S}
         if newest["leader_id"] is None or self._lacks_majority():
             return _without_majority(silent) if 2 * len(silent) >= len(voters) else []
-        found = []
+        found = [Advice(newest["store_notice"], ())] if newest.get("store_notice") else []
         if _differences.known(newest):
             found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest["addr"]),)))
         if _differences.replaced(self.statuses):
@@ -459,7 +459,7 @@ def explained(view: View) -> Text:
     if (quota := (view.newest() or {}).get("quota")) and not (view.is_full() or (healthy and view.quota_warning())):
         text.append(f"\n{quota_usage(quota['size'], quota['limit'], quota['enforced'])}", style="default")
     for reason, commands in view.advice():
-        text.append(f"\n{reason}:", style="default")
+        text.append(f"\n{_render.printable(reason)}{':' if commands else ''}", style="default")
         for command in commands:
             text.append(f"\n  {command}", style="bold")
     return text

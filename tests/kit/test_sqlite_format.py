@@ -13,7 +13,7 @@ from polling import until
 
 from raftify_ffi import FormatTooNew, Raft, Refused, cli_main
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.statements import node_store
+from raftify_ffi.kit._sqlite import node_store
 from raftify_ffi.kit._sqlite.statements.file import remove
 from raftify_ffi.testing import RaftClusters
 

@@ -19,6 +19,8 @@ MessagePack never uses.
 from __future__ import annotations
 
 import enum
+import os
+import socket
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
@@ -129,6 +131,8 @@ class Begin(msgspec.Struct, array_like=True):
     last_row_id: Annotated[int, msgspec.Meta(ge=_MIN_INTEGER, le=MAX_ROW_ID)] = 0
     #: The log index of the state that it has already read. It cannot begin if the data has changed since.
     read_index: int | None = None
+    #: The host and the process id of the client. Release 0.2.0 neither writes nor reads this field.
+    client: str = ""
 
 
 class Request(msgspec.Struct, array_like=True):
@@ -155,6 +159,13 @@ class SessionQuery(msgspec.Struct, array_like=True):
     known_index: int = 0
 
 
+class _Text(msgspec.Struct, array_like=True, gc=False):
+    """A statement whose parameters are skipped."""
+
+    sql: str
+
+
+_TEXTS: Final = msgpack.Decoder(list[_Text])
 _ENTRY: Final = msgpack.Decoder(Entry)
 _REQUEST: Final = msgpack.Decoder(Request)
 _SESSION_QUERY: Final = msgpack.Decoder(SessionQuery)
@@ -283,6 +294,9 @@ def with_header(command: bytes, count: int) -> bytes:
 
 
 def write_request(id: bytes, number: int, action: Action, command: bytes = b"", begin: Begin | None = None) -> bytes:
+    if begin is not None:
+        host = socket.gethostname().encode(errors="replace").decode()
+        begin = msgspec.structs.replace(begin, client=f"process {os.getpid()} on {host}")
     return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, begin))
 
 
@@ -350,6 +364,14 @@ def read_command(command: bytes) -> list[list[Any]]:
         for row in statement[1:]:
             check_parameters(row)
     return statements
+
+
+def read_texts(command: bytes) -> list[list[Any]]:
+    """Like `read_command`, but neither decodes nor checks the parameters."""
+    try:
+        return [[statement.sql] for statement in _TEXTS.decode(command)]
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise _no_command(error) from None
 
 
 def _are_usual(statements: list[list[Any]]) -> bool:

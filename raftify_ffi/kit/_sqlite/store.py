@@ -18,7 +18,8 @@ from ..._node.raft import Raft
 from .database import BlockingDatabase, Database
 from .format import HEADER, read_command, read_entry
 from .limits import WriteLimits
-from .statements.node_store import OpenDatabase, SqlNodeStore
+from .node_store import SqlNodeStore
+from .open_database import OpenDatabase
 
 #: The first SQLite release with generated columns, which are needed to evaluate the date functions.
 _OLDEST_SQLITE: Final = (3, 31, 0)

@@ -14,11 +14,14 @@ import math
 import time
 from abc import ABC, abstractmethod
 from collections import OrderedDict
-from dataclasses import dataclass
+from collections.abc import Awaitable, Sequence
+from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
 from ..._errors import Refused
-from ..._model.prepare import WAIT, PrepareBatch, Proposal, Reply, Verdict
+from ..._model.prepare import WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
+from ..._model.store_interface import Host
+from ..._util.escape import escape
 from .format import NO_RESULTS, Action, Begin, Request, database_locked, read_request
 from .limits import LimitExceeded, WriteLimits
 
@@ -26,6 +29,10 @@ from .limits import LimitExceeded, WriteLimits
 BATCH_TIME_LIMIT_S: Final = 0.05
 #: How long before its deadline a waiting writer is told that the database is locked.
 _LOCK_TIMEOUT_MARGIN_S: Final = 0.05
+#: The node's status names a transaction that has held the lock for this long, and is updated at this interval.
+_NOTICE_AFTER_S: Final = 2.0
+_NOTICE_INTERVAL_S: Final = 1.0
+_MAX_CLIENT_CHARS: Final = 100
 _MAX_ENDED_TRANSACTIONS: Final = 1024
 _LEADER_CHANGED: Final = "the leader changed"
 
@@ -45,6 +52,9 @@ class OpenTransaction:
     #: The number of its last request, and the verdict for a retry of it.
     number: int = 1
     verdict: Verdict = _DONE
+    began: float = field(default_factory=time.monotonic)
+    #: Whether the node has logged that it blocks other writers.
+    is_reported: bool = False
 
 
 T = TypeVar("T", bound=OpenTransaction)
@@ -53,8 +63,8 @@ T = TypeVar("T", bound=OpenTransaction)
 class WriteLock(ABC, Generic[T]):
     """Decides which proposed commands may run. A subclass runs them."""
 
-    def __init__(self, limits: WriteLimits) -> None:
-        self._limits = limits
+    def __init__(self, limits: WriteLimits, host: Host) -> None:
+        self._limits, self._host = limits, host
         #: Set when the node begins to stop.
         self.is_interrupted = False
         self._open: T | None = None
@@ -63,6 +73,15 @@ class WriteLock(ABC, Generic[T]):
         #: When the waiting writers must be offered again.
         self._timer: asyncio.TimerHandle | None = None
         self._wake_at = math.inf
+        self._notice_timer: asyncio.TimerHandle | None = None
+        self._notice = ""
+
+    @abstractmethod
+    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]: ...
+
+    @abstractmethod
+    async def discard(self) -> None:
+        """Drops all uncommitted work."""
 
     @abstractmethod
     def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
@@ -90,10 +109,34 @@ class WriteLock(ABC, Generic[T]):
             self._timer.cancel()
         self._timer, self._wake_at = None, math.inf
 
+    def close(self) -> None:
+        self.stop_timer()
+        if self._notice_timer is not None:
+            self._notice_timer.cancel()
+
+    def _update_notice(self) -> None:
+        """Reports a transaction that holds the lock for long. It repeats while the lock cannot be taken."""
+        tx, now, notice = self._open, time.monotonic(), ""
+        self._notice_timer = None
+        if tx is not None and now < min(tx.idle_deadline, tx.heartbeat_deadline):
+            self._notice_timer = asyncio.get_running_loop().call_later(_NOTICE_INTERVAL_S, self._update_notice)
+            if (seconds := now - tx.began) >= _NOTICE_AFTER_S:
+                client = escape(tx.options.client[:_MAX_CLIENT_CHARS]) or "an older client"
+                notice = (
+                    f"a transaction of {client} has held the write lock for {seconds:.0f} s; if it blocks other "
+                    "writers, commit it or stop that process"
+                )
+                if self._timer is not None and seconds >= self._limits.idle_timeout and not tx.is_reported:
+                    tx.is_reported = True
+                    self._host.warn(notice)
+        if notice != self._notice:
+            self._notice = notice
+            self._host.set_notice(notice)
+
     # ---- batches -----------------------------------------------------------------------------------------------------
 
-    def _judge(self, batch: PrepareBatch) -> list[Verdict]:
-        """Returns the verdicts for a batch. Blocks while its SQL runs."""
+    def _judge(self, batch: PrepareBatch, first: Sequence[Verdict] = ()) -> list[Verdict]:
+        """Returns the verdicts for a batch, given those for its `first` commands. Blocks while its SQL runs."""
         started = time.monotonic()
         requests = [read_request(proposal.command) for proposal in batch.proposals]
         if (tx := self._open) is not None:
@@ -103,9 +146,12 @@ class WriteLock(ABC, Generic[T]):
                 self._abort_idle()
             elif started >= tx.heartbeat_deadline:
                 self._abort(f"its client sent no heartbeat for {self._limits.heartbeat_timeout:.3g} seconds")
-        verdicts: list[Verdict] = []
-        must_wait, has_logged = batch.waiting > 0, False
-        for proposal, request in zip(batch.proposals, requests):
+        verdicts = list(first)
+        must_wait, has_logged = batch.waiting > 0, bytes in map(type, first)
+        for proposal, request in zip(batch.proposals[len(first) :], requests[len(first) :]):
+            if verdicts and isinstance(verdicts[-1], Fragment):
+                verdicts += [WAIT] * (len(requests) - len(verdicts))
+                break
             verdict: Verdict
             has_turn = False
             if request is not None and request.action is Action.WRITE:
@@ -139,6 +185,8 @@ class WriteLock(ABC, Generic[T]):
     def _schedule_waiting(self, batch: PrepareBatch, verdicts: list[Verdict]) -> list[Verdict]:
         """Has the waiting writers offered again once the lock may be free, and returns the verdicts."""
         waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
+        if self._open is not None and self._notice_timer is None:
+            self._update_notice()
         if not (waiting or batch.waiting):
             self.stop_timer()
         elif self._open is None:

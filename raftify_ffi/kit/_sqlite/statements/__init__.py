@@ -1,6 +1,6 @@
 """Statement-based replication: the log holds SQL, and every node runs it. This code is frozen.
 
-- `node_store.py`: the `Store`. `leader.py` runs a write before it is logged, and checks it with `commit_check.py`.
+- `database.py` joins the parts. `leader.py` runs a write before it is logged, and checks it with `commit_check.py`.
   `writer.py` applies entries, and `format1.py` applies format 1 commands. `zeroed_changes.py` reproduces the results of
   a leader of release 0.2.0.
 - `statements.py` runs statements. `rules.py` restricts them, `functions.py` makes them deterministic, and `plans.py`

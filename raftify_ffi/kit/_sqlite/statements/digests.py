@@ -23,8 +23,6 @@ from ...._util.threads import in_thread, tell
 from .digest_rows import Position, read_slice
 from .file import connect
 
-#: Nodes compare their states only while they all have the same number.
-DIGEST_VERSION: Final = 1
 #: How long commands wait for the thread at one log entry, before the leader tries again with another entry.
 _POLL_TIMEOUT_S: Final = 0.005
 #: The first byte of a cursor, which is followed by the encoded `Position`.

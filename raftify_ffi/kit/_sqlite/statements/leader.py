@@ -17,6 +17,7 @@ from typing import Any, Final
 from ...._apply.faults import is_of_this_node
 from ...._errors import Refused
 from ...._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
+from ...._model.store_interface import Host
 from ..controls import check_command, check_in_transaction, frees_space
 from ..format import (
     NO_RESULTS,
@@ -59,8 +60,8 @@ class StatementTransaction(OpenTransaction):
 class Leader(WriteLock[StatementTransaction]):
     """Gives verdicts on proposed commands."""
 
-    def __init__(self, writer: Writer, limits: WriteLimits) -> None:
-        super().__init__(limits)
+    def __init__(self, writer: Writer, limits: WriteLimits, host: Host) -> None:
+        super().__init__(limits, host)
         self._writer = writer
         self._wal = writer.file.path.with_name(f"{writer.file.path.name}-wal")
 

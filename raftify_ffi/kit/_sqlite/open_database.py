@@ -1,0 +1,86 @@
+"""What a node needs from its database, whether the log carries statements or pages."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Iterable
+from typing import Any
+
+from ..._model.digests import StateDigest
+from ..._model.store_interface import Apply, Batch
+from .queries import Queries
+from .watches import Watches
+from .write_lock import WriteLock
+
+
+class OpenDatabase(ABC):
+    """The database of a running node. Its methods are those of `Store`."""
+
+    leader: WriteLock[Any]
+
+    def __init__(self, queries: Queries, watches: Watches) -> None:
+        self.queries = watches.queries = queries
+        self._watches = watches
+        #: Cleared while a snapshot is restored into an empty database, because SQLite locks the file meanwhile.
+        self._is_filled = asyncio.Event()
+        self._is_filled.set()
+
+    @property
+    @abstractmethod
+    def applied_index(self) -> int:
+        """The index that the file records."""
+
+    @property
+    @abstractmethod
+    def size_bytes(self) -> int: ...
+
+    @abstractmethod
+    def apply(self, batch: Batch) -> Apply | Awaitable[Apply]: ...
+
+    @abstractmethod
+    def reached(self, index: int) -> None: ...
+
+    @abstractmethod
+    def snapshot(self) -> AsyncIterator[bytes]: ...
+
+    @abstractmethod
+    async def digest(self, cursor: bytes) -> StateDigest: ...
+
+    @abstractmethod
+    async def _replace_content(self, chunks: Iterable[bytes]) -> None: ...
+
+    @abstractmethod
+    async def _close_file(self) -> None: ...
+
+    def _committed(self, tables: set[str] | None) -> None:
+        """Called with the written tables, or None if anything may have changed."""
+        self._watches.committed(tables)
+        if tables is None:
+            self.queries.schema_changed()
+
+    def answer(self, query: bytes) -> bytes | Awaitable[bytes]:
+        return self.queries.answer(query) if self._is_filled.is_set() else self._answer_later(query)
+
+    async def _answer_later(self, query: bytes) -> bytes:
+        await self._is_filled.wait()
+        answer = self.queries.answer(query)
+        return await answer if inspect.isawaitable(answer) else answer
+
+    async def restore(self, chunks: Iterable[bytes]) -> None:
+        self.queries.end_transactions()
+        if not self.applied_index:
+            self._is_filled.clear()
+        try:
+            self.leader.forget_transaction()
+            self._committed(None)
+            await self._replace_content(chunks)
+        finally:
+            self._committed(None)
+            self._is_filled.set()
+
+    async def close(self) -> None:
+        self.leader.close()
+        self.queries.close()
+        await self._close_file()
