@@ -1,0 +1,194 @@
+//! Checkpoints, which move pages from SQLite's write-ahead log (WAL) into the database. They sync the disk, so they run
+//! on a thread while entries are applied.
+//!
+//! SQLite resets the WAL only if a transaction begins after every page has been moved, which never happens under steady
+//! load. So once the WAL is large, applying waits for one checkpoint. To keep that one short, several others run back to
+//! back before it. Each moves only the pages written during the previous one.
+//!
+//! A reader also prevents the reset. So once the WAL exceeds `max_wal_bytes`, applying waits while the node ends its own
+//! readers and truncates it.
+
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use super::error::Result;
+use super::lock;
+use super::page::PAGE_BYTES;
+use super::pager::{Pager, BUSY_TIMEOUT};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The WAL size (64 MB) above which applying waits for it to be emptied.
+const LARGE_WAL_PAGES: u64 = 16384;
+/// The WAL size (256 MB) above which applying waits however long it takes, because the disk is too busy for a short
+/// checkpoint.
+const HUGE_WAL_PAGES: u64 = 65536;
+/// The target duration of a blocking checkpoint, and the most checkpoints that lead up to it.
+const SHORT_CHECKPOINT: Duration = Duration::from_millis(100);
+const MAX_ATTEMPTS: usize = 8;
+/// How long applying waits for readers to leave a full WAL, and the pause between attempts to truncate it.
+const TRUNCATE_TIMEOUT: Duration = Duration::from_secs(2);
+const TRUNCATE_RETRY_DELAY: Duration = Duration::from_millis(10);
+/// The pause between two syncs during a checkpoint.
+const SYNC_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Empties the WAL file, between two transactions of the write connection. Returns false if someone is reading.
+pub(super) fn truncate_wal(pager: &Pager) -> bool {
+    let _ = pager.db.busy_timeout(Duration::ZERO);
+    let is_busy = pager.db.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0));
+    let _ = pager.db.busy_timeout(BUSY_TIMEOUT);
+    // The next commit reports a full or failing disk.
+    !is_busy.unwrap_or(false)
+}
+
+/// What the last checkpoint found.
+struct Progress {
+    is_written: bool,
+    is_running: bool,
+    took: Duration,
+    pages: u64,
+    /// The size above which the WAL is large. It is raised while a reader keeps pages from being moved.
+    large_pages: u64,
+    /// The size above which the WAL is full. It is raised if a reader cannot be ended.
+    full_pages: u64,
+}
+
+struct Worker {
+    /// One connection runs the checkpoint, and the other syncs the file meanwhile. SQLite would sync it only at the
+    /// end, which blocks the Raft log on the same disk until all pages are written.
+    pagers: Mutex<(Pager, Pager)>,
+    progress: Mutex<Progress>,
+    max_pages: u64,
+}
+
+impl Worker {
+    fn run_if_written(&self) {
+        {
+            let mut progress = lock(&self.progress);
+            progress.is_running = std::mem::take(&mut progress.is_written);
+            if !progress.is_running {
+                return;
+            }
+        }
+        for _ in 0..MAX_ATTEMPTS {
+            self.checkpoint(&mut lock(&self.pagers));
+            let progress = lock(&self.progress);
+            if progress.pages <= progress.large_pages || progress.took < SHORT_CHECKPOINT {
+                break;
+            }
+        }
+        lock(&self.progress).is_running = false;
+    }
+
+    /// Errors are left for the next commit to report.
+    fn checkpoint(&self, (pager, syncer): &mut (Pager, Pager)) {
+        let started = Instant::now();
+        let counts = thread::scope(|scope| {
+            let (_running, ended) = mpsc::channel::<()>();
+            let _ = thread::Builder::new().name("raftify-sqlite".into()).spawn_scoped(scope, move || {
+                while ended.recv_timeout(SYNC_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    let _ = syncer.sync_database();
+                }
+            });
+            pager.db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| Ok((row.get(1)?, row.get(2)?)))
+        });
+        // SQLite syncs the database only when a checkpoint reaches the end of the WAL. Under load that is the blocking
+        // checkpoint, which would then have to sync every page.
+        let _ = pager.sync_database();
+        let Ok((pages, moved)): rusqlite::Result<(u32, u32)> = counts else { return };
+        let mut progress = lock(&self.progress);
+        progress.took = started.elapsed();
+        progress.pages = pages.into();
+        progress.full_pages = progress.full_pages.min(progress.pages + self.max_pages);
+        progress.large_pages = if moved == pages { LARGE_WAL_PAGES } else { LARGE_WAL_PAGES.max(2 * progress.pages) };
+    }
+}
+
+pub(super) struct Checkpoints {
+    worker: Arc<Worker>,
+    /// The thread ends when the sender is dropped.
+    thread: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+}
+
+impl Checkpoints {
+    pub(super) fn start(path: &Path, max_wal_bytes: u64) -> Result<Self> {
+        let max_pages = max_wal_bytes / PAGE_BYTES as u64;
+        let worker = Arc::new(Worker {
+            pagers: Mutex::new((Pager::open(path, BUSY_TIMEOUT)?, Pager::open(path, BUSY_TIMEOUT)?)),
+            progress: Mutex::new(Progress {
+                is_written: true,
+                is_running: false,
+                took: Duration::ZERO,
+                pages: 0,
+                large_pages: LARGE_WAL_PAGES,
+                full_pages: max_pages,
+            }),
+            max_pages,
+        });
+        let (open, closed) = mpsc::channel();
+        let background = worker.clone();
+        let thread = thread::Builder::new().name("raftify-sqlite".into()).spawn(move || {
+            while closed.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                background.run_if_written();
+            }
+        })?;
+        Ok(Checkpoints { worker, thread: Some((open, thread)) })
+    }
+
+    pub(super) fn written(&self) {
+        lock(&self.worker.progress).is_written = true;
+    }
+
+    pub(super) fn is_overdue(&self) -> bool {
+        let progress = lock(&self.worker.progress);
+        let is_large = !progress.is_running && progress.pages > progress.large_pages;
+        progress.pages > progress.full_pages
+            || is_large && (progress.took < SHORT_CHECKPOINT || progress.pages > HUGE_WAL_PAGES)
+    }
+
+    /// Moves all pages, so that the next transaction resets the WAL unless someone is reading. `restart` must begin that
+    /// transaction. If its argument is true it must first call [`truncate_wal`], and otherwise return true.
+    pub(super) fn empty_wal(
+        &self,
+        mut restart: impl FnMut(bool) -> Result<bool>,
+        end_old_reads: &mut dyn FnMut(),
+    ) -> Result<()> {
+        let worker = &*self.worker;
+        let mut pagers = lock(&worker.pagers);
+        worker.checkpoint(&mut pagers);
+        let is_full = {
+            let progress = lock(&worker.progress);
+            progress.pages > progress.full_pages
+        };
+        let deadline = Instant::now() + TRUNCATE_TIMEOUT;
+        while !restart(is_full)? {
+            if Instant::now() > deadline {
+                // Another process is reading, or a snapshot is being sent.
+                let mut progress = lock(&worker.progress);
+                progress.full_pages = progress.pages + worker.max_pages;
+                return Ok(());
+            }
+            end_old_reads();
+            thread::sleep(TRUNCATE_RETRY_DELAY);
+        }
+        let mut progress = lock(&worker.progress);
+        if is_full {
+            (progress.large_pages, progress.full_pages) = (LARGE_WAL_PAGES, worker.max_pages);
+        }
+        if progress.large_pages == LARGE_WAL_PAGES {
+            progress.pages = 0;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Checkpoints {
+    fn drop(&mut self) {
+        if let Some((open, thread)) = self.thread.take() {
+            drop(open);
+            let _ = thread.join();
+        }
+    }
+}

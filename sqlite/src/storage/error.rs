@@ -1,0 +1,113 @@
+//! The errors of the storage layer.
+
+use std::fmt;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use rusqlite::ErrorCode;
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ErrorKind {
+    /// The file does not match the log. It has been marked, so the next open saves it and starts empty.
+    Damaged,
+    /// An entry or a snapshot is invalid.
+    Malformed,
+    /// Another node or program writes to the file.
+    InUse,
+    /// The file is not a node's database.
+    Foreign,
+    DiskFull,
+    /// Any other failure of the disk or of SQLite.
+    Storage,
+    /// The command wrote more bytes than it may.
+    TooLarge,
+    /// The overlay was dropped while a transaction was open.
+    Discarded,
+    /// The call is not valid in this state.
+    Misuse,
+}
+
+#[derive(Clone, Debug)]
+pub struct Error {
+    kind: ErrorKind,
+    reason: String,
+    path: Option<Arc<Path>>,
+}
+
+impl Error {
+    pub(super) fn new(kind: ErrorKind, reason: impl Into<String>) -> Self {
+        Error { kind, reason: reason.into(), path: None }
+    }
+
+    pub(super) fn damaged(reason: impl Into<String>) -> Self {
+        Error::new(ErrorKind::Damaged, reason)
+    }
+
+    pub(super) fn misuse(reason: &str) -> Self {
+        Error::new(ErrorKind::Misuse, reason)
+    }
+
+    /// Names the file that the error is about.
+    pub(super) fn at(mut self, path: &Path) -> Self {
+        self.path.get_or_insert_with(|| path.into());
+        self
+    }
+
+    pub fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// Returns the message without the file and the next step.
+    pub fn reason(&self) -> &str {
+        &self.reason
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(path) = &self.path {
+            write!(f, "{}: ", path.display())?;
+        }
+        let next_step = match self.kind {
+            ErrorKind::Damaged => "; restart the node, which saves the file as a backup and rebuilds it",
+            ErrorKind::InUse => "; give each node its own file, which others may only read",
+            ErrorKind::DiskFull => "; free some disk space",
+            ErrorKind::Storage => "; check the disk, and that the file's directory is writable",
+            ErrorKind::TooLarge => "; split the transaction, or raise max_write_bytes",
+            ErrorKind::Discarded => "; run the transaction again",
+            ErrorKind::Malformed | ErrorKind::Foreign | ErrorKind::Misuse => "",
+        };
+        write!(f, "{}{next_step}", self.reason)
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        let kind = match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
+                ErrorKind::DiskFull
+            }
+            _ => ErrorKind::Storage,
+        };
+        Error::new(kind, error.to_string())
+    }
+}
+
+impl From<rusqlite::Error> for Error {
+    fn from(error: rusqlite::Error) -> Self {
+        let kind = match error.sqlite_error_code() {
+            Some(ErrorCode::DatabaseBusy) => {
+                return Error::new(ErrorKind::InUse, "another program writes to this file");
+            }
+            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => ErrorKind::Damaged,
+            Some(ErrorCode::DiskFull) => ErrorKind::DiskFull,
+            _ => ErrorKind::Storage,
+        };
+        Error::new(kind, error.to_string())
+    }
+}

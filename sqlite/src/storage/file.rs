@@ -1,0 +1,295 @@
+//! The committed file, its write connection, and the hashes of its pages.
+//!
+//! Invariants:
+//! - Each commit writes the [`Stamp`], so a restart resumes after the last applied entry.
+//! - A write transaction is always open. Other processes can therefore read the file at any time, but cannot write to it.
+//! - If one writes between two transactions, all pages are checked again.
+
+use std::ffi::c_uint;
+use std::path::Path;
+use std::time::Duration;
+
+use rusqlite::OptionalExtension;
+
+use super::error::{Error, ErrorKind, Result};
+use super::page::{self, Counters, Journal, Page, Stamp, LOCK_PAGE, ZEROS};
+use super::pager::{Pager, BUSY_TIMEOUT};
+
+/// - A power loss may lose the last transactions, but they are replayed from the Raft log.
+/// - `checkpoints.rs` runs checkpoints off the write path.
+const SETTINGS: &str = "PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 0; \
+    PRAGMA journal_size_limit = 67108864; PRAGMA cache_size = -8192; PRAGMA temp_store = MEMORY";
+
+/// How a file or a snapshot is replicated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// The file is missing, or has neither tables nor an applied index.
+    Empty,
+    /// The applied index is in the table `_raftify`.
+    Statements,
+    /// The applied index is in the header.
+    Pages,
+}
+
+impl Mode {
+    pub(super) fn of(pager: &Pager) -> Result<Mode> {
+        match pager.first()? {
+            None => return Ok(Mode::Empty),
+            Some(first) if Stamp::is_present(&first) => return Ok(Mode::Pages),
+            Some(_) => {}
+        }
+        let select = "SELECT name FROM sqlite_schema ORDER BY name <> '_raftify' LIMIT 1";
+        match pager.db.query_row(select, [], |row| row.get::<_, String>(0)).optional()? {
+            None => Ok(Mode::Empty),
+            Some(name) if name == "_raftify" => Ok(Mode::Statements),
+            Some(name) => Err(Error::new(
+                ErrorKind::Foreign,
+                format!(
+                    "it already has tables ({name}) that the other nodes would not have; start with a new file, and \
+                     import this one"
+                ),
+            )),
+        }
+    }
+}
+
+pub(super) struct CommittedFile {
+    pub(super) pager: Pager,
+    /// The pager's data version at the end of our last transaction.
+    data_version: c_uint,
+    schema_cookie: u32,
+    /// The canonical page 1. It is written when the transaction commits.
+    first: Box<Page>,
+    /// The hash of each page. Empty while the file is statement-based.
+    hashes: Vec<u64>,
+    checksum: u64,
+    applied: u64,
+}
+
+impl CommittedFile {
+    /// Takes the write lock. Call `load` or `clear` next.
+    pub(super) fn lock(pager: Pager, timeout: Duration) -> Result<Self> {
+        pager.db.busy_timeout(timeout)?;
+        pager.db.execute_batch("PRAGMA page_size = 4096")?;
+        let mode: String = pager.db.query_row("PRAGMA journal_mode = WAL", [], |row| row.get(0))?;
+        if mode != "wal" {
+            let reason = format!("SQLite cannot keep a write-ahead log here (journal_mode is {mode})");
+            return Err(Error::new(ErrorKind::Storage, reason + ", so the file must be on a local disk"));
+        }
+        pager.db.execute_batch(SETTINGS)?;
+        pager.run("BEGIN IMMEDIATE")?;
+        pager.db.busy_timeout(BUSY_TIMEOUT)?;
+        let first = pager.first()?.unwrap_or(ZEROS);
+        Ok(CommittedFile {
+            data_version: pager.data_version(),
+            schema_cookie: Counters::read(&first).schema,
+            first: Box::new(page::canonical(&first)),
+            hashes: Vec::new(),
+            checksum: 0,
+            applied: 0,
+            pager,
+        })
+    }
+
+    /// Checks all pages against the stored checksum.
+    pub(super) fn load(&mut self) -> Result<()> {
+        match Mode::of(&self.pager)? {
+            Mode::Empty => self.clear(),
+            Mode::Statements => Ok(()),
+            Mode::Pages => {
+                let stamp = self.scan()?;
+                self.applied = stamp.applied;
+                match stamp.checksum {
+                    None => self.finish_adoption(),
+                    Some(checksum) if checksum == self.checksum => Ok(()),
+                    Some(_) => Err(Error::damaged("the pages do not match their checksum")),
+                }
+            }
+        }
+    }
+
+    /// Hashes all pages.
+    fn scan(&mut self) -> Result<Stamp> {
+        let mut page = ZEROS;
+        self.pager.read(1, &mut page)?;
+        let stamp = Stamp::read(&page)?;
+        self.schema_cookie = Counters::read(&page).schema;
+        *self.first = page::canonical(&page);
+        self.hashes = vec![page::hash(1, &self.first)];
+        for number in 2..=page::page_count(&self.first) {
+            self.pager.read(number, &mut page)?;
+            self.hashes.push(page::hash(number, &page));
+        }
+        self.checksum = page::checksum(&self.hashes);
+        Ok(stamp)
+    }
+
+    /// Replaces the contents with an empty database.
+    pub(super) fn clear(&mut self) -> Result<()> {
+        let first = page::empty_database();
+        self.replace(&first, vec![page::hash(1, &first)]);
+        self.commit(0, true)
+    }
+
+    /// Describes the new contents, after all pages but the first were written to the pager.
+    pub(super) fn replace(&mut self, first: &Page, hashes: Vec<u64>) {
+        *self.first = *first;
+        self.checksum = page::checksum(&hashes);
+        self.hashes = hashes;
+    }
+
+    /// Turns the statement-based contents of the open transaction into page-based ones. The first commit marks the file,
+    /// so after a crash `load` does the rest. The applied index is at least that of the table `_raftify`.
+    pub(super) fn adopt(&mut self, applied: u64) -> Result<()> {
+        self.commit_stamp(Stamp { applied, checksum: None }, true)?;
+        self.finish_adoption()
+    }
+
+    fn finish_adoption(&mut self) -> Result<()> {
+        self.begin()?;
+        let db = &self.pager.db;
+        if db.table_exists(Some("main"), "_raftify")? {
+            let applied: Option<i64> = db.query_row("SELECT max(applied) FROM _raftify", [], |row| row.get(0))?;
+            let applied = self.applied.max(applied.and_then(|index| index.try_into().ok()).unwrap_or(0));
+            db.execute_batch("DROP TABLE _raftify")?;
+            *self.first = page::canonical(&self.pager.first()?.unwrap_or(ZEROS));
+            // The pages can be hashed only after this commit, because SQLite does not write the ones that it has freed.
+            self.commit_stamp(Stamp { applied, checksum: None }, true)?;
+            self.begin()?;
+        }
+        self.scan()?;
+        self.commit(self.applied, true)
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        if self.hashes.is_empty() {
+            Mode::Statements
+        } else {
+            Mode::Pages
+        }
+    }
+
+    pub(super) fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    pub(super) fn checksum(&self) -> u64 {
+        self.checksum
+    }
+
+    pub(super) fn page_count(&self) -> u32 {
+        self.hashes.len() as u32
+    }
+
+    pub(super) fn first(&self) -> &Page {
+        &self.first
+    }
+
+    pub(super) fn hash(&self, number: u32) -> Option<u64> {
+        self.hashes.get((number as usize).checked_sub(1)?).copied()
+    }
+
+    /// Reads a canonical page, and checks it against its hash.
+    pub(super) fn read(&mut self, number: u32, page: &mut Page) -> Result<()> {
+        if number == 1 {
+            *page = *self.first;
+            return Ok(());
+        }
+        self.begin()?;
+        self.pager.read(number, page)?;
+        if self.hash(number) != Some(page::hash(number, page)) {
+            return Err(Error::damaged(format!("page {number} does not match its hash")));
+        }
+        Ok(())
+    }
+
+    /// Records the new content of a page, or of the page after the last. The caller writes it to the pager before the
+    /// commit, unless it is page 1. Returns false if the number would leave a gap.
+    pub(super) fn record(&mut self, number: u32, page: &Page) -> bool {
+        if number == 1 {
+            *self.first = *page;
+        }
+        if number == LOCK_PAGE + 1 && self.page_count() == LOCK_PAGE - 1 {
+            self.hashes.push(page::hash(LOCK_PAGE, &ZEROS));
+        }
+        if number as usize == self.hashes.len() + 1 {
+            self.hashes.push(0);
+        }
+        let Some(hash) = self.hashes.get_mut((number as usize).wrapping_sub(1)) else { return false };
+        let new = page::hash(number, page);
+        self.checksum ^= std::mem::replace(hash, new) ^ new;
+        true
+    }
+
+    pub(super) fn truncate(&mut self, page_count: u32) {
+        self.checksum ^= page::checksum(self.hashes.get(page_count as usize..).unwrap_or_default());
+        self.hashes.truncate(page_count as usize);
+    }
+
+    /// Begins a transaction, if none is open.
+    pub(super) fn begin(&mut self) -> Result<()> {
+        if !self.pager.db.is_autocommit() {
+            return Ok(());
+        }
+        self.pager.run("BEGIN IMMEDIATE")?;
+        if self.pager.data_version() == self.data_version {
+            return Ok(());
+        }
+        // Another program's checkpoint also changes the version, but not the pages.
+        let expected = Stamp { applied: self.applied, checksum: Some(self.checksum) };
+        if self.scan().is_ok_and(|stamp| stamp == expected && stamp.checksum == Some(self.checksum)) {
+            return Ok(());
+        }
+        Err(Error::damaged("another program has written to this file, so it differs from the other nodes' files"))
+    }
+
+    /// Commits the open transaction, in which everything up to this index was applied.
+    pub(super) fn commit(&mut self, applied: u64, schema_changed: bool) -> Result<()> {
+        self.commit_stamp(Stamp { applied, checksum: Some(self.checksum) }, schema_changed)
+    }
+
+    fn commit_stamp(&mut self, stamp: Stamp, schema_changed: bool) -> Result<()> {
+        self.schema_cookie = self.schema_cookie.wrapping_add(schema_changed.into());
+        let mut first = *self.first;
+        // SQLite sets the change counter.
+        Counters { change: 0, schema: self.schema_cookie }.write(&mut first, Journal::Wal);
+        stamp.write(&mut first);
+        self.pager.write_first(&first, page::page_count(&first))?;
+        self.pager.run("COMMIT")?;
+        self.applied = stamp.applied;
+        if schema_changed {
+            self.pager.clear_cache();
+        }
+        self.keep_write_lock()
+    }
+
+    /// Rolls back the open transaction, runs `work`, and begins a new one.
+    pub(super) fn restart<T>(&mut self, work: impl FnOnce(&Pager) -> T) -> Result<T> {
+        self.begin()?;
+        self.pager.run("ROLLBACK")?;
+        let result = work(&self.pager);
+        self.keep_write_lock()?;
+        Ok(result)
+    }
+
+    fn keep_write_lock(&mut self) -> Result<()> {
+        self.data_version = self.pager.data_version();
+        match self.begin() {
+            // The next use of the file tries again.
+            Err(error) if error.kind() == ErrorKind::InUse => Ok(()),
+            begun => begun,
+        }
+    }
+}
+
+/// Opens a file that SQLite may not recognise. Such a file is not rebuilt, because it could be anybody's.
+pub(super) fn inspect(path: &Path, timeout: Duration) -> Result<(Pager, Mode)> {
+    let opened = Pager::open(path, timeout).and_then(|pager| Mode::of(&pager).map(|mode| (pager, mode)));
+    opened.map_err(|error| match error.kind() {
+        ErrorKind::Damaged => Error::new(
+            ErrorKind::Foreign,
+            format!("{}; move the file away and restart the node, which rebuilds it", error.reason()),
+        ),
+        _ => error,
+    })
+}

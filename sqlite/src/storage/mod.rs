@@ -1,0 +1,40 @@
+//! The database file of one node, and the log entries that change its pages.
+//!
+//! The leader runs a command on an [`Overlay`], which turns the changed pages into entries. Every node, the leader
+//! included, gives the committed entries to [`Database::apply`]. `docs/internals/sql-pages.md` describes the formats.
+
+mod apply;
+mod checkpoints;
+mod damage;
+mod database;
+mod diff;
+mod entry;
+mod error;
+mod file;
+mod locks;
+mod overlay;
+mod page;
+mod page_map;
+mod pager;
+mod restore;
+mod scratch;
+mod snapshot;
+mod vfs;
+
+pub use database::{file_mode, Database, Options, Status};
+pub use entry::{is_entry, outcome, Outcome, ENTRY_OVERHEAD_BYTES};
+pub use error::{Error, ErrorKind, Result};
+pub use file::Mode;
+pub use locks::initialize;
+pub use overlay::{Overlay, Piece};
+pub use page::PAGE_BYTES;
+pub use pager::applied_index;
+pub use restore::{snapshot_mode, Export, Restore};
+pub use snapshot::Snapshot;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex. A panic stops the node, which must still be able to close its file.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

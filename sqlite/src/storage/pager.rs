@@ -1,0 +1,139 @@
+//! A connection that reads and writes whole pages, through SQLite's virtual table `sqlite_dbpage`.
+
+use std::ffi::{c_int, c_uint};
+use std::path::Path;
+use std::ptr;
+use std::time::Duration;
+
+use rusqlite::{ffi, Connection, OpenFlags, OptionalExtension};
+
+use super::error::{Error, ErrorKind, Result};
+use super::locks;
+use super::page::{Page, Stamp, LOCK_PAGE, ZEROS};
+
+/// How long a connection waits for a lock that another process holds briefly.
+pub(super) const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// - `writable_schema` makes SQLite tolerate a schema that it cannot parse. Pages can be copied without one.
+/// - On macOS, a plain fsync leaves the data in the drive's cache.
+const SETTINGS: &str = "PRAGMA writable_schema = ON; PRAGMA fullfsync = ON; PRAGMA checkpoint_fullfsync = ON";
+
+/// Opens an existing file.
+pub(super) fn connect(path: &Path, access: OpenFlags, timeout: Duration) -> Result<Connection> {
+    locks::initialize();
+    let db = Connection::open_with_flags(path, access | OpenFlags::SQLITE_OPEN_NO_MUTEX)?;
+    db.busy_timeout(timeout)?;
+    Ok(db)
+}
+
+/// Returns the applied index of the state that a reader sees. Call it within the reader's transaction.
+pub fn applied_index(reader: &Connection) -> Result<u64> {
+    let mut first = ZEROS;
+    read(reader, 1, &mut first)?;
+    Ok(Stamp::read(&first)?.applied)
+}
+
+fn read(db: &Connection, number: u32, page: &mut Page) -> Result<bool> {
+    let mut select = db.prepare_cached("SELECT data FROM sqlite_dbpage WHERE pgno = ?")?;
+    let fits = select.query_row([number], |row| {
+        Ok(row.get_ref(0)?.as_blob().ok().and_then(|data| <&Page>::try_from(data).ok()).map(|data| *page = *data))
+    });
+    match fits.optional()? {
+        Some(None) => {
+            Err(Error::new(ErrorKind::Foreign, "its page size is not 4096; start with a new file, and import this one"))
+        }
+        found => Ok(found.is_some()),
+    }
+}
+
+pub(super) struct Pager {
+    pub(super) db: Connection,
+}
+
+impl Pager {
+    pub(super) fn open(path: &Path, timeout: Duration) -> Result<Self> {
+        let db = connect(path, OpenFlags::SQLITE_OPEN_READ_WRITE, timeout)?;
+        db.execute_batch(SETTINGS)?;
+        Ok(Pager { db })
+    }
+
+    pub(super) fn run(&self, sql: &str) -> Result<()> {
+        self.db.prepare_cached(sql)?.raw_execute()?;
+        Ok(())
+    }
+
+    /// Returns page 1 with its local fields, or `None` if the file is empty.
+    pub(super) fn first(&self) -> Result<Option<Page>> {
+        let mut first = ZEROS;
+        Ok(read(&self.db, 1, &mut first)?.then_some(first))
+    }
+
+    /// Reads a page that existed when the transaction began. SQLite does not show the pages that it has added.
+    pub(super) fn read(&self, number: u32, page: &mut Page) -> Result<()> {
+        read(&self.db, number, page)?.then_some(()).ok_or_else(|| Error::damaged(format!("page {number} is missing")))
+    }
+
+    /// Writes a page other than the first.
+    pub(super) fn write(&self, number: u32, page: &Page) -> Result<()> {
+        if number != LOCK_PAGE {
+            let mut insert = self.db.prepare_cached("INSERT INTO sqlite_dbpage (pgno, data) VALUES (?, ?)")?;
+            insert.execute((number, page.as_slice()))?;
+        }
+        Ok(())
+    }
+
+    /// Writes page 1, and drops the pages after `page_count`. Only `COMMIT` may follow: another statement would load the
+    /// new schema too early, and another write would cancel the truncation.
+    pub(super) fn write_first(&self, first: &Page, page_count: u32) -> Result<()> {
+        let mut insert = self.db.prepare_cached("INSERT INTO sqlite_dbpage (pgno, data) VALUES (1, ?), (?, NULL)")?;
+        insert.execute((first.as_slice(), i64::from(page_count) + 1))?;
+        Ok(())
+    }
+
+    /// Returns a number that changes with every commit, by any connection, that this one has seen.
+    pub(super) fn data_version(&self) -> c_uint {
+        let mut version: c_uint = 0;
+        // SAFETY: this operation writes one unsigned int.
+        unsafe { self.file_control(ffi::SQLITE_FCNTL_DATA_VERSION, &mut version) };
+        version
+    }
+
+    /// Empties the page cache, between transactions. SQLite keeps what it has parsed from a cached page, even after the
+    /// page was overwritten, so this must come before it reads any table.
+    pub(super) fn clear_cache(&self) {
+        // SAFETY: this operation ignores its argument.
+        unsafe { self.file_control(ffi::SQLITE_FCNTL_RESET_CACHE, &mut ()) };
+    }
+
+    pub(super) fn sync_database(&self) -> Result<()> {
+        self.sync(ffi::SQLITE_FCNTL_FILE_POINTER)
+    }
+
+    pub(super) fn sync_wal(&self) -> Result<()> {
+        self.sync(ffi::SQLITE_FCNTL_JOURNAL_POINTER)
+    }
+
+    fn sync(&self, which: c_int) -> Result<()> {
+        let mut file: *mut ffi::sqlite3_file = ptr::null_mut();
+        // SAFETY: both operations write a pointer to one of the connection's files, which has methods while it is open.
+        // No other thread uses the connection, because it is not `Sync`.
+        let code = unsafe {
+            self.file_control(which, &mut file);
+            let sync = file.as_ref().and_then(|file| file.pMethods.as_ref()).and_then(|methods| methods.xSync);
+            sync.map_or(ffi::SQLITE_OK, |sync| sync(file, ffi::SQLITE_SYNC_NORMAL))
+        };
+        match code {
+            ffi::SQLITE_OK => Ok(()),
+            code => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None).into()),
+        }
+    }
+
+    /// # Safety
+    /// `T` must be the type that the operation expects.
+    unsafe fn file_control<T>(&self, operation: c_int, argument: &mut T) {
+        // SAFETY: the connection is open, and the caller vouches for the argument.
+        unsafe {
+            ffi::sqlite3_file_control(self.db.handle(), c"main".as_ptr(), operation, ptr::from_mut(argument).cast())
+        };
+    }
+}
