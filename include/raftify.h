@@ -565,6 +565,12 @@ typedef struct raftify_node raftify_node;
 typedef struct raftify_queue raftify_queue;
 
 /**
+ * A command that a client proposes at intervals, even while none of your threads can run. Use it to
+ * renew a lease during a long garbage collection, or while an interpreter is locked.
+ */
+typedef struct raftify_repeat raftify_repeat;
+
+/**
  * The results of one batch. It exists only while `apply` runs.
  */
 typedef struct raftify_results raftify_results;
@@ -2298,6 +2304,57 @@ raftify_status raftify_client_withdraw(struct raftify_client *client, uint64_t t
  *   in a forked child; the handle is invalid. Since: ABI 1.
  */
 raftify_status raftify_client_free(struct raftify_client *client);
+
+/**
+ * Starts to propose a command at intervals, until the handle or the client is freed, or the duration
+ * is over. There is no COMPLETION. A repetition that fails is not reported, and the next one follows.
+ *
+ * The command must be idempotent. It uses no session, so each repetition may be applied more than
+ * once, and after commands that you submit later.
+ *
+ * data: copied; may be NULL if len is 0.
+ * delay_ms: the time until the first repetition.
+ * interval_ms: the minimum time between the starts of two repetitions; at least 1.
+ * duration_ms: the time from now after which nothing more is sent.
+ * out: receives the handle on success; owned, free with raftify_repeat_free.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_repeat_new(struct raftify_client *client,
+                                  const uint8_t *data,
+                                  size_t len,
+                                  uint64_t delay_ms,
+                                  uint64_t interval_ms,
+                                  uint64_t duration_ms,
+                                  struct raftify_repeat **out,
+                                  struct raftify_error **error);
+
+/**
+ * Reads the last repetition that is known to have been applied.
+ *
+ * sent_after_ms: receives the time from raftify_repeat_new until that repetition was first sent,
+ *   rounded down, or -1 if there is none yet.
+ * buffer, capacity: receives the start of the state machine's result; may be NULL if capacity is 0.
+ * len: receives the length of the whole result, which may exceed capacity.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+ */
+raftify_status raftify_repeat_latest(const struct raftify_repeat *repeat,
+                                     int64_t *sent_after_ms,
+                                     uint8_t *buffer,
+                                     size_t capacity,
+                                     size_t *len,
+                                     struct raftify_error **error);
+
+/**
+ * Stops the command and frees the handle; NULL is ignored. A repetition that was already sent may
+ * still be applied. You can call this before or after you free the client.
+ *
+ * Threads: any; not inside a callback. Blocks: no.
+ * Returns: 0 on success. CLOSED if the handle was already freed. REENTRANT inside a callback; the call
+ *   has no effect. FORKED in a forked child; the handle is invalid. Since: ABI 1.
+ */
+raftify_status raftify_repeat_free(struct raftify_repeat *repeat);
 
 /**
  * Sets the result of the `digest` callback; to be called inside it.

@@ -34,7 +34,7 @@ pub struct ClientHandle(());
 /// The state behind a client handle.
 pub(crate) struct OpenClient {
     number: u64,
-    client: Client,
+    pub(crate) client: Client,
     ending: Arc<Ending>,
     /// Prevents the runtime from being freed while the client exists.
     _runtime: Arc<Runtime>,

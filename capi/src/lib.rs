@@ -52,6 +52,8 @@ mod machine;
 
 mod client;
 
+mod repeat;
+
 mod digests;
 
 mod admin;
@@ -95,6 +97,7 @@ pub use offline::*;
 pub use prepare::*;
 pub use queue::*;
 pub use record::*;
+pub use repeat::*;
 pub use requests::*;
 pub use runtime::*;
 pub use version::*;

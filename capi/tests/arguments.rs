@@ -101,6 +101,8 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_client_backup(c, 1, a, 1, -2, e);
         raftify_client_status(c, 1, -2, e);
         raftify_client_withdraw(c, 1, e);
+        raftify_repeat_new(c, d, 1, 0, 1, 1, null_mut(), e);
+        raftify_repeat_latest(null(), null_mut(), null_mut(), 0, &mut size, e);
         raftify_client_send_message(c, 1, d, 1, -2, e);
         raftify_runtime_new(null_mut(), e);
         raftify_queue_new(0, None, null_mut(), None, null_mut(), e);
@@ -127,6 +129,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_queue_free(null_mut());
         raftify_node_free(null_mut());
         raftify_client_free(null_mut());
+        raftify_repeat_free(null_mut());
         raftify_error_code(null());
         raftify_error_retryable(null());
     };

@@ -52,6 +52,44 @@ fn a_client_proposes_asks_and_ends_with_closed() {
 }
 
 #[test]
+fn a_repeating_command_reports_its_latest_result_and_outlives_its_client() {
+    let mut rig = Rig::new();
+    rig.start(null());
+    let queue = new_queue(RAFTIFY_WAKE_NONE);
+    let (addrs, len) = text(&rig.addr);
+    let (mut client, mut error) = (null_mut(), null_mut());
+    ok(unsafe { raftify_client_new(rig.runtime, queue, addrs, len, &mut client, &mut error) }, error);
+    let start = |data: &[u8], delay, interval, duration| {
+        let (mut repeat, bytes) = (null_mut(), data.as_ptr());
+        let status =
+            unsafe { raftify_repeat_new(client, bytes, 3, delay, interval, duration, &mut repeat, null_mut()) };
+        (status, repeat)
+    };
+    let latest = |repeat: *mut RepeatHandle| {
+        let (mut sent, mut buffer, mut len) = (0, [0; 2], 0);
+        let status = unsafe { raftify_repeat_latest(repeat, &mut sent, buffer.as_mut_ptr(), 2, &mut len, null_mut()) };
+        ok(status, null_mut());
+        (sent, buffer, len)
+    };
+    assert_eq!(start(b"abc", 0, 0, 1).0, RAFTIFY_ERR_INVALID_ARGUMENT);
+    let (_, distant) = start(b"far", u64::MAX, u64::MAX, u64::MAX);
+    let (_, over) = start(b"end", 10, 1, 0);
+    let (_, running) = start(b"abc", 0, 10, u64::MAX);
+    while latest(running).0 < 50 {
+        rig.turn();
+    }
+    assert_eq!((latest(running).1, latest(running).2), (*b"ab", 3));
+    assert_eq!([latest(distant), latest(over)], [(-1, [0; 2], 0); 2]);
+    assert!(rig.state.iter().all(|command| command == b"abc"));
+    ok(unsafe { raftify_client_free(client) }, null_mut());
+    for repeat in [distant, over, running] {
+        ok(unsafe { raftify_repeat_free(repeat) }, null_mut());
+    }
+    ok(unsafe { raftify_queue_free(queue) }, null_mut());
+    rig.stop();
+}
+
+#[test]
 fn settings_of_a_client_are_checked_before_there_is_one() {
     let (runtime, queue) = (new_runtime(), new_queue(RAFTIFY_WAKE_NONE));
     let (addrs, len) = text("127.0.0.1:1");

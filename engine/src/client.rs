@@ -18,6 +18,7 @@ mod backup;
 mod cluster;
 mod detour;
 mod direct;
+mod repeat;
 mod running;
 mod search;
 mod session;
@@ -37,9 +38,12 @@ use tokio::time::{sleep, Instant};
 use attempts::{attempts, ClientCall, Progress, BACKOFF_MAX, BACKOFF_MIN};
 use cluster::Cluster;
 use direct::{FirstSending, Unfinished};
+use repeat::Repeater;
 use running::Running;
 use session::Session;
 use session_window::{CommandSlot, WINDOW};
+
+pub use repeat::{Repeat, Repetition, Schedule};
 
 use crate::address;
 use crate::error::{Committed, Error, ErrorCode, Result};
@@ -103,6 +107,7 @@ enum Input {
     Withdraw(Token),
     /// Writes a backup to this file.
     Backup(Token, PathBuf, Timeout),
+    Repeat(Repeater),
 }
 
 /// The number of requests that were accepted and have not completed, and the bytes of their
@@ -222,6 +227,15 @@ impl Client {
             self.pending.release(1, 0);
             Error::not_done(ErrorCode::Closed, "the client is closed")
         })
+    }
+
+    /// Proposes an idempotent command at intervals, until the returned handle is dropped. There is no completion.
+    ///
+    /// Errors: `Closed`.
+    pub fn repeat(&self, command: Bytes, schedule: Schedule) -> Result<Repeat> {
+        let (repeater, repeat) = Repeater::new(command, schedule);
+        let sent = self.inputs.send(Input::Repeat(repeater));
+        sent.map(|()| repeat).map_err(|_| Error::not_done(ErrorCode::Closed, "the client is closed"))
     }
 
     /// Cancels an accepted request. It is not retried, and completes with `Closed` unless it already has a reply.

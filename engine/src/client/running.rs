@@ -111,7 +111,7 @@ impl Running {
                     }
                 }
                 Input::Backup(token, ..) => self.refuse(token, &Request::Snapshot),
-                Input::Withdraw(_) => {}
+                Input::Withdraw(_) | Input::Repeat(_) => {}
             }
         }
         while self.tasks.join_next().await.is_some() {}
@@ -160,6 +160,9 @@ impl Running {
                 }
                 Input::Withdraw(token) => self.withdraw(token),
                 Input::Backup(token, path, timeout) => self.begin_backup(token, path, timeout),
+                Input::Repeat(repeater) => {
+                    tokio::spawn(repeater.run(Arc::clone(&self.asking.cluster), self.close.subscribe()));
+                }
             }
         }
     }
