@@ -18,6 +18,7 @@ from .._model.status import Status
 from .._model.url import ClusterUrl
 from .connection import Connection
 from .remote_caller import RemoteCaller
+from .repeat import NativeRepeat, Repeat, Schedule
 
 #: The library's default deadline for a client's calls, in seconds.
 _DEFAULT_TIMEOUT_S: Final = 5.0
@@ -101,6 +102,11 @@ class ClientCaller(RemoteCaller):
                 pointer.call(lib.raftify_client_withdraw, token)
 
         return await connection.bridge.request(submit, span(arguments[-1], self._timeout), withdraw)
+
+    def repeat(self, command: bytes, schedule: Schedule) -> Repeat:
+        pointer = self.open().pointer
+        assert pointer is not None
+        return NativeRepeat(pointer, command, schedule)
 
     def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
         return self.request("query()", lib.raftify_client_query, *query_arguments(query, known), milliseconds(timeout))

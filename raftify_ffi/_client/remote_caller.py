@@ -6,6 +6,7 @@ It guesses the cluster's class and version from its own code, and corrects the g
 from __future__ import annotations
 
 import asyncio
+from abc import abstractmethod
 from typing import Any, Final, TypeVar
 
 from msgspec import msgpack
@@ -20,6 +21,7 @@ from .._replicated.methods import Command, Method, Query
 from .._replicated.query_calls import late_query, question_of
 from .._replicated.replicated import LIBRARY, Interface, interface_of, signature_of, versions_of
 from .caller import Caller
+from .repeat import Repeat, Repeater, Schedule
 from .routes import Route, Routes, call_prefix, guessed_route, root_route
 
 T = TypeVar("T")
@@ -37,6 +39,17 @@ class RemoteCaller(Caller):
         super().__init__(Routes(), tls)
         #: The last known active version of each `Replicated` class, by name.
         self.versions: dict[str, int] = {}
+
+    @abstractmethod
+    def repeat(self, command: bytes, schedule: Schedule) -> Repeat:
+        """Starts to repeat an idempotent command."""
+
+    async def repeater(
+        self, method: Method[Any, Any, T], arguments: tuple[Any, ...], timeout: Timeout, path: Path
+    ) -> Repeater[T]:
+        await self.call(method, arguments, {}, timeout, path)  # a refusal corrects the route
+        route = self._routes.get((method, path.data)) or (await self._first_route(method, path, timeout))[0]
+        return Repeater(route, self.repeat)
 
     async def _query(
         self,

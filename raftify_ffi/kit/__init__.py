@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from ._queues.blocking import BlockingJob, BlockingQueue, BlockingQueueGroup, BlockingTimers
     from ._queues.handles import JobInfo, Queue, QueueGroup
     from ._queues.jobs import Job
-    from ._queues.messages import QueueStats
+    from ._queues.messages import QueueStats, Receipt
     from ._queues.state import Queues
     from ._queues.timer_handles import TimerInfo, Timers
     from ._sets import BlockingSet, Set, Sets
@@ -82,7 +82,7 @@ _EXPORTS: Final = {
     "_queues.blocking": ("BlockingJob", "BlockingQueue", "BlockingQueueGroup", "BlockingTimers"),
     "_queues.handles": ("JobInfo", "Queue", "QueueGroup"),
     "_queues.jobs": ("Job",),
-    "_queues.messages": ("QueueStats",),
+    "_queues.messages": ("QueueStats", "Receipt"),
     "_queues.state": ("Queues",),
     "_queues.timer_handles": ("TimerInfo", "Timers"),
     "_sets": ("BlockingSet", "Set", "Sets"),
@@ -142,6 +142,7 @@ __all__ = [
     "QueueStats",
     "Queues",
     "ReadWriteLock",
+    "Receipt",
     "Rows",
     "Set",
     "Sets",

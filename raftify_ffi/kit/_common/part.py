@@ -6,7 +6,9 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, Generic, TypeVar
 
 from ..._client.caller import Caller
-from ..._errors import Refused
+from ..._client.remote_caller import RemoteCaller
+from ..._client.repeat import Repeater
+from ..._errors import InvalidArgument, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
 from ..._replicated.calls import Path
@@ -40,6 +42,15 @@ class Place:
         except Refused as refusal:
             check_release(method, refusal)
             raise
+
+    async def repeater(self, method: Method[Any, Any, T], /, *args: Any) -> Repeater[T]:
+        """Returns a way to repeat a command without the GIL. It calls the command once, with harmless `args`."""
+        if not isinstance(self.caller, RemoteCaller):
+            raise InvalidArgument(
+                "max_stall needs a client, because a node applies no commands while its process is stalled; use "
+                "kit.connect(…) in a process that runs no node"
+            )
+        return await self.caller.repeater(method, args, self._limit, self._path)
 
     def watch(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Watch[T]:
         return self.caller.watch(self.question(method, *args, **kwargs))

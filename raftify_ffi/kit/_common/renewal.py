@@ -46,6 +46,7 @@ class Renewal:
         "_wakes_at",
         "_was_lost",
         "attempted",
+        "confirmed_natively",
         "on_lapsed",
         "on_lost",
         "ttl",
@@ -63,6 +64,8 @@ class Renewal:
         self.on_lost: dict[object, Callable[[], object]] = {}
         #: Called when the cluster reports that the lease is gone.
         self.on_lapsed: Callable[[], object] | None = None
+        #: Returns when the last confirmed renewal of the native client was sent, if that renews the lease too.
+        self.confirmed_natively: Callable[[], float] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = math.inf
         #: The longest delay of the timer since the last confirmed renewal.
@@ -71,6 +74,8 @@ class Renewal:
     @property
     def left(self) -> float:
         """The seconds for which the lease is certain to be held. Negative if it is overdue."""
+        if self.confirmed_natively is not None and (sent := self.confirmed_natively()) > -math.inf:
+            self._expires = max(self._expires, sent + self.ttl * _TRUSTED_FRACTION)
         return -math.inf if self._has_expired else self._expires - clock()
 
     @property

@@ -17,7 +17,7 @@ from .._common.typed import V
 from .consumer import DEFAULT_LEASE_S, Consumer, Event, check_handler, has_ended, list_of, warn
 from .handles import JobInfo, Letter, Queue, QueueGroup
 from .jobs import Job, is_interruption
-from .messages import Counts, JobState
+from .messages import Counts, JobState, Receipt
 from .timer_handles import TimerInfo, Timers
 from .timers import MAX_PAGE_ITEMS
 
@@ -52,6 +52,11 @@ class BlockingJob(Generic[V]):
         """Whether another worker may have the job by now."""
         return self._pid != os.getpid() or self._job.lost
 
+    @property
+    def receipt(self) -> Receipt:
+        """Three integers with which any process can finish this job, as in `Job`."""
+        return self._job.receipt
+
     def __enter__(self) -> BlockingJob[V]:
         async def begin(job: Job[V]) -> None:
             job._begin()
@@ -71,9 +76,12 @@ class BlockingJob(Generic[V]):
 
     # ---- generated from `Job` by tools/generate_blocking.py; do not edit ---------------------------------------------
 
-    def done(self) -> bool:
-        """Deletes the finished job. Returns False if its lease had expired, so another worker may do it too."""
-        return self._run("done()", lambda job: job.done())
+    def done(self, *, late: bool = False) -> bool:
+        """Deletes the finished job. Returns False if its lease had expired, so another worker may do it too.
+
+        See `Job.done` for details.
+        """
+        return self._run("done()", lambda job: job.done(late=late))
 
     def fail(self, reason: str = "", *, retry_in: Duration | None = None) -> bool:
         """Records a failed attempt. Returns False if the lease had expired.
@@ -81,6 +89,10 @@ class BlockingJob(Generic[V]):
         See `Job.fail` for details.
         """
         return self._run("fail()", lambda job: job.fail(reason, retry_in=retry_in))
+
+    def dead_letter(self, reason: str = "") -> bool:
+        """Makes the job a dead letter, even if it has attempts left. Returns False if the lease had expired."""
+        return self._run("dead_letter()", lambda job: job.dead_letter(reason))
 
     def renew(self, lease: Duration | None = None) -> bool:
         """Restarts the lease, with a new length if you give one. Returns False if it had expired."""
@@ -96,11 +108,18 @@ class BlockingConsumer(BlockingHandle[C], Generic[C, V]):
     """The base class of `BlockingQueue` and `BlockingQueueGroup`."""
 
     def take(
-        self, *, lease: Duration = DEFAULT_LEASE_S, timeout: Duration | None = None, auto_renew: bool = False
+        self,
+        *,
+        lease: Duration = DEFAULT_LEASE_S,
+        timeout: Duration | None = None,
+        auto_renew: bool = False,
+        max_stall: Duration | None = None,
     ) -> BlockingJob[V]:
         """Waits for a job and takes it, as `Queue.take` does."""
         job = self._begin(
-            "take()", lambda queue: queue.take(lease=lease, timeout=timeout, auto_renew=auto_renew), _release
+            "take()",
+            lambda queue: queue.take(lease=lease, timeout=timeout, auto_renew=auto_renew, max_stall=max_stall),
+            _release,
         )
         assert job is not None
         return BlockingJob(self, job)
@@ -112,11 +131,14 @@ class BlockingConsumer(BlockingHandle[C], Generic[C, V]):
         lease: Duration = DEFAULT_LEASE_S,
         timeout: Duration | None = None,
         auto_renew: bool = False,
+        max_stall: Duration | None = None,
     ) -> list[BlockingJob[V]]:
         """Waits for a job and takes up to `count`, as `Queue.take_many` does."""
         jobs = self._begin(
             "take_many()",
-            lambda queue: queue.take_many(count, lease=lease, timeout=timeout, auto_renew=auto_renew),
+            lambda queue: queue.take_many(
+                count, lease=lease, timeout=timeout, auto_renew=auto_renew, max_stall=max_stall
+            ),
             lambda _, jobs: asyncio.gather(*(job.release() for job in reversed(jobs))),
         )
         return [BlockingJob(self, job) for job in jobs]
@@ -131,7 +153,14 @@ class BlockingConsumer(BlockingHandle[C], Generic[C, V]):
         inner = [job._job for job in list_of("done_many()", jobs, BlockingJob)]
         return self._run("done_many()", lambda queue: queue.done_many(inner))
 
-    def work(self, do: Callable[[V], object], *, lease: Duration = DEFAULT_LEASE_S, until: Event | None = None) -> None:
+    def work(
+        self,
+        do: Callable[[V], object],
+        *,
+        lease: Duration = DEFAULT_LEASE_S,
+        until: Event | None = None,
+        max_stall: Duration | None = None,
+    ) -> None:
         """Calls `do(value)` for one job at a time like `Queue.work`, forever or until `until` is set.
 
         For concurrency, run this in several threads.
@@ -139,7 +168,7 @@ class BlockingConsumer(BlockingHandle[C], Generic[C, V]):
         check_handler(do)
         refuse_async("work()", do)
         while not has_ended(until):
-            taken = self._begin("work()", lambda queue: queue._next(lease, until), _release)
+            taken = self._begin("work()", lambda queue: queue._next(lease, until, max_stall), _release)
             if taken is None:
                 break
             try:
@@ -167,6 +196,7 @@ class BlockingQueue(BlockingConsumer[Queue[V], V]):
         attempts: int = 5,
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
+        at: datetime | None = None,
     ) -> int:
         """Adds a job to the queue, and returns its number.
 
@@ -175,9 +205,19 @@ class BlockingQueue(BlockingConsumer[Queue[V], V]):
         return self._run(
             "put()",
             lambda queue: queue.put(
-                value, priority=priority, delay=delay, attempts=attempts, ttl=ttl, idempotency_key=idempotency_key
+                value,
+                priority=priority,
+                delay=delay,
+                attempts=attempts,
+                ttl=ttl,
+                idempotency_key=idempotency_key,
+                at=at,
             ),
         )
+
+    def done(self, receipt: Receipt, *, late: bool = False) -> bool:
+        """Like `Job.done`, for a job that another process has taken. `receipt` is that job's `receipt`."""
+        return self._run("done()", lambda queue: queue.done(receipt, late=late))
 
     def counts(self) -> Counts:
         """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`.
@@ -219,6 +259,13 @@ class BlockingQueue(BlockingConsumer[Queue[V], V]):
     def delete(self) -> None:
         """Deletes the queue with all its jobs."""
         self._run("delete()", lambda queue: queue.delete())
+
+    def expire(self, ttl: Duration | None) -> None:
+        """Deletes the queue with all its jobs after `ttl`, unless you call this again before. None cancels it.
+
+        See `Queue.expire` for details.
+        """
+        self._run("expire()", lambda queue: queue.expire(ttl))
 
 
 async def _release(_: object, job: Job[Any] | None) -> None:

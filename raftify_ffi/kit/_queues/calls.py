@@ -6,15 +6,17 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
-from ..._errors import RaftError
+from ..._client.repeat import Repeater
+from ..._errors import RaftError, Refused
 from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import Timeout
 from .._common.batcher import ByName
 from .._common.part import Place
 from .._common.releases import Releases
 from .._common.retry import log_failure
+from .._common.upgrade import OLDER_RELEASE
 from .._common.wait_queue import come_near
-from .messages import Batch, Delivery, Held, Put, Taken, Taker, slot_of
+from .messages import Batch, Delivery, Held, Put, Receipt, Taken, Taker, slot_of
 from .state import Queues
 
 #: How long a waiting worker keeps its place without a call. It calls again after half of that.
@@ -40,7 +42,7 @@ class _Done(NamedTuple):
     """A finished job, and the deadline in seconds for reporting it to the cluster."""
 
     job: Held
-    limit: float
+    limit: float | None
 
 
 class QueueCalls:
@@ -55,6 +57,7 @@ class QueueCalls:
         self._renewals = ByName(self._renew, place.caller.abandoned)
         #: The answer of `Queues.listener` for a waiting slot, once one has arrived. It is the same for all slots.
         self._waiting: Answer | None = None
+        self._native_renewals: Repeater[bool] | None = None
 
     async def put(self, queue: str, put: Put, limit: Timeout) -> int:
         return await self._puts.of((queue, limit)).ask(put, len(put.job.data) + len(put.idempotency_key or ""))
@@ -95,8 +98,22 @@ class QueueCalls:
     async def renew(self, queue: str, job: Held, lease: float, limit: Timeout) -> bool:
         return await self._renewals.of((queue, limit)).ask((job, lease))
 
-    async def done(self, queue: str, job: Held, limit: float) -> bool:
-        return await self._dones.of(queue).ask(_Done(job, limit))
+    async def native_renewals(self) -> Repeater[bool]:
+        if self._native_renewals is None:
+            self._native_renewals = await self.place.repeater(Queues.renew, "", 0, 0, 1.0)  # there is no such job
+        return self._native_renewals
+
+    async def done(self, queue: str, receipt: Receipt, limit: float | None, late: bool) -> bool:
+        number, token, attempt = receipt
+        was_held = await self._dones.of(queue).ask(_Done(Held(number, token), limit))
+        if was_held or not late:
+            return was_held
+        try:
+            return await self.place.within(limit).call(Queues.done_late, queue, number, attempt)
+        except Refused as error:
+            if error.code != OLDER_RELEASE:
+                raise
+            return False
 
     async def _put(self, at: tuple[str, Timeout], puts: list[Put]) -> list[int]:
         queue, place = at[0], self.place.within(at[1])
@@ -119,7 +136,8 @@ class QueueCalls:
         return await place.call(Queues.renew_jobs, queue, jobs)
 
     async def _done(self, queue: str, done: list[_Done]) -> list[bool]:
-        within = self.place.within(max(one.limit for one in done))
+        limits = [one.limit for one in done if one.limit is not None]
+        within = self.place.within(max(limits) if len(limits) == len(done) else None)
         if len(done) == 1:
             return [await within.call(Queues.done, queue, *done[0].job)]
         return await within.call(Queues.done_all, queue, [one.job for one in done])

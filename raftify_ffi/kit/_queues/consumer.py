@@ -22,10 +22,11 @@ from .._common.releases import RELEASE_WAIT_S
 from .._common.renewal import MAX_LATE_GRANTS, clock
 from .._common.retry import MAX_BACKOFF_S, with_retries
 from .._common.typed import V, ValueCodec
-from .._common.values import result_of
+from .._common.values import result_of, time_of
 from .calls import WAIT_S, QueueCalls, Request
 from .jobs import Job, is_cancellation, lease_of, printable
 from .messages import MAX_JOBS_PER_COMMAND, Delivery, Taker
+from .stall_guard import StallGuard
 
 T = TypeVar("T")
 
@@ -66,7 +67,12 @@ class Consumer(Generic[V]):
         self._round_robin = round_robin
 
     async def take(
-        self, *, lease: Duration = DEFAULT_LEASE_S, timeout: Duration | None = None, auto_renew: bool = False
+        self,
+        *,
+        lease: Duration = DEFAULT_LEASE_S,
+        timeout: Duration | None = None,
+        auto_renew: bool = False,
+        max_stall: Duration | None = None,
     ) -> Job[V]:
         """Waits for a job and takes it. Workers are served in the order in which they arrived.
 
@@ -75,12 +81,14 @@ class Consumer(Generic[V]):
                 it.
             timeout: How long to wait for a job. 0 does not wait.
             auto_renew: Renews the lease in the background until you call `done`, `fail` or `release`, or drop the job.
+            max_stall: Like `auto_renew`, but also renews the lease for up to this long while your event loop is blocked,
+                or a C call holds the GIL. It needs a client, not a node.
 
         Raises:
             QueueEmpty: No job arrived within `timeout`.
             NoLeader: The cluster did not reply within `timeout`.
         """
-        return (await self._take(1, lease, timeout, auto_renew))[0]
+        return (await self._take(1, lease, timeout, auto_renew, max_stall))[0]
 
     async def take_many(
         self,
@@ -89,6 +97,7 @@ class Consumer(Generic[V]):
         lease: Duration = DEFAULT_LEASE_S,
         timeout: Duration | None = None,
         auto_renew: bool = False,
+        max_stall: Duration | None = None,
     ) -> list[Job[V]]:
         """Waits for a job like `take`, and takes up to `count` jobs that are ready, in one command.
 
@@ -98,7 +107,7 @@ class Consumer(Generic[V]):
             raise InvalidArgument(
                 f"take_many({count!r}): the count must be an integer from 1 to {MAX_JOBS_PER_COMMAND:,}"
             )
-        return await self._take(count, lease, timeout, auto_renew)
+        return await self._take(count, lease, timeout, auto_renew, max_stall)
 
     async def renew_many(self, jobs: Iterable[Job[V]], lease: Duration | None = None) -> list[bool]:
         """Calls `renew` on each job, in batches. Returns whether each lease was still held."""
@@ -109,7 +118,12 @@ class Consumer(Generic[V]):
         return await _for_each("done_many()", jobs, lambda job: job.done())
 
     async def work(
-        self, do: Callable[[V], Awaitable[object]], *, lease: Duration = DEFAULT_LEASE_S, until: Event | None = None
+        self,
+        do: Callable[[V], Awaitable[object]],
+        *,
+        lease: Duration = DEFAULT_LEASE_S,
+        until: Event | None = None,
+        max_stall: Duration | None = None,
     ) -> None:
         """Processes jobs one at a time, until the call is cancelled or `until` is set.
 
@@ -121,9 +135,10 @@ class Consumer(Generic[V]):
             lease: The length of each job's lease, as in `take`.
             until: An `asyncio.Event` or `threading.Event`. Once it is set, the worker finishes its current job and
                 returns.
+            max_stall: How long the handler may block the event loop or hold the GIL without losing its job.
         """
         check_handler(do)
-        while not has_ended(until) and (job := await self._next(lease, until)) is not None:
+        while not has_ended(until) and (job := await self._next(lease, until, max_stall)) is not None:
             try:
                 async with job:
                     await result_of(do(job.value))
@@ -132,21 +147,33 @@ class Consumer(Generic[V]):
                     raise
                 warn(job, error)
 
-    async def _take(self, count: int, lease: Duration, timeout: Duration | None, auto_renew: bool) -> list[Job[V]]:
+    async def _take(
+        self, count: int, lease: Duration, timeout: Duration | None, auto_renew: bool, max_stall: Duration | None
+    ) -> list[Job[V]]:
         length, limit = lease_of(lease), seconds(timeout, None)
+        stall = None if max_stall is None else time_of("max_stall", max_stall)
+        auto_renew = auto_renew or stall is not None
         waits, scope = limit != 0, CancelScope()
         taker = Taker(secrets.token_hex(12), length, WAIT_S if waits else 0.0)
         request = Request(self._stored, taker, count, self._round_robin, direct=bool(auto_renew))
         limit = limit or seconds(self._limit, None)
         timer = asyncio.get_running_loop().call_later(limit, scope.cancel, "timeout") if limit else None
 
-        sent, applied = 0.0, 0
+        sent, applied, renewals = 0.0, 0, None
+
+        def job_of(delivery: Delivery) -> Job[V]:
+            queue, _, (number, _, token, _) = delivery
+            guard = StallGuard(renewals, queue, number, token, length, stall) if renewals and stall else None
+            return Job(
+                self._calls, self._limit, self._codec, self._namespace.local(queue), delivery, length, sent, guard
+            )
 
         async def ask() -> list[Job[V]]:
-            nonlocal sent, applied
+            nonlocal sent, applied, renewals
+            renewals = None if stall is None else await self._calls.native_renewals()
             sent = clock()
             deliveries, applied = await self._calls.take(request)
-            return [self._job_of(one, length, sent) for one in deliveries]
+            return [job_of(one) for one in deliveries]
 
         is_answered, late = False, 0
         try:
@@ -157,9 +184,9 @@ class Consumer(Generic[V]):
                     assigned = partial(self._calls.assigned, self._calls.place.within(self._limit), request, applied)
                     called = asyncio.ensure_future(with_retries(assigned))
                     if await finishes(called, WAIT_S / 2) and (delivery := called.result()) is not None:
-                        jobs = [self._job_of(delivery, length, sent)]  # its lease began after the last call
+                        jobs = [job_of(delivery)]  # its lease began after the last call
                         continue
-                elif jobs[0]._renewal.is_usable(late):
+                elif all(job._renewal.is_usable(late) for job in jobs):
                     for job in jobs if auto_renew else ():
                         job._begin()
                     return jobs
@@ -187,16 +214,14 @@ class Consumer(Generic[V]):
             raise unavailable(self._label(), limit)
         raise QueueEmpty(f"no job arrived in the {self._label()} within {limit:g} s", retryable=True)
 
-    def _job_of(self, delivery: Delivery, lease: float, sent: float) -> Job[V]:
-        queue = self._namespace.local(delivery.queue)
-        return Job(self._calls, self._limit, self._codec, queue, delivery, lease, sent)
-
     def _label(self) -> str:
         names = ", ".join(map(self._namespace.local, self._stored[:_MAX_SHOWN_QUEUES]))
         more = len(self._stored) - _MAX_SHOWN_QUEUES
         return f"queue{'s' * (len(self._stored) > 1)} {names}{f' and {more} more' if more > 0 else ''}"
 
-    async def _next(self, lease: Duration, until: Event | None = None) -> Job[V] | None:
+    async def _next(
+        self, lease: Duration, until: Event | None = None, max_stall: Duration | None = None
+    ) -> Job[V] | None:
         """Waits for a job and takes it, through outages of any length. Returns None once `until` is set."""
         patient = copy(self)
         patient._limit = DEFAULT
@@ -207,7 +232,7 @@ class Consumer(Generic[V]):
         try:
             while True:
                 try:
-                    job = await with_retries(partial(patient.take, lease=lease))
+                    job = await with_retries(partial(patient.take, lease=lease, max_stall=max_stall))
                 except LeaseLost as error:
                     raft_log.warning("%s", error, extra=_CLIENT_LOG_FIELDS)
                     await asyncio.sleep(MAX_BACKOFF_S)

@@ -3,12 +3,15 @@
 They use the clock of the part's alarms, and like an alarm, a deadline must never pass early. That clock only advances
 with the leader's reports, so a new deadline is *pending*: it holds the index of its command and a duration. Once a
 report has covered that index, the deadline is *started*, and holds a time.
+
+From library format 3 on, a delay may end at a *date* instead, by the log's clock.
 """
 
 from __future__ import annotations
 
 import math
 import struct
+from bisect import bisect_left
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -18,12 +21,14 @@ from .pages import Pages
 DUE: Final = 0
 EXPIRES: Final = 1
 
-#: Started deadlines sort before pending ones, and among themselves by time. All times are in milliseconds.
+#: Started deadlines sort before pending ones and dates, and among themselves by time. All times are in milliseconds.
 _STARTED: Final = struct.Struct(">BQ")
 _PENDING: Final = struct.Struct(">BQQ")
 #: Follows the deadline in an entry: its purpose and the job's number. The rest of the entry is the queue's name.
 _JOB: Final = struct.Struct(">BQ")
 _MAX_DURATION_MS: Final = 1 << 62
+#: The first byte of a date, which has the layout of a started deadline.
+_DATE: Final = 2
 
 
 class Deadline(NamedTuple):
@@ -76,6 +81,23 @@ class Deadlines(Pages):
             return None
         self.discard(entry)
         return _parse(entry)
+
+    def add_date(self, queue: str, number: int, date: float) -> bytes:
+        """Adds the date at which a job is due, in seconds since 1970, and returns it as a deadline."""
+        when = _STARTED.pack(_DATE, math.ceil(date * 1000))
+        self.add(when + _JOB.pack(DUE, number) + queue.encode())
+        return when
+
+    def first_date(self) -> tuple[float, Deadline] | None:
+        entry = self.first(bytes([_DATE]))
+        return None if entry is None else (_STARTED.unpack_from(entry)[1] / 1000, _parse(entry))
+
+    def last_date(self) -> float | None:
+        def is_after_last(date_ms: int) -> bool:
+            return next(self.scan(bytes([_DATE]), _STARTED.pack(_DATE, date_ms)), None) is None
+
+        after_ms = bisect_left(range(_MAX_DURATION_MS), True, key=is_after_last)
+        return (after_ms - 1) / 1000 if after_ms else None
 
 
 def has_passed(when: bytes, passed: float) -> bool:

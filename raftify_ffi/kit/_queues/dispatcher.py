@@ -105,13 +105,18 @@ class Dispatcher(JobStore):
         return Taken(job.number, job.data, job.token, job.taken)
 
     def _retry(self, queue: str, job: Record, reason: str, delay: float = 0.0, *, first: bool = False) -> None:
+        if job.taken >= job.attempts:
+            self._bury(queue, job, reason)
+            return
         self._extract_job(queue, job)
         job.worker, job.token, job.reason = "", 0, reason
-        if job.taken < job.attempts:
-            self._wait(queue, job, delay, first=first)
-        else:
-            self._keep_forever(job)
-            self._insert_job(queue, job, DEAD)
+        self._wait(queue, job, delay, first=first)
+
+    def _bury(self, queue: str, job: Record, reason: str) -> None:
+        self._extract_job(queue, job)
+        job.worker, job.token, job.reason = "", 0, reason
+        self._keep_forever(job)
+        self._insert_job(queue, job, DEAD)
 
     def _delete_job(self, queue: str, job: Record) -> None:
         self._extract_job(queue, job)

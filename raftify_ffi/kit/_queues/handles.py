@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import datetime
 from typing import Any, NamedTuple
 
 from ..._errors import InvalidArgument, Refused
@@ -27,6 +28,7 @@ from .messages import (
     New,
     Put,
     QueueStats,
+    Receipt,
 )
 from .state import Queues
 from .timers import MAX_PAGE_ITEMS
@@ -91,6 +93,7 @@ class Queue(Consumer[V]):
         attempts: int = 5,
         ttl: Duration | None = None,
         idempotency_key: str | None = None,
+        at: datetime | None = None,
     ) -> int:
         """Adds a job to the queue, and returns its number.
 
@@ -102,6 +105,7 @@ class Queue(Consumer[V]):
             ttl: The time after which the job expires: it is deleted, and no longer given to a worker.
             idempotency_key: Makes it safe to retry this call after an unknown outcome. If one of the cluster's last
                 25,000 puts with a key had this queue and key, its job's number is returned, and no job is added.
+            at: The date before which no worker gets the job, by the leader's clock. Use it instead of `delay`.
         """
         if idempotency_key is not None and not text_of("idempotency_key", idempotency_key):
             raise InvalidArgument("put(): the idempotency key must not be empty; pass None for no key")
@@ -112,7 +116,22 @@ class Queue(Consumer[V]):
                 f"put(delay={delay!r}, ttl={ttl!r}): the job would expire before it is ready; the TTL includes the "
                 "delay, so it must be longer"
             )
-        return await self._calls.put(self._name, Put(job, lifetime, idempotency_key), self._limit)
+        put = Put(job, lifetime, idempotency_key)
+        if at is None:
+            return await self._calls.put(self._name, put, self._limit)
+        if not isinstance(at, datetime) or at.utcoffset() is None or job.delay:
+            raise InvalidArgument(
+                f"put(at={at!r}, delay={delay!r}): pass either a delay, or a datetime with a time zone, such as "
+                "datetime(…, tzinfo=timezone.utc)"
+            )
+        return await self._place.call(Queues.put_job_at, self._name, put, at.timestamp())
+
+    async def done(self, receipt: Receipt, *, late: bool = False) -> bool:
+        """Like `Job.done`, for a job that another process has taken. `receipt` is that job's `receipt`."""
+        numbers = list_of("done()", receipt, int)
+        if len(numbers) != len(Receipt._fields):
+            raise InvalidArgument(f"done(): expected the receipt of a job, not {repr(receipt)[:200]}")
+        return await self._calls.done(self._name, Receipt(*numbers), self._place.caller.limit(self._limit), late)
 
     async def counts(self) -> Counts:
         """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`.
@@ -196,6 +215,13 @@ class Queue(Consumer[V]):
         """Deletes the queue with all its jobs."""
         while await self._place.call(Queues.delete, self._name):
             pass
+
+    async def expire(self, ttl: Duration | None) -> None:
+        """Deletes the queue with all its jobs after `ttl`, unless you call this again before. None cancels it.
+
+        The queue need not exist yet. It is not deleted while one of its jobs is running.
+        """
+        await self._place.call(Queues.expire_queue, self._name, None if ttl is None else time_of("ttl", ttl))
 
 
 class QueueGroup(Consumer[V]):

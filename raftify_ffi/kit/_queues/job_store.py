@@ -26,6 +26,10 @@ JOB_ALARM_PREFIX: Final = "job "
 _START_ALARM: Final = "_start job deadlines"
 _DEADLINE_ALARM: Final = "_job deadlines"
 _MIGRATION_ALARM: Final = "_migrate jobs"
+#: The alarm for jobs that are due at a date. Alarms do not count time without a leader, and clocks can be set, so it
+#: checks the dates at this interval.
+_DATE_ALARM: Final = "_job dates"
+_DATE_CHECK_INTERVAL_S: Final = 10.0
 #: How many jobs each of these alarms handles before it lets other commands run.
 JOBS_PER_ALARM: Final = 500
 
@@ -143,6 +147,11 @@ class JobStore(Timers):
             job.due = self._add_deadline(DUE, queue, job.number, delay)
         self._job_table.insert(queue, job, first=first)
 
+    def _insert_dated_job(self, queue: str, job: Record, date: float) -> None:
+        job.due = self._job_deadlines.add_date(queue, job.number, date)
+        self._insert_job(queue, job, DELAYED)
+        self.alarms.set_early(_DATE_ALARM, self._next_date_check())
+
     def _extract_job(self, queue: str, job: Record) -> None:
         if job.due:
             self._cancel_deadline(job.due, DUE, job.number)
@@ -189,6 +198,8 @@ class JobStore(Timers):
                     self._on_deadline(deadline)
             finally:
                 self._set_deadline_alarm()
+        elif name == _DATE_ALARM:
+            self._pass_dates()
         elif name == _MIGRATION_ALARM:
             self._migrate_jobs()
         else:
@@ -208,6 +219,7 @@ class JobStore(Timers):
         self._job_deadlines.cancel(when, purpose, number)
         if not self._job_deadlines.count:
             self.alarms.cancel(_DEADLINE_ALARM)
+            self.alarms.cancel(_DATE_ALARM)
 
     def _request_report(self) -> None:
         self._unreported_index = self.raft.index
@@ -231,6 +243,22 @@ class JobStore(Timers):
                 self.alarms.set_early(_DEADLINE_ALARM, left)
             else:
                 self.alarms.set(_DEADLINE_ALARM, 0.0)
+
+    def _pass_dates(self) -> None:
+        for _ in range(JOBS_PER_ALARM):
+            if (first := self._job_deadlines.first_date()) is None:
+                return
+            if first[0] > self.raft.now:
+                self.alarms.set_early(_DATE_ALARM, self._next_date_check())
+                return
+            self._on_deadline(first[1])
+        self.alarms.set(_DATE_ALARM, 0.0)
+
+    def _next_date_check(self) -> float:
+        """Returns at least a millisecond, because a shorter alarm might fire again in the same command."""
+        first = self._job_deadlines.first_date()
+        assert first is not None
+        return min(max(first[0] - self.raft.now, 0.001), _DATE_CHECK_INTERVAL_S)
 
     # ---- leaving library format 1 ------------------------------------------------------------------------------------
 

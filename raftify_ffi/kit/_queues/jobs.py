@@ -10,7 +10,7 @@ from functools import cached_property, partial
 from types import TracebackType
 from typing import Final, Generic
 
-from ..._errors import RaftError
+from ..._errors import InvalidArgument, RaftError
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from ..._model.background import CLOSED, spawn
@@ -22,7 +22,8 @@ from .._common.retry import log_failure
 from .._common.typed import V, ValueCodec
 from .._common.values import text_of, time_of
 from .calls import QueueCalls, Request
-from .messages import Delivery, Held, Taker
+from .messages import Delivery, Held, Receipt, Taker
+from .stall_guard import StallGuard
 from .state import Queues
 
 #: The range of the deadline for reporting the outcome of a job.
@@ -45,6 +46,7 @@ class Job(Generic[V]):
         delivery: Delivery,
         lease: float,
         sent: float,
+        guard: StallGuard | None = None,
     ) -> None:
         self._calls = calls
         self._limit = limit
@@ -57,12 +59,18 @@ class Job(Generic[V]):
             # With `auto_renew`, a job that the application has dropped would otherwise be held forever.
             if (job := this()) is None:
                 renewal.expire()
+                if guard is not None:
+                    guard.stop()
             else:
                 job._renew_soon()
 
         renewal: Renewal = Renewal(lease, renew)
         self._renewal = renewal
         self._renewal.confirm(sent)
+        self._guard = guard
+        if guard is not None:
+            renewal.confirmed_natively = guard.confirmed
+            guard.reset(renewal.left)
         self._renewing: set[asyncio.Task[None]] = set()
         #: Whether `done`, `fail` or `release` found the lease still held. None before any of them.
         self._settled: bool | None = None
@@ -86,9 +94,18 @@ class Job(Generic[V]):
         """Whether another worker may have the job by now."""
         return self._settled is not None or self._renewal.lost
 
-    async def done(self) -> bool:
-        """Deletes the finished job. Returns False if its lease had expired, so another worker may do it too."""
-        return await self._settle(self._calls.done(self._queue, Held(self.number, self.token), self._report_deadline()))
+    @property
+    def receipt(self) -> Receipt:
+        """Three integers with which any process can finish this job, by calling `Queue.done`."""
+        return Receipt(self.number, self.token, self.attempt)
+
+    async def done(self, *, late: bool = False) -> bool:
+        """Deletes the finished job. Returns False if its lease had expired, so another worker may do it too.
+
+        With `late`, it also succeeds after the lease has expired, unless another worker has taken the job since.
+        """
+        is_late = late and not self._settled
+        return await self._settle(self._calls.done(self._queue, self.receipt, self._report_deadline(), is_late))
 
     async def fail(self, reason: str = "", *, retry_in: Duration | None = None) -> bool:
         """Records a failed attempt. Returns False if the lease had expired.
@@ -101,9 +118,19 @@ class Job(Generic[V]):
         text, place = printable(text_of("fail()", reason)), self._calls.place.within(self._report_deadline())
         return await self._settle(place.call(Queues.fail, self._queue, self.number, self.token, text, delay))
 
+    async def dead_letter(self, reason: str = "") -> bool:
+        """Makes the job a dead letter, even if it has attempts left. Returns False if the lease had expired."""
+        text, place = printable(text_of("dead_letter()", reason)), self._calls.place.within(self._report_deadline())
+        return await self._settle(place.call(Queues.dead_letter_job, self._queue, self.number, self.token, text))
+
     async def renew(self, lease: Duration | None = None) -> bool:
         """Restarts the lease, with a new length if you give one. Returns False if it had expired."""
         if lease is not None and (length := lease_of(lease)) != self._renewal.ttl:
+            if self._guard is not None:  # a native renewal with the old length might be applied later
+                raise InvalidArgument(
+                    f"renew({lease!r}): {self} was taken with max_stall, which fixes the length of its lease; call "
+                    "renew() without a length"
+                )
             self._renewal.change_ttl(length)
             # A renewal with the old length must not be applied after the new one.
             if outdated := [task for task in self._renewing if task.cancel()]:
@@ -116,6 +143,7 @@ class Job(Generic[V]):
         """Returns the job to the queue without counting the attempt. If the cluster takes longer than a second, the
         release continues in the background."""
         self._renewal.stop()
+        self._stop_guard()
         self._settled = self._settled is not False
         request = Request([self._queue], Taker(self._worker, self._renewal.ttl))
         await asyncio.wait([self._calls.leave(request)], timeout=RELEASE_WAIT_S)
@@ -129,8 +157,13 @@ class Job(Generic[V]):
             if was_renewing:
                 self._renewal.start()
             raise
+        self._stop_guard()
         self._settled = self._settled or was_held
         return was_held
+
+    def _stop_guard(self) -> None:
+        if self._guard is not None:
+            self._guard.stop()
 
     def _report_deadline(self) -> float:
         """Returns a deadline that outlasts a leader election as long as the lease does."""
@@ -140,12 +173,15 @@ class Job(Generic[V]):
         sent, ttl = clock(), self._renewal.ttl
         is_held = await self._calls.renew(self._queue, Held(self.number, self.token), ttl, limit)
         if not is_held:
+            self._stop_guard()
             self._renewal.expire()
         elif ttl == self._renewal.ttl:
             self._renewal.confirm(sent)
         return is_held
 
     def _renew_soon(self) -> None:
+        if self._guard is not None:
+            self._guard.reset(self._renewal.left)
         spawn("the renewal of a job", self._renew_in_background(), self._renewing)
 
     async def _renew_in_background(self) -> None:
@@ -185,6 +221,8 @@ class Job(Generic[V]):
             # The report may not have arrived, and it is idempotent.
             self._calls.releases.begin(self._report_quietly(error, is_shutdown))
             raise
+        finally:
+            self._stop_guard()
 
     async def _report_quietly(self, error: BaseException | None, is_shutdown: bool) -> None:
         try:

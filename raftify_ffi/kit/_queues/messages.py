@@ -19,6 +19,8 @@ JobState = Literal["waiting", "delayed", "taken", "dead"]
 STATES: Final[dict[JobState, int]] = {"waiting": WAITING, "delayed": DELAYED, "taken": TAKEN, "dead": DEAD}
 BatchSize = Annotated[int, Meta(ge=1, le=MAX_JOBS_PER_COMMAND)]
 Delay = Annotated[float, Meta(ge=0, le=1e9)]
+#: Seconds since 1970, within the range of `datetime`.
+Date = Annotated[float, Meta(ge=-1e11, le=1e12)]
 Level = Annotated[int, Meta(ge=0, le=62)]
 #: A worker's name. Workers use a new one for each job.
 Worker = Annotated[str, Meta(min_length=1)]
@@ -90,6 +92,14 @@ class Held(NamedTuple):
 
     number: int
     token: int
+
+
+class Receipt(NamedTuple):
+    """Identifies one delivery of a job. With it, another process can finish the job."""
+
+    number: int
+    token: int
+    attempt: int
 
 
 class Dead(NamedTuple):

@@ -40,6 +40,7 @@ from .messages import (
     Batch,
     BatchSize,
     Counts,
+    Date,
     Dead,
     Delay,
     Delivery,
@@ -62,6 +63,9 @@ from .timers import MAX_PAGE_ITEMS, Attempts, PageSize, Timer
 _MAX_REPLY_BYTES: Final = 1 << 20
 #: The prefix of the alarm that ends a wait in `take`.
 _WORKER_ALARM_PREFIX: Final = "worker "
+#: The prefix of the alarm that deletes a queue, and how long that alarm is postponed while a job is running.
+_QUEUE_ALARM_PREFIX: Final = "_expire queue "
+_QUEUE_RECHECK_S: Final = 10.0
 _STATE_NAMES: Final = {state: name for name, state in STATES.items()}
 
 
@@ -96,24 +100,35 @@ class Queues(Dispatcher):
     def put_jobs(self, queue: str, jobs: list[Put]) -> list[int]:
         """Puts several jobs into a queue. For an idempotency key that it has seen, it returns the earlier number."""
         self._check_queue_name(queue, len(jobs))
-        numbers = []
-        for job, ttl, key in jobs:
-            number = self.last + 1 if key is None else self._recent_keys.claim(queue, key, self.last + 1)
-            numbers.append(self._put(queue, job, ttl) if number > self.last else number)
-        return numbers
+        return [self._put_once(queue, put) for put in jobs]
+
+    @added_in(3)
+    @command
+    def put_job_at(self, queue: str, put: Put, date: Date) -> int:
+        """Like `put_jobs`, for one job that is delayed until a date by the leader's clock."""
+        self._check_queue_name(queue)
+        return self._put_once(queue, put, date if date > max(self.raft.now, 0.0) else None)
+
+    def _put_once(self, queue: str, put: Put, date: float | None = None) -> int:
+        job, ttl, key = put
+        number = self.last + 1 if key is None else self._recent_keys.claim(queue, key, self.last + 1)
+        return self._put(queue, job, ttl, date) if number > self.last else number
 
     def _check_queue_name(self, queue: str, copies: int = 1) -> None:
         if len(queue) > MAX_NAME_CHARS:
             check_name(self, "queue name", queue, exists=self._has_queue(queue), copies=copies)
 
-    def _put(self, queue: str, new: New, ttl: float | None = None) -> int:
+    def _put(self, queue: str, new: New, ttl: float | None = None, date: float | None = None) -> int:
         data, priority, delay, attempts = new
         self.last = number = self.last + 1
         self._use_queue(queue)
         job = Record(number, data, attempts, priority=priority)
         if ttl is not None and self.raft._format >= JOB_TTL_FORMAT:
             job.expires = self._add_deadline(EXPIRES, queue, number, ttl)
-        self._wait(queue, job, delay)
+        if date is None:
+            self._wait(queue, job, delay)
+        else:
+            self._insert_dated_job(queue, job, date)
         if (job.due or job.expires) and self._job_deadlines.count > JOBS_PER_ALARM:
             self._start_deadlines(bool(job.due) + bool(job.expires))  # the alarm alone would fall behind producers
         return number
@@ -266,6 +281,25 @@ class Queues(Dispatcher):
         self._delete_job(queue, job)
         return True
 
+    @added_in(3)
+    @command(frees_space=True)
+    def done_late(self, queue: str, number: int, attempt: Attempts) -> bool:
+        """Deletes a job whose lease has expired in this attempt. Returns False if a worker has taken it since."""
+        job = self._find_job(queue, number)
+        if job is None or job.token or job.taken != attempt:
+            return False
+        self._delete_job(queue, job)
+        return True
+
+    @added_in(3)
+    @command(frees_space=True)
+    def dead_letter_job(self, queue: str, number: int, token: int, reason: str) -> bool:
+        """Like `fail`, but the job becomes a dead letter even if it has attempts left."""
+        if (job := self._held_job(queue, number, token)) is None:
+            return False
+        self._bury(queue, job, reason)
+        return True
+
     @command(frees_space=True)
     def fail(self, queue: str, number: int, token: int, reason: str, delay: Delay = 0.0) -> bool:
         """Requeues the job for another attempt. After its last attempt it becomes a dead letter."""
@@ -316,10 +350,29 @@ class Queues(Dispatcher):
             self.remove(queue, number)
         left = sum(self._count_jobs(queue))
         if not left:
+            self.alarms.cancel(_QUEUE_ALARM_PREFIX + queue)
             self.priorities.pop(queue, None)
             if queue not in self._timers_per_queue:
                 self._queue_names.discard(queue)
         return left
+
+    @added_in(3)
+    @command(frees_space=True)
+    def expire_queue(self, queue: str, ttl: Seconds | None) -> None:
+        """Deletes a queue after `ttl` seconds, once none of its jobs is running. None cancels that."""
+        self._check_queue_name(queue)
+        if ttl is None:
+            self.alarms.cancel(_QUEUE_ALARM_PREFIX + queue)
+        else:
+            self.alarms.set(_QUEUE_ALARM_PREFIX + queue, ttl)
+
+    def _on_queue_expired(self, queue: str) -> None:
+        if queue not in self.priorities:
+            return
+        if any(job.token for job in self._scan_jobs(queue, TAKEN, 0)):
+            self.alarms.set(_QUEUE_ALARM_PREFIX + queue, _QUEUE_RECHECK_S)
+        elif self.delete(queue):
+            self.alarms.set(_QUEUE_ALARM_PREFIX + queue, 0.0)
 
     def _numbers_of_jobs(self, queue: str, state: int, limit: int) -> list[int]:
         """Returns some jobs in a state. Those from library format 1 come first, and then the others by number."""
@@ -370,6 +423,11 @@ class Queues(Dispatcher):
         return None if job is None else _listed(job)
 
     @query
+    def last_job_date(self) -> float | None:
+        """Returns the latest date for which a job in any queue is waiting."""
+        return self._job_deadlines.last_date()
+
+    @query
     def names(self) -> list[str]:
         """Returns the names of all queues."""
         return list(self._known_queues())
@@ -408,6 +466,8 @@ class Queues(Dispatcher):
             else:
                 self._extract_job(queue, job)
                 self._wait(queue, job)
+        elif name.startswith(_QUEUE_ALARM_PREFIX):
+            self._on_queue_expired(name.removeprefix(_QUEUE_ALARM_PREFIX))
         elif name.startswith(_WORKER_ALARM_PREFIX):
             self.leave(*unpair(name.removeprefix(_WORKER_ALARM_PREFIX)))
         elif name.startswith(LISTENER_ALARM_PREFIX) and self.raft._format >= QUEUE_GROUP_FORMAT:

@@ -88,7 +88,7 @@ KNOWN_FAULTS = {
     "direct_lease_counts_from_arrival": KnownFault(
         QueueGroups,
         "relies on its lease",
-        [(Consumer._take, "(delivery, length, sent)", "(delivery, length, clock())")],
+        [(Consumer._take, "jobs = [job_of(delivery)]", "sent = clock(); jobs = [job_of(delivery)]")],
     ),
     "delete_wakes_no_prefix_watch": KnownFault(
         Dicts,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from dataclasses import dataclass
 
 from raftify_ffi import (
@@ -174,6 +175,32 @@ class Link:
             self.cluster.watch(request.data, answer, request.reply, lambda: self._answer(request, known))
 
 
+class SimulatedRepeat:
+    """The native client's repeating command. It uses no session, and continues while its process is paused."""
+
+    def __init__(self, link: Link, command: bytes, schedule) -> None:
+        self._latest = None
+        this, started, later = weakref.ref(self), link.loop.now, link.world.outside.call_later
+
+        def send() -> None:
+            if this() is not None and not link.process.is_killed and link.loop.now < started + schedule.duration:
+                later(link._latency(), arrive, link.loop.now - started)
+                later(schedule.interval, send)
+
+        def arrive(sent_after: float) -> None:
+            if link.is_up and not link.cluster.rejects(command):
+                later(link._latency(), receive, sent_after, link.cluster.apply(link, command))
+
+        def receive(sent_after: float, outcome: object) -> None:
+            if (repeat := this()) is not None and isinstance(outcome, bytes):
+                repeat._latest = sent_after, outcome
+
+        later(schedule.delay, send)
+
+    def latest(self):
+        return self._latest
+
+
 class SimulatedCaller(RemoteCaller):
     """The calls of a real client, with a `Link` in place of the native library."""
 
@@ -191,6 +218,9 @@ class SimulatedCaller(RemoteCaller):
 
     def ask(self, query, known, timeout):
         return self.link.ask(query, known, self.limit(timeout))
+
+    def repeat(self, command, schedule):
+        return SimulatedRepeat(self.link, command, schedule)
 
     async def status(self, timeout=DEFAULT):
         cluster = self.link.cluster

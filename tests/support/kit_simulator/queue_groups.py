@@ -1,4 +1,5 @@
-"""A workload for several queues, batches, TTLs, purges, listings and timer options, in async and blocking code."""
+"""A workload for several queues, batches, TTLs, dates, stalls, purges, listings and timer options, in async and
+blocking code."""
 
 from __future__ import annotations
 
@@ -6,7 +7,7 @@ import asyncio
 import itertools
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timezone
 from zoneinfo import ZoneInfo
 
 from msgspec import msgpack
@@ -26,6 +27,7 @@ from .world import Client, World
 QUEUES = ("high", "low", "bulk")
 ZONE = ZoneInfo("Asia/Kathmandu")
 TTL_S = 2.0
+QUEUE_TTL_S = 3.0
 
 
 @dataclass(frozen=True)
@@ -41,6 +43,9 @@ class Job:
     expires_at: float
     token: int = 0
     leased_until: float = 0.0
+    #: The date before which it must not be taken, and how often it has been taken.
+    date: float = 0.0
+    attempt: int = 0
 
 
 class QueueGroups:
@@ -57,6 +62,8 @@ class QueueGroups:
         self.held: list[kit.Job] = []
         #: The queue and state of each job, after every command.
         self.states: list[dict[int, tuple[str, int]]] = [{}]
+        #: The earliest time at which each queue may expire.
+        self.queue_expires_at: dict[str, float] = {}
         self.stop = asyncio.Event()
         self.alarm_at = (EPOCH + world.now) // 60 * 60 + 60
         world.cluster.observers.append(self._observe)
@@ -68,6 +75,8 @@ class QueueGroups:
             return
         if entry.name.startswith("put"):
             self._put_applied(entry)
+        if entry.name == "expire_queue":
+            self.queue_expires_at[entry.arguments["queue"]] = self.world.now + (entry.arguments["ttl"] or 1e9)
         if not entry.name.startswith("renew"):
             self._compare(entry)
         for number, token, lease in self._leases_of(entry):
@@ -104,14 +113,22 @@ class QueueGroups:
                 assert now >= job.leased_until, f"the lease of {job} has expired early"
             if actual is None:
                 is_done = entry.name.startswith("done") and job.token and number in self.finished
+                if entry.name == "done_late":
+                    assert not job.token and job.attempt == arguments["attempt"], f"{job} was taken by another worker"
+                    is_done = number in self.finished
+                is_dropped = entry.name == "pass_time" and now >= self.queue_expires_at.get(job.queue, 1e9)
                 is_purged = entry.name == "purge_jobs" and arguments["queue"] == job.queue and not job.token
-                assert is_done or is_purged or now >= job.expires_at, f"{job} was lost"
+                assert is_done or is_purged or is_dropped or now >= job.expires_at, f"{job} was lost"
                 del self.jobs[number]
             elif actual.token != job.token:
                 if actual.token:
-                    assert now >= job.due_at, f"{job} has come early"
+                    assert now >= job.due_at and queues.raft.now >= job.date, f"{job} has come early"
                     assert not queues._has_expired(actual), f"{job} was taken after it had expired"
                 job.token, job.leased_until = actual.token, now + self.lease
+            if actual is not None:
+                job.attempt = actual.taken
+                if entry.name == "dead_letter_job" and number == arguments["number"] and entry.result:
+                    assert actual.state == DEAD, f"{job} is no dead letter"
         for queue in QUEUES:
             assert not (queues.idle.count(queue) and queues._head_job(queue)), "a worker waits beside a job"
         assert sum(job.state != DEAD for job in stored_jobs(queues, "ticks").values()) <= 1, "a periodic job overlaps"
@@ -122,6 +139,8 @@ class QueueGroups:
         arguments, now = entry.arguments, self.world.now
         if entry.name == "put":
             jobs = [(([arguments["data"], 0, arguments["delay"]], None), entry.result)]
+        elif entry.name == "put_job_at":
+            jobs = [(arguments["put"], entry.result)]
         else:
             jobs = zip(((job, None) if entry.name == "put_all" else job for job in arguments["jobs"]), entry.result)
         for ((data, _, delay, *_), ttl, *key), number in jobs:
@@ -131,7 +150,9 @@ class QueueGroups:
                     assert has_key, "a task was put twice"
                     later = self.keys[::-1].index(task)
                     assert later >= limit("kit._queues.recent_keys.KEYS_PER_GENERATION"), "a key was forgotten early"
-                self.jobs[number] = Job(arguments["queue"], now + delay, now + (ttl or 1e9))
+                self.jobs[number] = Job(
+                    arguments["queue"], now + delay, now + (ttl or 1e9), date=arguments.get("date", 0)
+                )
                 self.keys += [task] * has_key
             assert self.tasks.setdefault(number, task) == task, "a put has returned the job of another task"
 
@@ -159,6 +180,9 @@ class QueueGroups:
     def _put_options(self) -> dict[str, object]:
         choose = self.random.choice
         times = {"delay": choose([0, 0, 1.5]), "ttl": choose([None, None, TTL_S])}
+        # After the leader's clock was set back, a date would not arrive within the run.
+        if self.world.cluster.format >= 3 and not self.world.profile.has("clock") and self.random.random() < 0.25:
+            times.update(delay=0, at=datetime.fromtimestamp(EPOCH + self.world.now + choose([-1, 1, 12]), timezone.utc))
         return {"priority": choose([0, 1]), "attempts": choose([5, 2000]), **times}
 
     async def _produce(self, client: Client) -> None:
@@ -198,6 +222,8 @@ class QueueGroups:
                 lambda shared: shared.timers.cron("alarm", schedule, queue="alarms", tz=ZONE),
             ]
         )
+        if self.world.cluster.format >= 3 and self.random.random() < 0.15:
+            await client.shared.queue(name).expire(self.random.choice([None, QUEUE_TTL_S]))
         results, first = [], len(self.states) - 1
         if self.random.random() < 0.5:
             await in_thread(client, lambda shared, _: results.append(call(shared)))
@@ -223,25 +249,32 @@ class QueueGroups:
 
     def _take_options(self) -> dict[str, object]:
         timeout = self.random.choice([0, 3, 15])
-        return {"count": self.random.choice([1, 4]), "lease": self.lease, "timeout": timeout, "auto_renew": True}
+        renewal = self.random.choice([{"auto_renew": True}, {"max_stall": 2}, {"max_stall": 60}])
+        return {"count": self.random.choice([1, 4]), "lease": self.lease, "timeout": timeout, **renewal}
 
     async def _consume(self, client: Client) -> None:
         group = self._group(client.shared)
-        jobs = await group.take_many(**self._take_options())
+        jobs = await group.take_many(**(options := self._take_options()))
         try:
             await self._run(client, jobs)
-            await group.renew_many(jobs, self.lease * 2)
-            await group.done_many(jobs)
+            await group.renew_many(jobs, None if "max_stall" in options else self.lease * 2)
+            if self.world.cluster.format >= 3 and self.random.random() < 0.1:
+                await jobs[0].dead_letter("poison")
+            if self.random.random() < 0.5:
+                await group.done_many(jobs)
+            for job in jobs:
+                if job._settled is None:
+                    await job.done(late=True)
         finally:
             self._release(client, jobs)
 
     async def _consume_blocking(self, client: Client) -> None:
         def program(shared: kit.BlockingShared, wait) -> None:
             group = self._group(shared)
-            jobs = group.take_many(**self._take_options())
+            jobs = group.take_many(**(options := self._take_options()))
             try:
                 wait(lambda: self._run(client, jobs))
-                group.renew_many(jobs, self.lease * 2)
+                group.renew_many(jobs, None if "max_stall" in options else self.lease * 2)
                 group.done_many(jobs)
             finally:
                 wait(lambda: self._release(client, [job._job for job in jobs]) or asyncio.sleep(0))

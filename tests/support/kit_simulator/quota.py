@@ -15,14 +15,14 @@ ACCEPTED = {
     "sets": "discard",
     "leases": "renew release break_lease",
     "queues": "take take_all take_from_queues leave leave_queues renew renew_jobs done done_all fail revive remove "
-    "purge_jobs delete cancel_timer",
+    "purge_jobs delete cancel_timer done_late dead_letter_job expire_queue",
     "limits": "cancel_permits reset_limit",
     "_channels": "delete_messages",
 }
 REJECTED = {
     "dicts": "increment_key replace_key",
     "sets": "add",
-    "queues": "put put_all put_jobs every at cron schedule_timer",
+    "queues": "put put_all put_jobs put_job_at every at cron schedule_timer",
 }
 
 
