@@ -34,6 +34,8 @@ class Caller(ABC):
 
     #: The namespace of the kit's names, or "" for none.
     prefix = ""
+    #: Whether plain proposals use the session too.
+    session = False
 
     def __init__(self, routes: Routes, tls: TlsConfig | None) -> None:
         self._routes = routes
