@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from raftify_ffi import RaftServiceClient
 
     from ..kit import Rows
-    from ..kit._sqlite.sessions import BlockingSession
+    from ..kit._sqlite.blocking_sessions import BlockingSession
 
 #: The least characters for a column of a table that has to be folded. With less, each row gets a table of its own.
 _MIN_COLUMN_CHARS: Final = 12
@@ -78,10 +78,11 @@ def _on_database() -> Iterator[None]:
 @contextlib.contextmanager
 def _session(addrs: Sequence[str], timeout: float) -> Iterator[BlockingSession]:
     """Connects for the shell or an import. Their statements get more time, unless --timeout is given."""
-    from ..kit._sqlite.sessions import BlockingSession, Settings
+    from ..kit._sqlite.blocking_sessions import BlockingSession
+    from ..kit._sqlite.sessions import Settings
 
     _cluster.run(_cluster.first_alive(addrs, timeout))
-    settings = Settings(addrs, _cluster.chosen_tls(), timeout, flags={"foreign_keys"})
+    settings = Settings(addrs, _cluster.chosen_tls(), timeout, pragmas={"foreign_keys": 1})
     if (url := _endpoints.chosen_url()) is not None and "statement_timeout" in url.options:
         settings.statement_timeout = duration_option("statement_timeout", url.options["statement_timeout"])
     if click.get_current_context().get_parameter_source("timeout") is not ParameterSource.DEFAULT:

@@ -21,9 +21,9 @@ from rich.progress import Progress
 
 from .._errors import InvalidArgument, RaftError, Refused
 from ..kit import Rows
+from ..kit._sqlite.blocking_sessions import BlockingSession
 from ..kit._sqlite.dumps import Query, TableRows, dump_steps, literal, quoted, schema_of
 from ..kit._sqlite.scripts import check_comments, line_ending, located_statements, naming_lines
-from ..kit._sqlite.sessions import BlockingSession
 from ..kit._sqlite.syntax import Kind, classify, words_of
 from . import _render
 from ._exit import CliError, ExitCode, code_of, one_line

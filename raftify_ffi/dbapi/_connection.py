@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import sqlite3
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
 from functools import lru_cache
 from itertools import islice
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, TypeVar
 
-from .._errors import InvalidArgument, InvalidConfig, RaftError, Refused
+from .._errors import ClusterMismatch, InvalidArgument, InvalidConfig, RaftError, Refused
 from .._ffi.durations import Duration
+from ..kit._sqlite.blocking_sessions import BlockingSession
 from ..kit._sqlite.format import Parameters, Rows
 from ..kit._sqlite.scripts import statements_of
-from ..kit._sqlite.sessions import BlockingSession, Session
+from ..kit._sqlite.sessions import Session
 from ..kit._sqlite.syntax import Kind, classify
 from ._unsupported import rejecting_unsupported
 from ._url import parse_url
@@ -27,11 +29,13 @@ LEGACY_TRANSACTION_CONTROL: Final = -1
 CLOSED: Final = "Cannot operate on a closed database."
 _ISOLATION_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 _NATIVE_TYPES: Final = frozenset((type(None), int, float, str, bytes))
+_MISSING_FUNCTION: Final = re.compile(r"(?:no such|unknown) (?:function|collation sequence): (.*?)(?:\(\))?$")
 
 
 @contextlib.contextmanager
-def sqlite_errors() -> Iterator[None]:
-    """Converts the library's errors to `sqlite3`'s, and keeps their `committed` attribute."""
+def sqlite_errors(registered: Container[str] = ()) -> Iterator[None]:
+    """Converts the library's errors to `sqlite3`'s, and keeps their `committed` and `retryable` attributes.
+    `registered` has the names of the connection's own functions and collations, in lower case."""
     try:
         yield
     except RaftError as error:
@@ -44,9 +48,14 @@ def sqlite_errors() -> Iterator[None]:
             details = error.data if isinstance(error.data, dict) else {}
             if error.code == "raftify.wrong_call":
                 message = "this cluster has no SQL database; start its nodes with `raftify_cli serve --sql`"
+            if (missing := _MISSING_FUNCTION.search(message)) and missing[1].lower() in registered:
+                message += (
+                    "; you have registered it on this connection, but SQL runs on the nodes, which do not have it. "
+                    "Use SQLite's built-in ones, or process the rows in your application"
+                )
         converted = kind(message)
         vars(converted).update({name: details.get(name) for name in ("sqlite_errorcode", "sqlite_errorname")})
-        vars(converted)["committed"] = error.committed
+        vars(converted).update(committed=error.committed, retryable=error.retryable)
         raise converted from error
 
 
@@ -76,6 +85,20 @@ def connect(
         return Connection(BlockingSession(parse_url(url, timeout)), isolation_level, autocommit)
 
 
+def _connect(runner: BlockingSession) -> tuple[int, ...]:
+    """Waits for the cluster, and returns its version of SQLite."""
+
+    async def version(session: Session) -> tuple[int, ...]:
+        found = await session.db.query("SELECT sqlite_version()", timeout=max(session.settings.lock_timeout, 5.0))
+        return tuple(map(int, found[0][0].split(".")))
+
+    try:
+        return runner.call(version)
+    except ClusterMismatch:
+        runner.replace_client()
+        return runner.call(version)
+
+
 @rejecting_unsupported
 class Connection:
     """A connection, like `sqlite3.Connection`. Create one with `connect`.
@@ -99,19 +122,19 @@ class Connection:
     ) -> None:
         self._runner = runner
         self._closed = False
+        self._registered: set[str] = set()
         self._autocommit: bool | int = LEGACY_TRANSACTION_CONTROL
         #: The default `row_factory` of new cursors, such as `sqlite3.Row`.
         self.row_factory: RowFactory | None = None
         try:
+            with sqlite_errors():
+                #: The version of SQLite on the nodes.
+                self.sqlite_version_info = _connect(runner)
             self.isolation_level = isolation_level
             self.autocommit = autocommit
-            timeout = max(runner.session.settings.lock_timeout, 5.0)
-            found = self._call(lambda session: session.db.query("SELECT sqlite_version()", timeout=timeout))
         except BaseException:
             self.close()
             raise
-        #: The version of SQLite on the nodes.
-        self.sqlite_version_info = tuple(map(int, found[0][0].split(".")))
 
     def _check_open(self) -> None:
         if self._closed:
@@ -119,7 +142,7 @@ class Connection:
 
     def _call(self, work: Callable[[Session], Awaitable[T]]) -> T:
         self._check_open()
-        with sqlite_errors():
+        with sqlite_errors(self._registered):
             return self._runner.call(work)
 
     @property
@@ -209,14 +232,28 @@ class Connection:
             self._closed = True
             self._runner.close()
 
-    def create_function(self, *_: object, **__: object) -> NoReturn:
-        """Raises `NotSupportedError`, as do `create_aggregate` and `create_collation`."""
-        raise sqlite3.NotSupportedError(
-            "custom functions and collations are not supported, because SQL runs on the nodes; process the rows in "
-            "your application"
-        )
+    def create_function(self, name: str, narg: int, func: object, *, deterministic: bool = False) -> None:
+        """Accepts a function, but never calls it, because SQL runs on the nodes.
 
-    create_aggregate = create_collation = create_function
+        If they have a function of that name, such as `regexp`, theirs runs. Otherwise a statement that needs it fails.
+        """
+        self._register(name)
+
+    def create_aggregate(self, name: str, n_arg: int, aggregate_class: object) -> None:
+        """Accepts an aggregate function, like `create_function`."""
+        self._register(name)
+
+    def create_window_function(self, name: str, num_params: int, aggregate_class: object, /) -> None:
+        """Accepts a window function, like `create_function`."""
+        self._register(name)
+
+    def create_collation(self, name: str, callback: object, /) -> None:
+        """Accepts a collation, like `create_function`."""
+        self._register(name)
+
+    def _register(self, name: str) -> None:
+        self._check_open()
+        self._registered.add(str.lower(name))
 
     def __enter__(self) -> Connection:
         self._check_open()

@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
+import importlib
 import sqlite3
+import sys
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
-from sqlalchemy import URL, exc, pool
+from sqlalchemy import URL, Engine, event, exc, pool
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.util import await_only
 
 from .. import dbapi
 from .._ffi.durations import Duration
+from ..kit._sqlite.blocking_sessions import BlockingSession
 from ..kit._sqlite.format import PLACE
-from ..kit._sqlite.sessions import BlockingSession, Session
+from ..kit._sqlite.sessions import Session
 from ._connection import Connection, Cursor, sqlite_errors
 from ._url import parse_url
 
 T = TypeVar("T")
+
+#: The attributes that SQLAlchemy lowers for an old SQLite, with the version that lifts the limit and their value before.
+_VERSION_LIMITS: Final = {
+    **{f"{verb}_returning": ((3, 35), False) for verb in ("insert", "update", "delete")},
+    "insertmanyvalues_max_parameters": ((3, 32), 999),
+}
 
 
 class RaftifyDialect(SQLiteDialect_pysqlite):
@@ -26,6 +35,21 @@ class RaftifyDialect(SQLiteDialect_pysqlite):
 
     driver = "raftify"
     supports_statement_cache = True
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        for name in _VERSION_LIMITS:  # the base class has applied the limits of this process's SQLite
+            vars(self).pop(name, None)
+
+    def initialize(self, connection: Any) -> None:
+        super().initialize(connection)
+        for name, (version, value) in _VERSION_LIMITS.items():
+            if self._get_server_version_info(connection) < version:
+                setattr(self, name, value)
+
+    @classmethod
+    def engine_created(cls, engine: Engine) -> None:
+        event.listen(engine, "checkout", _support_alembic)
 
     @classmethod
     def import_dbapi(cls) -> Any:
@@ -57,6 +81,12 @@ class RaftifyDialect(SQLiteDialect_pysqlite):
         """Hides the library's own table, which Alembic and `drop_all` would try to drop."""
         names = super().get_table_names(connection, *args, **kwargs)  # type: ignore[no-untyped-call, unused-ignore]
         return [name for name in names if name != PLACE]
+
+
+def _support_alembic(*_: object) -> None:
+    """Registers our migrations with Alembic once the application uses it. Importing it here would slow every start."""
+    if "alembic" in sys.modules:
+        importlib.import_module("._alembic", __package__)
 
 
 class _GreenletSession(BlockingSession):

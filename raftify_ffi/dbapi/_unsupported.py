@@ -8,7 +8,7 @@ from typing import Final, NoReturn, TypeVar
 C = TypeVar("C", bound=type)
 
 _NEEDS_LOCAL_CONNECTION: Final = (
-    *("backup", "blobopen", "create_window_function", "deserialize", "enable_load_extension", "getconfig", "getlimit"),
+    *("backup", "blobopen", "deserialize", "enable_load_extension", "getconfig", "getlimit"),
     *("interrupt", "iterdump", "load_extension", "serialize", "set_authorizer", "set_progress_handler"),
     *("set_trace_callback", "setconfig", "setlimit", "total_changes"),
 )

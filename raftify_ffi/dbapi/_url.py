@@ -32,6 +32,5 @@ def parse_url(url: str, timeout: Duration | None = None) -> Settings:
     enforced = _BOOLEANS.get(options.get("foreign_keys", "off").lower())
     if enforced is None:
         raise ProgrammingError(f"foreign_keys={options['foreign_keys']!r}: it must be on or off")
-    if enforced:
-        settings.flags.add("foreign_keys")
+    settings.pragmas["foreign_keys"] = int(enforced)
     return settings

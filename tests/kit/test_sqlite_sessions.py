@@ -15,9 +15,10 @@ from polling import until
 from sqlite_clusters import stores
 from sqlite_store import Alone, opened
 
-from raftify_ffi import Refused
+from raftify_ffi import RaftServiceClient, Refused
+from raftify_ffi._client.caller import caller_of
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import queries, transactions
+from raftify_ffi.kit._sqlite import attempts, queries
 from raftify_ffi.kit._sqlite.format import (
     CANCEL_PREFIX,
     ID_BYTES,
@@ -37,11 +38,12 @@ ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n)"
 
 @asynccontextmanager
 async def connected(addr: str) -> AsyncIterator[Session]:
-    session = Session(Settings([addr], lock_timeout=TIMEOUT_S, statement_timeout=3600))
-    try:
-        yield session
-    finally:
-        await session.close()
+    async with RaftServiceClient.connect(addr) as client:
+        session = Session(Settings([addr], lock_timeout=TIMEOUT_S, statement_timeout=3600), caller_of(client))
+        try:
+            yield session
+        finally:
+            await session.close()
 
 
 async def test_a_lost_snapshot_is_replaced_only_while_the_data_is_unchanged(
@@ -79,7 +81,7 @@ async def test_a_lost_snapshot_is_replaced_only_while_the_data_is_unchanged(
 async def test_cancelling_a_query_stops_it_on_the_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statements: list[str]
 ) -> None:
-    monkeypatch.setattr(transactions, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
     store = SqliteStore(tmp_path / "data.db")
     async with one_node(tmp_path, store) as raft, connected(raft.addr) as session:
         for sql in statements:

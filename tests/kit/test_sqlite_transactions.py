@@ -7,11 +7,9 @@ from pathlib import Path
 
 import pytest
 from cluster import one_node
-from sqlite_clusters import stores
 
-from raftify_ffi import RaftServiceClient, Refused, connect_blocking
+from raftify_ffi import Refused, connect_blocking
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0
 
@@ -59,20 +57,6 @@ async def test_an_idle_or_oversized_transaction_is_rolled_back(tmp_path: Path) -
                 with pytest.raises(Refused, match="max_transaction_size"):
                     await tx.execute("INSERT INTO t VALUES (?)", ["x" * 1000])
         assert await db.query("SELECT v FROM t") == [("waited",)]
-
-
-async def test_a_transaction_ends_with_its_leader(raft_cluster: RaftClusters, tmp_path: Path) -> None:
-    cluster = await raft_cluster(stores(tmp_path))
-    async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
-        db = SqliteStore.on(client)
-        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-        tx = await db.begin(timeout=TIMEOUT_S)
-        await tx.execute("INSERT INTO t VALUES (1)")
-        await cluster.leader.kill()
-        with pytest.raises(Refused, match="leader changed") as lost:
-            await tx.commit()
-        assert lost.value.committed is False
-        assert await db.query("SELECT * FROM t", timeout=TIMEOUT_S) == []
 
 
 async def test_the_blocking_form_commits_or_rolls_back(tmp_path: Path) -> None:

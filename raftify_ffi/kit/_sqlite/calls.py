@@ -24,6 +24,7 @@ from ..._client.caller import Caller
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout, milliseconds
 from .._common.batcher import ByName
+from .attempts import Attempt, mark_retryable
 from .format import NOT_PREPARED, Begin, Rows, joined, read_answers, read_command, with_header
 from .syntax import is_leader_only
 from .transactions import SqlTransaction
@@ -52,14 +53,14 @@ class _Sent(msgspec.Struct):
 class SqlCalls:
     """Sends the commands of one client or node to its cluster."""
 
-    def __init__(self, abandoned: AbandonedBatches) -> None:
+    def __init__(self, abandoned: AbandonedBatches, gate: WriteGate) -> None:
         #: Keyed by deadline in milliseconds, because a batch has a single deadline.
         self._shared: ByName[int, _Sent, Sequence[Rows]] = ByName(self._send, abandoned)
         #: How many more commands are sent unbatched, and how many will be after the next failure. When many commands
         #: fail, batching them first is wasted work.
         self._unbatched = 0
         self._after_failure = _MIN_UNBATCHED
-        self.gate = WriteGate()
+        self.gate = gate
 
     def run(
         self, caller: Caller, texts: Sequence[str], command: bytes, timeout: Timeout
@@ -79,8 +80,7 @@ class SqlCalls:
         try:
             answer = await self._propose(caller, joined([(one.data, one.count) for one in commands]), timeout)
         except Refused as error:
-            if str(error).startswith("database is locked"):
-                error.retryable = True  # so that every caller gets it
+            if error.retryable:  # every caller gets it
                 raise
             self._unbatched = self._after_failure
             self._after_failure = min(2 * self._after_failure, _MAX_UNBATCHED)
@@ -132,11 +132,14 @@ class SqlCalls:
         if caller.abandoned:  # not inside the gate, where the abandoned batch could be waiting for this one
             timeout = await caller.abandoned.wait(caller.limit(timeout))
         if gate.wants_locking_writes:
-            return await SqlTransaction(caller, gate, Begin(), timeout)._write(command)
+            return await Attempt(caller, gate).write(command, caller.limit(timeout))
         if not gate.try_enter(False):
             timeout = await gate.enter(False, caller.limit(timeout))
         try:
             return await caller.propose(command, timeout, after_abandoned=False)
+        except Refused as error:
+            mark_retryable(error)
+            raise
         finally:
             gate.leave()
 
@@ -147,8 +150,7 @@ _CALLS: Final[WeakKeyDictionary[Any, SqlCalls]] = WeakKeyDictionary()
 
 def calls_of(caller: Caller) -> SqlCalls:
     """Returns the `SqlCalls` that all `Database` objects of a node or client share."""
-    found = _CALLS.get(caller)
-    return _CALLS.setdefault(caller, SqlCalls(caller.abandoned)) if found is None else found
+    return _CALLS.get(caller) or _CALLS.setdefault(caller, SqlCalls(caller.abandoned, WriteGate(caller.session)))
 
 
 @lru_cache(maxsize=1024)

@@ -13,20 +13,18 @@ The DB-API module and the SQL shell pass every statement through a `Session`, in
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
-from functools import partial
-from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
-from ..._client.caller import caller_of
-from ..._client.client import RaftServiceClient
-from ..._client.loop_thread import ProcessThreads
-from ..._errors import Refused
-from ..._model.reentrancy import refuse_inside_store
+from ..._client.caller import Caller
+from ..._errors import Closed, Refused
 from ..._model.tls import TlsConfig
+from ..._util.cancel_scope import CancelScope
+from .attempts import cancel_sql, mark_retryable
 from .calls import calls_of
 from .database import Database
 from .dumps import quoted
@@ -41,22 +39,14 @@ from .format import (
     write_query,
     write_session_query,
 )
+from .like import CaseSensitiveLike
+from .pragmas import connection_pragma, run_pragma
 from .syntax import SETTING_PRAGMAS, Kind, classify, pin_changes, unpin_changes, words_of
-from .transactions import SqlTransaction, cancel_sql
-
-T = TypeVar("T")
+from .transactions import SqlTransaction
 
 #: Taking even a free lock needs a round trip to the leader.
 _MIN_LOCK_TIMEOUT_S: Final = 1.0
-#: Boolean pragmas that belong to a connection.
-_FLAGS: Final = ("foreign_keys", "read_uncommitted", *SETTING_PRAGMAS)
-#: Pragmas that tune access to a local file. Applications set them on connecting, and the nodes have their own values.
-_TUNING: Final = frozenset(
-    (
-        *("busy_timeout", "cache_size", "journal_mode", "journal_size_limit", "mmap_size", "synchronous"),
-        *("temp_store", "wal_autocheckpoint"),
-    )
-)
+_MAX_BUSY_TIMEOUT_MS: Final = (1 << 31) - 1
 _QUOTES: Final = "'\"`[]"
 #: Matches the words of a valid savepoint statement whose name is simple.
 _SAVEPOINT: Final = re.compile(
@@ -72,8 +62,8 @@ class Settings:
     tls: TlsConfig | None = None
     lock_timeout: float = 5.0
     statement_timeout: float = 60.0
-    #: The boolean pragmas that are on.
-    flags: set[str] = field(default_factory=set)
+    #: The values of the connection's pragmas (`pragmas.py`). Any other has its default.
+    pragmas: dict[str, int] = field(default_factory=dict)
     #: Whether a new session has an open transaction.
     starts_in_transaction: bool = False
 
@@ -82,13 +72,18 @@ def _error(message: str, kind: str = "OperationalError") -> Refused:
     return Refused(message, code=f"sqlite3.{kind}", committed=False)
 
 
-class Session:
-    """One connection to the database. It owns its client."""
+def _read_only() -> Refused:
+    error = _error("attempt to write a readonly database")
+    error.data = {"sqlite_errorcode": 8, "sqlite_errorname": "SQLITE_READONLY"}
+    return error
 
-    def __init__(self, settings: Settings) -> None:
+
+class Session:
+    """One connection to the database. Several can share a client."""
+
+    def __init__(self, settings: Settings, caller: Caller) -> None:
         self.settings = settings
-        self._client = RaftServiceClient(*settings.addrs, tls=settings.tls)
-        self._caller = caller_of(self._client)
+        self._caller = caller
         self.db = Database(self._caller)
         self.in_transaction = settings.starts_in_transaction
         self.last_row_id = 0
@@ -103,15 +98,37 @@ class Session:
         self._savepoints: list[str] = []
         self._began_with_savepoint = False
         self._one_at_a_time = asyncio.Lock()
+        #: The running call, which `close` interrupts.
+        self._scope: CancelScope | None = None
+        self._is_closed = False
+
+    @contextlib.asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Runs one call at a time."""
+        async with self._one_at_a_time:
+            if self._is_closed:
+                raise Closed("the connection is closed")
+            scope = self._scope = CancelScope()
+            try:
+                yield
+            except BaseException as error:
+                if scope.ends(type(error)):
+                    raise Closed("the connection was closed during the call", committed=None) from None
+                raise
+            finally:
+                self._scope = None
 
     async def execute(self, sql: str, rows: Sequence[Parameters] = ((),), *, begins: bool = False) -> Rows:
         """Runs a statement once for each row of parameters. If `begins` is set, DML begins a transaction."""
         kind, verb, _ = classify(sql)
-        async with self._one_at_a_time:
+        async with self._turn():
+            is_read_only = self.settings.pragmas.get("query_only")
             if kind is Kind.BEGIN:
                 if self.in_transaction:
                     raise _error("cannot start a transaction within a transaction")
                 if {"IMMEDIATE", "EXCLUSIVE"}.intersection(words_of(sql)):
+                    if is_read_only:
+                        raise _read_only()
                     await self._locked()
                 self.in_transaction = True
                 return Rows()
@@ -120,16 +137,29 @@ class Session:
                     raise _error(f"cannot {kind.name.lower()} - no transaction is active")
                 await (self._commit() if kind is Kind.COMMIT else self._rollback())
                 return Rows()
-            if verb == "PRAGMA" and (answer := await self._pragma(sql)) is not None:
-                return answer
+            if verb == "PRAGMA" and (name := connection_pragma(sql)):
+                return await self._pragma(name, sql, rows[0])
             if kind is Kind.SAVEPOINT:
                 return await self._savepoint(sql, verb)
-            is_pinned = kind in (Kind.READ, Kind.WRITE) and len(rows) == 1 and not self._has_written
-            sent = pin_changes(sql, self._changes) if is_pinned else sql
-            result = await self._statement(sent, rows, kind, begins)
-            if sent != sql:
-                result.columns = tuple(map(unpin_changes, result.columns))
-            return result
+            if is_read_only and kind is not Kind.READ:
+                self.in_transaction |= begins and kind is Kind.WRITE
+                raise _read_only()
+            if kind in (Kind.READ, Kind.WRITE):
+                return await self._rewritten(sql, rows, kind, begins)
+            return await self._statement(sql, rows, kind, begins)
+
+    async def _rewritten(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Rows:
+        """Runs a query or DML, after writing the session's own state into it."""
+        pinned = pin_changes(sql, self._changes) if len(rows) == 1 and not self._has_written else sql
+        like = None
+        if self.settings.pragmas.get("case_sensitive_like") and "like" in sql.lower():
+            like = CaseSensitiveLike(pinned)
+        result = await self._statement(pinned if like is None else like.sql, rows, kind, begins)
+        if like is not None:
+            result.columns = tuple(map(like.original_name, result.columns))
+        if pinned != sql:
+            result.columns = tuple(map(unpin_changes, result.columns))
+        return result
 
     async def _statement(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Rows:
         # Only the write connection can have this session's last row id.
@@ -163,19 +193,21 @@ class Session:
 
     async def commit(self) -> None:
         """Commits the open transaction, if there is one."""
-        async with self._one_at_a_time:
+        async with self._turn():
             await self._commit()
 
     async def rollback(self) -> None:
         """Rolls back the open transaction, if there is one."""
-        async with self._one_at_a_time:
+        async with self._turn():
             await self._rollback()
 
     async def close(self) -> None:
-        try:
+        """Interrupts the running call, and rolls back."""
+        self._is_closed = True
+        if self._scope is not None:
+            self._scope.cancel("the connection was closed")
+        async with self._one_at_a_time:
             await self._rollback()
-        finally:
-            await self._client.close()
 
     async def _query(self, sql: str, parameters: Parameters) -> Rows:
         timeout = self.settings.statement_timeout
@@ -193,6 +225,8 @@ class Session:
             raise
         except Refused as error:
             if not str(error).startswith(NO_QUERY):
+                error.committed = False
+                mark_retryable(error)
                 raise
             # The node runs an older release.
             if self.in_transaction:
@@ -211,16 +245,14 @@ class Session:
 
     async def _locked(self) -> SqlTransaction:
         if self._tx is None:
-            flags, timeout = self.settings.flags, max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
-            options = Begin("foreign_keys" in flags, self.last_row_id, self._snapshot and self._snapshot[1])
+            pragmas, timeout = self.settings.pragmas, max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
+            options = Begin(bool(pragmas.get("foreign_keys")), self.last_row_id, self._snapshot and self._snapshot[1])
             tx = await SqlTransaction(self._caller, calls_of(self._caller).gate, options, timeout)
-            pending = [f"PRAGMA {name} = ON" for name in sorted(flags.intersection(SETTING_PRAGMAS))]
+            pending = [f"PRAGMA {name} = ON" for name in SETTING_PRAGMAS if pragmas.get(name)]
             pending += [f"SAVEPOINT {quoted(name)}" for name in self._savepoints]
             self._tx, self.in_transaction = tx, True
             if pending:
                 await tx.executescript(";".join(pending), timeout=self.settings.statement_timeout)
-        elif not self._tx.active:
-            raise _error("the transaction was rolled back after an earlier error; end it with a rollback, and retry it")
         return self._tx
 
     async def _run(self, sql: str, rows: Sequence[Parameters]) -> Rows:
@@ -252,7 +284,7 @@ class Session:
         self._began_with_savepoint = self._has_written = False
         try:
             if tx is not None:
-                self.settings.flags.discard("defer_foreign_keys")
+                self.settings.pragmas.pop("defer_foreign_keys", None)
                 await tx.rollback()
         finally:
             await self._end_snapshot()
@@ -283,54 +315,17 @@ class Session:
             del names[latest + (verb == "ROLLBACK") :]
         return Rows()
 
-    async def _pragma(self, sql: str) -> Rows | None:
-        """Answers a pragma that belongs to the connection. Returns None for any other."""
-        words = [word.strip(_QUOTES).lower() for word in islice(words_of(sql), 1, 8)]
-        name, *rest = (words[2:] if words[1:2] == ["."] else words) or [""]
-        if name in _TUNING and rest:
-            return Rows([("wal",)], [name]) if name == "journal_mode" else Rows()
-        if name not in _FLAGS or len(rest) == 1 or rest[2:] not in ([], [")"]):
-            return None
-        flags = self.settings.flags
-        if not rest:
-            return Rows([(int(name in flags),)], [name])
-        if name == "foreign_keys" and self.in_transaction:  # SQLite ignores this too
-            return Rows()
-        if name in SETTING_PRAGMAS and self._tx is not None:
-            await self._run(sql, [()])
-        is_on = rest[1] in ("on", "yes", "true") or (rest[1].isdecimal() and bool(rest[1].strip("0")))
-        (flags.add if is_on else flags.discard)(name)
-        return Rows()
-
-
-class BlockingSession:
-    """Runs a `Session` on a thread. A forked child gets a new one, without the parent's transaction.
-
-    Unlike `BlockingClient`, it may block a running event loop, because applications do that with `sqlite3`.
-    """
-
-    def __init__(self, settings: Settings) -> None:
-        self._threads = ProcessThreads(partial(Session, settings))
-
-    @property
-    def session(self) -> Session:
-        return self._threads.here().subject
-
-    def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
-        refuse_inside_store("an SQL connection")
-        return self._threads.here().call(work)
-
-    async def call_async(self, work: Callable[[Session], Awaitable[T]]) -> T:
-        """Like `call`, for any event loop. A pooled connection may outlive the loop that opened it."""
-        thread = self._threads.here()
-
-        async def run() -> T:
-            return await work(thread.subject)
-
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(run(), thread.started_loop()))
-
-    def close(self, *, wait: bool = True) -> None:
-        thread = self._threads.here()
-        thread.end()
-        if wait:
-            thread.join()
+    async def _pragma(self, name: str, sql: str, parameters: Parameters) -> Rows:
+        settings = self.settings
+        old = settings.pragmas.get(name)
+        if name == "busy_timeout":
+            old = round(min(settings.lock_timeout * 1000, _MAX_BUSY_TIMEOUT_MS))
+        result, new = run_pragma(name, old, sql, parameters)
+        if new is None or new == old or (name == "foreign_keys" and self.in_transaction):  # SQLite ignores that too
+            return result
+        if name in SETTING_PRAGMAS and self._tx is not None and new != (old or 0):
+            await self._run(f"PRAGMA {name} = {new}", [()])
+        if name == "busy_timeout":
+            settings.lock_timeout = new / 1000
+        settings.pragmas[name] = new
+        return result

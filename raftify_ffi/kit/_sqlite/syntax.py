@@ -69,9 +69,14 @@ class Syntax(NamedTuple):
     enabled: bool = True
 
 
+def tokens_of(sql: str) -> Iterator[re.Match[str]]:
+    """Yields the tokens of a statement, without comments and semicolons."""
+    return (token for token in _TOKENS.finditer(sql) if not token[0].startswith(_BLANK))
+
+
 def words_of(sql: str) -> Iterator[str]:
-    """Yields the tokens of a statement in upper case, without comments and semicolons."""
-    return (token[0].upper() for token in _TOKENS.finditer(sql) if not token[0].startswith(_BLANK))
+    """Yields the text of those tokens in upper case."""
+    return (token[0].upper() for token in tokens_of(sql))
 
 
 def _classify(sql: str) -> Syntax:
@@ -139,8 +144,7 @@ def is_write(sql: str) -> bool:
 
 def as_query_plan(sql: str) -> str:
     """Returns the `EXPLAIN QUERY PLAN` form of an `EXPLAIN` that may reset `changes()`, or an empty string."""
-    tokens = (token for token in _TOKENS.finditer(sql) if not token[0].startswith(_BLANK))
-    for token in islice(tokens, 4) if classify(sql).verb == "EXPLAIN" else ():
+    for token in islice(tokens_of(sql), 4) if classify(sql).verb == "EXPLAIN" else ():
         if token[0].upper() not in ("EXPLAIN", "QUERY", "PLAN"):
             explained = sql[token.start() :]
             return f"EXPLAIN QUERY PLAN {explained}" if classify(explained).verb in (*_DML, "DROP") else ""

@@ -7,6 +7,8 @@ client holds. The client therefore alternates between two kinds of writers, in a
 - Plain writes wait for the lock in the session.
 - Locking writers wait for it outside the session, with `BEGIN`, and use the session only once they hold it. These are
   transactions, and the first few writes behind one, which thereby keep their place ahead of other clients' writers.
+
+A client with `session=True` sends `BEGIN` through its session too, so it admits one locking writer at a time.
 """
 
 from __future__ import annotations
@@ -26,9 +28,10 @@ _MAX_LOCKING_WRITERS: Final = 16
 class WriteGate:
     """Admits writers of one kind at a time. It is thread-safe, because a client can be used on several event loops."""
 
-    def __init__(self) -> None:
-        #: The ids of the interactive transactions that are open, or waiting to begin.
-        self.transactions: set[bytes] = set()
+    def __init__(self, begins_in_session: bool) -> None:
+        self._begins_in_session = begins_in_session
+        #: The interactive transactions that are open, or waiting to begin.
+        self.transactions: set[object] = set()
         self._lock = threading.RLock()
         self._admitted = 0
         self._is_locking = False
@@ -45,7 +48,7 @@ class WriteGate:
     def try_enter(self, is_locking: bool) -> bool:
         """Admits a writer unless it has to wait. An admitted writer must call `leave`."""
         with self._lock:
-            if self._queue or (self._admitted and is_locking != self._is_locking):
+            if self._queue or not self._has_room(is_locking):
                 return False
             self._admitted, self._is_locking = self._admitted + 1, is_locking
             return True
@@ -66,7 +69,9 @@ class WriteGate:
                     self._admitted -= 1
                 self._admit()
             if isinstance(error, asyncio.TimeoutError):
-                raise database_locked() from None
+                locked = database_locked()
+                locked.retryable = True
+                raise locked from None
             raise
         return remaining(limit, started)
 
@@ -75,10 +80,13 @@ class WriteGate:
             self._admitted -= 1
             self._admit()
 
+    def _has_room(self, is_locking: bool) -> bool:
+        return not self._admitted or (is_locking == self._is_locking and not (is_locking and self._begins_in_session))
+
     def _admit(self) -> None:
         while self._queue:
             turn, is_locking = next(iter(self._queue.items()))
-            if self._admitted and is_locking != self._is_locking:
+            if not self._has_room(is_locking):
                 return
             del self._queue[turn]
             self._admitted, self._is_locking = self._admitted + 1, is_locking

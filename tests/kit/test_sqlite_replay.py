@@ -1,0 +1,407 @@
+"""A transaction is replayed after a change of leader, if and only if its caller cannot notice."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+import os
+import random
+import sqlite3
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster import one_node
+from polling import until
+from sqlite_clusters import rows_of
+
+from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused
+from raftify_ffi._client.caller import caller_of
+from raftify_ffi.kit import SqliteStore
+from raftify_ffi.kit._sqlite import attempts, replay
+from raftify_ffi.kit._sqlite.format import Action, Request, read_request, write_request
+from raftify_ffi.kit._sqlite.sessions import Session, Settings
+from raftify_ffi.testing import RaftClusters
+
+TIMEOUT_S = 120.0
+NEVER_S = 3600.0
+SCHEMA = """
+CREATE TABLE t (id INTEGER PRIMARY KEY, v);
+CREATE TABLE child (parent REFERENCES t DEFERRABLE INITIALLY DEFERRED);
+CREATE TABLE commits (names);
+INSERT INTO commits VALUES ('');
+INSERT INTO t VALUES (1, 0);
+"""
+Send = Callable[[], Awaitable[bytes]]
+
+
+def connect(*addrs: str, **options: str) -> RaftServiceClient:
+    nodes = "".join(f"&node={addr}" for addr in addrs[1:])
+    return RaftServiceClient.connect(f"raftify://{addrs[0]}?timeout={TIMEOUT_S}{nodes}", **options)
+
+
+def session_of(client: RaftServiceClient) -> Session:
+    return Session(Settings([], lock_timeout=TIMEOUT_S, statement_timeout=TIMEOUT_S), caller_of(client))
+
+
+def intercept(client: RaftServiceClient, network: Callable[[Request, Send], Awaitable[bytes]]) -> None:
+    """Passes the requests of the client's transactions through `network`."""
+    caller = caller_of(client)
+    propose = type(caller).propose
+
+    async def intercepted(data: bytes, *arguments: Any, **named: Any) -> bytes:
+        send, request = partial(propose, caller, data, *arguments, **named), read_request(data)
+        return await (send() if request is None else network(request, send))
+
+    caller.propose = intercepted
+
+
+class Site:
+    """A node with a client. `lose` does to its open transaction what a change of leader does."""
+
+    def __init__(self, raft: Any, client: RaftServiceClient) -> None:
+        self.client, self.db, self.other = client, SqliteStore.on(client), SqliteStore.on(raft)
+        self.leader = raft.store._opened.leader
+
+    async def lose(self, *writes: str) -> None:
+        await self.leader.discard()
+        for sql in writes:
+            await self.other.execute(sql, timeout=TIMEOUT_S)
+
+
+@pytest.fixture
+async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
+    monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", NEVER_S)  # a heartbeat could race with `lose`
+    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
+    store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
+    async with one_node(tmp_path, store) as raft, connect(raft.addr) as client:
+        await SqliteStore.on(client).executescript(SCHEMA)
+        yield Site(raft, client)
+
+
+async def test_a_replay_repeats_savepoints_and_failed_statements(site: Site) -> None:
+    async with site.db.begin() as tx:
+        await tx.executescript("INSERT INTO t VALUES (2, random()); SAVEPOINT s; DELETE FROM t")
+        await site.lose()
+        await tx.execute("ROLLBACK TO s")
+        with pytest.raises(Refused, match="UNIQUE"):
+            await tx.execute("INSERT OR FAIL INTO t VALUES (3, 0), (1, 0)")
+        await site.lose("UPDATE t SET v = 'not seen'")
+        assert await tx.query("SELECT id FROM t") == [(1,), (2,), (3,)]
+        await site.lose()
+    assert await site.db.query("SELECT id, v = 'not seen' FROM t") == [(1, 1), (2, 0), (3, 0)]
+
+
+async def test_a_replay_ends_at_the_first_different_result(site: Site) -> None:
+    for sql, write in [
+        ("SELECT v FROM t WHERE id = 1", "UPDATE t SET v = 0.0"),
+        ("UPDATE t SET v = 1", "INSERT INTO t VALUES (2, 0)"),
+        ("INSERT INTO t (v) VALUES (1)", "INSERT INTO t VALUES (3, 0)"),
+        ("INSERT INTO t VALUES (3, 1)", "DELETE FROM t WHERE id = 3"),
+        ("INSERT OR ROLLBACK INTO t VALUES (3, 1)", "INSERT INTO t VALUES (3, 0)"),
+        ("SELECT random()", "SELECT 1"),
+    ]:
+        tx = await site.db.begin()
+        await tx.execute("UPDATE commits SET names = 'lost'")
+        with contextlib.suppress(Refused):
+            await tx.execute(sql)
+        await site.lose(write)
+        for call in (partial(tx.execute, "SELECT 1"), tx.commit):
+            with pytest.raises(Refused, match=r"leader changed.*call 2 of 2 had a different result") as lost:
+                await call()
+            assert (lost.value.code, lost.value.committed) == ("sqlite3.OperationalError", False)
+            assert lost.value.retryable and not tx.active
+    assert await site.other.execute("SELECT names FROM commits") == [("",)]
+
+
+async def test_a_transaction_is_not_replayed_above_the_limit_or_after_a_failed_commit(site: Site) -> None:
+    tx = await site.db.begin()
+    for _ in range(2):
+        await tx.query("SELECT length(?)", [bytes(replay.MAX_JOURNAL_BYTES // 2)])
+    assert not tx._journal._steps
+    await site.lose()
+    with pytest.raises(Refused, match="exceed 16 MiB") as large:
+        await tx.commit()
+
+    tx = await site.db.begin()
+    await tx.execute("INSERT INTO child VALUES (2)")
+    with pytest.raises(Refused, match="FOREIGN KEY"):
+        await tx.commit()
+    await site.lose("INSERT INTO t VALUES (2, 0)")
+    with pytest.raises(Refused, match="earlier commit has failed") as failed:
+        await tx.execute("SELECT 1")
+    assert large.value.retryable and failed.value.retryable
+    assert await site.db.query("SELECT * FROM child") == []
+
+
+async def test_a_transaction_that_began_with_reads_is_replayed_only_on_unchanged_data(site: Site) -> None:
+    session = session_of(site.client)
+    for writes in ([], ["UPDATE t SET v = v + 10"]):
+        await session.execute("SAVEPOINT a")
+        ((value,),) = await session.execute("SELECT v FROM t")
+        await session.execute("UPDATE t SET v = ?", [[value + 1]])
+        await site.lose(*writes)
+        with pytest.raises(Refused, match="has written since") if writes else contextlib.nullcontext():
+            await session.execute("RELEASE a")
+    assert await site.db.query("SELECT v FROM t") == [(11,)]
+
+
+async def test_a_commit_with_an_unknown_outcome_is_not_replayed(site: Site) -> None:
+    async def network(request: Request, send: Send) -> bytes:
+        reply = await send()
+        if request.action is Action.COMMIT:
+            raise LeadershipLost("no reply")
+        return reply
+
+    intercept(site.client, network)
+    tx = await site.db.begin()
+    await tx.execute("UPDATE t SET v = v + 1")
+    for _ in range(2):
+        with pytest.raises(RaftError) as unknown:
+            await tx.commit()
+        assert unknown.value.committed is None and not unknown.value.retryable
+    assert await site.db.query("SELECT v FROM t") == [(1,)]
+
+
+async def test_delayed_copies_cannot_continue_a_transaction_on_other_data(site: Site) -> None:
+    delayed: dict[Action, tuple[Request, Send]] = {}
+
+    async def network(request: Request, send: Send) -> bytes:
+        if request.action in (Action.BEGIN, Action.RUN) and request.action not in delayed:
+            delayed[request.action] = request, send
+            raise LeadershipLost("no reply")
+        return await send()
+
+    intercept(site.client, network)
+    tx = await site.db.begin()
+    assert await tx.query("SELECT v FROM t") == [(0,)]
+    await site.lose("UPDATE t SET v = 10")
+    site.leader._ended.clear()
+    for _, send in delayed.values():
+        with contextlib.suppress(Refused):
+            await send()
+    write = asyncio.create_task(tx.execute("UPDATE t SET v = 0 + 1"))
+    await until(lambda: write.done() or site.leader._timer)
+    await site.client.propose(write_request(delayed[Action.BEGIN][0].id, 0, Action.ROLLBACK))
+    with pytest.raises(Refused, match="different result"):
+        await write
+
+
+@pytest.mark.parametrize("how", ["cancel", "cancel twice", "rollback"])
+async def test_ending_a_transaction_during_its_replay_releases_the_lock(site: Site, how: str) -> None:
+    tx, is_replaying = await site.db.begin(), asyncio.Event()
+    await tx.execute("UPDATE t SET v = 1")
+    await site.lose()
+
+    async def network(request: Request, send: Send) -> bytes:
+        reply = await send()
+        if request.action is Action.RUN:
+            is_replaying.set()
+            await asyncio.Event().wait()
+        return reply
+
+    intercept(site.client, network)
+    commit = asyncio.create_task(tx.commit())
+    await is_replaying.wait()
+    if how == "rollback":
+        await tx.rollback()
+    else:
+        commit.cancel()
+    if how == "cancel twice":
+        await until(lambda: attempts._cleanups or commit.done())
+        commit.cancel()
+    await asyncio.gather(commit, return_exceptions=True)
+    await attempts.finish_cleanups()
+    assert not tx.active and site.leader._open is None
+    assert await site.db.execute("SELECT v FROM t") == [(0,)]
+
+
+async def test_a_statement_leaves_an_unresponsive_leader(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", 0.01)
+    tx, is_lost = await site.db.begin(), asyncio.Event()
+
+    async def network(request: Request, send: Send) -> bytes:
+        if request.action is Action.RUN and not is_lost.is_set():
+            is_lost.set()
+            site.leader.forget_transaction()
+            await asyncio.Event().wait()
+        return await send()
+
+    intercept(site.client, network)
+    await tx.execute("UPDATE t SET v = v + 1", timeout=None)
+    await tx.commit()
+    assert await site.db.query("SELECT v FROM t") == [(1,)]
+
+
+async def test_a_transaction_is_retryable_unless_its_own_sql_ended_it(site: Site) -> None:
+    async def network(request: Request, send: Send) -> bytes:
+        if b"lost" in request.command:
+            raise RaftTimeout("no reply; it may still be applied", committed=None)
+        return await send()
+
+    intercept(site.client, network)
+    async with site.other.begin(timeout=TIMEOUT_S):
+        for waiting in (site.db.begin(timeout=0.3), site.db.execute("DELETE FROM t", timeout=0.3)):
+            with pytest.raises(RaftError) as locked:
+                await waiting
+            assert locked.value.retryable or locked.value.committed is None
+    for sql, reason, is_retryable in [
+        ("SELECT 'lost'", "did not reply", True),
+        ("INSERT OR ROLLBACK INTO t VALUES (1, 1)", "UNIQUE", False),
+    ]:
+        tx = await site.db.begin()
+        for call in (partial(tx.execute, sql), tx.commit):
+            with pytest.raises(RaftError, match=reason) as ended:
+                await call()
+            assert (ended.value.committed, ended.value.retryable) == (False, is_retryable)
+            assert "may still" not in str(ended.value)
+
+
+async def test_cancelling_a_waiting_transaction_does_not_hold_back_the_open_one(site: Site) -> None:
+    async def increment(db: Any) -> None:
+        async with db.begin(timeout=NEVER_S) as tx:
+            await tx.execute("UPDATE t SET v = v + 1")
+
+    async with connect(*caller_of(site.client).addrs, session=True) as in_session:
+        for db in (site.db, SqliteStore.on(in_session)):
+            async with db.begin() as tx:
+                waiting, cancelled = (asyncio.create_task(increment(db)) for _ in range(2))
+                for _ in range(2):
+                    await tx.query("SELECT 1")
+                cancelled.cancel()
+                await asyncio.wait([cancelled])
+                await tx.execute("UPDATE t SET v = v + 1")
+            await waiting
+    assert await site.db.query("SELECT v FROM t") == [(4,)]
+
+
+# ---- a cluster, compared with `sqlite3` ------------------------------------------------------------------------------
+
+STATEMENTS = [
+    *["SELECT v FROM t WHERE id = {n}", "SELECT count(*), total(v) FROM t", "UPDATE t SET v = v + 1 WHERE id = {n}"],
+    *["UPDATE t SET v = {n} WHERE id % 3 = {n} % 3", "DELETE FROM t WHERE id = {n}", "INSERT INTO t VALUES ({n}, 0)"],
+    *["INSERT INTO t (v) VALUES ({n})", "INSERT OR FAIL INTO t VALUES ({n} + 6, 1), ({n}, 2)", "SELECT * FROM missing"],
+    *["SAVEPOINT s", "ROLLBACK TO s", "RELEASE s"],
+]
+
+
+@dataclass
+class Run:
+    """A transaction as its caller saw it."""
+
+    began: float
+    ended: float = math.inf
+    seen: list[tuple[str, object]] = field(default_factory=list)
+    committed: bool | None = False
+
+
+def check_serial_order(runs: list[Run], path: Path) -> None:
+    """Runs the committed transactions one by one on `sqlite3`, in the order that the database has recorded."""
+    with contextlib.closing(sqlite3.connect(path)) as file:
+        order = list(map(int, file.execute("SELECT names FROM commits").fetchone()[0].split()))
+    assert len(order) == len(set(order))
+    assert all(run.committed in (None, number in order) for number, run in enumerate(runs))
+    assert all(runs[first].began < runs[later].ended for first, later in itertools.combinations(order, 2))
+    with contextlib.closing(sqlite3.connect(":memory:", isolation_level=None)) as model:
+        model.executescript(SCHEMA)
+        for number in order:
+            model.execute("BEGIN")
+            for sql, seen in runs[number].seen:
+                try:
+                    cursor = model.execute(sql)
+                    row_id = cursor.lastrowid if sql.startswith("INSERT") else None
+                    expected: object = cursor.fetchall(), max(cursor.rowcount, 0), row_id
+                except sqlite3.Error as error:
+                    expected = str(error)
+                assert seen == expected, (number, runs[number].seen)
+            model.execute("COMMIT")
+        assert rows_of(path) == list(model.iterdump())
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+async def test_transactions_stay_strictly_serializable_while_leaders_change(
+    raft_cluster: RaftClusters, tmp_path: Path, seed: int
+) -> None:
+    """Even seeds have one writer, which must see no error. Odd ones have three, and cancel some of their calls."""
+    choices, writers, clock = random.Random(seed), 1 + 2 * (seed % 2), itertools.count()
+    cluster = await raft_cluster(lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=NEVER_S / 120))
+    runs: list[Run] = []
+    delayed: list[Send] = []
+    faults: set[asyncio.Task[Any]] = set()
+    planned = ["transfer"] * 4 + ["kill"] * 2
+    choices.shuffle(planned)
+
+    async def change_leader(how: str) -> None:
+        leader = await cluster.wait_for_leader()
+        if how == "kill":
+            await leader.restart()
+        else:
+            with contextlib.suppress(RaftError):
+                await leader.raft.transfer_leader(timeout=TIMEOUT_S)
+        await cluster.wait_for_leader()
+        while delayed:
+            with contextlib.suppress(RaftError):
+                await delayed.pop(0)()
+
+    async def network(request: Request, send: Send) -> bytes:
+        if planned and all(fault.done() for fault in faults) and request.number > 2 and choices.random() < 0.12:
+            faults.add(fault := asyncio.create_task(change_leader(planned.pop())))
+            await asyncio.wait([fault], timeout=choices.choice([0, 0.001, 0.003, TIMEOUT_S]))
+        if request.action is Action.RUN and choices.random() < 0.1:  # the request is delayed, or its reply is lost
+            delayed.append(send)
+            if choices.random() < 0.5:
+                with contextlib.suppress(RaftError):
+                    await send()
+            raise LeadershipLost("no reply")
+        return await send()
+
+    async def transact(client: RaftServiceClient) -> None:
+        number, run, begin = len(runs), Run(next(clock)), choices.choice(["", "BEGIN", "BEGIN IMMEDIATE"])
+        runs.append(run)
+        tx: Any = session_of(client) if begin else SqliteStore.on(client).begin(foreign_keys=False)
+        statements = [choices.choice(STATEMENTS).format(n=choices.randint(1, 6)) for _ in range(choices.randint(1, 5))]
+        try:
+            await (tx.execute(begin) if begin else tx)
+            for sql in [*statements, f"UPDATE commits SET names = names || ' {number}'"]:
+                try:
+                    rows = await tx.execute(sql)
+                    run.seen.append((sql, (list(rows), rows.rowcount, rows.lastrowid)))
+                except Refused as error:
+                    if error.retryable:
+                        raise
+                    run.seen.append((sql, str(error)))
+            run.committed = None
+            await tx.commit()
+            run.committed, run.ended = True, next(clock)
+        except RaftError as error:
+            run.committed = error.committed
+            if writers == 1 or not error.retryable:
+                raise
+        finally:
+            await tx.rollback()
+
+    async def write(client: RaftServiceClient) -> None:
+        while planned or not all(fault.done() for fault in faults):
+            task = asyncio.create_task(transact(client))
+            if writers > 1 and choices.random() < 0.15:
+                await asyncio.wait([task], timeout=choices.random() * 0.1)
+                task.cancel()
+            await asyncio.wait([task])
+            assert task.cancelled() or task.result() is None
+
+    async with connect(*cluster.addrs.values()) as first, connect(*cluster.addrs.values()) as second:
+        await SqliteStore.on(first).executescript(SCHEMA)
+        for client in (first, second):
+            intercept(client, network)
+        await asyncio.gather(*map(write, [first, second, first][:writers]))
+        await asyncio.gather(*faults)
+        await attempts.finish_cleanups()
+    await cluster.settle()
+    assert any(run.committed for run in runs)
+    for node in cluster.nodes:
+        check_serial_order(runs, tmp_path / f"{node.id}.db")
