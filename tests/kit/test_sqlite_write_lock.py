@@ -15,7 +15,7 @@ from processes import Process
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import transactions
+from raftify_ffi.kit._sqlite import attempts
 from raftify_ffi.kit._sqlite.limits import WriteLimits
 from raftify_ffi.testing import RaftClusters
 
@@ -108,7 +108,7 @@ async def test_mixed_writers_with_cancellations_never_block_each_other(tmp_path:
 async def test_cancelling_a_statement_stops_it_on_the_leader(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(transactions, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
     cluster = await raft_cluster(
         lambda node_id: SqliteStore(tmp_path / f"{node_id}.db", write_timeout=NEVER_S, idle_timeout=NEVER_S),
         raft_config=STABLE_LEADER,
@@ -141,6 +141,6 @@ async def test_the_transaction_of_a_killed_client_is_rolled_back_before_its_idle
 async def test_heartbeats_do_not_keep_an_idle_transaction_open(tmp_path: Path) -> None:
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=1.5)) as raft:
         tx = await SqliteStore.on(raft).begin(timeout=TIMEOUT_S)
-        await tx._heartbeats
+        await tx._attempt._heartbeats
         with pytest.raises(Refused, match="idle_timeout"):
             await tx.commit()

@@ -19,8 +19,6 @@ MessagePack never uses.
 from __future__ import annotations
 
 import enum
-import os
-import socket
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
@@ -294,9 +292,6 @@ def with_header(command: bytes, count: int) -> bytes:
 
 
 def write_request(id: bytes, number: int, action: Action, command: bytes = b"", begin: Begin | None = None) -> bytes:
-    if begin is not None:
-        host = socket.gethostname().encode(errors="replace").decode()
-        begin = msgspec.structs.replace(begin, client=f"process {os.getpid()} on {host}")
     return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, begin))
 
 
