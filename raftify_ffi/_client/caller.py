@@ -36,6 +36,8 @@ class Caller(ABC):
     prefix = ""
     #: Whether plain proposals use the session too.
     session = False
+    #: The addresses that a client was created with.
+    addrs: tuple[str, ...] = ()
 
     def __init__(self, routes: Routes, tls: TlsConfig | None) -> None:
         self._routes = routes

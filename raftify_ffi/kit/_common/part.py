@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from ..._client.caller import Caller
@@ -14,6 +15,7 @@ from ..._model.watch import Question, Watch
 from ..._replicated.calls import Path
 from ..._replicated.methods import Method, P, Query
 from ..._replicated.query_calls import OfPart
+from .breaker import CircuitBreaker
 from .upgrade import check_release
 
 T = TypeVar("T")
@@ -25,20 +27,26 @@ class Place:
     A call or watch that the cluster does not support yet raises `Refused` with the code `OLDER_RELEASE`.
     """
 
-    __slots__ = ("_limit", "_path", "caller")
+    __slots__ = ("_breaker", "_limit", "_path", "caller")
 
-    def __init__(self, caller: Caller, path: Path, limit: Timeout = DEFAULT) -> None:
+    def __init__(
+        self, caller: Caller, path: Path, limit: Timeout = DEFAULT, breaker: CircuitBreaker | None = None
+    ) -> None:
         self.caller = caller
         self._path = path
         self._limit = limit
+        self._breaker = breaker
 
     def within(self, limit: Timeout) -> Place:
         """Returns the same part with another deadline. `DEFAULT` keeps the current one."""
-        return self if limit is DEFAULT else Place(self.caller, self._path, limit)
+        return self if limit is DEFAULT else Place(self.caller, self._path, limit, self._breaker)
 
     async def call(self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:
-            return await self.caller.call(method, args, kwargs, self._limit, self._path)
+            if self._breaker is None:
+                return await self.caller.call(method, args, kwargs, self._limit, self._path)
+            send = partial(self.caller.call, method, args, kwargs, self._limit, self._path)
+            return await self._breaker.call(send, self.caller.limit(self._limit), is_query=isinstance(method, Query))
         except Refused as refusal:
             check_release(method, refusal)
             raise
