@@ -23,7 +23,7 @@ from sqlite_clusters import rows_of
 from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._client.caller import caller_of
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import attempts, replay
+from raftify_ffi.kit._sqlite import attempts, replay, write_lock
 from raftify_ffi.kit._sqlite.format import Action, Request, read_request, write_request
 from raftify_ffi.kit._sqlite.sessions import Session, Settings
 from raftify_ffi.testing import RaftClusters
@@ -278,6 +278,28 @@ async def test_cancelling_a_waiting_transaction_does_not_hold_back_the_open_one(
                 await tx.execute("UPDATE t SET v = v + 1")
             await waiting
     assert await site.db.query("SELECT v FROM t") == [(4,)]
+
+
+@pytest.mark.parametrize("time_limit", [NEVER_S, -1.0])
+async def test_an_implicit_begin_carries_a_quick_first_statement(
+    site: Site, monkeypatch: pytest.MonkeyPatch, time_limit: float
+) -> None:
+    monkeypatch.setattr(write_lock, "BATCH_TIME_LIMIT_S", time_limit)
+    session, sent = session_of(site.client), []
+
+    async def network(request: Request, send: Send) -> bytes:
+        sent.append(request.action.name)
+        return await send()
+
+    intercept(site.client, network)
+    assert (await session.execute("INSERT INTO t (v) VALUES (changes())", begins=True)).lastrowid == 2
+    assert sent == (["BEGIN"] if time_limit > 0 else ["BEGIN", "RUN"])
+    await site.lose()
+    await session.commit()
+    with pytest.raises(Refused, match="UNIQUE"):
+        await session.execute("INSERT OR FAIL INTO t VALUES (NULL, 7), (1, 7)", begins=True)
+    await session.commit()
+    assert await site.db.query("SELECT * FROM t") == [(1, 0), (2, 0), (3, 7)]
 
 
 # ---- a cluster, compared with `sqlite3` ------------------------------------------------------------------------------

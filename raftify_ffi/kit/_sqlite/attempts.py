@@ -138,12 +138,14 @@ class Attempt:
         self._heartbeats: asyncio.Task[None] | None = None
         self._rollback: asyncio.Task[None] | None = None
 
-    async def begin(self, options: Begin, limit: float | None) -> None:
-        """Takes the write lock for an interactive transaction."""
+    async def begin(self, options: Begin, limit: float | None, first: bytes = b"") -> bytes:
+        """Takes the write lock for an interactive transaction. Returns the reply to the command `first`, or
+        `NO_RESULTS` if the leader has not run it."""
         self._gate.transactions.add(self)
-        await self._checked(Action.BEGIN, self._take_lock(options, limit))
+        reply = await self._checked(Action.BEGIN, self._take_lock(options, limit, first))
         self._heartbeats = spawn("the heartbeat of an SQL transaction", self._send_heartbeats())
         self._heartbeats.add_done_callback(lambda _: self._leave_gate())
+        return reply
 
     async def write(self, command: bytes, limit: float | None) -> bytes:
         """Waits for the write lock, and then runs a command as its own transaction."""
@@ -190,7 +192,7 @@ class Attempt:
                 raise
             raise _as_rolled_back(error) from error
 
-    async def _take_lock(self, options: Begin, limit: float | None) -> bytes:
+    async def _take_lock(self, options: Begin, limit: float | None, first: bytes = b"") -> bytes:
         caller, started = self._caller, time.monotonic()
         options = replace(options, client=f"process {os.getpid()} on {socket.gethostname()}")
         with self._interruptible():
@@ -200,7 +202,7 @@ class Attempt:
             self.is_open = self._is_admitted = True
             while True:
                 self._requests = 1
-                request = write_request(self._id, 1, Action.BEGIN, b"", options)
+                request = write_request(self._id, 1, Action.BEGIN, first, options)
                 try:
                     return await caller.propose(request, remaining(limit, started), once=False)
                 except RaftError as error:

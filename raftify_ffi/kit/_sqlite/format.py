@@ -112,6 +112,7 @@ class Entry(msgspec.Struct, array_like=True):
 
 
 class Action(enum.IntEnum):
+    #: It may have a command. The answer is `NO_RESULTS` if that has not run, as always in release 0.2.0.
     BEGIN = 1
     RUN = 2
     COMMIT = 3

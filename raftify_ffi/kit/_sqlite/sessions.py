@@ -38,6 +38,7 @@ from .format import (
     read_rows,
     write_query,
     write_session_query,
+    write_statement,
 )
 from .like import CaseSensitiveLike
 from .pragmas import connection_pragma, run_pragma
@@ -46,6 +47,8 @@ from .transactions import SqlTransaction
 
 #: Taking even a free lock needs a round trip to the leader.
 _MIN_LOCK_TIMEOUT_S: Final = 1.0
+#: A larger statement does not travel with `BEGIN`, because it may have to be sent again.
+_MAX_FIRST_STATEMENT_BYTES: Final = 64 << 10
 _MAX_BUSY_TIMEOUT_MS: Final = (1 << 31) - 1
 _QUOTES: Final = "'\"`[]"
 #: Matches the words of a valid savepoint statement whose name is simple.
@@ -76,6 +79,16 @@ def _read_only() -> Refused:
     error = _error("attempt to write a readonly database")
     error.data = {"sqlite_errorcode": 8, "sqlite_errorname": "SQLITE_READONLY"}
     return error
+
+
+def _first_command(sql: str, rows: Sequence[Parameters]) -> bytes:
+    """Returns the command to send with `BEGIN`, if any. SQLite cannot interrupt DDL or the clearing of a whole table,
+    so those could outlast the deadline for the lock."""
+    kind, verb, _ = classify(sql)
+    if kind is not Kind.WRITE or len(rows) != 1 or (verb == "DELETE" and "WHERE" not in words_of(sql)):
+        return b""
+    command = write_statement(sql, rows[0])
+    return command if len(command) <= _MAX_FIRST_STATEMENT_BYTES else b""
 
 
 class Session:
@@ -129,7 +142,7 @@ class Session:
                 if {"IMMEDIATE", "EXCLUSIVE"}.intersection(words_of(sql)):
                     if is_read_only:
                         raise _read_only()
-                    await self._locked()
+                    await self._lock()
                 self.in_transaction = True
                 return Rows()
             if kind in (Kind.COMMIT, Kind.ROLLBACK):
@@ -243,22 +256,26 @@ class Session:
         if snapshot is not None:
             await cancel_sql(self._caller, snapshot[0])
 
-    async def _locked(self) -> SqlTransaction:
-        if self._tx is None:
-            pragmas, timeout = self.settings.pragmas, max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
-            options = Begin(bool(pragmas.get("foreign_keys")), self.last_row_id, self._snapshot and self._snapshot[1])
-            tx = await SqlTransaction(self._caller, calls_of(self._caller).gate, options, timeout)
-            pending = [f"PRAGMA {name} = ON" for name in SETTING_PRAGMAS if pragmas.get(name)]
-            pending += [f"SAVEPOINT {quoted(name)}" for name in self._savepoints]
-            self._tx, self.in_transaction = tx, True
-            if pending:
-                await tx.executescript(";".join(pending), timeout=self.settings.statement_timeout)
-        return self._tx
+    async def _lock(self, first: bytes = b"") -> tuple[SqlTransaction, Rows | None]:
+        """Takes the write lock. Also returns the result of the command `first`, if that has run with `BEGIN`."""
+        pragmas, timeout = self.settings.pragmas, max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
+        options = Begin(bool(pragmas.get("foreign_keys")), self.last_row_id, self._snapshot and self._snapshot[1])
+        pending = [f"PRAGMA {name} = ON" for name in SETTING_PRAGMAS if pragmas.get(name)]
+        pending += [f"SAVEPOINT {quoted(name)}" for name in self._savepoints]
+        tx = SqlTransaction(self._caller, calls_of(self._caller).gate, options, timeout)
+        result = await tx._begin(b"" if pending else first)
+        self._tx, self.in_transaction = tx, True
+        if pending:
+            await tx.executescript(";".join(pending), timeout=self.settings.statement_timeout)
+        return tx, result
 
     async def _run(self, sql: str, rows: Sequence[Parameters]) -> Rows:
-        tx, is_write = await self._locked(), classify(sql).kind is Kind.WRITE and bool(rows)
+        tx, result, is_write = self._tx, None, classify(sql).kind is Kind.WRITE and bool(rows)
+        if tx is None:
+            tx, result = await self._lock(_first_command(sql, rows))
         try:
-            result = await tx.executemany(sql, rows, timeout=self.settings.statement_timeout)
+            if result is None:
+                result = await tx.executemany(sql, rows, timeout=self.settings.statement_timeout)
         except Refused as error:
             if error.code == "sqlite3.IntegrityError":
                 self._changes, self._has_written = 0, True

@@ -18,7 +18,7 @@ from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, RaftError, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .attempts import RETRY_DELAY_S, Attempt, transaction_ended, was_lost
-from .format import Action, Begin, Parameters, Rows, read_answers, write_command, write_statement
+from .format import NO_RESULTS, Action, Begin, Parameters, Rows, read_answers, write_command, write_statement
 from .replay import Journal
 from .scripts import located_statements, naming_lines
 from .write_gate import WriteGate, remaining
@@ -63,9 +63,14 @@ class SqlTransaction:
 
     async def __aenter__(self) -> SqlTransaction:
         if not self._has_begun:
-            self._has_begun = True
-            await self._send(Action.BEGIN, b"", self._timeout)
+            await self._begin(b"")
         return self
+
+    async def _begin(self, first: bytes) -> Rows | None:
+        """Takes the write lock, and offers the leader the first statement. Returns its result if it has run."""
+        self._has_begun = True
+        reply = await self._send(Action.BEGIN, first, self._timeout)
+        return None if reply == NO_RESULTS else read_answers(reply)[0]
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
@@ -131,9 +136,9 @@ class SqlTransaction:
             self._check_open(action)
             try:
                 if action is Action.BEGIN:
-                    await self._attempt.begin(self._options, limit)
-                    return b""
-                reply = await self._send_or_replay(action, command, limit)
+                    reply = await self._attempt.begin(self._options, limit, command)
+                else:
+                    reply = await self._send_or_replay(action, command, limit)
             except BaseException as error:
                 if not (isinstance(error, Refused) and self._attempt.is_open):
                     self._fail(action, error)
@@ -142,7 +147,7 @@ class SqlTransaction:
                 else:
                     self._journal.add(command, error)
                 raise
-            if action is Action.RUN:
+            if reply != NO_RESULTS:
                 self._journal.add(command, reply)
             return reply
 

@@ -18,6 +18,8 @@ from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
+from msgspec.structs import replace
+
 from ..._errors import Refused
 from ..._model.prepare import WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
 from ..._model.store_interface import Host
@@ -169,8 +171,7 @@ class WriteLock(ABC, Generic[T]):
             elif (must_wait and not has_turn) or (request is not None and has_logged):
                 verdict = WAIT
             elif request is not None:
-                begun = self._begin(request.id, request.begin or Begin())
-                self._open, verdict = (None, begun) if isinstance(begun, Refused) else (begun, _DONE)
+                verdict = self._start(request, proposal, batch)
             else:
                 verdict, is_last = self._write(proposal, batch)
                 must_wait |= is_last or time.monotonic() - started > BATCH_TIME_LIMIT_S
@@ -208,6 +209,28 @@ class WriteLock(ABC, Generic[T]):
     def _needs_lock(self, request: Request) -> bool:
         is_known = request.id in self._ended or (self._open is not None and self._open.id == request.id)
         return request.action is Action.BEGIN and not is_known
+
+    def _start(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        """Begins a transaction, and tries the statement that came with its `BEGIN`.
+
+        That request has the deadline for the lock, not for a statement. So unless the statement succeeds quickly, the
+        transaction begins again without it, and the client sends it on its own.
+        """
+        begun = self._begin(request.id, request.begin or Begin())
+        if isinstance(begun, Refused):
+            return begun
+        self._open = begun
+        if not request.command:
+            return _DONE
+        deadline = min(time.monotonic() + BATCH_TIME_LIMIT_S, proposal.deadline or math.inf)
+        statement = replace(request, action=Action.RUN)
+        begun.verdict = self._step(begun, statement, Proposal(proposal.command, deadline), batch)
+        if isinstance(begun.verdict, Reply):
+            return begun.verdict
+        if self._open is not None:
+            self._abort("its first statement failed")
+        del self._ended[request.id]
+        return self._start(replace(request, command=b""), proposal, batch)
 
     def _end(self, reason: str, id: bytes | None = None) -> None:
         if id is None:
