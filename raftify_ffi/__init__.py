@@ -158,6 +158,7 @@ if TYPE_CHECKING:
     from ._replicated.codec.additions import Since
     from ._replicated.methods import Command, Query, command, query
     from ._replicated.replicated import Replicated
+    from ._replicated.table.typed import Table
     from ._replicated.timed import Timed
     from ._run import run
     from .cli import cli_main
@@ -241,6 +242,7 @@ _EXPORTS: Final = {
     "_replicated.codec.additions": ("Since",),
     "_replicated.methods": ("Command", "Query", "command", "query"),
     "_replicated.replicated": ("Replicated",),
+    "_replicated.table.typed": ("Table",),
     "_replicated.timed": ("Timed",),
     "_run": ("run",),
     "cli": ("cli_main",),
@@ -360,6 +362,7 @@ __all__ = [
     "StatesDiffer",
     "Status",
     "StorageError",
+    "Table",
     "Timed",
     "TlsConfig",
     "TlsError",

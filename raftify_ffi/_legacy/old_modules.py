@@ -32,10 +32,15 @@ MOVED: Final = {
     "_ticket": "_model.ticket",
     "_tls": "_model.tls",
     "_types": "_legacy.messages",
+    "_util.sorted_rows": "_legacy.old_modules",
     "kit._dict_handles": "kit._dicts.handles",
     "kit._keeper": "kit._common.errors",
     "kit._queue_handles": "kit._queues.handles",
 }
+
+
+class SortedRows:
+    """Receives the index of alarms that release 0.2.0 pickled, which `Alarms` then replaces."""
 
 
 def _moved_attribute(module: str, name: str) -> Any:

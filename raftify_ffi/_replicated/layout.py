@@ -23,6 +23,7 @@ from .codec.values import Codec
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment
 from .formats import NO_FORMAT, Added
 from .signature import Signature, look_at
+from .table.field import TableType
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -38,7 +39,8 @@ class Layout:
     """The fields and commands of a class. `at` leaves out what was added after some version."""
 
     __slots__ = (
-        "added", "attributes", "commands", "derived", "fields", "formats", "marked", "marks", "parts", "removed", "since"
+        "added", "attributes", "commands", "derived", "fields", "formats", "marked", "marks", "parts", "removed", "since",
+        "tables",
     )  # fmt: skip
 
     def __init__(
@@ -53,9 +55,12 @@ class Layout:
         marks: dict[int, str],
         removed: dict[str, int],
         derived: dict[str, Callable[[], Any]],
+        tables: dict[str, TableType],
     ) -> None:
         #: The fields that hold plain values, and the fields that hold parts.
         self.fields, self.parts = fields, parts
+        #: The fields that hold a table. `fields` describes them as dicts.
+        self.tables = tables
         #: The signatures of the commands, by their names in the log.
         self.commands = commands
         #: The version that added each command. Commands that have always existed are omitted.
@@ -106,8 +111,13 @@ class Layout:
         return since <= format < self.removed.get(name, NO_FORMAT)
 
     def converts(self, name: str) -> bool:
-        """Returns whether the class saves and loads a field itself."""
-        return name in self.removed or (name in self.added and self.added[name].converted)
+        """Returns whether objects hold a field in another form than snapshots."""
+        return name in self.removed or name in self.tables or (name in self.added and self.added[name].converted)
+
+    def convert_tables(self, attributes: dict[str, Any]) -> None:
+        """Gives the tables that were taken from an object of another class the types of this one."""
+        for name, table in self.tables.items():
+            attributes[name] = table.convert(attributes[name])
 
     def defaults(self, format: int) -> dict[str, Any]:
         """Returns the default values of the fields that are newer than this library format."""
@@ -119,6 +129,7 @@ class Layout:
         try:
             attributes = {name: default() for name, default in self.derived.items()}
             attributes |= {name: added.default() for name, added in self.added.items() if added.converted}
+            attributes |= {name: table.new() for name, table in self.tables.items()}
             return attributes | self.defaults(format)
         finally:
             RUNNING.moment = before
@@ -236,6 +247,7 @@ class Part:
                 new.__dict__[name] = one.__dict__[name]
         for name, part in self.layout.parts.items():
             new.__dict__[name] = part.renewed(one.__dict__[name], moment)
+        self.layout.convert_tables(new.__dict__)
         return new
 
 
@@ -252,26 +264,42 @@ class Field:
     value for every part, by key.
     """
 
-    __slots__ = ("above", "attribute", "codec", "converted", "depth", "kind", "name", "own", "shape")
+    __slots__ = ("above", "attribute", "codec", "converted", "depth", "kind", "name", "own", "shape", "table")
 
-    def __init__(self, name: str, kind: Kind, above: tuple[Part, ...] = (), converted: bool = False) -> None:
+    def __init__(
+        self,
+        name: str,
+        kind: Kind,
+        above: tuple[Part, ...] = (),
+        converted: bool = False,
+        table: TableType | None = None,
+    ) -> None:
         self.name = name
-        #: Whether the field's class saves and loads it (`formats.Converting`).
-        self.converted = converted
+        #: Whether the field saves and loads itself because it is a table, or else its class does (`formats.Converting`).
+        self.converted, self.table = converted, table
         self.attribute = name.rpartition(".")[2]
         #: The parts that lead to the field, and how many of them need a key.
         self.above = above
         self.depth = sum(part.key is not None for part in above)
         #: The type of the field itself, and the type of the row.
-        self.own = self.kind = kind
-        if self.depth:
-            annotation = kind.annotation
-            for part in reversed(above):
-                if part.key is not None:
-                    annotation = types.GenericAlias(dict, (part.key.annotation, annotation))
-            self.kind = look(annotation, kind.version) if kind.hidden else look_at(name, annotation)
-        self.codec = Codec(self.kind)
-        self.shape = Shape(self.kind)
+        self.own = kind
+        self.kind = stored = self._within_parts(kind)
+        if table is not None and table.cls.STORED_AS is not None:
+            stored = self._within_parts(look(table.cls.STORED_AS))
+            self.kind = self.kind._replace(
+                text=self.kind.text.replace(kind.text, f"Table{kind.text.removeprefix('dict')}")
+            )
+        self.codec = Codec(stored)
+        self.shape = Shape(stored)
+
+    def _within_parts(self, kind: Kind) -> Kind:
+        if not self.depth:
+            return kind
+        annotation = kind.annotation
+        for part in reversed(self.above):
+            if part.key is not None:
+                annotation = types.GenericAlias(dict, (part.key.annotation, annotation))
+        return look(annotation, kind.version) if kind.hidden else look_at(self.name, annotation)
 
 
 def rows(whole: str, layout: Layout, format: int, above: tuple[Part, ...] = ()) -> Iterator[Field | Part]:
@@ -279,7 +307,7 @@ def rows(whole: str, layout: Layout, format: int, above: tuple[Part, ...] = ()) 
     prefix = f"{above[-1].name}." if above else ""
     for name, kind in layout.fields.items():
         if layout.stores(name, format):
-            yield Field(f"{prefix}{name}", kind, above, layout.converts(name))
+            yield Field(f"{prefix}{name}", kind, above, layout.converts(name), layout.tables.get(name))
     for name, part in layout.parts.items():
         if layout.stores(name, format):
             placed = part.within(whole, prefix)

@@ -449,10 +449,12 @@ class Machine(Store, Digests, Quota):
             for name in new.attributes & new.parts.keys():
                 attributes[name] = new.parts[name].renewed(attributes[name], self._moment)
         for name, default in new.layout.before_loading(1, self._moment).items():
-            attributes.setdefault(name, getattr(old, name, default))  # `upgrade` cannot know the library's fields
+            if name not in new.layout.tables:  # `upgrade` cannot know the library's fields
+                attributes.setdefault(name, getattr(old, name, default))
         if wrong := sorted((attributes.keys() - {RESERVED_ATTRIBUTE}) ^ new.attributes):
             what = "does not set" if wrong[0] in new.attributes else "sets the undeclared field"
             raise AttributeError(f"{new.name}.upgrade {what} {wrong[0]}; version {self.interface.version} stays active")
+        new.layout.convert_tables(attributes)
         return state
 
     async def _check_upgraded(self, new: Interface, state: Any, strict: bool) -> None:

@@ -27,6 +27,8 @@ from .formats import NEWEST_FORMAT, Added, Derived, Removed
 from .layout import Field, Layout, Marked, Part, needs_no_arguments, rows
 from .methods import Command, Method
 from .signature import Signature, look_at
+from .table.byte_table import Packed
+from .table.field import PackedMapping, TableType
 from .versions.hashes import hash_of
 from .versions.upgrades import check_upgrade, lowest_version
 
@@ -173,6 +175,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     marks: dict[int, str] = {}
     removed: dict[str, int] = {}
     derived: dict[str, Callable[[], Any]] = {}
+    tables: dict[str, TableType] = {}
     for field, annotation in hints.items():
         where = f"{cls.__name__}.{field}"
         if typing.get_origin(annotation) is ClassVar or annotation is ClassVar:
@@ -198,12 +201,24 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             parts[field] = part
             marks |= part.layout.marks
         else:
+            if (
+                isinstance(origin := typing.get_origin(annotation) or annotation, type)
+                and PackedMapping in origin.__mro__
+            ):
+                tables[field] = TableType(where, annotation)
+                annotation = tables[field].as_dict
             fields[field] = look_at(where, annotation)
             marks |= {one.version: f"{one.name} in {where}" for one in fields[field].additions}
         if new is not None:
             marks[new.version] = where
-            default = _default_of(cls, field, new.version, fields[field]) if part is None else _new_part(part)
+            default: Callable[[], Any]
+            if field in tables:
+                default = tables[field].new
+            else:
+                default = _default_of(cls, field, new.version, fields[field]) if part is None else _new_part(part)
             marked[field] = Marked(new.version, default)
+    if tables:
+        declared_fields_only(cls)
     commands: dict[str, Signature] = {}
     since: dict[str, int] = {}
     formats: dict[str, range] = {}
@@ -222,7 +237,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 since[method.name] = method.since
             if method.formats is not None:
                 formats[method.name] = method.formats
-    return Layout(fields, parts, commands, since, added, formats, marked, marks, removed, derived)
+    return Layout(fields, parts, commands, since, added, formats, marked, marks, removed, derived, tables)
 
 
 def _default_of(cls: type[Any], name: str, version: int, kind: Kind) -> Callable[[], Any]:
@@ -274,7 +289,7 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
 
 
 def declared_fields_only(cls: type[T]) -> type[T]:
-    """Makes a part's class reject undeclared attributes.
+    """Makes a class reject undeclared attributes, and convert what is assigned to its tables.
 
     The kit's public parts use this as a decorator. They and applications' subclasses must behave the same
     whether or not this process has inspected `SharedState`.
@@ -288,9 +303,13 @@ def _set_declared(part: Any, name: str, value: Any) -> None:
     """Sets an attribute of a part. Rejects undeclared attributes, because snapshots would omit them and nodes would
     diverge after a restart.
     """
-    if name not in part.__dict__ and name not in layout_of(type(part)).attributes:
-        text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"
-        raise AttributeError(message_in(part.raft._format, text, kind=type(part).__name__, name=name))
+    if name not in part.__dict__ or isinstance(part.__dict__[name], Packed):
+        layout = layout_of(type(part))
+        if name not in layout.attributes:
+            text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"
+            raise AttributeError(message_in(part.raft._format, text, kind=type(part).__name__, name=name))
+        if name in layout.tables:
+            value = layout.tables[name].convert(value)
     object.__setattr__(part, name, value)
 
 
@@ -405,6 +424,12 @@ class Replicated:
         """The context of the running command, which is identical on every node: `now`, `index` and `random`."""
         moment: Moment = self.__dict__[RESERVED_ATTRIBUTE]
         return moment
+
+    def _finish_loading(self) -> Iterator[None]:
+        """Builds `Derived` attributes in short steps, after the whole state has been read. An override must call this
+        too, because an application's class may combine several of the kit's.
+        """
+        return iter(())
 
     if not TYPE_CHECKING:  # hidden because type checkers would accept any arguments, and editors would lose the class
 

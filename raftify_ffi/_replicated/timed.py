@@ -7,25 +7,32 @@ monotonic clock. So a clock that is set ahead never fires an alarm early, and ti
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Iterable, Iterator, Sized
 from datetime import timedelta
+from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol
 
 from msgspec import Meta
 
 from .._apply.faults import is_of_this_node
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
-from .._util.sorted_rows import SortedRows
 from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT, Derived, Removed, internal_from
 from .methods import command
 from .replicated import Interface, Replicated
+from .table.byte_table import ByteTable
+from .table.keys import decode_float, decode_text, encode_float, encode_text
 
 if TYPE_CHECKING:
     from .layout import Part
 
 #: The maximum number of alarms that fire in one command, which blocks the application while it runs.
 MAX_ALARMS_PER_COMMAND: Final = 1000
+
+
+def _due_key(time: float, name: str) -> bytes:
+    return encode_float(time) + encode_text(name)
 
 
 class Alarms(Replicated):
@@ -43,7 +50,7 @@ class Alarms(Replicated):
     #: All other alarms: their due times by name, and the same entries in order. Format 1 stores that order as a heap.
     times: dict[str, float]
     heap: Annotated[list[tuple[float, str]], Removed(2)]
-    _due: Annotated[SortedRows, Derived(lambda: SortedRows(float, str))]
+    _due: Annotated[ByteTable, Derived(ByteTable)]
 
     def __init__(self) -> None:
         self.passed, self.term, self.told = 0.0, 0, 0.0
@@ -82,13 +89,13 @@ class Alarms(Replicated):
 
     def _schedule(self, name: str, time: float) -> None:
         self.times[name] = time = 0.0 if math.isnan(time) else time
-        self._due.add(time, name)
+        self._due.put(_due_key(time, name))
 
     def cancel(self, name: str) -> None:
         """Cancels the alarm, if it is set."""
         self.fresh.pop(name, None)
         if (time := self.times.pop(name, None)) is not None:
-            self._due.remove(time, name)
+            self._due.pop(_due_key(time, name))
 
     def pass_time(self, term: int, at: float, seen: int) -> None:
         """Applies the leader's time report. When the leader read its clock, it had been leading for `at` seconds and
@@ -111,8 +118,8 @@ class Alarms(Replicated):
 
     def next(self) -> float | None:
         """Returns the seconds from the leader's last report until the next alarm, or None if none is counting down."""
-        first = self._due.first()
-        return None if first is None else float(first[0] - self.passed)
+        first = self._due.first_key()
+        return None if first is None else decode_float(first) - self.passed
 
     def _estimate(self, name: str) -> float | None:
         """Estimates when an alarm fires, by the log's clock. Nodes may disagree, so commands must not use it."""
@@ -127,23 +134,22 @@ class Alarms(Replicated):
 
     def ringing(self) -> str | None:
         """Removes the earliest alarm that is due, and returns its name."""
-        first = self._due.first()
-        if first is None or first[0] > self.passed:
+        first = self._due.first_key()
+        if first is None or decode_float(first) > self.passed:
             return None
-        name: str = first[1]
-        self.cancel(name)
+        self.cancel(name := decode_text(first[8:]))
         return name
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        """Also loads the pickles of release 0.1.0, which have the heap instead of the index."""
-        vars(self).update(state)
-        if vars(self).pop("heap", None) is not None:
-            for _ in self._finish_loading():
-                pass
+        """Rebuilds the index, because the pickles of each release have another one."""
+        vars(self).update(state, _due=ByteTable())
+        vars(self).pop("heap", None)
+        for _ in self._finish_loading():
+            pass
 
     def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
-        for rows in self._due.copies():
-            yield map(list, (rows,))  # a sorted list is a valid heap
+        rows = ((decode_float(key), decode_text(key[8:])) for key, _ in copy.copy(self._due).scan())
+        yield iter(lambda: list(islice(rows, MAX_ALARMS_PER_COMMAND)), [])  # a sorted list is a valid heap
 
     def _load_field(self, name: str, piece: Any) -> None:
         """Ignores the heap, which may have entries for alarms that were cancelled."""

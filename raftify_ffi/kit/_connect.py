@@ -18,9 +18,9 @@ from .._replicated.calls import Path
 from ._channels.handles import Channel, Publisher
 from ._channels.state import ChannelInfo, Channels
 from ._common.namespace import Namespace
+from ._common.paging import page_size
 from ._common.part import Place
 from ._common.releases import Releases
-from ._common.sorted_page import page_size
 from ._common.typed import value_codec
 from ._common.values import text_of
 from ._counters import Counter

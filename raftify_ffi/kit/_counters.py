@@ -8,10 +8,11 @@ from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
 from .._replicated.replicated import declared_fields_only
+from .._replicated.table.ordered import OrderedTable
 from ._common.lengths import MAX_NAME_CHARS, check_length
+from ._common.paging import PageSize, page_of
 from ._common.part import Place
 from ._common.runner import BlockingHandle
-from ._common.sorted_page import PageSize, sorted_page
 from ._common.values import text_of
 
 
@@ -22,10 +23,10 @@ class Counters(Replicated):
     #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("value",))
 
-    numbers: dict[str, int]
+    numbers: OrderedTable[str, int]
 
     def __init__(self) -> None:
-        self.numbers = {}
+        self.numbers = OrderedTable()
 
     @command(frees_space=lambda self, name, number: self.numbers.get(name, 0) + number == 0)
     def add(self, name: str, number: int) -> int:
@@ -35,7 +36,7 @@ class Counters(Replicated):
     @command(frees_space=lambda self, name, number: number == 0)
     def set(self, name: str, number: int) -> int:
         """Sets the counter, and returns the previous value."""
-        before = self.numbers.get(name, 0)
+        before: int = self.numbers.get(name, 0)
         self._set(name, number)
         return before
 
@@ -52,12 +53,13 @@ class Counters(Replicated):
     @query
     def value(self, name: str) -> int:
         """Returns the counter's value."""
-        return self.numbers.get(name, 0)
+        number: int = self.numbers.get(name, 0)
+        return number
 
     @query
     def counter_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
         """Returns the values of the next counters in order of name, or nothing after the last one."""
-        return {name: self.numbers[name] for name in sorted_page(self.numbers, prefix, after, limit)}
+        return page_of(self.numbers.scan_prefix(prefix, after), limit)
 
 
 class Counter:

@@ -2,26 +2,59 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from typing import Any, ClassVar, Final
+import copy
+from collections.abc import AsyncIterator, Iterable, Iterator
+from itertools import groupby, repeat
+from operator import itemgetter
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final
 
 from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
+from .._replicated.formats import NO_FORMAT, Added, Removed
 from .._replicated.replicated import declared_fields_only
-from ._common.lengths import MAX_KEY_CHARS, check_length
+from .._replicated.table.field import pieces
+from .._replicated.table.ordered import GroupedTable, in_order
+from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
+from ._common.paging import MAX_PAGE_ITEMS, PageSize, page_of
 from ._common.part import Place, Values
-from ._common.rows import Rows
 from ._common.runner import BlockingHandle
-from ._common.sorted_page import PageSize, sorted_page
 from ._common.values import text_of, value_of, written
 
 #: The longest key in UTF-8, with its MessagePack header.
 _MAX_MEMBER_BYTES: Final = 4 * MAX_KEY_CHARS + 5
 
+#: No value, the previous member and the next one.
+_Links = tuple[None, bytes | None, bytes | None]
 
-class Members(Rows[str, bytes, None]):
-    """The members of each set."""
+
+class Members(Replicated):
+    """The members of each set. Snapshots store them as linked lists (`Rows`)."""
+
+    if TYPE_CHECKING:
+        items: GroupedTable
+    else:
+        items: Annotated[dict[tuple[str, bytes], _Links], Added(1, GroupedTable, converted=True)]
+    ends: Annotated[dict[str, tuple[bytes, bytes, int]], Removed(NO_FORMAT)]
+
+    def __init__(self) -> None:
+        self.items = GroupedTable()
+
+    def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
+        table = copy.copy(self.items)
+        if name == "ends":
+            yield pieces(row and (row[0], row[1:], len(row[0]) + len(row[1]) + len(row[2])) for row in table.ends())
+        else:
+            rows = in_order(table.linked_keys())
+            yield pieces(row and (row[1:3], (None, *row[3:]), len(row[1]) + 3 * len(row[2])) for row in rows)
+
+    def _load_field(self, name: str, piece: Any) -> None:
+        if name == "ends":
+            for set_name in piece:
+                self.items.move_to_end(set_name)
+        else:
+            for set_name, keys in groupby(piece, itemgetter(0)):
+                self.items.update(set_name, ((member, b"") for _, member in keys))
 
 
 @declared_fields_only
@@ -39,25 +72,20 @@ class Sets(Replicated):
     @command
     def add(self, name: str, members: list[bytes]) -> int:
         """Adds members, and returns how many of them are new."""
-        before = self.members.count(name)
-        if not before:
+        table = self.members.items
+        if len(name) > MAX_NAME_CHARS and not table.count(name):
             check_length(self, "set name", name)
         for member in members:
-            if len(member) > _MAX_MEMBER_BYTES and not self.members.has(name, member):
+            if len(member) > _MAX_MEMBER_BYTES and table.get(name, member) is None:
                 check_length(self, "encoded set member", member, _MAX_MEMBER_BYTES)
         self._changes(name)
-        for member in members:
-            self.members.put(name, member, None)
-        return self.members.count(name) - before
+        return table.update(name, zip(members, repeat(b""))).count(None)
 
     @command(frees_space=True)
     def discard(self, name: str, members: list[bytes]) -> int:
         """Removes members, and returns how many of them were in the set."""
         self._changes(name)
-        before = self.members.count(name)
-        for member in members:
-            self.members.pop(name, member)
-        return before - self.members.count(name)
+        return sum(self.members.items.pop(name, member) is not None for member in members)
 
     def _changes(self, name: str) -> None:
         self.raft._changes("size", name)
@@ -66,26 +94,26 @@ class Sets(Replicated):
     @query
     def has(self, name: str, member: bytes) -> bool:
         """Returns whether the set contains `member`."""
-        return self.members.has(name, member)
+        return self.members.items.get(name, member) is not None
 
     @query
     def size(self, name: str) -> int:
-        return self.members.count(name)
+        return self.members.items.count(name)
 
     @query
     def contents(self, name: str) -> list[bytes]:
         """Returns the members in insertion order."""
-        return list(self.members.keys(name))
+        return [member for member, _ in self.members.items.items(name)]
 
     @query
     def set_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
         """Returns the sizes of the next sets in order of name, or nothing after the last one."""
-        return {name: self.members.count(name) for name in sorted_page(self.members.ends, prefix, after, limit)}
+        return page_of(self.members.items.scan_names(prefix, after), limit)
 
     @query
     def member_page(self, name: str, after: bytes | None = None) -> list[bytes]:
         """Returns the next members of a set in byte order, or nothing after the last one."""
-        return sorted_page(self.members.keys(name), b"", after)
+        return list(page_of(self.members.items.scan(name, b"", after), MAX_PAGE_ITEMS))
 
 
 #: The allowed member types. Others could be equal in Python but distinct in the state, like 1 and 1.0.

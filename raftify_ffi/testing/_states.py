@@ -13,6 +13,7 @@ import msgspec
 
 from .. import Replicated
 from .._replicated.context import RESERVED_ATTRIBUTE
+from .._replicated.table.byte_table import Packed
 
 if TYPE_CHECKING:
     from .._model.store_interface import Store
@@ -50,6 +51,8 @@ def places(where: str, value: Any, deep: int = 0, skip: Container[tuple[type, st
         for key, one in value.items():
             yield from places(f"{where}[{key!r}]", one, deep + 1, skip)
         yield f"the order of {where}", repr([without_addresses(repr(key)) for key in value])
+    elif isinstance(value, Packed):
+        yield from ((where + value.label(key), repr(data)) for key, data in value.entries())
     elif isinstance(value, (list, tuple)):
         for number, one in enumerate(value):
             yield from places(f"{where}[{number}]", one, deep + 1, skip)

@@ -14,7 +14,7 @@ from cluster import quick_config
 from raftify_ffi import Raft, kit
 from raftify_ffi.cli._app import execute
 from raftify_ffi.cli._exit import ExitCode
-from raftify_ffi.kit._common import sorted_page
+from raftify_ffi.kit._common import paging
 from raftify_ffi.testing import RaftClusters, free_ports
 
 
@@ -30,7 +30,7 @@ async def test_counters_and_sets_are_listed_inspected_and_deleted_across_pages(
 ) -> None:
     cluster = await raft_cluster(kit.SharedState, nodes=1)
     monkeypatch.setenv("RAFTIFY_ENDPOINTS", cluster.addrs[1])
-    monkeypatch.setattr(sorted_page, "_MAX_LENGTH", 4)
+    monkeypatch.setattr(paging, "_MAX_LENGTH", 4)
     async with kit.on(cluster[1].raft) as shared:
         for name in ("b", "ab", "aa", "shop:c"):
             await shared.counter(name).set(len(name))
@@ -64,9 +64,11 @@ async def test_counters_and_sets_are_listed_inspected_and_deleted_across_pages(
 
 
 def test_a_page_is_limited_in_length_but_never_empty_before_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sorted_page, "_MAX_LENGTH", 4)
-    names = ["cccccc", "bb", "", "aa", "d"]
-    pages = [sorted_page.sorted_page(names, "", after) for after in (None, "bb", "cccccc", "d")]
+    monkeypatch.setattr(paging, "_MAX_LENGTH", 4)
+    counters = kit.Counters()
+    for name in ("cccccc", "bb", "", "aa", "d"):
+        counters.add(name, 1)
+    pages = [list(counters.counter_page("", after, 9)) for after in (None, "bb", "cccccc", "d")]
     assert pages == [["", "aa", "bb"], ["cccccc"], ["d"], []]
 
 

@@ -20,44 +20,24 @@ from raftify_ffi._node.alarm_clock import _when
 from raftify_ffi._replicated import timed
 from raftify_ffi._replicated.formats import prefix_for
 from raftify_ffi._replicated.replicated import signature_of
-from raftify_ffi._util import sorted_rows
-from raftify_ffi._util.sorted_rows import SortedRows
+from raftify_ffi._replicated.table import byte_table, field, ordered
 from raftify_ffi.kit import Dicts, Queues
 from raftify_ffi.kit._common.rows import Rows
-from raftify_ffi.kit._dicts import items, state
+from raftify_ffi.kit._dicts import state
 
 SEEDS = int(os.environ.get("RAFTIFY_DICT_SEEDS", "3"))
-NAMES = ("", "a", "a\0", "b")
+NAMES = ("", "a", "a\0", "b" * 40)
 KEYS = ("", "\0", "k", "k\0", "ka", "kb", "kba", "l", "m", "é", "\U0010ffff", "\U0010ffffx")
 ONE = msgpack.encode(1)
 
 
 @pytest.fixture
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sorted_rows, "_MAX_CHUNK_ROWS", 4)
-    monkeypatch.setattr(items, "_MAX_IMMUTABLE_KEYS", 3)
-    monkeypatch.setattr(items, "_REFERENCES_PER_STEP", 3)
-    monkeypatch.setattr(items, "_PIECE_KEYS", 5)
+    monkeypatch.setattr(byte_table, "_MAX_PAGE_BYTES", 100)
+    monkeypatch.setattr(field, "PIECE_ENTRIES", 5)
+    monkeypatch.setattr(ordered, "_BUCKET_BITS", 2)
     monkeypatch.setattr(state, "_MAX_CLEARED_KEYS", 2)
     monkeypatch.setattr(state, "_MAX_KEPT_CHANGES", 10)
-
-
-@pytest.mark.usefixtures("small_limits")
-@pytest.mark.parametrize("seed", range(SEEDS))
-def test_sorted_rows_match_a_sorted_list(seed: int) -> None:
-    draw, rows, model = random.Random(seed), SortedRows(float, str), set()
-    for step in range(1500):
-        row = float(draw.randrange(4)), draw.choice(KEYS)
-        if row in model:
-            assert rows.stored(*row) == row
-            rows.remove(*row)
-            model.remove(row)
-        elif step // 300 % 2 == 0:  # the other phases empty it
-            rows.add(*row)
-            model.add(row)
-        assert (list(rows), len(rows), rows.first()) == (sorted(model), len(model), min(model, default=None))
-        for start in (row, row[:1]):
-            assert list(rows.starting_at(*start)) == [one for one in sorted(model) if one >= start]
 
 
 def rows_of(snapshot: bytes) -> dict[str, Any]:
@@ -175,7 +155,6 @@ async def test_dicts_match_a_model_across_snapshots_and_formats(seed: int) -> No
             pair.step()
         del second.apply
         snapshot = b"".join([piece async for piece in pieces])
-        assert not first.state.items._undo_logs
         if first.format == 1:
             assert [rows_of(snapshot)["items.items"], rows_of(snapshot)["items.ends"]] == expected
         second.machine.restore(snapshot)
@@ -256,24 +235,6 @@ def test_a_reader_whose_keys_do_not_change_never_falls_behind(
             if known != (known := dicts.newest_with_prefix(name, prefix) if prefix else dicts.newest(name)):
                 found, since = dicts.changes_with_prefix(name, since, prefix)
                 assert not found
-
-
-def test_the_index_shares_its_strings_with_the_table() -> None:
-    dicts = Dicts()
-    for _ in range(2):
-        for number in range(20):
-            dicts.write(b"name".decode(), {f"key {number}": ONE}, {}, {f"key {number}": 5.0})
-        later(dicts, 1)
-    rows = [*dicts.items._order, *(row[1:] for row in dicts.items._deadlines)]
-    assert len({id(one) for row in (*rows, dicts.items.keys("name")) for one in row}) == 21
-
-
-def test_keys_that_are_added_in_descending_order_share_the_name_of_their_dict() -> None:
-    dicts = Dicts()
-    dicts.write("earlier", {"k": ONE}, {}, {})
-    for key in "fedcba":
-        dicts.write(b"name".decode(), {key: ONE}, {}, {})
-    assert len({id(name) for name, _ in dicts.items._order}) == 2
 
 
 @pytest.mark.parametrize("ttl", [5, "5", "5s", timedelta(seconds=5), 0, -1.0, math.nan], ids=repr)

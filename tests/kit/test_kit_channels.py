@@ -31,6 +31,8 @@ def test_a_subscriber_gets_every_message_or_a_gap_and_memory_is_bounded(seed, mo
         if draw.random() < 0.01:
             channels.delete_messages("busy")
         assert len(channels.buffer) < 20
+        listed = [one.name for one in channels.channel_page("", None, 99)]
+        assert listed == sorted({name for name, _, data in channels.buffer.values() if data is not None})
         assert len(channels.heads) + len(channels.older_heads) < 42
         for name in unread if draw.random() < 0.1 else ():
             delivery = channels.messages_after(name, cursors[name])

@@ -94,7 +94,7 @@ def test_counters_and_sets_that_are_empty_are_not_there() -> None:
     assert (sets.add("seen", [b"a", b"b", b"a"]), sets.add("seen", [b"b", b"c"])) == (2, 1)
     assert (sets.has("seen", b"a"), sets.has("other", b"a"), sets.size("seen")) == (True, False, 3)
     assert (sets.discard("seen", [b"a", b"x"]), sets.contents("seen")) == (1, [b"b", b"c"])
-    assert (sets.discard("seen", [b"b", b"c"]), sets.members.ends) == (2, {})
+    assert (sets.discard("seen", [b"b", b"c"]), sets.set_page("", None, 9)) == (2, {})
 
 
 def test_a_limit_lets_its_burst_pass_and_then_its_rate() -> None:

@@ -12,13 +12,13 @@ from queue_history import digest_of
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.replicated import signature_of
-from raftify_ffi._util import sorted_rows
+from raftify_ffi._replicated.table import byte_table
 from raftify_ffi.kit import Queues
+from raftify_ffi.kit._common.name_index import NameIndex
 from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._queues import job_store, pages
 from raftify_ffi.kit._queues.messages import STATES, Held, New, Put, Taker
 from raftify_ffi.kit._queues.pages import Pages
-from raftify_ffi.kit._queues.sorted_names import SortedNames
 
 #: `QUEUE_SEEDS=500 pytest …` tries more.
 SEEDS = int(os.environ.get("QUEUE_SEEDS", "6"))
@@ -29,11 +29,11 @@ QUEUES = ["a", "b", "c"]
 def small_limits(monkeypatch):
     monkeypatch.setattr(pages, "_MAX_PAGE_ENTRIES", 4)
     monkeypatch.setattr(pages, "_MAX_PAGE_BYTES", 300)
-    monkeypatch.setattr(sorted_rows, "_MAX_CHUNK_ROWS", 4)
+    monkeypatch.setattr(byte_table, "_MAX_PAGE_BYTES", 32)
 
 
 def test_pages_and_names_are_sorted_sets():
-    draw, stored, names, model = random.Random(1), Pages(), SortedNames(), {}
+    draw, stored, names, model = random.Random(1), Pages(), NameIndex(), {}
     for step in range(3000):
         name = "".join(draw.choices("abcd", k=3))
         key, start = name.encode(), name[: draw.randrange(4)]

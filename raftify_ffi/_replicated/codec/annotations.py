@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import Meta
 from msgspec import inspect as seen
 
+from ..table.byte_table import Packed
 from .additions import Addition, additions_in, marked_fields, reject_misplaced
 from .generics import open_parameters
 
@@ -172,6 +173,8 @@ class _Look:
             )
         named = getattr(kind, "cls", None)
         name = named.__name__ if isinstance(named, type) else type(kind).__name__.removesuffix("Type")
+        if isinstance(origin := typing.get_origin(named) or named, type) and issubclass(origin, Packed):
+            raise TypeError("a Table can only be the type of a field; use a dict here")
         if isinstance(named, type) and hasattr(named, "__raftify__"):
             if open_parameters(named):
                 raise TypeError(

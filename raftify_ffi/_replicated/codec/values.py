@@ -6,7 +6,7 @@ its annotation before it is accepted.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -18,6 +18,7 @@ from msgspec import msgpack
 from ..._util.canonical import SETS, encode, ordered
 from ..context import RESERVED_ATTRIBUTE, RUNNING
 from ..formats import EXACT_VALUE_FORMAT
+from ..table.byte_table import Packed
 from .additions import fill, strip, unknown_items_in
 from .annotations import Kind
 from .compare import identical, loss
@@ -193,6 +194,8 @@ def answering(kind: Kind) -> Callable[..., bytes]:
             return empty[type(value)]
         if type(value) is bool and int in exact:
             return _encode(int(value))  # a bool is an int, both in Python and for type checkers
+        if isinstance(value, Packed) and isinstance(value, Mapping):
+            value = dict(value.items())
         if state is None or is_exact(state):
             return checked(value, state is None or state.__dict__[RESERVED_ATTRIBUTE]._strict)
         return in_format_1(value)

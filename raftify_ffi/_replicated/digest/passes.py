@@ -18,7 +18,7 @@ from ..replicated import Interface
 from .walk import Pause, StateWalk
 
 #: Nodes compare their states only while they all have the same number.
-DIGEST_VERSION: Final = 1
+DIGEST_VERSION: Final = 2
 #: The first byte of a cursor: whether the slice hashes entries, or sorts the members of a set.
 _HASH: Final = b"h"
 _SORT: Final = b"s"

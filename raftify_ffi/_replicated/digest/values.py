@@ -24,6 +24,7 @@ import msgspec
 from ..._util.canonical import SETS
 from ..codec.additions import Addition
 from ..codec.compare import field_names
+from ..table.byte_table import Packed
 
 SEQUENCES: Final = (list, tuple, deque)
 #: A value weighs 1, which stands for about 0.2 microseconds of work. Strings weigh 1 more for each 2**8 items.
@@ -184,6 +185,8 @@ class Canonicalizer:
             return (lambda value: self.convert(value[:-count])) if count else self.convert
         if issubclass(kind, dict):
             return self._dict
+        if issubclass(kind, Packed):
+            return lambda table: {"table": [self.convert(entry) for entry in table.entries()]}
         if issubclass(kind, SETS):
             return lambda value: {"set": sorted(self.convert(value), key=encoded)}
         if (names := self.fields_of(kind)) is not None:

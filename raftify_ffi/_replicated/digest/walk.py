@@ -7,6 +7,7 @@ indexes. Commands run during the pauses. Invariants:
   in which they differ, and that entry is in the same slice on all of them.
 - After a pause, containers are looked up again by their path. Only the keys of a dict and the members of a set are
   copied, when the walk reaches them. Later additions are left to the next pass, so a pass always ends.
+  A table is entered again at its next key.
 - A light value is one entry. A heavy one is expanded into its own entries, so that no entry takes long.
 """
 
@@ -17,13 +18,14 @@ import math
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final
 
 from ..._apply.digest_slice import DigestSlice, Labeler, short_hash
 from ..._util.canonical import SETS
 from ..._util.collector import untracked_chunks
 from ..replicated import Interface
+from ..table.byte_table import Packed
 from .values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown, tag_of
 
 #: The weight of a slice (`values.py`), which takes about 5 ms.
@@ -32,6 +34,7 @@ _SLICE_WEIGHT: Final = 24_000
 _MAX_ENTRY_WEIGHT: Final = 4_000
 #: The fixed cost of an entry. It also limits a slice to 3,000 entries.
 _ENTRY_OVERHEAD_WEIGHT: Final = 8
+_TABLE_ENTRY_WEIGHT: Final = 4
 _STRING_PIECE_LENGTH: Final = 1 << 18
 _KEYS_PER_COPY: Final = 20_000
 #: Commands wait for up to 45 ns per key, if the keys are scattered in memory.
@@ -76,6 +79,10 @@ def _fetch_child(fetch: Fetch, child: Child, key: Any) -> Any:
     return child(fetch(), key)
 
 
+def _entry_label(path: str, table: Packed, key: bytes) -> str:
+    return path + table.label(key)
+
+
 def _copied(keys: Iterable[Any], count: int, is_reversed: bool = False) -> Generator[Pause, None, Iterator[Any]]:
     """Copies the first `count` references in chunks, and returns an iterator that frees each chunk after use."""
     chunks: deque[Sequence[Any]] = deque()
@@ -107,7 +114,9 @@ class StateWalk:
                 else:
                     self._fields[f"{interface.name}.{name}"] = fetch
         values = (fetch() for fetch in self._fields.values())
-        self._expected_entries = 1 + sum(len(one) for one in values if isinstance(one, (dict, *SEQUENCES, *SETS)))
+        self._expected_entries = 1 + sum(
+            len(one) for one in values if isinstance(one, (dict, Packed, *SEQUENCES, *SETS))
+        )
         self._visited_entries = 0
         self._field = ""
         self.begin_slice(DigestSlice(b""))
@@ -154,6 +163,8 @@ class StateWalk:
             self._values.check_keys(value)
             keys = yield from _copied(value, min(len(value), _MAX_KEYS_PER_PAUSE))
             header, contents = "dict", self._items(path, fetch, keys, len(value) >= _MAX_KEYS_PER_PAUSE, depth)
+        elif isinstance(value, Packed):
+            header, contents = "table", self._table_entries(path, fetch, len(value), depth)
         elif isinstance(value, SEQUENCES):
             if isinstance(value, deque):  # indexing is not O(1)
                 fetch = partial(tuple, tuple(value))
@@ -204,6 +215,25 @@ class StateWalk:
             elif self._add(label, key, (depth, pair), _MAX_ENTRY_WEIGHT - values.allowance):
                 yield Pause.FULL
                 container = fetch()
+
+    def _table_entries(self, path: str, fetch: Fetch, length: int, depth: int) -> Steps:
+        """Adds the entries of a table in order of key. It stops at twice the original length, so that a pass ends."""
+        start, left = b"", 2 * length
+        while left and isinstance(table := fetch(), Packed):
+            label = partial(_entry_label, path, table)
+            for key, data in islice(table.entries(start), left):
+                start, left = key + b"\0", left - 1
+                self._visited_entries += depth == 1
+                is_long = len(data) > _STRING_PIECE_LENGTH
+                weight = _TABLE_ENTRY_WEIGHT + (0 if is_long else len(key) + len(data) >> LENGTH_WEIGHT_SHIFT)
+                if is_full := self._add(label, key, (depth, key, None if is_long else data), weight):
+                    yield Pause.FULL
+                if is_long:
+                    yield from self._pieces(label(key), data)
+                if is_full or is_long:
+                    break
+            else:
+                return
 
     def _pieces(self, path: str, text: str | bytes) -> Steps:
         def label(start: int) -> str:

@@ -2,7 +2,7 @@
 
 Every value is visited, because a sample would miss a few large values among many small ones. Values are handled in
 columns of one type, which keeps the loops in C. Containers are sized by their length and not by their capacity, so that
-deleting entries makes room immediately.
+deleting entries makes room immediately. A table knows its size, and is not entered.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from ..._util.collector import untracked
 from ..codec.compare import field_names
 from ..context import RESERVED_ATTRIBUTE
 from ..replicated import Replicated
+from ..table.byte_table import Packed
 
 #: The number of objects that one step visits, roughly.
 OBJECTS_PER_STEP: Final = 4000
@@ -41,6 +42,7 @@ _DELETED: Final = object()
 #: The average space that the allocator adds to an object.
 _PADDING_BYTES: Final = 8
 _NUMBER_BYTES: Final = 32
+_TABLE_BYTES: Final = 400
 #: The typical size of a container without its items, and of the slot for each item.
 _CONTAINER_BYTES: Final[dict[type, tuple[int, int]]] = {
     dict: (140, 42),
@@ -130,6 +132,9 @@ class SizeWalk:
         base = next((one for one in kind.__mro__ if one in _CONTAINER_BYTES), None)
         if base is not None:
             yield from self._containers(base, values, depth)
+        elif issubclass(kind, Packed):
+            self.size += sum(table.size + _TABLE_BYTES for table in values)
+            self._watch(values)
         elif issubclass(kind, Replicated):
             self.size += (getsizeof(values[0]) + _CONTAINER_BYTES[dict][0]) * len(values)
             skipped = (RESERVED_ATTRIBUTE, *getattr(kind, "_UNMEASURED", ()))
@@ -141,6 +146,11 @@ class SizeWalk:
             self.size += (getsizeof(values[0]) + 8 * len(names) + 2 * _PADDING_BYTES) * len(values)
             for name in names:  # `vars` would make Python create a dict for each object
                 yield from self._column(list(map(getattr, values, repeat(name), repeat(None))), depth)
+
+    def _watch(self, containers: list[Any]) -> None:
+        if len(containers) == 1 and len(self._watched) < _MAX_WATCHED_CONTAINERS:
+            self._watched += containers
+            self._watched_items += len(containers[0])
 
     def _containers(self, base: type, containers: list[Any], depth: int) -> Iterator[None]:
         items, (own, slot) = sum(map(len, containers)), _CONTAINER_BYTES[base]
@@ -157,9 +167,8 @@ class SizeWalk:
         if items > _BLOCK_ITEMS and id(containers[0]) in self._entered:
             return
         self.size += own * len(containers) + slot * items
-        if len(containers) == 1 and base is not tuple and len(self._watched) < _MAX_WATCHED_CONTAINERS:
-            self._watched += containers
-            self._watched_items += items
+        if base is not tuple:
+            self._watch(containers)
         if items > _BLOCK_ITEMS:
             self._entered[id(containers[0])] = containers[0]
             yield from self._large_container(base, containers[0], depth)

@@ -25,7 +25,7 @@ from ..formats import SPLIT_VALUE_FORMAT
 from ..layout import Field
 from .columns import Build, Columns, TooLarge
 from .hooks import check_hook, has_hook
-from .parts import PartValues, value_of
+from .parts import PartValues, nested, owners, value_of
 from .read_back import ReadBack
 
 #: The first byte of every row.
@@ -71,7 +71,17 @@ def capture(read_back: ReadBack, field: Field, state: Any) -> Iterator[Job]:
 
 
 def _converted(field: Field, state: Any, rows: Callable[[Any], Iterator[Job]]) -> Iterator[Job]:
-    """Captures a field that its class saves itself. A container without items still gets a row."""
+    """Captures a field that is held in another form. An empty container, or dict of parts, still gets a row."""
+    for keys, owner in owners(state, field.above):
+        if owner is None:
+            yield chunks_of(rows(nested(keys, {})))
+        else:
+            yield from _converted_in(field, owner, keys, rows)
+
+
+def _converted_in(
+    field: Field, owner: Any, keys: tuple[Any, ...], rows: Callable[[Any], Iterator[Job]]
+) -> Iterator[Job]:
     is_empty = True
 
     def encoded(pieces: Iterable[Any]) -> Iterator[bytes]:
@@ -79,16 +89,17 @@ def _converted(field: Field, state: Any, rows: Callable[[Any], Iterator[Job]]) -
         for piece in pieces:
             if piece or field.own.container is None:
                 is_empty = False
-                yield from chunks_of(rows(piece))
+                yield from chunks_of(rows(nested(keys, piece)))
             yield b""
 
     def empty_row() -> Iterator[bytes]:
         if is_empty and field.own.container is not None:
-            yield from chunks_of(rows(field.own.container()))
+            yield from chunks_of(rows(nested(keys, field.own.container())))
 
-    for part in field.above:
-        state = part.of(state.__dict__)
-    yield from map(encoded, state._save_field(field.attribute))
+    if field.table is None:
+        yield from map(encoded, owner._save_field(field.attribute))
+    else:
+        yield encoded(field.table.save(owner.__dict__.get(field.attribute)))
     yield empty_row()
 
 

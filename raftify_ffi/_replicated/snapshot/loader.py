@@ -10,6 +10,7 @@ from ..context import RESERVED_ATTRIBUTE, Moment
 from ..formats import SPLIT_VALUE_FORMAT
 from ..layout import Field, Part
 from ..state_id import new_restore_id
+from .parts import owners
 from .sharing import Sharing
 
 if TYPE_CHECKING:
@@ -28,71 +29,69 @@ class Filling:
         #: By name: how many objects have received each field, and how many objects were created for each part.
         self._set: Counter[str] = Counter()
         self._made: Counter[str] = Counter()
+        #: The attributes of the object that each converted field was last loaded into. Its pieces are consecutive.
+        self._loading: dict[str, dict[str, Any]] = {}
 
     def put(self, field: Field, value: Any) -> None:
         """Adds a field or a piece of one. Raises `ValueError` if a field that cannot be split appears twice."""
         if not field.converted:
             value = self._sharing.shared(value, field.name)
-        self._put(self.attributes, field, field.above, value)
+        self._put(None, field, field.above, value)
 
     def finish(self, interface: Interface) -> Iterator[None]:
         """Lets the objects with derived attributes complete themselves, in steps, and gives the state a new id."""
         self._moment._restore_id = new_restore_id()
-        owners: dict[str, Interface | Part] = {"": interface, **interface.parts}
-        for name, owner in owners.items():
-            if (
-                owner.layout.derived
-                and hasattr(owner.cls, "_finish_loading")
-                and (one := self._object(name)) is not None
-            ):
-                yield from one._finish_loading()
+        root = self._root()
+        paths: dict[str, tuple[Part, ...]] = {"": ()}
+        for name, part in interface.parts.items():
+            paths[name] = (*paths[name.rpartition(".")[0]], part)
+        for path in paths.values():
+            for _, one in owners(root, path) if (path[-1] if path else interface).layout.derived else ():
+                yield from () if one is None else one._finish_loading()
+                yield
 
-    def _object(self, name: str) -> Any:
-        """Returns the part with this name, or None if it is in a dict. For the root object, which must stay unchanged
-        until the state is complete, it returns a stand-in that shares the new attributes.
-        """
-        if not name:
-            root = object.__new__(self._cls)
-            object.__setattr__(root, "__dict__", self.attributes)
-            self.attributes[RESERVED_ATTRIBUTE] = self._moment
-            return root
-        attributes = self.attributes
-        for step in name.split("."):
-            if type(part := attributes[step]) is dict:
-                return None
-            attributes = part.__dict__
-        return part
+    def _root(self) -> Any:
+        """Returns a stand-in that shares the new attributes. The root object stays unchanged until they are complete."""
+        root = object.__new__(self._cls)
+        object.__setattr__(root, "__dict__", self.attributes)
+        self.attributes[RESERVED_ATTRIBUTE] = self._moment
+        return root
 
-    def _put(self, attributes: dict[str, Any], field: Field, above: tuple[Part, ...], value: Any) -> None:
+    def _put(self, owner: Any, field: Field, above: tuple[Part, ...], value: Any) -> None:
+        """`owner` is a part, or None for the root object."""
         if not above:
-            self._set_value(attributes, field, value)
+            self._set_value(owner, field, value)
             return
-        part, below = above[0], above[1:]
+        part, below, attributes = above[0], above[1:], self.attributes if owner is None else owner.__dict__
         if part.attribute not in attributes:
             attributes[part.attribute] = self._new(part) if part.key is None else {}
             self._set[part.name] += 1
         there = attributes[part.attribute]
         if part.key is None:
-            self._put(there.__dict__, field, below, value)
+            self._put(there, field, below, value)
             return
         for key, inner in value.items():
             one = there.get(key)
             if one is None:
                 one = there[key] = self._new(part)
-            self._put(one.__dict__, field, below, inner)
+            self._put(one, field, below, inner)
 
     def _new(self, part: Part) -> Any:
         self._made[part.name] += 1
         one = part.blank(self._moment)
-        if part.layout.added or part.layout.derived:
+        if part.layout.added or part.layout.derived or part.layout.tables:
             one.__dict__.update(part.layout.before_loading(self._format, self._moment))
         return one
 
-    def _set_value(self, attributes: dict[str, Any], field: Field, value: Any) -> None:
-        name = field.attribute
+    def _set_value(self, owner: Any, field: Field, value: Any) -> None:
+        name, attributes = field.attribute, self.attributes if owner is None else owner.__dict__
         if field.converted:
-            self._object(field.name.rpartition(".")[0])._load_field(name, value)
-            self._set[field.name] = 1
+            if field.table is not None:
+                attributes[name].load(value)
+            else:
+                (self._root() if owner is None else owner)._load_field(name, value)
+            self._set[field.name] += self._loading.get(field.name) is not attributes
+            self._loading[field.name] = attributes
         elif name not in attributes:
             attributes[name] = value
             self._set[field.name] += 1

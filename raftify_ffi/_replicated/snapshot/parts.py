@@ -25,6 +25,29 @@ def value_of(owner: str, field: Field, attributes: dict[str, Any], above: tuple[
         raise TypeError(f"{owner}.{field.name} is declared but has no value; run a command that sets it") from None
 
 
+def owners(state: Any, above: tuple[Part, ...], keys: tuple[Any, ...] = ()) -> Iterator[tuple[tuple[Any, ...], Any]]:
+    """Yields each object at the end of a path of parts, after the keys that lead to it. None stands for an empty dict."""
+    if not above:
+        yield keys, state
+        return
+    part = above[0]
+    value = part.of(state.__dict__)
+    if part.key is None:
+        yield from owners(value, above[1:], keys)
+    elif not value:
+        yield keys, None
+    else:
+        for key, one in value.items():
+            yield from owners(part.checked(one), above[1:], (*keys, key))
+
+
+def nested(keys: tuple[Any, ...], value: Any) -> Any:
+    """Returns the row that holds one object's value."""
+    for key in reversed(keys):
+        value = {key: value}
+    return value
+
+
 class PartValues:
     """A read-only view that maps the key of each part to its value of one field."""
 

@@ -24,9 +24,9 @@ from msgspec import Struct, msgpack, structs
 from ..codec.additions import Addition, Path
 from ..codec.compare import field_names, identical
 from ..context import RUNNING
-from ..layout import Part
 from ..replicated import Interface
 from ..snapshot.columns import is_frozen
+from ..snapshot.parts import owners
 
 _MISSING: Final[Any] = object()
 
@@ -66,7 +66,7 @@ def guard_fields(interface: Interface) -> bool:
     found = inactive_fields(interface)
     for field in found:
         _guard(*field)
-    return bool(found)
+    return bool(found) or any(field.table and field.own.hidden for field in interface.fields.values())
 
 
 def _guard(cls: type[Any], name: str, version: int, default: Callable[[], Any]) -> None:
@@ -126,20 +126,11 @@ def reset_added_fields(old: Interface, state: Any) -> Iterator[None]:
         for one in field.own.hidden:
             if one.version == old.version + 1 and not dataclasses.is_dataclass(one.cls):
                 reset = _reset_of(one)
-                for attributes in _owners(state, field.above):
-                    if field.attribute in attributes:
+                for _, owner in owners(state, field.above):
+                    if owner is not None and field.attribute in (attributes := vars(owner)):
                         value = attributes[field.attribute]
                         attributes[field.attribute] = yield from _mapped(value, one.default.path, reset)
                     yield
-
-
-def _owners(state: Any, parts: tuple[Part, ...]) -> Iterator[dict[str, Any]]:
-    if not parts:
-        yield vars(state)
-        return
-    value = parts[0].of(vars(state))
-    for one in (value,) if parts[0].key is None else value.values():
-        yield from _owners(one, parts[1:])
 
 
 def _reset_of(addition: Addition) -> Callable[[Any], Any]:

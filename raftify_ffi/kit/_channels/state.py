@@ -15,12 +15,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import ClassVar, Final
+from typing import Annotated, ClassVar, Final
 
 from ... import Refused, Replicated, command, query
+from ..._replicated.formats import Derived
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import check_length
-from .._common.sorted_page import PageSize, sorted_page
+from .._common.name_index import NameIndex
+from .._common.paging import PageSize, names_of_page
 
 MAX_MESSAGE_BYTES: Final = 1 << 20
 #: The size of the buffer, and of one generation of names.
@@ -69,11 +71,18 @@ class Channels(Replicated):
     #: The newest message at the start of this generation, and at the start of the previous one.
     generation: int
     older_generation: int
+    #: The channels that have a message in the buffer.
+    _channel_names: Annotated[NameIndex, Derived(NameIndex)]
 
     def __init__(self) -> None:
         self.buffer, self.buffer_bytes, self.newest = {}, 0, 0
         self.heads, self.older_heads, self.heads_bytes = {}, {}, 0
         self.generation = self.older_generation = 0
+
+    def _finish_loading(self) -> Iterator[None]:
+        yield from super()._finish_loading()
+        names = {name for name, _, data in self.buffer.values() if data is not None}
+        yield from self._channel_names.include_in_steps(names)
 
     @command(frees_space=lambda self, messages: not messages)
     def publish_messages(self, messages: list[tuple[str, bytes]]) -> None:
@@ -88,11 +97,16 @@ class Channels(Replicated):
         self.raft._changes("messages_after", name, self.channel_head(name))
         buffer, name_bytes = self.buffer, _size(name, None)
         self.newest += 1
-        buffer[self.newest] = name, self._last(name), data
+        previous = self._last(name)
+        buffer[self.newest] = name, previous, data
         self.buffer_bytes += name_bytes + len(data)
         while self.buffer_bytes > _BUFFER_BYTES:
-            channel, _, dropped = buffer.pop(self.newest - len(buffer) + 1)
+            channel, _, dropped = buffer.pop(number := self.newest - len(buffer) + 1)
             self.buffer_bytes -= _size(channel, dropped)
+            if self._last(channel) == number:
+                self._channel_names.discard(channel)
+        if (message := buffer.get(previous)) is None or message[2] is None:
+            self._channel_names.include(name)
         if name not in self.heads:
             self.heads_bytes += name_bytes
         self.heads[name] = self.newest
@@ -108,6 +122,7 @@ class Channels(Replicated):
         for number, previous, data in found:
             self.buffer[number] = name, previous, None
             self.buffer_bytes -= len(data)
+        self._channel_names.discard(name)
         return len(found)
 
     def _last(self, name: str) -> int:
@@ -142,10 +157,8 @@ class Channels(Replicated):
     @query
     def channel_page(self, start: str, after: str | None, limit: PageSize) -> list[ChannelInfo]:
         """Returns the channels with buffered messages whose names begin with `start` and follow `after`, sorted."""
-        names = {name for name, _, data in self.buffer.values() if data is not None}
-        sizes = {
-            name: [len(one[2]) for one in self._chain(name, 0)] for name in sorted_page(names, start, after, limit)
-        }
+        names = names_of_page(self._channel_names.scan(start, after), limit)
+        sizes = {name: [len(one[2]) for one in self._chain(name, 0)] for name in names}
         return [ChannelInfo(name, len(each), sum(each)) for name, each in sizes.items()]
 
 

@@ -1,30 +1,27 @@
 """The keys of all dicts, with their order and their expiry.
 
-A key is one entry in its dict's table. The value of that entry is a record: a header with the key's version and
-any deadline, followed by the data. Two sorted indexes refer to the same strings: one by name and key, one by deadline.
+A key is one entry of a table. The value of that entry is a record: a header with the key's version and any deadline,
+followed by the data. An index orders the deadlines.
 
 A TTL works like an alarm (`_replicated/timed.py`). It is fresh until the leader's next time report, which turns it into
 a deadline. A key whose deadline has passed reads as absent, even if earlier keys must be deleted before it. TTLs that
 were set in library format 1 are alarms, and are not stored here.
-
-Commands wait while a snapshot captures the tables, so it copies little. Small tables are replaced on every write, and
-are captured by reference. Of a large table it copies only the keys, and writes save the old records in its undo log.
 """
 
 from __future__ import annotations
 
+import copy
 import struct
-import weakref
-from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
-from itertools import chain, compress, islice, takewhile
-from typing import Annotated, Any, Final, NamedTuple
+from collections.abc import Iterable, Iterator
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 from ... import Replicated
 from ..._replicated.formats import Added, Derived, Removed
-from ..._util.collector import untracked, untracked_chunks
-from ..._util.sorted_rows import SortedRows
+from ..._replicated.table.byte_table import ByteTable
+from ..._replicated.table.field import Step, pieces
+from ..._replicated.table.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
+from ..._replicated.table.ordered import GroupedTable
 from .._common.rows import pair
 
 #: The header of a record is twice the version. An odd number is followed by the deadline, on the clock of the alarms.
@@ -32,17 +29,6 @@ _HEADER: Final = struct.Struct("<Q")
 _HEADER_WITH_DEADLINE: Final = struct.Struct("<Qd")
 #: The shortest TTL. It keeps deadlines above 0, which stands for no deadline.
 _MIN_TTL_S: Final = 1e-9
-#: Tables up to this length are small.
-_MAX_IMMUTABLE_KEYS: Final = 16
-#: The number of references that a snapshot copies in one step.
-_REFERENCES_PER_STEP: Final = 1 << 13
-#: The limits of a piece of a snapshot: its keys, and the bytes that are copied to convert it.
-_PIECE_KEYS: Final = 1 << 10
-_PIECE_BYTES: Final = 1 << 18
-
-Table = dict[str, bytes]
-#: The name of a dict, its length, and its keys with their records.
-_Copy = tuple[str, int, Iterator[tuple[str, bytes]]]
 
 
 class Item(NamedTuple):
@@ -54,10 +40,6 @@ class Item(NamedTuple):
 
 #: An item in format 1, with the previous and the next key.
 _Linked = tuple[Item, str | None, str | None]
-
-
-class _UndoLog(dict[int, Table]):
-    """The records that have been overwritten or deleted since a snapshot began, by the id of their table."""
 
 
 def _record(data: bytes, version: int, deadline: float = 0.0) -> bytes:
@@ -74,6 +56,10 @@ def _deadline_of(record: bytes) -> float:
     return _HEADER_WITH_DEADLINE.unpack_from(record)[1] if record[0] & 1 else 0.0
 
 
+def _index_key(deadline: float, name: str, key: str) -> bytes:
+    return encode_float(deadline) + encode_item(encode_text(name)) + encode_text(key)
+
+
 class Items(Replicated):
     """Items by dict and key."""
 
@@ -81,110 +67,87 @@ class Items(Replicated):
     items: Annotated[dict[tuple[str, str], _Linked], Removed(2)]
     ends: Annotated[dict[str, tuple[str, str, int]], Removed(2)]
     #: The records by dict and key. The dicts are in the order that `ends` has in format 1.
-    tables: Annotated[dict[str, dict[str, bytes]], Added(2, dict, converted=True)]
+    if TYPE_CHECKING:
+        tables: GroupedTable
+    else:
+        tables: Annotated[dict[str, dict[str, bytes]], Added(2, GroupedTable, converted=True)]
     #: The fresh TTLs by dict and key, oldest first: the index of the command, and the seconds.
     fresh: Annotated[dict[tuple[str, str], tuple[int, float]], Added(2, dict)]
     #: The last time report: the clock of the alarms, and the clock of the log.
     passed: Annotated[float, Added(2, float)]
     reported_at: Annotated[float, Added(2, float)]
-    _order: Annotated[SortedRows, Derived(lambda: SortedRows(str, str))]
-    _deadlines: Annotated[SortedRows, Derived(lambda: SortedRows(float, str, str))]
-    _undo_logs: Annotated[list[weakref.ref[_UndoLog]], Derived(list)]
+    _deadlines: Annotated[ByteTable, Derived(ByteTable)]
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
+    def _stored(self, name: str, key: str) -> bytes:
+        """Returns the record of a key, or nothing."""
+        return self.tables.get(name, encode_text(key)) or b""
+
+    def _live(self, record: bytes) -> Item | None:
+        return None if not record or 0 < _deadline_of(record) <= self.passed else _item_of(record)
+
     def has(self, name: str, key: str) -> bool:
         """Returns whether a key is stored, even if it has expired."""
-        return key in self.tables.get(name, ())
+        return bool(self._stored(name, key))
 
     def count(self, name: str) -> int:
         """Returns the number of stored keys."""
-        return len(self.tables.get(name, ()))
-
-    def keys(self, name: str) -> Iterator[str]:
-        """Yields the stored keys in insertion order."""
-        return iter(self.tables.get(name, ()))
+        return self.tables.count(name)
 
     def get(self, name: str, key: str) -> Item | None:
         """Returns an item, unless it is absent or has expired."""
-        table = self.tables.get(name)
-        if table is None or (record := table.get(key)) is None:
-            return None
-        return None if 0 < _deadline_of(record) <= self.passed else _item_of(record)
+        return self._live(self._stored(name, key))
 
-    def sorted_keys(self, name: str, prefix: str, after: str | None) -> Iterator[str]:
-        """Yields the stored keys that start with `prefix` and follow `after`, in order."""
-        for found, key in self._order.starting_at(name, _start(prefix, after)):
-            if found != name or not key.startswith(prefix):
-                return
-            yield key
+    def contents(self, name: str) -> dict[str, Item]:
+        """Returns the items that have not expired, in insertion order."""
+        return {decode_text(key): item for key, record in self.tables.items(name) if (item := self._live(record))}
 
-    def sorted_names(self, prefix: str, after: str | None) -> Iterator[str]:
-        """The same for the names of the dicts."""
-        while (row := next(self._order.starting_at(_start(prefix, after)), None)) and row[0].startswith(prefix):
-            yield (after := row[0])
+    def scan(self, name: str, prefix: str, after: str | None) -> Iterator[tuple[str, Item | None]]:
+        """Yields the stored keys that start with `prefix` and follow `after` in order, each with the result of `get`."""
+        for key, record in self.tables.scan(name, encode_text(prefix), None if after is None else encode_text(after)):
+            yield decode_text(key), self._live(record)
 
     # ---- writing -----------------------------------------------------------------------------------------------------
 
-    def _writable(self, name: str, key: str) -> Table:
-        """Returns the table in which this key may be changed."""
-        table = self.tables.get(name)
-        if table is None or len(table) <= _MAX_IMMUTABLE_KEYS:
-            table = self.tables[name] = {} if table is None else table.copy()
-        elif self._undo_logs and key in table:
-            for reference in tuple(self._undo_logs):
-                if (log := reference()) is not None:
-                    log.setdefault(id(table), {}).setdefault(key, table[key])
-        return table
-
     def put(self, name: str, key: str, data: bytes, version: int, keeps_ttl: bool = False) -> None:
-        new = _record(data, version)  # if `data` is not bytes, this raises before anything has changed
-        table = self._writable(name, key)
-        if (record := table.get(key)) is None:
-            self._order.add(name, key)
-        elif keeps_ttl:
-            new = _record(data, version, _deadline_of(record))
-        elif self.fresh or self._deadlines:
-            self._forget_ttl(name, key, record)
-        table[key] = new
+        # If `data` is not bytes, this raises before anything has changed.
+        new = _record(data, version, self.deadline(name, key) or 0.0 if keeps_ttl else 0.0)
+        old = self.tables.put(name, encode_text(key), new)
+        if old is not None and not keeps_ttl and (self.fresh or old[0] & 1):
+            self._forget_ttl(name, key, old)
 
     def delete(self, name: str, key: str) -> bool:
         """Deletes a key, and returns whether it was stored."""
-        if not self.has(name, key):
-            return False
-        table = self._writable(name, key)
-        self._forget_ttl(name, key, table.pop(key))
-        self._order.remove(name, key)
-        del self.tables[name]
-        if table:
-            self.tables[name] = table
-        return True
+        if (record := self.tables.pop(name, encode_text(key))) is not None:
+            self._forget_ttl(name, key, record)
+        return record is not None
 
     # ---- expiry ------------------------------------------------------------------------------------------------------
 
     def set_ttl(self, name: str, key: str, seconds: float | None) -> None:
         """Replaces or removes the TTL of a stored key."""
-        if self._forget_ttl(name, key, self.tables[name][key]):
-            self._set_deadline(name, key, 0.0)
+        if self._forget_ttl(name, key, record := self._stored(name, key)):
+            self.tables.put(name, encode_text(key), _record(*_item_of(record)))
         if seconds is not None:
-            self.fresh[name, key] = self.raft.index, max(_MIN_TTL_S, seconds)  # in this order, it replaces NaN too
-            self.raft._alarmed.set()
+            self.add_ttl(name, key, seconds)
+
+    def add_ttl(self, name: str, key: str, seconds: float) -> None:
+        """Sets the TTL of a stored key that has none."""
+        self.fresh[name, key] = self.raft.index, max(_MIN_TTL_S, seconds)  # in this order, it replaces NaN too
+        self.raft._alarmed.set()
 
     def _forget_ttl(self, name: str, key: str, record: bytes) -> bool:
         """Removes a key from `fresh` or the index, and returns whether its record has a deadline."""
         if deadline := _deadline_of(record):
-            self._deadlines.remove(deadline, name, key)
+            self._deadlines.pop(_index_key(deadline, name, key))
         elif self.fresh:
             self.fresh.pop((name, key), None)
         return bool(deadline)
 
-    def _set_deadline(self, name: str, key: str, deadline: float) -> None:
-        table = self._writable(name, key)
-        table[key] = _record(*_item_of(table[key]), deadline)
-
     def deadline(self, name: str, key: str) -> float | None:
-        """Returns the deadline of a stored key, if its TTL is counting down."""
-        return _deadline_of(self.tables[name][key]) or None
+        """Returns the deadline of a key, if its TTL is counting down."""
+        return (_deadline_of(record) or None) if (record := self._stored(name, key)) else None
 
     # The next three methods implement `timed.OwnAlarms`.
 
@@ -192,132 +155,75 @@ class Items(Replicated):
         self.passed, self.reported_at = passed, self.raft.now
         started = 0
         for (name, key), (_, seconds) in takewhile(lambda entry: entry[1][0] <= seen, self.fresh.items()):
-            self._set_deadline(name, key, passed + seconds)
-            self._deadlines.add(passed + seconds, *self._order.stored(name, key))
+            self.tables.put(name, encode_text(key), _record(*_item_of(self._stored(name, key)), passed + seconds))
+            self._deadlines.put(_index_key(passed + seconds, name, key))
             started += 1
         if started:
             self.fresh = dict(islice(self.fresh.items(), started, None))
 
     def next(self) -> float | None:
-        first = self._deadlines.first()
-        return None if first is None else float(first[0] - self.passed)
+        first = self._deadlines.first_key()
+        return None if first is None else decode_float(first) - self.passed
 
     def ringing(self) -> str | None:
-        first = self._deadlines.first()
-        if first is None or first[0] > self.passed:
+        first = self._deadlines.first_key()
+        if first is None or decode_float(first) > self.passed:
             return None
-        _, name, key = first
+        name, key = map(decode_text, split_item(first[8:]))
         self.set_ttl(name, key, None)
         return pair(name, key)
 
     # ---- snapshots ---------------------------------------------------------------------------------------------------
 
     def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
-        tables, log = self.tables, _UndoLog()
-        self._undo_logs.append(weakref.ref(log, partial(_forget, self._undo_logs)))
-        slices = (untracked_chunks(one, len(tables), _REFERENCES_PER_STEP) for one in (tables, tables.values()))
-        for names, values in zip(*slices):
-            lengths = untracked(map(len, values))
-            has_large = max(lengths) > _MAX_IMMUTABLE_KEYS
-            large = list(compress(values, map(_MAX_IMMUTABLE_KEYS.__lt__, lengths))) if has_large else []
-            if name == "ends":
-                yield _ends(names, values, lengths, [_ends_of(table) for table in large])
-                continue
-            chunks: deque[Sequence[str]] = deque()
-            for chunk in untracked_chunks(chain.from_iterable(large), sum(map(len, large)), _REFERENCES_PER_STEP):
-                chunks.append(chunk)
-                yield ()
-            copies = _copies(names, values, lengths, _drained(chunks), log)
-            yield _linked_items(copies) if name == "items" else _tables(copies)
+        table = copy.copy(self.tables)
+        if name == "tables":
+            yield map(_by_dict, pieces(_records(table)))
+        else:
+            yield pieces(_linked_items(table) if name == "items" else _ends(table))
 
     def _load_field(self, name: str, piece: Any) -> None:
         tables = self.tables
         if name == "items":
             for (dict_name, key), (item, _, _) in piece.items():
-                tables.setdefault(dict_name, {})[key] = _record(*item)
-                self._order.add(dict_name, key)
+                tables.put(dict_name, encode_text(key), _record(*item))
         elif name == "ends":
             for dict_name in piece:
-                key = next(iter(table := tables.pop(dict_name)))
-                tables[self._order.stored(dict_name, key)[0]] = table
+                tables.move_to_end(dict_name)
         else:
             for dict_name, records in piece.items():
-                if (table := tables.setdefault(dict_name, records)) is not records:
-                    table.update(records)
+                tables.update(dict_name, zip(map(encode_text, records), records.values()))
                 for key, record in records.items():
-                    self._order.add(dict_name, key)
                     if deadline := _deadline_of(record):
-                        self._deadlines.add(deadline, dict_name, key)
+                        self._deadlines.put(_index_key(deadline, dict_name, key))
 
 
-def _start(prefix: str, after: str | None) -> str:
-    """Returns the lowest string that can start with `prefix` and follow `after`."""
-    return prefix if after is None else max(prefix, after + "\0")
+def _records(table: GroupedTable) -> Iterator[Step]:
+    for name in table.ordered_names():
+        if name is None:
+            yield None
+            continue
+        for row in table.ordered_keys(name):
+            record = row and table.get(name, row[1])
+            yield ((name, decode_text(row[1])), record, len(row[1]) + len(record)) if row and record else None
 
 
-def _forget(references: list[weakref.ref[_UndoLog]], dead: weakref.ref[_UndoLog]) -> None:
-    references[:] = [one for one in references if one is not dead]
+def _by_dict(records: dict[tuple[str, str], bytes]) -> dict[str, dict[str, bytes]]:
+    piece: dict[str, dict[str, bytes]] = {}
+    for (name, key), record in records.items():
+        piece.setdefault(name, {})[key] = record
+    return piece
 
 
-def _drained(chunks: deque[Sequence[Any]]) -> Iterator[Any]:
-    """Yields the items of the chunks, and frees each chunk after use."""
-    while chunks:
-        yield from chunks.popleft()
+def _linked_items(table: GroupedTable) -> Iterator[Step]:
+    for row in table.linked_keys():
+        if row is None or (record := table.get(row[1], row[2])) is None:
+            yield None
+            continue
+        key, previous, following = (None if one is None else decode_text(one) for one in row[2:])
+        yield (row[1], key), (_item_of(record), previous, following), len(row[1]) + 3 * len(row[2]) + len(record)
 
 
-def _copies(
-    names: Sequence[str], tables: Sequence[Table], lengths: Sequence[int], keys: Iterator[str], log: _UndoLog
-) -> Iterator[_Copy]:
-    """Yields the dicts as they were captured. `keys` has the keys of all large tables."""
-    for name, table, length in zip(names, tables, lengths):
-        if length > _MAX_IMMUTABLE_KEYS:
-            yield name, length, _captured(islice(keys, length), table, log.setdefault(id(table), {}))
-        else:
-            yield name, length, iter(table.items())
-
-
-def _captured(keys: Iterator[str], table: Table, old: Table) -> Iterator[tuple[str, bytes]]:
-    return ((key, old.get(key) or table[key]) for key in keys)
-
-
-def _tables(copies: Iterator[_Copy]) -> Iterator[dict[str, Table]]:
-    piece: dict[str, Table] = {}
-    room = _PIECE_KEYS
-    for name, left, entries in copies:
-        while left:
-            piece[name] = table = dict(islice(entries, room))
-            left, room = left - len(table), room - len(table)
-            if not room:
-                yield piece
-                piece, room = {}, _PIECE_KEYS
-    yield piece
-
-
-def _linked_items(copies: Iterator[_Copy]) -> Iterator[dict[tuple[str, str], _Linked]]:
-    piece, size = dict[tuple[str, str], _Linked](), 0
-    for name, _, entries in copies:
-        previous, entry = None, next(entries, None)
-        while entry is not None:
-            (key, record), entry = entry, next(entries, None)
-            piece[name, key] = _item_of(record), previous, entry and entry[0]
-            previous, size = key, size + len(record)
-            if len(piece) == _PIECE_KEYS or size >= _PIECE_BYTES:
-                yield piece
-                piece, size = {}, 0
-    yield piece
-
-
-def _ends_of(table: Table) -> tuple[str, str, int]:
-    return next(iter(table)), next(reversed(table)), len(table)
-
-
-def _ends(
-    names: Sequence[str], tables: Sequence[Table], lengths: Sequence[int], large: list[tuple[str, str, int]]
-) -> Iterator[dict[str, tuple[str, str, int]]]:
-    of_large = iter(large)
-    ends = (
-        next(of_large) if length > _MAX_IMMUTABLE_KEYS else _ends_of(table) for table, length in zip(tables, lengths)
-    )
-    entries = zip(names, ends)
-    while piece := dict(islice(entries, _PIECE_KEYS)):
-        yield piece
+def _ends(table: GroupedTable) -> Iterator[Step]:
+    for row in table.ends():
+        yield row and (row[0], (decode_text(row[1]), decode_text(row[2]), row[3]), sum(map(len, row[:3])))

@@ -174,7 +174,7 @@ class Dicts(Timed):
 
     def _check_lengths(self, name: str, values: dict[str, bytes | None], ttls: dict[str, Seconds]) -> None:
         if len(name) > MAX_NAME_CHARS and any(data is not None for data in values.values()):
-            check_name(self, "dict name", name, exists=name in self.items.tables, copies=len(ttls))
+            check_name(self, "dict name", name, exists=bool(self.items.count(name)), copies=len(ttls))
         for key in values:
             if len(key) > MAX_KEY_CHARS and values[key] is not None and not self.items.has(name, key):
                 check_length(self, "dict key", key, MAX_KEY_CHARS)
@@ -286,9 +286,10 @@ class Dicts(Timed):
     @command(frees_space=True)
     def clear_keys(self, name: str, prefix: str, after: str | None) -> tuple[int, str | None]:
         """Deletes a page of keys. Returns their number, and the `after` of the next page if there is one."""
-        keys = list(islice(self.items.sorted_keys(name, prefix, after), _MAX_CLEARED_KEYS + 1))
+        found = {key: bool(item) for key, item in islice(self.items.scan(name, prefix, after), _MAX_CLEARED_KEYS + 1)}
+        keys = list(found)
         values: dict[str, bytes | None] = dict.fromkeys(keys[:_MAX_CLEARED_KEYS])
-        count = sum(self.items.get(name, key) is not None for key in values)
+        count = sum(found[key] for key in values)
         if values:
             self.write(name, values, {}, {})
         return count, keys[-2] if len(keys) > _MAX_CLEARED_KEYS else None
@@ -325,8 +326,8 @@ class Dicts(Timed):
         prefix = f"{key}\t"
         end = f"{prefix}{max(0, _sum(name, prefix, self.items.get(name, prefix), amount) - limit):020d}"
         displaced = []
-        for hit in takewhile(end.__gt__, self.items.sorted_keys(name, prefix, prefix)):
-            if (item := self.items.get(name, hit)) and type(at := value_of(item.data)) is float and at > since:
+        for hit, item in takewhile(lambda found: found[0] < end, self.items.scan(name, prefix, prefix)):
+            if item and type(at := value_of(item.data)) is float and at > since:
                 return None
             displaced.append(hit)
         return displaced if amount <= limit else None
@@ -417,7 +418,7 @@ class Dicts(Timed):
             if has_alarms and key != keeps_ttl:
                 alarms.cancel(pair(name, key))
             if ttl is not None:
-                items.set_ttl(name, key, ttl)
+                items.add_ttl(name, key, ttl)
             elif data is not None and key in ttls:
                 alarms.set(pair(name, key), ttls[key])
             change = Change(name, key, data, change_version)
@@ -446,7 +447,7 @@ class Dicts(Timed):
     def _let_go(self, old: Change) -> int:
         """Records that a change has been discarded, and returns its size."""
         _, newest = self.versions.get(old.name, (0, 0))
-        if newest > old.version or old.name in self.items.tables:
+        if newest > old.version or self.items.count(old.name):
             self.versions[old.name] = old.version, newest
         else:
             self.versions.pop(old.name, None)
@@ -536,17 +537,17 @@ class Dicts(Timed):
     @query
     def contents(self, name: str) -> Contents:
         """Returns a whole dict, which is empty if it does not exist."""
-        get = self.items.get
-        return Contents({key: item for key in self.items.keys(name) if (item := get(name, key))}, self.newest(name))
+        return Contents(self.items.contents(name), self.newest(name))
 
     @query
     def key_page(self, name: str, prefix: str, after: str | None, limit: PageSize) -> KeyPage:
         """Returns the keys that start with `prefix` and follow `after`, stopping early at the size limit of a reply."""
         found, size = list[tuple[str, bytes, int]](), 0
-        for visited, key in enumerate(self.items.sorted_keys(name, prefix, after)):
+        for visited, (key, item) in enumerate(self.items.scan(name, prefix, after)):
             if visited == limit or size >= _MAX_REPLY_BYTES:
                 return KeyPage(found, after, self.newest(name))
-            if (item := self.items.get(name, after := key)) is not None:
+            after = key
+            if item is not None:
                 found.append((key, *item))
                 size += len(key) + len(item.data)
         return KeyPage(found, None, self.newest(name))
@@ -583,9 +584,9 @@ class Dicts(Timed):
     @query
     def names(self) -> list[str]:
         """Returns the names of all dicts."""
-        return sorted(self.items.tables)
+        return [name for name, _ in self.items.tables.scan_names()]
 
     @query
     def name_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
         """Returns the dicts whose names start with `prefix` and follow `after`, in order, with their numbers of keys."""
-        return {name: self.items.count(name) for name in islice(self.items.sorted_names(prefix, after), limit)}
+        return dict(islice(self.items.tables.scan_names(prefix, after), limit))

@@ -20,11 +20,12 @@ from msgspec import Meta
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import Added, added_in
+from ..._replicated.formats import Added, Derived, added_in
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_NAME_CHARS, check_length
+from .._common.name_index import NameIndex
+from .._common.paging import PageSize, names_of_page
 from .._common.rows import Rows
-from .._common.sorted_page import PageSize, sorted_page
 from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
 
@@ -134,11 +135,20 @@ class Leases(Timed):
     rooms: Rooms
     #: The index of the latest entry that broke a lease.
     _broken_at: Annotated[int, Added(2, int)]
+    #: The leases that have a holder or a waiter.
+    _lease_names: Annotated[NameIndex, Derived(NameIndex)]
 
     def __init__(self) -> None:
         super().__init__()
         self.claims = {}
         self.holding, self.waiting, self.rooms = Owners(), Owners(), Rooms()
+
+    def _finish_loading(self) -> Iterator[None]:
+        yield from super()._finish_loading()
+        yield from self._lease_names.include_in_steps(self._names())
+
+    def _exists(self, name: str) -> bool:
+        return name in self.holding.ends or name in self.waiting.ends
 
     @command(frees_space=lambda self, name, owner, *_: owner in self.claims)
     def claim(
@@ -156,7 +166,9 @@ class Leases(Timed):
         claim, index = self.claims.get(owner), self.raft.index
         if claim is None and (len(name) > MAX_NAME_CHARS or len(owner) > MAX_NAME_CHARS):
             self._check_lengths(name, owner)
-        if claim is None and together == 1 and not (self.holding.count(name) or self.waiting.count(name)):
+        if is_new := claim is None and not self._exists(name):
+            self._lease_names.include(name)
+        if is_new and together == 1:
             self._hold(owner, Claim(name, ttl, room, together, value, index, index))  # nobody else wants it
         elif claim is None:
             head = head_of(self, name)
@@ -177,7 +189,7 @@ class Leases(Timed):
 
     def _check_lengths(self, name: str, owner: str) -> None:
         check_length(self, "lease owner", owner)
-        if not (self.holding.count(name) or self.waiting.count(name)):
+        if not self._exists(name):
             for piece in name.split("/", 1):  # the kind does not count towards the name
                 check_length(self, "lease name", piece)
 
@@ -225,6 +237,8 @@ class Leases(Timed):
         else:
             self.waiting.pop(claim.name, owner)
         del self.claims[owner]
+        if not self._exists(claim.name):
+            self._lease_names.discard(claim.name)
         self._grant(claim.name)
         head_moved(self, claim.name, head)
         return True
@@ -309,8 +323,9 @@ class Leases(Timed):
     def lease_page(self, kind: str, start: str, after: str | None, limit: PageSize) -> list[LeaseInfo]:
         """Returns the leases that follow `after`, sorted by name. Their names begin with `kind`, and the part after
         the kind begins with `start`."""
-        names = (name for name in self._names() if name.startswith(start, name.find("/") + 1))
-        return [self._info(name) for name in sorted_page(names, kind, after, limit)]
+        prefix = kind + start if kind.find("/") == len(kind) - 1 >= 0 else kind
+        names = (name for name in self._lease_names.scan(prefix, after) if name.startswith(start, name.find("/") + 1))
+        return [self._info(name) for name in names_of_page(names, limit)]
 
     @query
     def lease_summary(self, limit: PageSize) -> LeaseSummary:

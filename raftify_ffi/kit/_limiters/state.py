@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
@@ -19,10 +20,11 @@ from msgspec import Meta
 
 from ... import Refused, Replicated, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import RATE_CHANGE_FORMAT, Added, added_in
+from ..._replicated.formats import RATE_CHANGE_FORMAT, Added, Derived, added_in
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_NAME_CHARS, check_length
-from .._common.sorted_page import PageSize, sorted_page
+from .._common.name_index import NameIndex
+from .._common.paging import PageSize, names_of_page
 from .schedule import Gap, Reservation, Schedule, add_gap, permits_behind
 
 #: The range of a rate, per second.
@@ -73,9 +75,15 @@ class Limits(Replicated):
     _excess: Annotated[dict[str, tuple[int, float]], Added(2, dict)]
     #: By name, once a limit has had a waiter: the newest ticket, and the schedule.
     _wait_queues: Annotated[dict[str, tuple[int, Schedule]], Added(2, dict)]
+    #: The keys of `free`.
+    _limit_names: Annotated[NameIndex, Derived(NameIndex)]
 
     def __init__(self) -> None:
         self.free, self.most = {}, _MIN_LIMITS_TO_PRUNE
+
+    def _finish_loading(self) -> Iterator[None]:
+        yield from super()._finish_loading()
+        yield from self._limit_names.include_in_steps(self.free)
 
     def _needs_no_room(self, name: str, *_: object) -> bool:
         """Returns whether the limit exists, or an idle one will make room for it. Only new limits cause pruning."""
@@ -136,6 +144,7 @@ class Limits(Replicated):
         self.raft._changes("limit_schedule", name)
         for by_name in (self._rates, self._excess, self._wait_queues):
             by_name.pop(name, None)
+        self._limit_names.discard(name)
         return self.free.pop(name, 0) > self._now_ns()
 
     def _check_request(self, name: str, burst: int, count: int) -> None:
@@ -156,6 +165,8 @@ class Limits(Replicated):
         after = max(now, self.free.get(name, 0)) + cost
         wait = max(0, after - now - allowance) / _NS_PER_SECOND
         if wait <= longest:
+            if name not in self.free:
+                self._limit_names.include(name)
             self.free[name] = after
             if len(self.free) > self.most:
                 self._prune(now)
@@ -192,6 +203,7 @@ class Limits(Replicated):
 
     def _prune(self, now: int) -> None:
         self.free = free = {name: free for name, free in self.free.items() if free > now}
+        self._limit_names.replace(free)
         self.most = 2 * len(free) + _MIN_LIMITS_TO_PRUNE
         for name in [name for name in self._wait_queues if name not in free]:
             self.raft._changes("limit_schedule", name)
@@ -208,8 +220,8 @@ class Limits(Replicated):
     def limit_page(self, start: str, after: str | None, limit: PageSize) -> list[LimiterInfo]:
         """Returns the limits in use whose names begin with `start` and follow `after`, sorted by name."""
         now = max(self._now_ns(), int(time.time() * _NS_PER_SECOND))
-        names = sorted_page((name for name, free in self.free.items() if free > now), start, after, limit)
-        return [self._info(name, self.free[name] - now) for name in names]
+        names = (name for name in self._limit_names.scan(start, after) if self.free.get(name, 0) > now)
+        return [self._info(name, self.free[name] - now) for name in names_of_page(names, limit)]
 
     def _info(self, name: str, full_in: int) -> LimiterInfo:
         if name not in self._rates:

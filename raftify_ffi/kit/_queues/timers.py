@@ -26,9 +26,9 @@ from ..._replicated.formats import (
     added_in,
 )
 from .._common.lengths import check_length
+from .._common.name_index import NameIndex
 from .._common.values import Seconds
 from .schedule import Times, in_order, next_time
-from .sorted_names import SortedNames
 from .zones import Zone, is_plausible, next_time_in
 
 #: The alarm for the next date. Dates are rechecked at least every `_RECHECK_INTERVAL_S`, because clocks can be
@@ -111,15 +111,16 @@ class Timers(Timed):
     #: By a hash of its contents: each time zone, and the number of timers that use it.
     _timer_zones: Annotated[dict[bytes, tuple[Zone, int]], Added(2, dict)]
     #: The timers that will fire again, the number of timers for each queue, and the names of all queues.
-    _timer_names: Annotated[SortedNames, Derived(SortedNames)]
+    _timer_names: Annotated[NameIndex, Derived(NameIndex)]
     _timers_per_queue: Annotated[dict[str, int], Derived(dict)]
-    _queue_names: Annotated[SortedNames, Derived(SortedNames)]
+    _queue_names: Annotated[NameIndex, Derived(NameIndex)]
 
     def __init__(self) -> None:
         super().__init__()
         self.timers, self.dates = {}, []
 
     def _finish_loading(self) -> Iterator[None]:
+        yield from super()._finish_loading()
         for name, timer in self.timers.items():
             self._index_timer(name, timer)
             yield

@@ -162,7 +162,7 @@ class DictModel:
                     assert self.world.now <= self.expires_at[key] + MAX_LATE_S, f"the key {key} has expired late"
                 self._change(key, None, 0)
             self._record()
-        assert self.values == {key: msgpack.decode(items.get(DICT, key).data) for key in items.keys(DICT)}
+        assert self.values == {key: msgpack.decode(item.data) for key, item in items.scan(DICT, "", None)}
 
     def _write(self, values: dict[str, bytes | None], ttls: dict[str, float], version: int) -> None:
         assert version >= self._last_version + any(values.values()), f"the version {version} has not risen"

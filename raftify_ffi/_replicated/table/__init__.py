@@ -1,0 +1,7 @@
+"""Sorted maps for large state, which snapshots, digests and the quota handle without visiting Python objects.
+
+- `byte_table.py`: the sorted map of bytes, and `Packed`, the base class of the containers that are built on it.
+- `keys.py`: encodings that preserve the order of keys.
+- `field.py`: fields that hold a table. `typed.py`: `Table`, the field type for applications.
+- `ordered.py`: the tables of the kit, which also keep the order of insertion.
+"""

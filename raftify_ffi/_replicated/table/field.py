@@ -1,0 +1,176 @@
+"""What the fields that hold a table have in common: their declared type, and how snapshots store them."""
+
+from __future__ import annotations
+
+import copy
+import typing
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from typing import Any, ClassVar, Final, TypeVar
+
+import msgspec
+
+from ..codec.additions import strip
+from ..codec.annotations import kind_at, look
+from ..codec.values import Codec, answering
+from ..context import RUNNING
+from .byte_table import ByteTable, Packed
+from .keys import key_codec
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+#: The limits of a piece of a snapshot.
+PIECE_ENTRIES: Final = 1 << 9
+_PIECE_BYTES: Final = 1 << 18
+
+#: A key, a value and their size in bytes, for a snapshot. None stands for a piece's worth of work without a result.
+Step = tuple[Any, Any, int] | None
+
+
+class TableType:
+    """The declared type of one field, such as `Table[str, User]`."""
+
+    def __init__(self, where: str, annotation: Any) -> None:
+        self.where, self._annotation = where, annotation
+        self.cls: type[PackedMapping[Any, Any]] = typing.get_origin(annotation) or annotation
+        if len(arguments := typing.get_args(annotation)) != 2:
+            raise TypeError(f"{where}: a Table needs the types of its keys and values, as in Table[str, int]")
+        try:
+            self.key, self._value = key_codec(arguments[0]), look(arguments[1])
+        except TypeError as error:
+            raise TypeError(f"{where}: {error}") from None
+        #: The dict with the same contents.
+        self.as_dict: Any = dict[arguments]  # type: ignore[valid-type,misc]
+        self._encode = answering(self._value)
+        #: Values that were stored in an older class version lack the fields that were added since.
+        self.decode = Codec(kind_at(self._value, 0)).read_result
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return TableType, (self.where, self._annotation)
+
+    def encode(self, value: Any) -> bytes:
+        """Returns the same bytes on every node, or raises `TypeError` on every node."""
+        try:
+            data = self._encode(value)
+        except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+            raise TypeError(f"a value of {self.where} must be a valid {self._value.text}: {error}") from None
+        if self._value.additions and (drafts := RUNNING.drafts) is not None:
+            return strip(data, [one for one in self._value.additions if one.version > drafts.version])
+        return data
+
+    def reads_values_of(self, other: TableType) -> bool:
+        """Returns whether a table of the other type can be copied without converting its entries."""
+        if self.cls is not other.cls or self.as_dict == other.as_dict:
+            return self.cls is other.cls
+        mine, theirs = look(self.as_dict), look(other.as_dict)
+        return mine.text == theirs.text and not theirs.additions
+
+    def new(self) -> PackedMapping[Any, Any]:
+        return self.convert({})
+
+    def convert(self, value: Any) -> PackedMapping[Any, Any]:
+        """Returns the table to store when a value is assigned to the field."""
+        if not isinstance(value, Mapping):
+            raise TypeError(f"{self.where} is a Table; assign Table() or a mapping to it, not {type(value).__name__}")
+        if type(value) is self.cls and value.declared is None:
+            value.declared = self
+            return value
+        if isinstance(value, PackedMapping) and value.declared and self.reads_values_of(value.declared):
+            table = copy.copy(value)
+            table.declared = self
+            return table
+        table = self.convert(self.cls())
+        table.update(value.items())
+        return table
+
+    def save(self, value: Any) -> Iterator[dict[Any, Any]]:
+        """Captures the field's value now, and returns its pieces for a snapshot."""
+        if value is None:
+            raise TypeError(f"{self.where} is declared but has no value; run a command that sets it")
+        return pieces(self.convert(value).steps())
+
+
+class PackedMapping(Packed, MutableMapping[K, V]):
+    """A field with one of these as its annotation converts whatever is assigned to it."""
+
+    __slots__ = ("_data", "declared")
+
+    #: The type of the pieces in a snapshot, or None for the dict with the same contents.
+    STORED_AS: ClassVar[Any] = None
+
+    _data: ByteTable
+
+    def __init__(self) -> None:
+        self._data = ByteTable()
+        #: The type of the field that holds this table.
+        self.declared: TableType | None = None
+
+    def __getstate__(self) -> tuple[ByteTable, TableType | None]:
+        return copy.copy(self._data), self.declared
+
+    def __setstate__(self, state: tuple[ByteTable, TableType | None]) -> None:
+        self._data, self.declared = state
+
+    @property
+    def _type(self) -> TableType:
+        if self.declared is None:
+            raise TypeError("this Table has no types yet; assign it to a field declared as Table[key, value] first")
+        return self.declared
+
+    def _key(self, key: Any) -> bytes:
+        declared = self._type
+        try:
+            return declared.key.encode(key)
+        except TypeError as error:
+            raise TypeError(f"invalid key for {declared.where}: {error}") from None
+
+    def __len__(self) -> int:
+        return len(self._data)
+
+    def __contains__(self, key: object) -> bool:
+        return self._data.get(self._key(key)) is not None
+
+    def __delitem__(self, key: K) -> None:
+        if self._data.pop(self._key(key)) is None:
+            raise KeyError(key)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Mapping) and dict(self.items()) == dict(other.items())
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} with {len(self):,} entries>"
+
+    def clear(self) -> None:
+        """Removes all entries."""
+        self._data.clear()
+
+    @property
+    def size(self) -> int:
+        return self._data.size
+
+    def label(self, key: bytes) -> str:
+        return f"[{self._type.key.decode(key)!r}]"
+
+    def steps(self) -> Iterator[Step]:
+        """Yields the entries as a snapshot stores them. The table must not change meanwhile."""
+        raise NotImplementedError
+
+    def load(self, piece: dict[Any, Any]) -> None:
+        """Adds the next piece of a snapshot."""
+        raise NotImplementedError
+
+
+def pieces(steps: Iterable[Step]) -> Iterator[dict[Any, Any]]:
+    """Collects the entries into the pieces of a snapshot, some of which are empty."""
+    piece, size = dict[Any, Any](), 0
+    for step in steps:
+        if step is None:
+            yield {}
+            continue
+        piece[step[0]], size = step[1], size + step[2]
+        if len(piece) >= PIECE_ENTRIES or size >= _PIECE_BYTES:
+            yield piece
+            piece, size = {}, 0
+    yield piece

@@ -1,0 +1,285 @@
+"""Tables that also remember the order in which their keys were inserted.
+
+They replace dicts that earlier releases store in snapshots. Queries show that order, and the digests of release 0.2.0
+include it, so a node that is rolled back must find it intact.
+
+Each value starts with a *position*, which rises with every insertion. A restore assigns new positions in the same order,
+so they differ between nodes and are not hashed. They have a fixed length and no zero byte, which keeps sizes equal.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from hashlib import blake2b
+from itertools import chain, islice
+from operator import itemgetter
+from typing import Any, Final, TypeVar
+
+from msgspec import msgpack
+
+from . import field
+from .byte_table import ByteTable, Packed, end_of_prefix
+from .field import PackedMapping, Step
+from .keys import decode_text, encode_text
+
+K = TypeVar("K", bound=str)
+V = TypeVar("V")
+
+_POSITION_BYTES: Final = 7
+#: A bucket of the sort holds 2**_BUCKET_BITS consecutive positions.
+_BUCKET_BITS: Final = 10
+#: A longer name is shortened with a hash where it is repeated for each key.
+_MAX_PREFIX_BYTES: Final = 32
+
+_encode_into: Final = msgpack.Encoder().encode_into
+_decode_bucket: Final = msgpack.Decoder(list[tuple[Any, ...]]).decode
+
+
+class _Positioned(ByteTable):
+    """A byte table whose values start with their positions."""
+
+    __slots__ = ("_next_position",)
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._next_position = b"\1" * _POSITION_BYTES
+
+    def __getstate__(self) -> tuple[Any, ...]:
+        return super().__getstate__(), self._next_position
+
+    def __setstate__(self, state: tuple[Any, ...]) -> None:
+        super().__setstate__(state[0])
+        self._next_position = state[1]
+
+    def set(self, key: bytes, value: bytes, is_last: bool = False) -> bytes | None:
+        """Sets a key, which keeps its position unless `is_last` is set. Returns the previous value without it."""
+        position = self._next_position
+        old = self.put(key, position + value, 0 if is_last else _POSITION_BYTES)
+        if old is None or is_last:
+            following = (int.from_bytes(position, "big") + 1).to_bytes(_POSITION_BYTES, "big")
+            self._next_position = following.replace(b"\0", b"\1")
+        return old and old[_POSITION_BYTES:]
+
+    def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        return ((key, value[_POSITION_BYTES:]) for key, value in self.scan(start))
+
+
+def in_order(rows: Iterable[tuple[Any, ...] | None]) -> Iterator[tuple[Any, ...] | None]:
+    """Sorts tuples by the position that is their first item, in short steps that None separates.
+
+    Many rows wait in packed buckets, because a Python object for each would need more memory than the table.
+    """
+    rows, head = iter(rows), []
+    for row in islice(rows, field.PIECE_ENTRIES):
+        if row is None:
+            yield None
+        head.append(row)
+    if len(head) < field.PIECE_ENTRIES:
+        yield from sorted(filter(None, head))
+        return
+    buckets, counts = defaultdict[int, bytearray](bytearray), Counter[int]()
+    for step, row in enumerate(chain(head, rows), 1):
+        if row is not None:
+            number = int.from_bytes(row[0], "big") >> _BUCKET_BITS
+            _encode_into(row, buckets[number], -1)
+            counts[number] += 1
+        if row is None or not step % field.PIECE_ENTRIES:
+            yield None
+    for number in sorted(buckets):
+        yield from sorted(_decode_bucket(b"\xdd" + counts[number].to_bytes(4, "big") + buckets.pop(number)))
+
+
+class OrderedTable(PackedMapping[K, V]):
+    """A field that behaves and is stored like a `dict[str, V]`. Iterating over it sorts all its keys first."""
+
+    __slots__ = ()
+
+    _data: _Positioned
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._data = _Positioned()
+
+    def get(self, key: str, default: Any = None) -> Any:
+        value = self._data.get(encode_text(key))
+        return default if value is None else self._type.decode(value[_POSITION_BYTES:])
+
+    def __getitem__(self, key: str) -> V:
+        value: V = self.get(key, self)
+        if value is self:
+            raise KeyError(key)
+        return value
+
+    def __setitem__(self, key: str, value: V) -> None:
+        self._data.set(encode_text(key), self._type.encode(value))
+
+    def __iter__(self) -> Iterator[K]:
+        return (self._type.key.decode(key) for key, _ in sorted(self._data.scan(), key=itemgetter(1)))
+
+    def scan_prefix(self, prefix: str, after: str | None) -> Iterator[tuple[str, V]]:
+        """Yields the entries whose keys start with `prefix` and follow `after`, in order of key."""
+        for key, value in self._data.scan_prefix(encode_text(prefix), None if after is None else encode_text(after)):
+            yield decode_text(key), self._type.decode(value[_POSITION_BYTES:])
+
+    def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        return self._data.entries(start)
+
+    def steps(self) -> Iterator[Step]:
+        decode = self._type.decode
+        for row in in_order((value[:_POSITION_BYTES], key, value) for key, value in self._data.scan()):
+            yield row and (decode_text(row[1]), decode(row[2][_POSITION_BYTES:]), len(row[1]) + len(row[2]))
+
+    def load(self, piece: dict[K, V]) -> None:
+        self.update(piece)
+
+
+def _prefix(name: str) -> bytes:
+    """Returns what the keys of a group start with. No prefix starts with another."""
+    data = name.encode("utf-8", "surrogatepass")
+    if len(data) > _MAX_PREFIX_BYTES:
+        data = data[: _MAX_PREFIX_BYTES - 16] + b"\xff" + blake2b(data, digest_size=16).digest()
+    return b"%c%b" % (len(data), data)
+
+
+class GroupedTable(Packed):
+    """Any number of named groups, each of which maps bytes to bytes, like a dict of dicts. No group is empty.
+
+    Removing a key moves its group to the end of the insertion order of groups.
+    """
+
+    __slots__ = ("_counts", "_items")
+
+    def __init__(self) -> None:
+        #: The number of keys by name, and the values by prefix and key.
+        self._counts, self._items = _Positioned(), _Positioned()
+
+    def __getstate__(self) -> tuple[_Positioned, _Positioned]:
+        return copy.copy(self._counts), copy.copy(self._items)
+
+    def __setstate__(self, state: tuple[_Positioned, _Positioned]) -> None:
+        self._counts, self._items = state
+
+    def __len__(self) -> int:
+        """Returns the number of keys in all groups."""
+        return len(self._items)
+
+    @property
+    def size(self) -> int:
+        return self._counts.size + self._items.size
+
+    def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        return self._items.entries(start)
+
+    def label(self, key: bytes) -> str:
+        name, key = key[1 : 1 + key[0]].partition(b"\xff")[0], key[1 + key[0] :]
+        return "".join(f"[{one.decode('utf-8', 'backslashreplace')!r}]" for one in (name, key))
+
+    # ---- reading -----------------------------------------------------------------------------------------------------
+
+    def get(self, name: str, key: bytes) -> bytes | None:
+        value = self._items.get(_prefix(name) + key)
+        return value and value[_POSITION_BYTES:]
+
+    def count(self, name: str) -> int:
+        return _count_in(self._counts.get(encode_text(name)))
+
+    def scan_names(self, prefix: str = "", after: str | None = None) -> Iterator[tuple[str, int]]:
+        """Yields the names that start with `prefix` and follow `after` in sorted order, with their numbers of keys."""
+        for name, value in self._counts.scan_prefix(encode_text(prefix), None if after is None else encode_text(after)):
+            yield decode_text(name), _count_in(value)
+
+    def scan(self, name: str, prefix: bytes = b"", after: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
+        """The same for the keys of a group, with their values."""
+        own = _prefix(name)
+        for key, value in self._items.scan_prefix(own + prefix, None if after is None else own + after):
+            yield key[len(own) :], value[_POSITION_BYTES:]
+
+    def items(self, name: str) -> list[tuple[bytes, bytes]]:
+        """Returns the keys and values of a group in insertion order."""
+        own = _prefix(name)
+        found = sorted(self._items.scan(own, end_of_prefix(own)), key=itemgetter(1))
+        return [(key[len(own) :], value[_POSITION_BYTES:]) for key, value in found]
+
+    # ---- writing -----------------------------------------------------------------------------------------------------
+
+    def put(self, name: str, key: bytes, value: bytes) -> bytes | None:
+        """Sets a key, and returns its previous value."""
+        if (old := self._items.set(_prefix(name) + key, value)) is None:
+            self._add_to_count(name, 1)
+        return old
+
+    def update(self, name: str, items: Iterable[tuple[bytes, bytes]]) -> list[bytes | None]:
+        """Sets keys, and returns their previous values."""
+        own, store, before = _prefix(name), self._items.set, len(self._items)
+        try:
+            return [store(own + key, value) for key, value in items]
+        finally:
+            if added := len(self._items) - before:
+                self._add_to_count(name, added)
+
+    def pop(self, name: str, key: bytes) -> bytes | None:
+        """Removes a key if it exists, and returns its value."""
+        if (value := self._items.pop(_prefix(name) + key)) is None:
+            return None
+        self._add_to_count(name, -1)
+        return value[_POSITION_BYTES:]
+
+    def move_to_end(self, name: str) -> None:
+        self._add_to_count(name, 0)
+
+    def _add_to_count(self, name: str, number: int) -> None:
+        key = encode_text(name)
+        if count := _count_in(self._counts.get(key)) + number:
+            self._counts.set(key, b"%x" % count, number <= 0)
+        else:
+            self._counts.pop(key)
+
+    # ---- snapshots, in steps that None separates ---------------------------------------------------------------------
+
+    def ordered_names(self) -> Iterator[str | None]:
+        rows = in_order((value[:_POSITION_BYTES], name) for name, value in self._counts.scan())
+        return (row and decode_text(row[1]) for row in rows)  # type: ignore[misc]
+
+    def ordered_keys(self, name: str) -> Iterator[tuple[Any, ...] | None]:
+        """Yields the position and the key of each entry of a group."""
+        own = _prefix(name)
+        found = self._items.scan(own, end_of_prefix(own))
+        return in_order((value[:_POSITION_BYTES], key[len(own) :]) for key, value in found)
+
+    def linked_keys(self) -> Iterator[tuple[bytes, str, bytes, bytes | None, bytes | None] | None]:
+        """Yields the position, name and key of each entry, with the previous and the next key of its group."""
+        for name in self.ordered_names():
+            if name is None:
+                yield None
+                continue
+            previous, current = None, None
+            for row in self.ordered_keys(name):
+                if row is None:
+                    yield None
+                    continue
+                if current is not None:
+                    yield current[0], name, current[1], previous, row[1]
+                    previous = current[1]
+                current = row
+            assert current is not None
+            yield current[0], name, current[1], previous, None
+
+    def ends(self) -> Iterator[tuple[str, bytes, bytes, int] | None]:
+        """Yields the name, the first key, the last key and the length of each group."""
+        for name in self.ordered_names():
+            if name is None:
+                yield None
+                continue
+            own, extremes, count = _prefix(name), list[tuple[bytes, bytes]](), 0
+            rows = ((value[:_POSITION_BYTES], key) for key, value in self._items.scan(own, end_of_prefix(own)))
+            while batch := list(islice(rows, field.PIECE_ENTRIES)):
+                count += len(batch)
+                extremes = [min(batch + extremes), max(batch + extremes)]
+                yield None
+            yield name, extremes[0][1][len(own) :], extremes[1][1][len(own) :], count
+
+
+def _count_in(value: bytes | None) -> int:
+    return 0 if value is None else int(value[_POSITION_BYTES:], 16)

@@ -1,0 +1,114 @@
+"""`Table`: the field type for an application's large state."""
+
+from __future__ import annotations
+
+from collections.abc import ItemsView, Iterator, ValuesView
+from typing import Any, TypeVar
+
+from .byte_table import end_of_prefix
+from .field import PackedMapping, Step
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Table(PackedMapping[K, V]):
+    """A mapping that is sorted by key, for a field of a `Replicated` class with many entries.
+
+    It needs a fraction of the memory of a dict, and its snapshots hardly delay commands. Keys are `str`, `bytes`, `int`
+    or tuples of those. Values are stored encoded, so reading one returns a copy: to change it, assign it again.
+
+    You can change a table while you iterate over it. Each step returns the entry that is next at that moment.
+
+    Example:
+        ```python
+        class Orders(Replicated):
+            totals: Table[tuple[str, int], float]
+
+            def __init__(self) -> None:
+                self.totals = Table()
+
+            @command
+            def place(self, customer: str, total: float) -> None:
+                self.totals[customer, self.raft.index] = total
+
+            @query
+            def spent(self, customer: str) -> float:
+                return sum(total for _, total in self.totals.scan(prefix=(customer,)))
+        ```
+    """
+
+    __slots__ = ()
+
+    STORED_AS = dict[bytes, bytes]
+
+    def __getitem__(self, key: K) -> V:
+        if (data := self._data.get(self._key(key))) is None:
+            raise KeyError(key)
+        value: V = self._type.decode(data)
+        return value
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self._data.put(self._key(key), self._type.encode(value))
+
+    def __iter__(self) -> Iterator[K]:
+        return (self._type.key.decode(key) for key, _ in self._data.scan())
+
+    def __reversed__(self) -> Iterator[K]:
+        return (self._type.key.decode(key) for key, _ in self._data.scan(reverse=True))
+
+    def items(self) -> ItemsView[K, V]:
+        """Returns a view of the keys and values, in order of key."""
+        return _Items(self)
+
+    def values(self) -> ValuesView[V]:
+        """Returns a view of the values, in order of key."""
+        return _Values(self)
+
+    def scan(
+        self, start: K | None = None, stop: K | None = None, *, prefix: Any = None, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]:
+        """Yields keys and values in order of key. It costs only the entries that you consume.
+
+        Args:
+            start: The lowest key to include.
+            stop: The lowest key to exclude.
+            prefix: Includes only the keys that start with this string or bytes, or with the items of this tuple.
+            reverse: Starts at the highest key.
+        """
+        declared = self._type
+        low, high = b"" if start is None else self._key(start), None if stop is None else self._key(stop)
+        if prefix is not None:
+            try:
+                first = declared.key.encode_prefix(prefix)
+            except TypeError as error:
+                raise TypeError(f"invalid prefix for {declared.where}: {error}") from None
+            low, high = (
+                max(low, first),
+                min((one for one in (high, end_of_prefix(first)) if one is not None), default=None),
+            )
+        decode_key, decode = declared.key.decode, declared.decode
+        return ((decode_key(key), decode(data)) for key, data in self._data.scan(low, high, reverse))
+
+    def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        return self._data.scan(start)
+
+    def steps(self) -> Iterator[Step]:
+        return ((key, data, len(key) + len(data)) for key, data in self._data.scan())
+
+    def load(self, piece: dict[bytes, bytes]) -> None:
+        self._data.extend(piece.items())
+
+
+class _Items(ItemsView[K, V]):
+    _mapping: Table[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return self._mapping.scan()
+
+
+class _Values(ValuesView[V]):
+    _mapping: Table[Any, V]
+
+    def __iter__(self) -> Iterator[V]:
+        return (value for _, value in self._mapping.scan())

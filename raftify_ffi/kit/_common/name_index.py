@@ -1,0 +1,53 @@
+"""`NameIndex`: the index behind the paged listings of parts that keep their entries in plain dicts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from ..._replicated.table.byte_table import ByteTable, Packed
+from ..._replicated.table.keys import decode_text, encode_text
+
+_NAMES_PER_STEP: Final = 256
+
+
+class NameIndex(Packed):
+    """A sorted set of strings."""
+
+    __slots__ = ("_table",)
+
+    def __init__(self) -> None:
+        self._table = ByteTable()
+
+    def __len__(self) -> int:
+        return len(self._table)
+
+    @property
+    def size(self) -> int:
+        return self._table.size
+
+    def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        return self._table.scan(start)
+
+    def include(self, name: str) -> None:
+        if self._table.get(key := encode_text(name)) is None:
+            self._table.put(key)
+
+    def include_in_steps(self, names: Iterable[str]) -> Iterator[None]:
+        for count, name in enumerate(names, 1):
+            self._table.put(encode_text(name))
+            if not count % _NAMES_PER_STEP:
+                yield
+
+    def discard(self, name: str) -> None:
+        self._table.pop(encode_text(name))
+
+    def replace(self, names: Iterable[str]) -> None:
+        """Replaces all names, several times faster than by including each."""
+        self._table.clear()
+        self._table.extend((key, b"") for key in sorted(map(encode_text, names)))
+
+    def scan(self, prefix: str = "", after: str | None = None) -> Iterator[str]:
+        """Yields the names that start with `prefix` and come after `after`."""
+        found = self._table.scan_prefix(encode_text(prefix), None if after is None else encode_text(after))
+        return (decode_text(key) for key, _ in found)

@@ -1,0 +1,37 @@
+"""The limits of a page, for the queries that list a collection."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+from typing import Annotated, AnyStr, Final, TypeVar
+
+from msgspec import Meta
+
+from .values import count_of
+
+V = TypeVar("V")
+
+MAX_PAGE_ITEMS: Final = 100_000
+_MAX_LENGTH: Final = 1 << 21
+
+PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_ITEMS)]
+
+
+def page_size(where: str, limit: object) -> int:
+    """Returns `limit` if it is a `PageSize`, and raises `InvalidArgument` otherwise."""
+    return count_of(where, "limit", limit, MAX_PAGE_ITEMS)
+
+
+def page_of(items: Iterable[tuple[AnyStr, V]], limit: int) -> dict[AnyStr, V]:
+    """Returns the first items, up to a total length of their keys. Only the page after the last one is empty."""
+    page, length = dict[AnyStr, V](), 0
+    for key, value in islice(items, limit):
+        if (length := length + len(key)) > _MAX_LENGTH and page:
+            break
+        page[key] = value
+    return page
+
+
+def names_of_page(names: Iterable[str], limit: int) -> list[str]:
+    return list(page_of(((name, None) for name in names), limit))

@@ -1,0 +1,398 @@
+"""`Table`, and the byte tables under it and under the kit."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import pickle
+import random
+import tracemalloc
+from typing import Annotated, Any
+
+import pytest
+from digest_passes import differences
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from machines import Replica
+from table_history import digest_of
+
+from raftify_ffi import Replicated, Since, Table, command, kit, query
+from raftify_ffi._replicated.size.walk import SizeWalk
+from raftify_ffi._replicated.table import byte_table, field, ordered
+from raftify_ffi._replicated.table.byte_table import ByteTable
+from raftify_ffi._replicated.table.keys import decode_float, encode_float, key_codec
+
+EXAMPLES = settings(max_examples=25, derandomize=True, database=None, deadline=None)
+#: Includes every byte that a page gives a meaning to.
+BYTES = st.lists(st.sampled_from(b"\0\1\2a\xf5\xf6\xf7\xf8\xff"), max_size=4).map(bytes)
+TEXT = st.text("\0\1aé\uffff\U0010ffff", max_size=3)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def small_limits():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(byte_table, "_MAX_PAGE_BYTES", 64)
+        patch.setattr(byte_table, "_MAX_INLINE_BYTES", 16)
+        patch.setattr(field, "PIECE_ENTRIES", 4)
+        patch.setattr(ordered, "_BUCKET_BITS", 2)
+        yield
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_byte_table_matches_a_dict(seed: int) -> None:
+    draw, table, model = random.Random(seed), ByteTable(), {}
+
+    def some(length: int) -> bytes:
+        return bytes(draw.choices(b"\0\0\xf5\xf6\xf7\xf8\xff", k=draw.randrange(length)))
+
+    for step in range(2000):
+        key, value = some(4), some(draw.choice([3, 40]))
+        if step % 100 == 0:
+            frozen, expected = copy.copy(table), sorted(model.items())
+        if draw.random() < (0.8, 0.02)[step // 1000]:
+            assert table.put(key, value) == model.get(key)
+            model[key] = value
+        else:
+            assert table.pop(key) == model.pop(key, None)
+        start, stop = some(3), draw.choice([None, some(3)])
+        within = sorted(item for item in model.items() if start <= item[0] and (stop is None or item[0] < stop))
+        assert list(table.scan(start, stop)) == within == list(table.scan(start, stop, True))[::-1]
+        assert (table.get(start), table.first_key(), len(table)) == (
+            model.get(start),
+            min(model, default=None),
+            len(model),
+        )
+        if step % 100 == 99:
+            rebuilt = ByteTable()
+            rebuilt.extend(expected[:5])
+            rebuilt.extend(expected[5:])
+            assert list(rebuilt.scan()) == list(frozen.scan()) == expected
+            assert (rebuilt.size, len(rebuilt)) == (frozen.size, len(frozen))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "keys"),
+    [
+        (str, TEXT),
+        (bytes, BYTES),
+        (int, st.integers()),
+        (tuple[bytes, tuple[int, str]], st.tuples(BYTES, st.tuples(st.integers(-300, 300), TEXT))),
+    ],
+)
+@EXAMPLES
+@given(st.data())
+def test_encoded_keys_keep_their_order(annotation: Any, keys: Any, data: Any) -> None:
+    codec, found = key_codec(annotation), data.draw(st.lists(keys, min_size=5))
+    assert list(map(codec.decode, sorted(map(codec.encode, found)))) == sorted(found)
+
+
+@EXAMPLES
+@given(st.lists(st.floats(allow_nan=False)))
+def test_encoded_floats_keep_their_order(numbers: list[float]) -> None:
+    assert list(map(decode_float, sorted(map(encode_float, numbers)))) == sorted(numbers)
+    assert encode_float(0.0) == encode_float(-0.0)
+
+
+@dataclasses.dataclass
+class Order:
+    total: float
+    tags: set[str]
+
+
+Key = tuple[str, int]
+
+
+class Shop(Replicated):
+    orders: Table[Key, Order]
+
+    def __init__(self) -> None:
+        self.orders = Table()
+
+    @command
+    def put(self, key: Key, order: Order) -> None:
+        self.orders[key] = order
+
+    @command
+    def delete(self, key: Key) -> bool:
+        return self.orders.pop(key, None) is not None
+
+    @command
+    def forget(self, customer: str, reverse: bool) -> None:
+        for key, _ in self.orders.scan(prefix=(customer,), reverse=reverse):
+            del self.orders[key]
+
+    @command
+    def reset(self, orders: dict[Key, Order]) -> None:
+        self.orders = orders
+
+    @command
+    def everything(self) -> dict[Key, Order]:
+        return self.orders
+
+
+KEYS = st.tuples(st.sampled_from(["", "a", "a\0", "b"]), st.integers(-3, 3))
+ORDERS = st.builds(Order, st.floats(allow_nan=False), st.sets(TEXT, max_size=3))
+ACTIONS = st.sampled_from(["put"] * 6 + ["delete", "forget", "reset", "restart"])
+
+
+@EXAMPLES
+@given(st.lists(st.tuples(ACTIONS, KEYS, ORDERS, KEYS, st.booleans()), min_size=15))
+async def test_a_table_matches_a_dict_across_restarts(steps: list[Any]) -> None:
+    replicas, model = [Replica(Shop), Replica(Shop)], {}
+    for action, key, order, other, reverse in steps:
+        if action == "restart":
+            await replicas[1].restart()
+        for replica in replicas:
+            if action == "put":
+                replica.call(Shop.put, key, order)
+            elif action == "delete":
+                assert replica.call(Shop.delete, key) == (key in model)
+            elif action == "forget":
+                replica.call(Shop.forget, key[0], reverse)
+            elif action == "reset":
+                replica.call(Shop.reset, model | {key: order})
+        if action in ("put", "reset"):
+            model[key] = order
+        elif action != "restart":
+            model = {one: model[one] for one in model if (one != key if action == "delete" else one[0] != key[0])}
+        table, items = replicas[1].state.orders, sorted(model.items(), reverse=reverse)
+        assert (len(table), table.get(other), other in table) == (len(model), model.get(other), other in model)
+        assert list(table.scan(other, key, reverse=reverse)) == [one for one in items if other <= one[0] < key]
+        assert list(table.scan(other, prefix=key[:1], reverse=reverse)) == [
+            one for one in items if other <= one[0] and one[0][0] == key[0]
+        ]
+    first, second = (replica.state.orders for replica in replicas)
+    assert list(first.items()) == sorted(model.items()) == list(zip(second, second.values()))
+    assert list(reversed(first)) == sorted(model, reverse=True) and first.size == second.size
+    assert replicas[1].call(Shop.everything) == model == replicas[0].call(Shop.everything)
+    assert not await differences(*(replica.machine.digest for replica in replicas))
+
+
+async def test_a_snapshot_has_the_entries_from_when_it_began() -> None:
+    replica, restored = Replica(Shop), Replica(Shop)
+    before = {("a", number): Order(number, {"x" * number}) for number in range(30)}
+    replica.call(Shop.reset, before)
+    chunks: Any = await replica.machine.snapshot()
+    replica.call(Shop.put, ("a", 29), Order(0, set()))
+    replica.call(Shop.forget, "a", False)
+    restored.machine.restore(b"".join([chunk async for chunk in chunks]))
+    assert restored.state.orders == before
+
+
+def test_values_are_copied_and_checked() -> None:
+    shop, order = Shop(), Order(1, {"a"})
+    shop.orders["ann", 1] = order
+    order.tags.add("b")
+    shop.orders["ann", 1].tags.add("c")
+    with pytest.raises(TypeError, match=r"a value of Shop\.orders must be a valid"):
+        shop.orders["ann", 1] = Order("many", set())
+    with pytest.raises(TypeError, match=r"invalid key for Shop\.orders: expected int, got str"):
+        shop.orders["ann", "1"] = order
+    with pytest.raises(TypeError, match=r"Shop\.orders is a Table"):
+        shop.orders = []
+    with pytest.raises(TypeError, match="assign it to a field"):
+        Table()["a"] = 1
+    for same in (shop, copy.deepcopy(shop), pickle.loads(pickle.dumps(shop))):
+        assert same.orders == {("ann", 1): Order(1.0, {"a"})}
+
+
+@pytest.mark.parametrize(
+    ("annotation", "message"),
+    [
+        (Table, "needs the types of its keys and values"),
+        (Table[float, int], "the key of a Table must be"),
+        (Table[str, Any], "Any is not supported"),
+        (dict[str, Table[str, int]], "can only be the type of a field"),
+    ],
+)
+def test_an_invalid_table_is_rejected_when_its_class_is_defined(annotation: Any, message: str) -> None:
+    with pytest.raises(TypeError, match=f"Wrong.items: .*{message}"):
+        type("Wrong", (Replicated,), {"__annotations__": {"items": annotation}})
+
+
+class Texts(Replicated):
+    texts: Table[int, str]
+
+    def __init__(self) -> None:
+        self.texts = Table()
+
+
+class Library(Texts):
+    shelves: dict[str, Texts]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.shelves = {}
+
+    @command
+    def fill(self, count: int) -> None:
+        self.shelves = {name: Texts() for name in ("empty", "small", "large")}
+        self.shelves["small"].texts[1] = "one"
+        self.texts = self.shelves["large"].texts = dict.fromkeys(range(count), "text") | {-1: "x" * 300_000}
+
+
+async def test_a_digest_names_the_key_that_differs_also_in_a_dict_of_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(field, "PIECE_ENTRIES", 500)
+    first, second = replicas = Replica(Library), Replica(Library)
+    await second.restart()
+    for replica in replicas:
+        replica.call(Library.fill, 2500)
+    await second.restart()
+    assert {name: len(one.texts) for name, one in second.state.shelves.items()} == {
+        "empty": 0,
+        "small": 1,
+        "large": 2501,
+    }
+    assert not await differences(first.machine.digest, second.machine.digest)
+    for table, key, label in (
+        (second.state.texts, 2400, "Library.texts[2400]"),
+        (second.state.texts, -1, "Library.texts[-1][262144:524288]"),
+        (second.state.shelves["large"].texts, 7, "Library.shelves['large'].texts[7]"),
+        (second.state.shelves["small"].texts, 1, "Library.shelves['small']"),
+    ):
+        before = table[key]
+        table[key] = before[:-1] + "!"
+        assert await differences(first.machine.digest, second.machine.digest) == [label]
+        table[key] = before
+
+
+@dataclasses.dataclass
+class OldUser:
+    name: str
+
+
+@dataclasses.dataclass
+class User:
+    name: str
+    credit: Annotated[int, Since(2)] = 5
+
+
+class Users1(Replicated, name="Users"):
+    users: Table[str, OldUser]
+
+    def __init__(self) -> None:
+        self.users = Table()
+
+    @command
+    def join(self, name: str) -> None:
+        self.users[name] = OldUser(name)
+
+
+class Users2(Replicated, name="Users", version=2):
+    users: Table[str, User]
+    visits: Annotated[Table[str, int], Since(2)]
+
+    def __init__(self) -> None:
+        self.users = Table()
+
+    @command
+    def join(self, name: str) -> None:
+        self.users[name] = User(name, 9)
+        self.visits[name] = 1
+
+
+@dataclasses.dataclass
+class NewUser:
+    name: str
+    credit: int
+
+
+class Users3(Replicated, name="Users", version=3, before=Users2):
+    users: Table[str, NewUser]
+    visits: Table[str, int]
+
+    def __init__(self) -> None:
+        self.users, self.visits = Table(), Table()
+
+    @query
+    def count(self) -> int:
+        return len(self.users)
+
+
+async def test_a_table_and_its_values_gain_fields_in_a_rolling_upgrade() -> None:
+    old, new = Replica(Users1), Replica(Users1)
+    new._make = Users3
+    await new.restart()
+    old.call(Users1.join, "ann")
+    new.call(Users2.join, "ann")
+    assert not await differences(old.machine.digest, new.machine.digest)
+    assert await old.snapshot() == await new.snapshot()
+    await new.upgrade(2)
+    new.call(Users2.join, "bob")
+    await new.restart()
+    assert (new.state.users, new.state.visits) == ({"ann": User("ann", 5), "bob": User("bob", 9)}, {"bob": 1})
+    await new.upgrade(3)
+    for _ in range(2):
+        assert (new.state.users, new.state.visits) == ({"ann": NewUser("ann", 5), "bob": NewUser("bob", 9)}, {"bob": 1})
+        await new.restart()
+
+
+class PlainUsers(Replicated, name="Users"):
+    users: dict[str, int]
+
+    def __init__(self) -> None:
+        self.users = {"ann": 1}
+
+
+class MovedUsers(Replicated, name="Users", version=2, before=PlainUsers):
+    users: Table[str, int]
+
+    def __init__(self) -> None:
+        self.users = Table()
+
+    def upgrade(self, old: PlainUsers) -> None:
+        self.users = old.users
+
+
+async def test_an_upgrade_moves_a_dict_into_a_table() -> None:
+    replica = Replica(PlainUsers)
+    replica._make = MovedUsers
+    await replica.restart()
+    await replica.upgrade(2)
+    await replica.restart()
+    assert list(replica.state.users.scan("a")) == [("ann", 1)]
+
+
+@pytest.mark.parametrize("length", [20, 1000])
+def test_the_size_of_a_table_is_close_to_its_memory(length: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(byte_table, "_MAX_PAGE_BYTES", 2048)
+    monkeypatch.setattr(byte_table, "_MAX_INLINE_BYTES", 200)
+    state = Texts()
+    state.texts[0] = ""
+    tracemalloc.start()
+    for number in range(2000):
+        state.texts[number * 7919 % 2003] = "x" * length
+    used = tracemalloc.get_traced_memory()[0]
+    tracemalloc.stop()
+    walk = SizeWalk(state)
+    assert len(list(walk.steps)) <= 1 and walk.size == pytest.approx(used, rel=0.25)
+
+
+# ---- the kit ---------------------------------------------------------------------------------------------------------
+
+
+async def test_the_kit_has_the_results_and_snapshots_of_release_0_2_0() -> None:
+    """Its digests include the order of dicts, so another order would raise an alarm after a rollback."""
+    assert [await digest_of(format) for format in (1, 2)] == ["a48f0d06fc455eac", "c713863ada55e125"]
+
+
+def test_a_page_of_a_listing_reads_only_its_own_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    state, scan, read = kit.SharedState(), ByteTable.scan, []
+    for name in map(str, range(100, 400)):
+        state.counters.add(name, 1)
+        state.sets.add(name, [b"member"])
+        state.sets.add("all", [name.encode()])
+        state.leases.claim(f"lock/{name}", name, 9.0)
+        state.limits.take(name, 1e-9, 1)
+        state._channels.publish_messages([(name, b"")])
+    monkeypatch.setattr(ByteTable, "scan", lambda *arguments: (read.append(one) or one for one in scan(*arguments)))
+    for page in (
+        lambda: state.counters.counter_page("", "396", 3),
+        lambda: state.sets.set_page("3", "300", 3),
+        lambda: state.sets.member_page("all", b"396"),
+        lambda: state.leases.lease_page("lock/", "2", None, 3),
+        lambda: state.limits.limit_page("", "200", 3),
+        lambda: state._channels.channel_page("", "200", 3),
+    ):
+        read.clear()
+        assert len(page()) == len(read) == 3
