@@ -78,6 +78,9 @@ mod open_requests;
 mod panic;
 mod pointer;
 mod sink;
+/// cbindgen:ignore
+#[cfg(feature = "sql")]
+mod sql;
 mod wake;
 
 pub use admin::*;

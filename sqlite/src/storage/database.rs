@@ -245,7 +245,8 @@ impl Database {
     /// Runs work that leaves the committed file unchanged.
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut CommittedFile, &mut Layers) -> Result<T>) -> Result<T> {
         let State { file, layers, .. } = &mut *self.state();
-        work(self.usable(file, Mode::Pages)?, layers).map_err(|error| self.report(error))
+        // The limits of a running statement must not fail the connection that applies entries.
+        crate::sql::unlimited(|| work(self.usable(file, Mode::Pages)?, layers).map_err(|error| self.report(error)))
     }
 
     /// Runs work that changes the committed file. After a failure, the hashes no longer describe it.

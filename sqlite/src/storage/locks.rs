@@ -22,7 +22,10 @@ use super::lock;
 /// Sets up the bundled SQLite. Call it before you open a file.
 pub fn initialize() {
     static ONCE: Once = Once::new();
-    ONCE.call_once(system::install);
+    ONCE.call_once(|| {
+        crate::sql::install_allocator();
+        system::install();
+    });
 }
 
 /// Closes a file that another copy of SQLite may have locked.

@@ -72,6 +72,11 @@ impl Overlay {
         self.0.state().layers.command.len() > 0
     }
 
+    /// Returns how many pages the command has committed or spilled.
+    pub fn written_pages(&self) -> usize {
+        self.0.state().layers.command.len()
+    }
+
     /// Returns the size of the pages in use, as of the connection's last commit.
     pub fn used_bytes(&self) -> Result<u64> {
         let mut first = ZEROS;

@@ -32,6 +32,11 @@ class UserFunctions:
         self._id = id
         self._callback: Any = ffi.NULL
         self._numbers: list[int] = []
+        self._calls = 0
+
+    def _run(self, request: str, *arguments: object, seconds: float | None = None, quick: bool = False) -> Any:
+        self._calls += 1
+        return call(request, self._id, self._calls, seconds, quick, *arguments, callback=self._callback)
 
     def create_function(
         self, name: str, narg: int, func: Callable[..., Any] | None, *, deterministic: bool = False
@@ -62,7 +67,7 @@ class UserFunctions:
             _callables[number] = target
         self._callback = _callback()
         try:
-            call("define", self._id, kind, name, operator.index(count), bool(deterministic), number)
+            self._run("define", kind, name, operator.index(count), bool(deterministic), number)
         except Refused as error:
             raise sqlite3.OperationalError(f"cannot create the {kind} {name}: {error}") from None
 
@@ -92,9 +97,6 @@ def _invoke(method: str, number: int, instance: int, arguments: list[Any]) -> ob
     if method == "compare":
         order = operator.index(_callables[number](*arguments))
         return (order > 0) - (order < 0)
-    if method == "drop":
-        _aggregates.pop(instance, None)
-        return None
     if method == "finalize":
         return _sql_value(_aggregates.pop(instance).finalize()) if instance in _aggregates else None
     if instance not in _aggregates:

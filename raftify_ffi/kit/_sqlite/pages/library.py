@@ -33,18 +33,15 @@ class Damaged(LocalFault):
     """The pages of a file, an entry or a snapshot do not match their checksum."""
 
 
-class StatementFile(WrongDirectory):
-    """The file belongs to statement-based replication."""
-
-
 _ERRORS: Final[dict[str, type[Exception]]] = {
     "closed": Closed,
     "damaged": Damaged,
+    "disk_full": StorageError,
     "foreign": WrongDirectory,
     "in_use": DirectoryInUse,
     "internal": LocalFault,
+    "malformed": LocalFault,
     "needs_thread": NeedsThread,
-    "statement_file": StatementFile,
     "storage": StorageError,
 }
 _encode: Final = msgpack.Encoder().encode
@@ -67,6 +64,9 @@ def call(*request: object, callback: Any = ffi.NULL) -> Any:
 def _error(kind: str, message: str, data: dict[str, Any]) -> Exception:
     if kind == "stopped":
         return Stopped(message, data.get("statement"))
+    if kind == "discarded":
+        message = "the transaction was rolled back, because the leader changed; run it again from the start"
+        return Refused(message, code="sqlite3.OperationalError", data=data, committed=False)
     if kind in _ERRORS:
         return _ERRORS[kind](message)
     return Refused(message, code=kind, data=data or None, committed=False)

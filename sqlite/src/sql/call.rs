@@ -1,0 +1,207 @@
+//! The call that is running on this thread: its limits, and what SQLite's callbacks report about it.
+//!
+//! Limits are checked in the progress handler and in the allocator. A failed allocation stops work that has no other
+//! point of interruption, such as parsing a statement or evaluating one long expression.
+
+use std::cell::{Cell, RefCell};
+use std::ffi::{c_int, c_void};
+use std::path::Path;
+use std::ptr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::error::{Error, Result, Stop};
+use super::rules::{Access, Effects};
+
+/// How long a call may block the event loop, and the size of the largest value that it may build.
+const QUICK_TIME_LIMIT: Duration = Duration::from_millis(5);
+pub const QUICK_MAX_BYTES: usize = 256 << 10;
+/// The allocator reads the clock after this many bytes.
+const POLL_INTERVAL_BYTES: i64 = 64 << 10;
+
+/// Sends a request to a user's function, and returns its reply.
+pub type Callback<'a> = &'a dyn Fn(&[u8]) -> Vec<u8>;
+
+thread_local! {
+    static CURRENT: Cell<*const Call<'static>> = const { Cell::new(ptr::null()) };
+}
+
+pub struct Call<'a> {
+    /// The call is interrupted once this reaches its number.
+    interrupted: &'a AtomicU64,
+    number: u64,
+    pub is_quick: bool,
+    pub callback: Callback<'a>,
+    pub started: Instant,
+    deadline: Cell<Option<(Instant, Stop)>>,
+    /// How many more bytes SQLite may allocate.
+    pub memory_left: Cell<i64>,
+    until_poll: Cell<i64>,
+    /// Where a query's temporary files go, and how many more bytes they may have.
+    pub directory: RefCell<Option<Arc<Path>>>,
+    pub bytes_left: Cell<u64>,
+    /// The connection's `total_changes()` when the transaction began.
+    pub earlier_changes: Cell<i64>,
+    is_limited: Cell<bool>,
+    stop: Cell<Option<Stop>>,
+    /// The rules for the statement that is being prepared or run. None for the library's own statements.
+    pub access: Cell<Option<Access>>,
+    pub effects: RefCell<Effects>,
+    /// Why a callback has failed a statement. SQLite would report only a generic error.
+    refusal: RefCell<Option<Error>>,
+}
+
+/// Runs `body` with the call on this thread, if there is one.
+pub fn with_current<T>(body: impl FnOnce(&Call<'_>) -> T) -> Option<T> {
+    // SAFETY: only `Call::enter` sets the pointer, for as long as it borrows the call. `body` cannot keep it.
+    unsafe { CURRENT.get().as_ref() }.map(body)
+}
+
+fn with_pointer<T>(call: *const Call<'static>, body: impl FnOnce() -> T) -> T {
+    struct Restore(*const Call<'static>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            CURRENT.set(self.0);
+        }
+    }
+    let _restore = Restore(CURRENT.replace(call));
+    body()
+}
+
+/// Runs work that does not belong to the current call, so that it is neither counted nor stopped.
+pub fn unlimited<T>(body: impl FnOnce() -> T) -> T {
+    with_pointer(ptr::null(), body)
+}
+
+impl<'a> Call<'a> {
+    pub fn new(
+        interrupted: &'a AtomicU64,
+        number: u64,
+        seconds: Option<f64>,
+        is_quick: bool,
+        callback: Callback<'a>,
+    ) -> Self {
+        let call = Call {
+            interrupted,
+            number,
+            is_quick,
+            callback,
+            started: Instant::now(),
+            deadline: Cell::new(None),
+            memory_left: Cell::new(i64::MAX / 2),
+            until_poll: Cell::new(POLL_INTERVAL_BYTES),
+            directory: RefCell::new(None),
+            bytes_left: Cell::new(u64::MAX),
+            earlier_changes: Cell::new(0),
+            is_limited: Cell::new(true),
+            stop: Cell::new(None),
+            access: Cell::new(None),
+            effects: RefCell::default(),
+            refusal: RefCell::new(None),
+        };
+        if let Some(seconds) = seconds {
+            call.limit_time(seconds, Stop::Deadline);
+        }
+        if is_quick {
+            call.limit_time(QUICK_TIME_LIMIT.as_secs_f64(), Stop::NeedsThread);
+        }
+        call
+    }
+
+    /// Makes this the current call while `body` runs.
+    pub fn enter<T>(&self, body: impl FnOnce() -> T) -> T {
+        with_pointer(ptr::from_ref(self).cast(), body)
+    }
+
+    /// Stops the call this many seconds after its start, unless it has an earlier deadline.
+    pub fn limit_time(&self, seconds: f64, reason: Stop) {
+        let end = Duration::try_from_secs_f64(seconds.max(0.0)).ok().and_then(|time| self.started.checked_add(time));
+        if let Some(end) = end.filter(|end| self.deadline.get().is_none_or(|(other, _)| *end < other)) {
+            self.deadline.set(Some((end, reason)));
+        }
+    }
+
+    /// Lets the rest of the call finish, which is a commit or a rollback.
+    pub fn lift_limits(&self) {
+        self.is_limited.set(false);
+    }
+
+    pub fn stop(&self, reason: Stop) {
+        self.stop.set(self.stop.get().or(Some(reason)));
+    }
+
+    /// Returns whether the call must stop.
+    pub fn poll(&self) -> bool {
+        if !self.is_limited.get() {
+            return false;
+        }
+        if self.interrupted.load(Ordering::Relaxed) >= self.number {
+            self.stop(Stop::Interrupt);
+        } else if let Some((_, reason)) = self.deadline.get().filter(|(end, _)| Instant::now() >= *end) {
+            self.stop(reason);
+        }
+        self.stop.get().is_some()
+    }
+
+    pub fn check(&self) -> Result<()> {
+        self.poll();
+        self.stop.get().map_or(Ok(()), |reason| Err(Error::Stopped(reason)))
+    }
+
+    /// Gives up if this call is on the event loop.
+    pub fn need_thread_if(&self, is_slow: bool) -> Result<()> {
+        if self.is_quick && is_slow {
+            return Err(Error::Stopped(Stop::NeedsThread));
+        }
+        Ok(())
+    }
+
+    /// Returns whether SQLite may allocate this many more bytes.
+    pub fn may_allocate(&self, bytes: i64) -> bool {
+        if !self.is_limited.get() {
+            return true;
+        }
+        if self.is_quick && bytes > QUICK_MAX_BYTES as i64 {
+            self.stop(Stop::NeedsThread);
+        } else if bytes > self.memory_left.get() {
+            self.stop(Stop::Memory);
+        } else if self.until_poll.get() > bytes {
+            self.until_poll.set(self.until_poll.get() - bytes);
+            return true;
+        }
+        self.until_poll.set(POLL_INTERVAL_BYTES);
+        !self.poll()
+    }
+
+    pub fn refuse(&self, error: Error) {
+        self.refusal.borrow_mut().get_or_insert(error);
+    }
+
+    /// Returns the real cause of an error that SQLite has reported.
+    pub fn explain(&self, error: Error) -> Error {
+        match (self.stop.get(), self.refusal.take()) {
+            (None | Some(Stop::Collation), Some(refusal)) => refusal,
+            (Some(reason), _) => Error::Stopped(reason),
+            (None, None) => error,
+        }
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.stop.get().is_some()
+    }
+}
+
+pub extern "C" fn on_progress(_: *mut c_void) -> c_int {
+    with_current(|call| call.poll()).unwrap_or(false).into()
+}
+
+/// Runs after the last work that a `COMMIT` does for its statements. A later interruption could not undo the commit.
+pub extern "C" fn on_commit(_: *mut c_void) -> c_int {
+    let must_roll_back = with_current(|call| {
+        let must_stop = call.poll();
+        call.lift_limits();
+        must_stop
+    });
+    must_roll_back.unwrap_or(false).into()
+}

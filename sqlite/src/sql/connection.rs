@@ -1,0 +1,187 @@
+//! What the write connection and the read connections share: their hooks, their memory count and their statement cache.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ptr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Arc;
+
+use rusqlite::ffi;
+
+use super::call::{on_progress, Call};
+use super::error::Result;
+use super::functions::{self, Definition};
+use super::plan::Plan;
+use super::prepared::Prepared;
+use super::raw::Db;
+use super::rules::{authorize, Access};
+use super::syntax::Kind;
+use crate::storage;
+
+/// The number of SQLite's steps between two checks of the limits.
+const PROGRESS_STEPS: i32 = 200;
+/// Longer statements contain their data, and rarely repeat.
+const MAX_CACHED_SQL_BYTES: usize = 16 << 10;
+/// The size of each half of the statement cache.
+const CACHE_GENERATION_BYTES: usize = 1 << 20;
+/// Debian's limit, which statements of earlier releases may need.
+const MAX_PARAMETERS: u64 = 250_000;
+
+/// The settings of an `SqliteStore`.
+#[derive(Clone, Copy)]
+pub struct Limits {
+    pub write_seconds: f64,
+    pub memory_bytes: u64,
+    pub write_bytes: u64,
+    pub value_bytes: u64,
+    /// The preferred size of an entry, and the size that none may exceed.
+    pub fragment_bytes: usize,
+    pub entry_bytes: usize,
+}
+
+/// A node's database.
+#[derive(Clone)]
+pub struct Database {
+    pub storage: storage::Database,
+    pub limits: Limits,
+    /// Set while readers keep a full write-ahead log from being truncated.
+    pub waits_for_readers: Arc<AtomicBool>,
+    schema_changes: Arc<AtomicU64>,
+}
+
+impl Database {
+    pub fn new(storage: storage::Database, limits: Limits) -> Self {
+        Database { storage, limits, waits_for_readers: Arc::default(), schema_changes: Arc::default() }
+    }
+
+    /// Makes the connections drop what they know about the schema. SQLite itself does not notice new statistics, and
+    /// some pragmas describe the schema that it has cached.
+    pub fn schema_changed(&self) {
+        self.schema_changes.fetch_add(1, Ordering::Release);
+    }
+}
+
+pub struct Connection {
+    pub db: Db,
+    access: Access,
+    /// The value of `schema_changes` for which the caches are valid, if any.
+    valid_for: Option<u64>,
+    /// Statements move to `recent` when they run. Once that is full, it replaces `older`.
+    recent: HashMap<String, (Prepared, usize)>,
+    older: HashMap<String, (Prepared, usize)>,
+    recent_bytes: usize,
+    /// How many more bytes SQLite may allocate for this connection.
+    memory_left: i64,
+    /// The names of users' functions that are not deterministic.
+    pub volatile: BTreeSet<String>,
+    /// Declared last, so that the connection is closed before the file.
+    pub database: Database,
+}
+
+impl Connection {
+    pub fn new(db: Db, database: Database, access: Access, memory_bytes: u64, value_bytes: u64) -> Result<Self> {
+        db.set_limit(ffi::SQLITE_LIMIT_LENGTH, value_bytes);
+        db.set_limit(ffi::SQLITE_LIMIT_VARIABLE_NUMBER, MAX_PARAMETERS);
+        db.set_foreign_keys(true)?;
+        // SAFETY: the handle is live, and the callbacks need no data.
+        db.check(unsafe {
+            ffi::sqlite3_progress_handler(db.handle(), PROGRESS_STEPS, Some(on_progress), ptr::null_mut());
+            ffi::sqlite3_set_authorizer(db.handle(), Some(authorize), ptr::null_mut())
+        })?;
+        functions::define_regexp(&db)?;
+        Ok(Connection {
+            db,
+            database,
+            access,
+            valid_for: None,
+            recent: HashMap::new(),
+            older: HashMap::new(),
+            recent_bytes: 0,
+            memory_left: memory_bytes.min(1 << 60) as i64,
+            volatile: BTreeSet::new(),
+        })
+    }
+
+    pub fn define(&mut self, definition: &Definition<'_>) -> Result<()> {
+        self.invalidate();
+        if !definition.is_deterministic {
+            self.volatile.insert(definition.name.to_ascii_lowercase());
+        }
+        definition.register(&self.db)
+    }
+
+    /// Runs a call on the connection that `owner` has, and counts its memory.
+    pub fn serve<O: AsMut<Connection>, T>(owner: &mut O, call: &Call<'_>, body: impl FnOnce(&mut O) -> T) -> T {
+        call.memory_left.set(owner.as_mut().memory_left);
+        let result = call.enter(|| body(owner));
+        owner.as_mut().memory_left = call.memory_left.get();
+        result
+    }
+
+    /// Drops the cached statements, and caches no others until the next `refresh`.
+    pub fn invalidate(&mut self) {
+        (self.valid_for, self.recent_bytes) = (None, 0);
+        self.recent.clear();
+        self.older.clear();
+    }
+
+    /// Drops the cached schema if it may be outdated, and returns whether it did. No transaction may be open.
+    pub fn refresh(&mut self) -> Result<bool> {
+        let current = Some(self.database.schema_changes.load(Ordering::Acquire));
+        if self.valid_for == current {
+            return Ok(false);
+        }
+        self.invalidate();
+        self.db.execute("PRAGMA writable_schema = RESET", &[])?;
+        self.valid_for = current;
+        Ok(true)
+    }
+
+    /// Runs `body` under the rules for users' SQL.
+    pub fn restricted<T>(&self, call: &Call<'_>, body: impl FnOnce() -> Result<T>) -> Result<T> {
+        call.access.set(Some(self.access));
+        let result = body();
+        call.access.set(None);
+        result
+    }
+
+    /// Runs `body` with a user's statement. Afterwards, `call.effects` has what the statement may have changed.
+    pub fn with_statement<T>(
+        &mut self,
+        call: &Call<'_>,
+        sql: &str,
+        body: impl FnOnce(&Db, &mut Prepared) -> Result<T>,
+    ) -> Result<T> {
+        let is_short = sql.len() <= MAX_CACHED_SQL_BYTES;
+        call.need_thread_if(!is_short)?;
+        let recent = self.recent.remove_entry(sql);
+        self.recent_bytes -= recent.as_ref().map_or(0, |(_, (_, bytes))| *bytes);
+        let (text, (mut prepared, bytes)) = match recent.or_else(|| self.older.remove_entry(sql)) {
+            Some(found) => found,
+            None => {
+                let prepared = self.restricted(call, || Prepared::new(&self.db, call, sql))?;
+                let bytes = prepared.statement.memory_bytes() + sql.len();
+                (if is_short { sql.into() } else { String::new() }, (prepared, bytes))
+            }
+        };
+        // Other statements can take effect when they are prepared.
+        let is_plain = prepared.kind == Kind::Select || prepared.kind.is_dml();
+        let result = self.restricted(call, || {
+            if call.is_quick && prepared.is_quick.is_none() {
+                prepared.is_quick = Some(is_plain && Plan::of(&self.db, sql)?.is_quick());
+            }
+            call.need_thread_if(prepared.is_quick != Some(true))?;
+            body(&self.db, &mut prepared)
+        });
+        // SQLite prepares a statement again when it has expired, for example after foreign keys were turned on.
+        prepared.effects.add(&call.effects.borrow());
+        call.effects.borrow_mut().add(&prepared.effects);
+        if is_plain && is_short && self.valid_for.is_some() && bytes <= CACHE_GENERATION_BYTES {
+            if self.recent_bytes + bytes > CACHE_GENERATION_BYTES {
+                (self.older, self.recent_bytes) = (std::mem::take(&mut self.recent), 0);
+            }
+            self.recent_bytes += bytes;
+            self.recent.insert(text, (prepared, bytes));
+        }
+        result
+    }
+}

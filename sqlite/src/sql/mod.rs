@@ -1,0 +1,31 @@
+//! Runs users' SQL: on the leader's overlay for writes, and on the committed file for queries.
+//!
+//! Commands and answers have the encoding of `raftify_ffi/kit/_sqlite/format.py`. Rows, counters and errors are those
+//! that Python's `sqlite3` would give. The only entry point is [`serve`].
+
+mod apply;
+mod call;
+mod command;
+mod connection;
+mod error;
+mod functions;
+mod handles;
+mod memory;
+mod msgpack;
+mod plan;
+mod prepared;
+mod raw;
+mod reader;
+mod regexp;
+mod regexp_syntax;
+mod requests;
+mod rules;
+mod statements;
+mod syntax;
+mod temporary;
+mod writer;
+
+pub(crate) use call::unlimited;
+pub use call::Callback;
+pub(crate) use memory::install_allocator;
+pub use requests::serve;

@@ -1,0 +1,162 @@
+//! A user's statement: binding its parameters and encoding its rows, with the errors of Python's `sqlite3`.
+
+use std::collections::HashMap;
+use std::ffi::c_int;
+
+use super::call::{Call, QUICK_MAX_BYTES};
+use super::error::{Error, Result};
+use super::msgpack::{Decoder, Encode, Item, Value};
+use super::raw::{Db, Statement};
+use super::rules::Effects;
+use super::syntax::Kind;
+
+/// The length at which `sqlite3` cuts the message about invalid text.
+const MAX_DECODE_MESSAGE_BYTES: usize = 198;
+
+pub struct Prepared {
+    pub statement: Statement,
+    pub kind: Kind,
+    pub effects: Effects,
+    /// Whether it inserts into a table that has row ids.
+    pub inserts_row_id: bool,
+    /// Whether its plan allows the event loop, once that is known.
+    pub is_quick: Option<bool>,
+    /// The indexes of the parameters with each name, once a map has been bound.
+    names: Option<HashMap<Vec<u8>, Vec<c_int>>>,
+}
+
+impl Prepared {
+    pub fn new(db: &Db, call: &Call<'_>, sql: &str) -> Result<Prepared> {
+        let statement = db.prepare(sql)?;
+        let (kind, effects) = (Kind::of(sql), call.effects.take());
+        call.effects.borrow_mut().add(&effects);
+        let inserts_row_id = matches!(kind, Kind::Insert | Kind::Upsert)
+            && effects.inserts_into.as_ref().is_some_and(|table| db.has_row_ids(table));
+        call.check()?; // the lookup may have failed for lack of memory
+        Ok(Prepared { statement, kind, effects, inserts_row_id, is_quick: None, names: None })
+    }
+
+    /// Binds the next row of parameters, runs the statement, and adds its rows to `rows`.
+    pub fn run(&mut self, call: &Call<'_>, parameters: &mut Decoder<'_>, rows: &mut Rows) -> Result<()> {
+        let result = self.bind(parameters).and_then(|()| rows.fetch(call, &mut self.statement));
+        self.statement.reset();
+        result
+    }
+
+    fn bind(&mut self, parameters: &mut Decoder<'_>) -> Result<()> {
+        let needed = self.statement.parameter_count();
+        match parameters.item()? {
+            Item::Array(count) if count == needed as usize => {
+                (1..=needed).try_for_each(|index| self.statement.bind(index, parameters.value()?))
+            }
+            Item::Array(count) => Err(Error::programming(format!(
+                "Incorrect number of bindings supplied. The current statement uses {needed}, and there are {count} \
+                 supplied."
+            ))),
+            Item::Map(count) => self.bind_by_name(parameters, count),
+            _ => Err(Error::Internal("parameters must be an array or a map".into())),
+        }
+    }
+
+    fn bind_by_name(&mut self, parameters: &mut Decoder<'_>, count: usize) -> Result<()> {
+        let needed = self.statement.parameter_count();
+        let statement = &mut self.statement;
+        let name_of = |statement: &Statement, index| Some(statement.parameter_name(index)?.get(1..)?.to_owned());
+        let names = self.names.get_or_insert_with(|| {
+            let mut names = HashMap::<_, Vec<_>>::new();
+            for index in 1..=needed {
+                if let Some(name) = name_of(statement, index) {
+                    names.entry(name.into_bytes()).or_default().push(index);
+                }
+            }
+            names
+        });
+        let mut values = vec![None; needed as usize];
+        for _ in 0..count {
+            let (key, value) = (parameters.item()?, *parameters);
+            parameters.item()?;
+            let Item::Value(Value::Text(name)) = key else { continue };
+            for index in names.get(name).into_iter().flatten() {
+                if let Some(slot) = values.get_mut(*index as usize - 1) {
+                    *slot = Some(value);
+                }
+            }
+        }
+        for (index, value) in (1..).zip(values) {
+            let Some(mut value) = value else {
+                return Err(Error::programming(match name_of(statement, index) {
+                    Some(name) => format!("You did not supply a value for binding parameter :{name}."),
+                    None => {
+                        format!("Binding {index} has no name, but you supplied a dictionary (which has only names).")
+                    }
+                }));
+            };
+            statement.bind(index, value.value()?)?;
+        }
+        Ok(())
+    }
+}
+
+/// The encoded result of a statement.
+pub struct Rows {
+    /// The encoded array of names, or nothing if the statement has not run.
+    columns: Vec<u8>,
+    data: Vec<u8>,
+    count: usize,
+    max_bytes: usize,
+}
+
+impl Rows {
+    pub fn new(max_bytes: usize) -> Self {
+        Rows { columns: Vec::new(), data: Vec::new(), count: 0, max_bytes }
+    }
+
+    fn fetch(&mut self, call: &Call<'_>, statement: &mut Statement) -> Result<()> {
+        let mut has_row = statement.step()?;
+        let width = statement.column_count(); // the first step may have prepared the statement again
+        if width > 0 && self.columns.is_empty() {
+            self.columns.array(width as usize);
+            for index in 0..width {
+                self.columns.text(&statement.column_name(index));
+            }
+        }
+        while has_row {
+            self.data.array(width as usize);
+            for index in 0..width {
+                let value = statement.column(index)?;
+                let size = if let Value::Text(data) | Value::Blob(data) = value { data.len() } else { 0 };
+                if self.data.len() + size > self.max_bytes {
+                    return Err(Error::LargeResult(self.max_bytes));
+                }
+                call.need_thread_if(self.data.len() + size > 4 * QUICK_MAX_BYTES)?;
+                match value {
+                    Value::Text(text) if std::str::from_utf8(text).is_err() => {
+                        return Err(invalid_text(&statement.column_name(index), text))
+                    }
+                    _ => self.data.value(value),
+                };
+            }
+            self.count += 1;
+            has_row = statement.step()?;
+        }
+        Ok(())
+    }
+
+    /// Appends the columns and the rows, as two items.
+    pub fn append_to(self, out: &mut Vec<u8>) {
+        if self.columns.is_empty() {
+            out.array(0);
+        }
+        out.extend_from_slice(&self.columns);
+        out.array(self.count).extend_from_slice(&self.data);
+    }
+}
+
+fn invalid_text(column: &str, text: &[u8]) -> Error {
+    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+    let parts = [b"Could not decode to UTF-8 column '", column.as_bytes(), b"' with text '", text, b"'"];
+    let bytes = parts.into_iter().flatten().take(MAX_DECODE_MESSAGE_BYTES);
+    Error::operational(
+        bytes.map(|byte| if byte.is_ascii() { char::from(*byte) } else { '\u{fffd}' }).collect::<String>(),
+    )
+}

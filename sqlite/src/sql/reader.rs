@@ -1,0 +1,121 @@
+//! A connection that answers queries from the committed file.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rusqlite::ffi;
+
+use super::call::{Call, QUICK_MAX_BYTES};
+use super::command::skip_parameters;
+use super::connection::{Connection, Database};
+use super::error::{Error, Result};
+use super::msgpack::{encoded, Decoder, Encode};
+use super::plan::Plan;
+use super::prepared::Rows;
+use super::raw::Db;
+use super::rules::Access;
+use super::syntax::Kind;
+use crate::storage;
+
+/// The most that a node can send.
+const MAX_RESULT_BYTES: u64 = (64 << 20) - 4096;
+
+pub struct Reader {
+    directory: Option<Arc<Path>>,
+    connection: Connection,
+}
+
+impl AsMut<Connection> for Reader {
+    fn as_mut(&mut self) -> &mut Connection {
+        &mut self.connection
+    }
+}
+
+fn would_write() -> Error {
+    Error::Refused("raftify.sql_changes", "a query cannot write; use execute(…) for this statement".into())
+}
+
+impl Reader {
+    pub fn open(database: Database) -> Result<Self> {
+        let (db, limits) = (Db::new(database.storage.open_reader()?), database.limits);
+        db.execute("PRAGMA query_only = ON", &[])?;
+        let memory = limits.memory_bytes.saturating_add(MAX_RESULT_BYTES);
+        Ok(Reader {
+            directory: database.storage.path().parent().map(Arc::from),
+            connection: Connection::new(db, database, Access::Read, memory, limits.value_bytes.max(MAX_RESULT_BYTES))?,
+        })
+    }
+
+    fn guarded<T>(&mut self, call: &Call<'_>, body: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        let connection = &mut self.connection;
+        connection.database.storage.check()?;
+        call.directory.replace(self.directory.clone());
+        call.bytes_left.set(connection.database.limits.write_bytes);
+        let refreshed = if connection.db.in_transaction() { Ok(false) } else { connection.refresh() };
+        let result = refreshed.and_then(|_| body(connection)).and_then(|result| call.check().map(|()| result));
+        result.map_err(|error| match call.explain(error) {
+            Error::Sqlite(ffi::SQLITE_READONLY, _) => would_write(),
+            other => other,
+        })
+    }
+
+    /// Returns `[columns, rows]`, or `[columns, rows, read_index]`.
+    pub fn query(
+        &mut self,
+        call: &Call<'_>,
+        sql: &str,
+        mut parameters: Decoder<'_>,
+        read_index: Option<u64>,
+    ) -> Result<Vec<u8>> {
+        call.need_thread_if(parameters.0.len() > QUICK_MAX_BYTES)?;
+        skip_parameters(&mut parameters.clone())?;
+        let mut rows = Rows::new(MAX_RESULT_BYTES as usize);
+        self.guarded(call, |connection| {
+            connection.with_statement(call, sql, |_, prepared| match prepared.kind {
+                Kind::Vacuum => Err(would_write()),
+                _ => prepared.run(call, &mut parameters, &mut rows),
+            })
+        })?;
+        let mut out = Vec::new();
+        out.array(2 + usize::from(read_index.is_some()));
+        rows.append_to(&mut out);
+        if let Some(index) = read_index {
+            out.unsigned(index);
+        }
+        Ok(out)
+    }
+
+    /// Returns the encoded names of the tables that a query reads, or nil.
+    pub fn tables_read(&mut self, call: &Call<'_>, sql: &str) -> Result<Vec<u8>> {
+        call.need_thread_if(sql.len() > QUICK_MAX_BYTES)?;
+        let tables = self.guarded(call, |connection| {
+            if Kind::of(sql) != Kind::Select {
+                return Ok(None);
+            }
+            // The plan and the names of its root pages must come from the same schema.
+            let (db, mut pin) = (&connection.db, connection.db.prepare("SELECT count(*) FROM sqlite_master")?);
+            pin.step()?;
+            connection.restricted(call, || Plan::of(db, sql))?.tables(db, &connection.volatile)
+        });
+        let tables = tables.or_else(|error| if error.is_recoverable() { Ok(None) } else { Err(error) })?;
+        Ok(encoded(|out| out.names(tables.as_ref().map(|tables| tables.iter()))))
+    }
+
+    /// Begins a read transaction, and returns the applied index of its snapshot.
+    pub fn begin(&mut self, call: &Call<'_>) -> Result<u64> {
+        self.roll_back()?;
+        let result = self.guarded(call, |connection| {
+            connection.db.execute("BEGIN", &[])?;
+            Ok(storage::applied_index(connection.db.connection())?)
+        });
+        call.lift_limits();
+        result.inspect_err(|_| drop(self.roll_back()))
+    }
+
+    pub fn roll_back(&mut self) -> Result<()> {
+        if self.connection.db.in_transaction() {
+            self.connection.db.execute("ROLLBACK", &[])?;
+        }
+        Ok(())
+    }
+}

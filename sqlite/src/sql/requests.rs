@@ -1,0 +1,216 @@
+//! The requests of `raftify_ffi/kit/_sqlite/pages/native.py`, which documents them. A request is a MessagePack array of
+//! its name and its arguments. The first argument is usually the number of an object.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use super::apply::apply;
+use super::call::{unlimited, Call, Callback};
+use super::connection::{Connection, Database, Limits};
+use super::error::{catch, Error, Reply, Result};
+use super::functions::Definition;
+use super::handles::{self, Exclusive, Object, Slot};
+use super::msgpack::{encoded, nothing, Decoder, Encode, Value};
+use super::reader::Reader;
+use super::writer::Writer;
+use super::{memory, temporary};
+use crate::storage::{self, Mode};
+
+/// Runs a request, and returns its encoded result or failure. It never panics.
+pub fn serve(request: &[u8], callback: Callback<'_>) -> std::result::Result<Vec<u8>, Vec<u8>> {
+    // A signal handler or a user's function can send a request while another is running on the same thread.
+    let reply = catch(|| Ok(unlimited(|| dispatch(Decoder(request), callback))));
+    reply.unwrap_or_else(|error| Err(error.into())).map_err(|failure| failure.encode())
+}
+
+fn unknown(name: &str) -> Error {
+    Error::Internal(format!("this object has no request {name}"))
+}
+
+fn path<'a>(request: &mut Decoder<'a>) -> Result<&'a Path> {
+    Ok(Path::new(OsStr::from_bytes(request.blob()?)))
+}
+
+fn number(value: u64) -> Vec<u8> {
+    encoded(|out| out.unsigned(value))
+}
+
+fn created(object: impl Into<Object>) -> Vec<u8> {
+    number(handles::insert(object.into()))
+}
+
+fn mode(mode: Mode) -> Vec<u8> {
+    encoded(|out| match mode {
+        Mode::Empty => out.text("empty"),
+        Mode::Statements => out.text("statements"),
+        Mode::Pages => out.text("pages"),
+    })
+}
+
+fn dispatch(mut request: Decoder<'_>, callback: Callback<'_>) -> Reply {
+    request.array()?;
+    Ok(match request.text()? {
+        "open" => open(&mut request)?,
+        "file_mode" => mode(storage::file_mode(path(&mut request)?)?),
+        "snapshot_mode" => mode(storage::snapshot_mode(request.blob()?)?),
+        "export" => created(Exclusive::Export(Some(Box::new(storage::Export::create(path(&mut request)?)?)))),
+        "close" => {
+            handles::close(request.unsigned()?);
+            nothing()
+        }
+        name => match handles::get(request.unsigned()?)? {
+            Object::Database(database) => on_database(&database, name, &mut request)?,
+            Object::Exclusive(slot) => on_exclusive(&slot, name, &mut request, callback)?,
+        },
+    })
+}
+
+fn open(request: &mut Decoder<'_>) -> Result<Vec<u8>> {
+    storage::initialize();
+    memory::check_allocator()?;
+    temporary::install()?;
+    let path = path(request)?;
+    let limits = Limits {
+        write_seconds: request.real()?,
+        memory_bytes: request.unsigned()?,
+        write_bytes: request.unsigned()?,
+        value_bytes: request.unsigned()?,
+        fragment_bytes: request.unsigned()? as usize,
+        entry_bytes: request.unsigned()? as usize,
+    };
+    let options = storage::Options { max_wal_bytes: request.unsigned()?, ..Default::default() };
+    let storage = storage::Database::open(path, options)?;
+    let backup = storage.backup().map(|path| path.as_os_str().as_bytes().to_vec());
+    let number = handles::insert(Object::Database(Database::new(storage, limits)));
+    Ok(encoded(|out| out.array(2).unsigned(number).value(backup.as_deref().map_or(Value::Null, Value::Blob))))
+}
+
+fn on_database(database: &Database, name: &str, request: &mut Decoder<'_>) -> Result<Vec<u8>> {
+    let storage = &database.storage;
+    match name {
+        "apply" => {
+            let is_quick = request.boolean()?;
+            let entries =
+                (0..request.array()?).map(|_| request.array().and_then(|_| Ok((request.unsigned()?, request.blob()?))));
+            return apply(database, &entries.collect::<Result<Vec<_>>>()?, is_quick);
+        }
+        "status" => {
+            let status = storage.status();
+            let numbers = [status.applied, status.checksum, status.page_count.into(), status.used_bytes];
+            return Ok(encoded(|out| numbers.into_iter().fold(out.array(numbers.len()), Encode::unsigned)));
+        }
+        "is_checkpoint_overdue" => return Ok(encoded(|out| out.boolean(storage.is_checkpoint_overdue()))),
+        "writer" => return Ok(created(Exclusive::Writer(Box::new(Writer::open(database.clone())?)))),
+        "reader" => return Ok(created(Exclusive::Reader(Box::new(Reader::open(database.clone())?)))),
+        "restore" => return Ok(created(Exclusive::Restore(Some((Box::new(storage.restore()?), database.clone()))))),
+        "snapshot" => {
+            let snapshot = storage.snapshot()?;
+            let (applied, pages) = (snapshot.applied(), snapshot.page_count().into());
+            let number = handles::insert(Exclusive::Snapshot(Box::new(snapshot)).into());
+            return Ok(encoded(|out| out.array(3).unsigned(number).unsigned(applied).unsigned(pages)));
+        }
+        "reached" => storage.reached(request.unsigned()?)?,
+        "adopt" => storage.adopt(request.unsigned()?).map(|()| database.schema_changed())?,
+        "empty_wal" => storage.empty_wal(&mut || database.waits_for_readers.store(true, Ordering::Relaxed))?,
+        "has_waited_for_readers" => {
+            return Ok(encoded(|out| out.boolean(database.waits_for_readers.swap(false, Ordering::Relaxed))))
+        }
+        _ => return Err(unknown(name)),
+    }
+    Ok(nothing())
+}
+
+fn on_exclusive(slot: &Slot, name: &str, request: &mut Decoder<'_>, callback: Callback<'_>) -> Reply {
+    if name == "interrupt" {
+        slot.interrupted.fetch_max(request.unsigned()?, Ordering::Relaxed);
+        return Ok(nothing());
+    }
+    let start = |request: &mut Decoder<'_>| -> Result<Call<'_>> {
+        let (number, seconds, is_quick) = (request.unsigned()?, request.optional(Decoder::real)?, request.boolean()?);
+        Ok(Call::new(&slot.interrupted, number, seconds, is_quick, callback))
+    };
+    match (&mut *slot.lock()?, name) {
+        (Exclusive::Writer(writer), _) => {
+            let call = start(request)?;
+            return Connection::serve(&mut **writer, &call, |writer| on_writer(writer, &call, name, request));
+        }
+        (Exclusive::Reader(reader), _) => {
+            let call = start(request)?;
+            return Ok(Connection::serve(&mut **reader, &call, |reader| on_reader(reader, &call, name, request))?);
+        }
+        (Exclusive::Snapshot(snapshot), "read") => {
+            let pages = snapshot.read(request.unsigned()? as usize)?;
+            return Ok(encoded(|out| out.blob(&pages)));
+        }
+        (Exclusive::Snapshot(snapshot), "page_hashes") => {
+            let mut next = || request.unsigned().map(|number| u32::try_from(number).unwrap_or(u32::MAX));
+            let hashes: Vec<u8> =
+                snapshot.page_hashes(next()?, next()?)?.into_iter().flat_map(u64::to_le_bytes).collect();
+            return Ok(encoded(|out| out.blob(&hashes)));
+        }
+        (Exclusive::Restore(Some((restore, _))), "write") => restore.write(request.blob()?)?,
+        (Exclusive::Export(Some(export)), "write") => export.write(request.blob()?)?,
+        (Exclusive::Restore(restore), "finish") => {
+            let (restore, database) = restore.take().ok_or(Error::Closed)?;
+            restore.finish()?;
+            database.schema_changed();
+        }
+        (Exclusive::Export(export), "finish") => export.take().ok_or(Error::Closed)?.finish()?,
+        _ => return Err(unknown(name).into()),
+    }
+    Ok(nothing())
+}
+
+fn on_writer(writer: &mut Writer, call: &Call<'_>, name: &str, request: &mut Decoder<'_>) -> Reply {
+    match name {
+        "write" => return writer.write(call, request.blob()?, request.boolean()?),
+        "begin" => return writer.begin(call, request.boolean()?, request.integer()?),
+        "run" => return writer.run(call, request.blob()?),
+        "commit" => return writer.commit(call, request.blob()?),
+        _ => call.lift_limits(),
+    }
+    match name {
+        "next_entry" => return Ok(writer.next_entry()?),
+        "rollback" => writer.roll_back(),
+        "start_round" => writer.start_round(),
+        "discard" => writer.discard(),
+        _ => return Ok(on_connection(writer.as_mut(), name, request)?),
+    }
+    Ok(nothing())
+}
+
+fn on_reader(reader: &mut Reader, call: &Call<'_>, name: &str, request: &mut Decoder<'_>) -> Result<Vec<u8>> {
+    match name {
+        "query" => {
+            let (read_index, sql) = (request.optional(Decoder::unsigned)?, request.text()?);
+            let answer = reader.query(call, sql, *request, read_index)?;
+            return Ok(encoded(|out| out.blob(&answer)));
+        }
+        "tables_read" => return reader.tables_read(call, request.text()?),
+        "begin" => return reader.begin(call).map(number),
+        _ => call.lift_limits(),
+    }
+    match name {
+        "rollback" => reader.roll_back().map(|()| nothing()),
+        _ => on_connection(reader.as_mut(), name, request),
+    }
+}
+
+fn on_connection(connection: &mut Connection, name: &str, request: &mut Decoder<'_>) -> Result<Vec<u8>> {
+    match name {
+        "in_transaction" => Ok(encoded(|out| out.boolean(connection.db.in_transaction()))),
+        "define" => {
+            let definition = Definition {
+                kind: request.text()?,
+                name: request.text()?,
+                arguments: request.integer()?,
+                is_deterministic: request.boolean()?,
+                number: request.optional(Decoder::unsigned)?,
+            };
+            connection.define(&definition).map(|()| nothing())
+        }
+        _ => Err(unknown(name)),
+    }
+}

@@ -1,0 +1,148 @@
+//! Runs the statements of a command in the open transaction of the write connection, and encodes their answers.
+
+use super::call::Call;
+use super::command::{skip_parameters, Command, NOTICING_QUERY};
+use super::connection::Connection;
+use super::error::{Error, Result, Stop};
+use super::msgpack::{Decoder, Encode, Value};
+use super::prepared::Rows;
+use super::raw::Db;
+use super::rules::{Effects, MODULES};
+use super::syntax::{DumpStatement, Kind, CREATE_SEQUENCES};
+
+const MAX_RESULT_BYTES: usize = 16 << 20;
+const NO_VACUUM: &str = "VACUUM cannot run in a transaction; execute it as a call of its own";
+
+/// The answer to one statement.
+pub struct Answer {
+    rows: Rows,
+    changes: i64,
+    row_id: Option<i64>,
+}
+
+impl Answer {
+    pub fn empty() -> Self {
+        Answer { rows: Rows::new(MAX_RESULT_BYTES), changes: 0, row_id: None }
+    }
+
+    pub fn append_to(self, out: &mut Vec<u8>, has_row_id: bool) {
+        out.array(3 + usize::from(has_row_id));
+        self.rows.append_to(out);
+        out.integer(self.changes);
+        if has_row_id {
+            out.value(self.row_id.map_or(Value::Null, Value::Integer));
+        }
+    }
+}
+
+pub struct Statements<'a> {
+    pub connection: &'a mut Connection,
+    pub call: &'a Call<'a>,
+    /// What the transaction has changed so far.
+    pub effects: &'a mut Effects,
+    /// Whether the schema lets callers share a transaction, once that is known.
+    pub may_share: &'a mut Option<bool>,
+    /// The position of the running statement.
+    pub position: &'a mut Option<usize>,
+}
+
+impl Statements<'_> {
+    pub fn run(&mut self, command: &Command<'_>, has_row_ids: bool) -> Result<Vec<u8>> {
+        let (mut out, mut decoder) = (Vec::new(), command.statements);
+        out.array(command.count);
+        for position in 0..command.count {
+            *self.position = Some(position);
+            let (runs, sql) = (decoder.array()?.saturating_sub(1), decoder.text()?);
+            // `SHARED` is an invalid statement, so running it tells the client to send the statements separately.
+            let answer = if runs == 0 || (position == 0 && command.is_shared && self.may_share()?) {
+                skip(&mut decoder, runs)
+            } else if let Some(statement) = DumpStatement::of(sql) {
+                self.run_from_dump(statement).and_then(|()| skip(&mut decoder, runs))
+            } else {
+                self.run_one(sql, &mut decoder, runs, command.is_shared)
+            };
+            let effects = self.call.effects.take();
+            self.effects.add(&effects);
+            if effects.changes_schema || effects.changes_settings {
+                self.connection.invalidate();
+            }
+            answer?.append_to(&mut out, has_row_ids);
+            if out.len() as u64 > self.connection.database.limits.memory_bytes {
+                return Err(Error::Stopped(Stop::Memory));
+            }
+            self.call.check()?;
+        }
+        *self.position = None;
+        Ok(out)
+    }
+
+    fn may_share(&mut self) -> Result<bool> {
+        let known = self.may_share.filter(|_| !self.effects.changes_schema);
+        let may_share = match known {
+            Some(known) => known,
+            None => !self.connection.db.execute(NOTICING_QUERY, &[])?,
+        };
+        Ok(*self.may_share.insert(may_share))
+    }
+
+    /// Runs a statement for each row of its parameters.
+    fn run_one(&mut self, sql: &str, parameters: &mut Decoder<'_>, runs: usize, is_shared: bool) -> Result<Answer> {
+        let call = self.call;
+        self.connection.with_statement(call, sql, |db, prepared| {
+            let (mut answer, kind) = (Answer::empty(), prepared.kind);
+            if kind == Kind::Vacuum {
+                return Err(Error::not_supported(NO_VACUUM));
+            }
+            if is_shared && kind == Kind::Upsert {
+                db.set_last_row_id(0); // hide the previous caller's row id
+            }
+            for _ in 0..runs {
+                prepared.run(call, parameters, &mut answer.rows)?;
+                answer.changes += if kind.is_dml() { db.changes() } else { 0 };
+            }
+            let has_inserted = answer.changes > 0 && runs == 1 && prepared.inserts_row_id;
+            answer.row_id = Some(db.last_row_id()).filter(|id| has_inserted && (*id != 0 || kind == Kind::Insert));
+            Ok(answer)
+        })
+    }
+
+    fn run_from_dump(&mut self, statement: DumpStatement) -> Result<()> {
+        self.call.need_thread_if(true)?;
+        let db = &self.connection.db;
+        match statement {
+            DumpStatement::Skipped => Ok(()),
+            DumpStatement::Sequences => write_schema(db, self.call, CREATE_SEQUENCES, &[]),
+            DumpStatement::VirtualTable { name, module, sql } => {
+                if !MODULES.contains(&module.as_str()) {
+                    return Err(Error::not_supported(format!("the module of virtual table {name} is not supported")));
+                }
+                let (key, sql) = (Value::Text(name.as_bytes()), Value::Text(sql.as_bytes()));
+                if db.execute("SELECT 1 FROM sqlite_master WHERE name = ? COLLATE NOCASE", &[key])? {
+                    return Err(Error::operational(format!("table {name} already exists")));
+                }
+                write_schema(db, self.call, "INSERT INTO sqlite_master VALUES ('table', ?1, ?1, 0, ?2)", &[key, sql])
+            }
+        }
+    }
+}
+
+fn skip(parameters: &mut Decoder<'_>, runs: usize) -> Result<Answer> {
+    (0..runs).try_for_each(|_| skip_parameters(parameters).map(drop))?;
+    Ok(Answer::empty())
+}
+
+/// Runs a statement that needs a writable schema. The connection is refreshed even if this fails halfway.
+fn write_schema(db: &Db, call: &Call<'_>, sql: &str, parameters: &[Value<'_>]) -> Result<()> {
+    call.effects.borrow_mut().changes_schema = true;
+    let mut version = db.prepare("PRAGMA schema_version")?;
+    version.step()?;
+    let next = if let Value::Integer(number) = version.column(0)? { (number as i32).wrapping_add(1) } else { 1 };
+    drop(version);
+    let result = db
+        .execute("PRAGMA writable_schema = ON", &[])
+        .and_then(|_| db.execute(sql, parameters))
+        .and_then(|_| db.execute(&format!("PRAGMA schema_version = {next}"), &[]));
+    db.execute("PRAGMA writable_schema = RESET", &[])?;
+    result?;
+    db.execute("SELECT 1 FROM sqlite_master", &[]).map(drop) // fails if the schema has become unreadable
+}

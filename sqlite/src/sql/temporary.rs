@@ -1,0 +1,176 @@
+//! The temporary files of queries, such as those of a large sort. They are beside the database, because the system's
+//! directory is often small or in memory, and they count against `max_write_bytes`.
+//!
+//! This is SQLite's default VFS. It passes all other files to the system's.
+
+use std::ffi::{c_char, c_int, c_void};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::OnceLock;
+use std::{ptr, slice};
+
+use rusqlite::ffi::{self, sqlite3_file};
+
+use super::call::with_current;
+use super::error::{Error, Result, Stop};
+
+pub fn install() -> Result<()> {
+    static IS_INSTALLED: OnceLock<bool> = OnceLock::new();
+    let register = || {
+        // SAFETY: SQLite returns NULL or a VFS that lives as long as the process.
+        let Some(system) = (unsafe { ffi::sqlite3_vfs_find(c"unix".as_ptr()).as_ref() }) else { return false };
+        // The system's methods need only `pAppData` of the VFS that they are called on.
+        let vfs = ffi::sqlite3_vfs {
+            szOsFile: system.szOsFile.max(size_of::<Handle>() as c_int),
+            pNext: ptr::null_mut(),
+            zName: c"raftify".as_ptr(),
+            xOpen: Some(open),
+            ..*system
+        };
+        // SAFETY: the VFS is never freed.
+        system.xOpen.is_some_and(|open| SYSTEM_OPEN.set(open).is_ok())
+            && unsafe { ffi::sqlite3_vfs_register(Box::leak(Box::new(vfs)), 1) } == ffi::SQLITE_OK
+    };
+    IS_INSTALLED.get_or_init(register).then_some(()).ok_or_else(|| Error::Internal("SQLite has no VFS".into()))
+}
+
+type Open = unsafe extern "C" fn(*mut ffi::sqlite3_vfs, *const c_char, *mut sqlite3_file, c_int, *mut c_int) -> c_int;
+
+static SYSTEM_OPEN: OnceLock<Open> = OnceLock::new();
+
+#[repr(C)]
+struct Handle {
+    base: sqlite3_file,
+    file: File,
+    len: u64,
+}
+
+static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
+    iVersion: 1,
+    xClose: Some(close),
+    xRead: Some(read),
+    xWrite: Some(write),
+    xTruncate: Some(truncate),
+    xSync: Some(succeed),
+    xFileSize: Some(file_size),
+    xLock: Some(succeed),
+    xUnlock: Some(succeed),
+    xCheckReservedLock: None, // only for files with a name
+    xFileControl: Some(file_control),
+    xSectorSize: None,
+    xDeviceCharacteristics: Some(no_characteristics),
+    xShmMap: None,
+    xShmLock: None,
+    xShmBarrier: None,
+    xShmUnmap: None,
+    xFetch: None,
+    xUnfetch: None,
+};
+
+unsafe extern "C" fn open(
+    vfs: *mut ffi::sqlite3_vfs,
+    name: *const c_char,
+    handle: *mut sqlite3_file,
+    flags: c_int,
+    out_flags: *mut c_int,
+) -> c_int {
+    let create = || with_current(|call| call.directory.borrow().as_deref().map(tempfile::tempfile_in)).flatten();
+    // SAFETY: these are SQLite's arguments. It provides `szOsFile` aligned bytes for the handle, and calls no method if
+    // the method table is NULL.
+    unsafe {
+        (*handle).pMethods = ptr::null();
+        match (name.is_null().then(create).flatten(), SYSTEM_OPEN.get()) {
+            (Some(Ok(file)), _) => {
+                handle.cast::<Handle>().write(Handle { base: sqlite3_file { pMethods: &METHODS }, file, len: 0 });
+                if let Some(out_flags) = out_flags.as_mut() {
+                    *out_flags = flags;
+                }
+                ffi::SQLITE_OK
+            }
+            (None, Some(open)) => open(vfs, name, handle, flags, out_flags),
+            _ => ffi::SQLITE_CANTOPEN,
+        }
+    }
+}
+
+impl Handle {
+    /// # Safety
+    /// `open` has filled the handle. SQLite calls one method at a time, and none after `close`.
+    unsafe fn of<'a>(handle: *mut sqlite3_file) -> &'a mut Handle {
+        // SAFETY: see above.
+        unsafe { &mut *handle.cast() }
+    }
+
+    /// Counts a change in size, and returns whether it is within the limit.
+    fn resize(&mut self, len: u64) -> bool {
+        let old = std::mem::replace(&mut self.len, len);
+        let fits = with_current(|call| {
+            let left = call.bytes_left.get().saturating_add(old).checked_sub(len);
+            call.bytes_left.set(left.unwrap_or_else(|| {
+                call.stop(Stop::Bytes);
+                0
+            }));
+            left.is_some()
+        });
+        fits.unwrap_or(true)
+    }
+}
+
+fn code(result: io::Result<()>) -> c_int {
+    match result.map_err(|error| error.kind()) {
+        Ok(()) => ffi::SQLITE_OK,
+        Err(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => ffi::SQLITE_FULL,
+        Err(io::ErrorKind::UnexpectedEof) => ffi::SQLITE_IOERR_SHORT_READ,
+        Err(_) => ffi::SQLITE_IOERR,
+    }
+}
+
+unsafe extern "C" fn close(handle: *mut sqlite3_file) -> c_int {
+    // SAFETY: SQLite closes an open file once.
+    unsafe { handle.cast::<Handle>().read() }.resize(0);
+    ffi::SQLITE_OK
+}
+
+unsafe extern "C" fn read(handle: *mut sqlite3_file, buffer: *mut c_void, length: c_int, offset: i64) -> c_int {
+    // SAFETY: SQLite passes an open file, and a buffer of this length. Zeroing initializes it, as a short read requires.
+    let (handle, buffer) = unsafe {
+        buffer.cast::<u8>().write_bytes(0, length as usize);
+        (Handle::of(handle), slice::from_raw_parts_mut(buffer.cast(), length as usize))
+    };
+    code(handle.file.read_exact_at(buffer, offset as u64))
+}
+
+unsafe extern "C" fn write(handle: *mut sqlite3_file, bytes: *const c_void, length: c_int, offset: i64) -> c_int {
+    // SAFETY: SQLite passes an open file, and this many bytes.
+    let (handle, bytes) = unsafe { (Handle::of(handle), slice::from_raw_parts(bytes.cast(), length as usize)) };
+    if !handle.resize(handle.len.max(offset as u64 + length as u64)) {
+        return ffi::SQLITE_FULL;
+    }
+    code(handle.file.write_all_at(bytes, offset as u64))
+}
+
+unsafe extern "C" fn truncate(handle: *mut sqlite3_file, len: i64) -> c_int {
+    // SAFETY: SQLite passes an open file.
+    let handle = unsafe { Handle::of(handle) };
+    handle.resize(len as u64);
+    code(handle.file.set_len(len as u64))
+}
+
+unsafe extern "C" fn file_size(handle: *mut sqlite3_file, size: *mut i64) -> c_int {
+    // SAFETY: SQLite passes an open file, and a place for the answer.
+    unsafe { *size = Handle::of(handle).len as i64 };
+    ffi::SQLITE_OK
+}
+
+extern "C" fn succeed(_: *mut sqlite3_file, _: c_int) -> c_int {
+    ffi::SQLITE_OK
+}
+
+extern "C" fn file_control(_: *mut sqlite3_file, _: c_int, _: *mut c_void) -> c_int {
+    ffi::SQLITE_NOTFOUND
+}
+
+extern "C" fn no_characteristics(_: *mut sqlite3_file) -> c_int {
+    0
+}

@@ -1,0 +1,289 @@
+//! The leader's write connection, which all callers share. Each transaction begins with the same settings and counters.
+
+use std::ptr;
+use std::time::Duration;
+
+use rusqlite::ffi;
+
+use super::apply::write_note;
+use super::call::{on_commit, Call, QUICK_MAX_BYTES};
+use super::command::Command;
+use super::connection::{Connection, Database};
+use super::error::{Error, Failure, Reply, Result, Stop};
+use super::functions::define_total_changes;
+use super::msgpack::{encoded, nothing, Encode};
+use super::raw::{Db, Statement};
+use super::rules::{Access, Effects, SETTING_PRAGMAS};
+use super::statements::{Answer, Statements};
+use super::syntax::{is_plain_vacuum, Kind};
+use crate::storage::{Overlay, Piece, ENTRY_OVERHEAD_BYTES};
+
+/// The state of one transaction.
+#[derive(Default)]
+struct Transaction {
+    effects: Effects,
+    /// How long its calls have run.
+    spent: Duration,
+    earlier_changes: i64,
+    /// The position of the running statement in its command.
+    position: Option<usize>,
+}
+
+/// A committed transaction whose entries have not all been taken.
+struct Committed {
+    result: Vec<u8>,
+    note: Vec<u8>,
+    changed_pages: bool,
+}
+
+/// The library's own statements.
+struct Controls {
+    begin: Statement,
+    commit: Statement,
+    rollback: Statement,
+    /// DML without any effect, which is the only way to set `changes()` to 0.
+    reset_changes: Statement,
+}
+
+pub struct Writer {
+    controls: Option<Controls>,
+    connection: Connection,
+    overlay: Overlay,
+    transaction: Transaction,
+    committed: Option<Committed>,
+    may_share: Option<bool>,
+    /// Whether the overlay may have a schema that the file will never get.
+    has_own_schema: bool,
+    has_own_settings: bool,
+}
+
+impl AsMut<Connection> for Writer {
+    fn as_mut(&mut self) -> &mut Connection {
+        &mut self.connection
+    }
+}
+
+impl Writer {
+    pub fn open(database: Database) -> Result<Self> {
+        let (connection, overlay) = database.storage.open_writer()?;
+        let (db, limits) = (Db::new(connection), database.limits);
+        define_total_changes(&db)?;
+        // SAFETY: the handle is live, and the hook needs no data.
+        unsafe { ffi::sqlite3_commit_hook(db.handle(), Some(on_commit), ptr::null_mut()) };
+        Ok(Writer {
+            controls: None,
+            connection: Connection::new(db, database, Access::Write, limits.memory_bytes, limits.value_bytes)?,
+            overlay,
+            transaction: Transaction::default(),
+            committed: None,
+            may_share: None,
+            has_own_schema: false,
+            has_own_settings: false,
+        })
+    }
+
+    /// Runs a command as its own transaction, and returns its first entry.
+    pub fn write(&mut self, call: &Call<'_>, command: &[u8], foreign_keys: bool) -> Reply {
+        self.must_be_idle()?;
+        self.guarded(call, false, |writer| {
+            call.need_thread_if(command.len() > QUICK_MAX_BYTES || !foreign_keys)?;
+            let command = Command::read(command)?;
+            writer.start(call, foreign_keys)?;
+            if let Some((position, sql)) = command.only.filter(|(_, sql)| Kind::is_vacuum(sql)) {
+                writer.transaction.position = Some(position);
+                return writer.vacuum(call, sql, &command);
+            }
+            writer.open_transaction(0)?;
+            let result = writer.statements(call, &command, !command.is_from_old_client)?;
+            writer.finish(call, result)
+        })
+    }
+
+    pub fn begin(&mut self, call: &Call<'_>, foreign_keys: bool, last_row_id: i64) -> Reply {
+        self.must_be_idle()?;
+        self.guarded(call, false, |writer| {
+            writer.start(call, foreign_keys)?;
+            writer.open_transaction(last_row_id)?;
+            Ok(nothing())
+        })
+    }
+
+    pub fn run(&mut self, call: &Call<'_>, command: &[u8]) -> Reply {
+        self.must_be_open()?;
+        self.guarded(call, true, |writer| {
+            let answers = writer.statements(call, &Command::read(command)?, true)?;
+            Ok(encoded(|out| out.blob(&answers)))
+        })
+    }
+
+    pub fn commit(&mut self, call: &Call<'_>, result: &[u8]) -> Reply {
+        self.must_be_open()?;
+        self.guarded(call, true, |writer| writer.finish(call, result.to_vec()))
+    }
+
+    /// Returns `[entry, is_fragment, changed_pages]`.
+    pub fn next_entry(&mut self) -> Result<Vec<u8>> {
+        let Some(committed) = self.committed.take() else { return Err(Error::Discarded) };
+        let (db, size) = (self.connection.db.connection(), self.connection.database.limits.fragment_bytes);
+        let piece = self.overlay.next_entry(db, &committed.result, &committed.note, size);
+        let (entry, is_fragment) = match piece.inspect_err(|_| self.overlay.undo())? {
+            Piece::Fragment(entry) => (entry, true),
+            Piece::Last(entry) => (entry, false),
+        };
+        let reply = encoded(|out| out.array(3).blob(&entry).boolean(is_fragment).boolean(committed.changed_pages));
+        self.committed = is_fragment.then_some(committed);
+        Ok(reply)
+    }
+
+    /// Undoes the current transaction, unless its last entry has been taken.
+    pub fn roll_back(&mut self) {
+        if let Some(controls) = self.controls.as_mut().filter(|_| self.connection.db.in_transaction()) {
+            let _ = controls.rollback.execute(); // SQLite ends the transaction even if it cannot restore the pages
+        }
+        self.overlay.undo();
+        self.committed = None;
+    }
+
+    /// Drops the entries that were taken but never applied.
+    pub fn start_round(&mut self) {
+        self.overlay.start_round();
+        if std::mem::take(&mut self.has_own_schema) {
+            self.connection.invalidate();
+        }
+    }
+
+    pub fn discard(&mut self) {
+        self.roll_back();
+        self.overlay.discard();
+        self.connection.invalidate();
+    }
+
+    fn must_be_idle(&mut self) -> Result<()> {
+        if self.connection.db.in_transaction() {
+            return Err(Error::Internal("the write connection has an open transaction".into()));
+        }
+        (self.transaction, self.committed) = (Transaction::default(), None);
+        Ok(())
+    }
+
+    fn must_be_open(&self) -> Result<()> {
+        self.connection.db.in_transaction().then_some(()).ok_or(Error::Discarded)
+    }
+
+    /// Runs a call within the transaction's limits. A failure rolls back, unless it concerns only one statement of an
+    /// interactive transaction.
+    fn guarded(
+        &mut self,
+        call: &Call<'_>,
+        is_interactive: bool,
+        body: impl FnOnce(&mut Self) -> Result<Vec<u8>>,
+    ) -> Reply {
+        let seconds = self.connection.database.limits.write_seconds - self.transaction.spent.as_secs_f64();
+        call.limit_time(seconds, Stop::WriteTimeout);
+        call.earlier_changes.set(self.transaction.earlier_changes);
+        let result = body(self);
+        call.lift_limits();
+        self.transaction.spent += call.started.elapsed();
+        self.has_own_schema |= self.transaction.effects.changes_schema;
+        self.has_own_settings |= self.transaction.effects.changes_settings;
+        result.map_err(|error| {
+            let error = match call.explain(error) {
+                error @ Error::Sqlite(..) => self.overlay.failure().map_or(error, Error::from),
+                other => other,
+            };
+            let goes_on = is_interactive && error.is_recoverable() && !call.is_stopped();
+            let in_transaction = goes_on && self.connection.db.in_transaction();
+            if !in_transaction {
+                self.roll_back();
+            }
+            Failure { error, statement: self.transaction.position.take(), in_transaction: Some(in_transaction) }
+        })
+    }
+
+    /// Removes all traces of earlier callers.
+    fn start(&mut self, call: &Call<'_>, foreign_keys: bool) -> Result<()> {
+        let db = self.connection.db.clone();
+        if self.connection.refresh()? {
+            self.may_share = None;
+        }
+        self.overlay.begin(db.connection(), self.connection.database.limits.write_bytes)?;
+        if self.has_own_settings {
+            SETTING_PRAGMAS.iter().try_for_each(|name| db.execute(&format!("PRAGMA {name} = OFF"), &[]).map(drop))?;
+            self.has_own_settings = false;
+        }
+        self.transaction.earlier_changes = db.total_changes();
+        call.earlier_changes.set(db.total_changes());
+        db.set_foreign_keys(foreign_keys)
+    }
+
+    fn controls(&mut self) -> Result<&mut Controls> {
+        let db = &self.connection.db;
+        let controls = match self.controls.take() {
+            Some(controls) => controls,
+            None => Controls {
+                begin: db.prepare("BEGIN")?,
+                commit: db.prepare("COMMIT")?,
+                rollback: db.prepare("ROLLBACK")?,
+                reset_changes: db.prepare("DELETE FROM sqlite_dbpage WHERE 0")?,
+            },
+        };
+        Ok(self.controls.insert(controls))
+    }
+
+    fn open_transaction(&mut self, last_row_id: i64) -> Result<()> {
+        self.controls()?.begin.execute()?;
+        if self.connection.db.changes() != 0 {
+            self.controls()?.reset_changes.execute()?;
+        }
+        self.connection.db.set_last_row_id(last_row_id);
+        Ok(())
+    }
+
+    fn statements(&mut self, call: &Call<'_>, command: &Command<'_>, has_row_ids: bool) -> Result<Vec<u8>> {
+        let Writer { connection, may_share, transaction: Transaction { effects, position, .. }, .. } = self;
+        Statements { connection, call, effects, may_share, position }.run(command, has_row_ids)
+    }
+
+    /// `VACUUM` attaches a temporary database, so it runs without the rules.
+    fn vacuum(&mut self, call: &Call<'_>, sql: &str, command: &Command<'_>) -> Result<Vec<u8>> {
+        call.need_thread_if(true)?;
+        if !is_plain_vacuum(sql) {
+            return Err(Error::not_supported(
+                "only a plain VACUUM is supported; raftify_cli snapshot save makes a backup",
+            ));
+        }
+        self.transaction.effects.changes_schema = true; // it can change row ids
+        self.connection.invalidate();
+        self.connection.db.execute("VACUUM", &[])?;
+        call.check()?;
+        call.lift_limits();
+        let mut result = Vec::new();
+        result.array(command.count);
+        (0..command.count).for_each(|_| Answer::empty().append_to(&mut result, !command.is_from_old_client));
+        self.first_entry(result)
+    }
+
+    fn finish(&mut self, call: &Call<'_>, result: Vec<u8>) -> Result<Vec<u8>> {
+        call.check()?;
+        if call.is_quick {
+            call.lift_limits(); // only virtual tables have work left, and the rest should not be wasted
+        }
+        self.controls()?.commit.execute()?;
+        call.lift_limits();
+        self.first_entry(result)
+    }
+
+    fn first_entry(&mut self, result: Vec<u8>) -> Result<Vec<u8>> {
+        let pages = self.overlay.written_pages();
+        let note = write_note(pages, &self.transaction.effects);
+        let room = self.connection.database.limits.entry_bytes.saturating_sub(note.len() + ENTRY_OVERHEAD_BYTES);
+        if result.len() > room {
+            return Err(Error::Refused(
+                "sqlite3.DataError",
+                format!("the answer has more than {room} bytes; ask for less at a time, or raise max_proposal_size"),
+            ));
+        }
+        self.committed = Some(Committed { result, note, changed_pages: pages > 0 });
+        self.next_entry()
+    }
+}
