@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import sys
 import uuid
 from collections.abc import Iterator
 from contextlib import suppress
+from copy import copy
 from datetime import datetime, timedelta, timezone
+from types import ModuleType
 from typing import Any
 
 import kombu
@@ -18,6 +21,7 @@ from celery.exceptions import ImproperlyConfigured
 from celery.exceptions import TimeoutError as ResultTimeout
 from celery.schedules import crontab
 from celery_cluster import PATIENCE_S, Cluster, app_for, cluster_of
+from polling import eventually
 
 from raftify_ffi import InvalidConfig, kit
 from raftify_ffi.contrib.celery import Scheduler
@@ -76,6 +80,8 @@ def payloads(messages: list[Any]) -> list[object]:
         ({"broker_url": None}, "the broker has no URL"),
         ({"broker_use_ssl": True}, "add tls_cert"),
         ({"broker_transport_options": {"lease": 0}}, "lease=0 must be a number of seconds"),
+        ({"broker_transport_options": {"max_stall": "1h"}}, "max_stall='1h' must be a number of seconds"),
+        ({"broker_transport_options": {"max_redeliveries": -1}}, "at least 0, or None for no limit"),
         ({"broker_transport_options": {"priority_order": "asc"}}, "must be 'redis' or 'rabbitmq'"),
     ],
 )
@@ -183,6 +189,80 @@ def test_deleting_a_queue_after_a_reply_logs_nothing(url: str, caplog: pytest.Lo
         receive(connection, 1, no_ack=True)
         connection.default_channel.after_reply_message_received("mail")
     assert [record.message for record in caplog.records if record.name == "raftify.celery"] == []
+
+
+def test_an_abandoned_reply_queue_expires_with_its_binding(url: str, shared: kit.BlockingShared) -> None:
+    exchange = kombu.Exchange("replies")
+    with connect(url) as connection:
+        kombu.Queue("reply", exchange, "key", expires=3600, message_ttl=7200)(connection.default_channel).declare()
+        kombu.Queue("abandoned", exchange, "key", expires=1)(connection.default_channel).declare()
+    publish(url, "pong", exchange=exchange, routing_key="key", declare=[exchange])
+    eventually("the queue expires", lambda: [one.name for one in shared.list_queues()] == ["reply"], PATIENCE_S)
+    eventually("its binding expires", lambda: shared.dict("kombu.bindings").size() == 1, PATIENCE_S)
+    with connect(url) as connection:
+        connection.default_channel.queue_unbind("reply", "replies", "key")
+    assert shared.dict("kombu.bindings").size() == 0
+
+
+def test_a_consumer_keeps_its_expiring_queue_bound(url: str, shared: kit.BlockingShared) -> None:
+    bindings, queue = shared.dict("kombu.bindings"), kombu.Queue("reply", kombu.Exchange("replies"), "key", expires=1)
+    with connect(url) as connection, connection.Consumer([queue], on_message=print):
+        bindings.clear()
+        eventually("the binding is renewed", bindings.size, PATIENCE_S)
+    eventually("the binding expires", lambda: not bindings.size(), PATIENCE_S)
+
+
+def test_a_distant_task_waits_in_the_cluster_which_also_remembers_its_revocation(
+    url: str, shared: kit.BlockingShared
+) -> None:
+    app = app_for(url, broker_connection_timeout=PATIENCE_S)
+    app.send_task("run", countdown=5).revoke()
+    assert (shared.queue("celery").counts()[:2], shared.dict("celery.revoked").size()) == ((1, 0), 0)
+    distant = app.send_task("run", countdown=30 * 86_400)
+    app.control.revoke("elsewhere", destination=["celery@ann"])
+    distant.revoke()
+    assert shared.queue("celery").counts()[:2] == (1, 1)
+    assert [one.key for one in shared.dict("celery.revoked").scan()] == [distant.id]
+    assert shared.dict("celery.revoked").ttl(distant.id) > 30 * 86_400
+    assert app.control.purge() == 2
+
+
+def test_the_limit_on_redeliveries_applies_only_to_tasks(url: str, shared: kit.BlockingShared) -> None:
+    publish(url, "task", headers={"task": "run", "id": "1"})
+    publish(url, "letter")
+    received: list[str] = []
+
+    def requeue(message: Any) -> None:
+        received.append(message.payload)
+        message.requeue()
+
+    with connect(url, max_redeliveries=2) as connection, connection.Consumer([kombu.Queue("mail")], on_message=requeue):
+        while received.count("letter") < 6:
+            connection.drain_events(timeout=PATIENCE_S)
+    (letter,) = shared.queue("mail").dead_letters()
+    assert received.count("task") == 3
+    assert letter.reason == "3 deliveries were not acknowledged, and max_redeliveries is 2"
+
+
+def test_a_task_on_its_last_delivery_shares_no_consumer_with_other_redelivered_tasks(
+    url: str, shared: kit.BlockingShared
+) -> None:
+    publish(url, "first", "second", headers={"task": "run"})
+    for job in shared.queue("mail").take_many(2):
+        job.fail(retry_in=0)
+    publish(url, "new", headers={"task": "run"})
+    messages: list[Any] = []
+    with (
+        connect(url, max_redeliveries=1) as connection,
+        connection.Consumer([kombu.Queue("mail")], on_message=messages.append, prefetch_count=10),
+    ):
+        for _ in range(2):
+            connection.drain_events(timeout=PATIENCE_S)
+        assert payloads(messages) == ["first", "new"]
+        messages[0].ack()
+        connection.drain_events(timeout=PATIENCE_S)
+        assert payloads(messages) == ["first", "new", "second"]
+    assert shared.queue("mail").counts().dead == 0
 
 
 async def test_async_code_can_send_tasks_and_read_results(url: str) -> None:
@@ -308,3 +388,64 @@ def test_schedulers_with_skewed_clocks_send_each_tick_once(url: str, shared: kit
     assert (
         shared.queue("celery").counts().waiting == shared.dict("celery.beat").get("minutely")["total_run_count"] == 10
     )
+
+
+class Hosts:
+    """Beat hosts whose clocks advance together."""
+
+    def __init__(self, url: str, shared: kit.BlockingShared) -> None:
+        self.url, self.shared, self.now = url, shared, datetime(2030, 1, 1, 12, 0, 30, tzinfo=timezone.utc)
+
+    def start(self, schedule: object, error: timedelta = timedelta(0), name: str = "shop") -> Scheduler:
+        app = app_for(self.url, broker_connection_timeout=PATIENCE_S)
+        app.main, app.now = name, lambda: self.now + error
+        app.conf.beat_schedule = {} if schedule is None else {"report": {"task": "tick", "schedule": schedule}}
+        return Scheduler(app)
+
+    def run(self, minutes: int, *schedulers: Scheduler) -> int:
+        """Returns the number of tasks that the schedulers send in that time."""
+        for _ in range(minutes * 3):
+            self.now += timedelta(seconds=20)
+            for scheduler in schedulers:
+                scheduler.tick()
+        return self.shared.queue("celery").purge()
+
+
+@pytest.mark.parametrize("schedule", [60.0, crontab()], ids=["interval", "crontab"])
+@pytest.mark.parametrize("error", [timedelta(days=1), timedelta(minutes=5), timedelta(days=-1)], ids=str)
+def test_a_wrong_clock_neither_stops_nor_doubles_the_schedule(
+    url: str, shared: kit.BlockingShared, caplog: pytest.LogCaptureFixture, schedule: Any, error: timedelta
+) -> None:
+    hosts = Hosts(url, shared)
+    right, wrong = (hosts.start(copy(schedule), one) for one in (timedelta(0), error))
+    assert hosts.run(2, right) in (1, 2)
+    assert hosts.run(4, wrong, right) in (4, 5)
+    assert hosts.run(2, wrong) in (1, 2)  # it counts from when it saw the last run
+    assert hosts.run(4, right) in (3, 4)
+    assert "the clock of a beat host is wrong" in caplog.text
+
+
+def test_restarts_do_not_postpone_an_entry_whose_last_run_is_in_the_future(
+    url: str, shared: kit.BlockingShared
+) -> None:
+    hosts = Hosts(url, shared)
+    hosts.run(1, hosts.start(100.0, timedelta(days=365)))
+    assert [hosts.run(1, hosts.start(100.0)) for _ in range(2)] == [0, 1]
+
+
+@pytest.mark.parametrize(("other_app", "overdue"), [("shop", 0), ("blog", 1)])
+def test_an_entry_that_is_removed_and_restored_starts_anew(
+    url: str, shared: kit.BlockingShared, other_app: str, overdue: int
+) -> None:
+    hosts = Hosts(url, shared)
+    assert [hosts.run(1, hosts.start(100.0)), hosts.run(3, hosts.start(None, name=other_app))] == [0, 0]
+    restored = hosts.start(100.0)
+    assert [hosts.run(1, restored), hosts.run(1, restored)] == [overdue, 1]
+
+
+def test_the_scheduler_warns_that_it_ignores_django_celery_beat(
+    url: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "django_celery_beat", ModuleType("django_celery_beat"))
+    Scheduler(app_for(url))
+    assert "django_beat:DatabaseScheduler" in caplog.text

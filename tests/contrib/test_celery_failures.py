@@ -17,6 +17,8 @@ from raftify_ffi import kit
 
 pytestmark = pytest.mark.hangs_after(600)
 LEASE_S = 5
+#: An ETA without a time zone, which keeps its task in a worker.
+IN_WORKER_ETA = "2100-01-01T00:00:00"
 
 
 def is_empty(url: str) -> bool:
@@ -59,7 +61,7 @@ def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_graceful
         header = [app.signature("crash_once", ["crash"]), run.clone(["plain"])]
         assert chord(header, app=app)(app.signature("join")).get(PATIENCE_S) == "crash plain"
 
-        revoked = run.apply_async(["revoked"], countdown=3600)
+        revoked = run.apply_async(["revoked"], eta=IN_WORKER_ETA)
         inspect = app.control.inspect(timeout=PATIENCE_S, limit=1)
         eventually("the task is scheduled", lambda: inspect.scheduled()["celery@worker"], PATIENCE_S)
         revoked.revoke()
@@ -80,7 +82,7 @@ def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_graceful
 
         last = run.delay("last", gate="last")
         eventually("the last task starts", lambda: "last" in cluster.records("started"), PATIENCE_S)
-        unstarted = run.apply_async(["unstarted"], countdown=3600)
+        unstarted = run.apply_async(["unstarted"], eta=IN_WORKER_ETA)
         worker.wait_for_line(f"[{unstarted.id}] received", PATIENCE_S)
         worker.interrupt(signal.SIGTERM)
         worker.wait_for_line("Warm shutdown", PATIENCE_S)

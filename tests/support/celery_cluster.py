@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import sys
@@ -60,10 +61,10 @@ class Cluster:
             eventually("a leader is elected", lambda: client.status().leader_id, PATIENCE_S)
             return client.status().leader_id or self.leader()
 
-    def celery(self, url: str, *arguments: str, lease: float = 30) -> Process:
-        """Starts a `celery` command."""
+    def celery(self, url: str, *arguments: str, **options: object) -> Process:
+        """Starts a `celery` command with these transport options."""
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(_PROGRAMS), *sys.path]), "C_FORCE_ROOT": "1"}
-        environment.update(TEST_URL=url, TEST_LEASE=str(lease))
+        environment.update(TEST_URL=url, TEST_OPTIONS=json.dumps({"lease": 30, **options}))
         process = Process(
             [sys.executable, "-m", "celery", "-A", "celery_app", *arguments], self._directory, environment
         )
@@ -71,9 +72,9 @@ class Cluster:
         self._stack.callback(kill_group, process)
         return process
 
-    def worker(self, url: str, pool: str, name: str = "worker", lease: float = 30) -> Process:
-        options = ["--pool", pool, "--concurrency=2", "--hostname", name, "--loglevel=info"]
-        return self.celery(url, "worker", *options, lease=lease)
+    def worker(self, url: str, pool: str, name: str = "worker", lease: float = 30, **options: object) -> Process:
+        arguments = ["--pool", pool, "--concurrency=2", "--hostname", name, "--loglevel=info"]
+        return self.celery(url, "worker", *arguments, lease=lease, **options)
 
     def records(self, kind: str) -> Counter[str]:
         """Counts the lines that `celery_app.record` has written."""

@@ -18,12 +18,15 @@ except ModuleNotFoundError as error:
         f"{__name__} requires Celery; install it with `pip install 'raftify_ffi[celery]'`", name=error.name
     ) from error
 
+from celery import signals
 from kombu.transport import TRANSPORT_ALIASES
 
 from ._backend import Backend
 from ._beat import Scheduler
+from ._early_acks import on_task_received
 from ._transport import Transport
 
 __all__ = ["Backend", "Scheduler", "Transport"]
 
 TRANSPORT_ALIASES["raftify"] = f"{__name__}:Transport"
+signals.task_received.connect(on_task_received)

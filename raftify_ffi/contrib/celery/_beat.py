@@ -1,29 +1,29 @@
-"""A beat scheduler that any number of hosts can run.
-
-There is no leader, and so no failover delay. The time of each entry's last run is a key of a dict. Every scheduler wakes
-up when an entry is due, and the one that advances the key with a compare-and-swap sends the task.
-"""
+"""The beat scheduler for `beat_schedule`. The last run of each entry is a key of a dict."""
 
 from __future__ import annotations
 
 import logging
+import sys
 from datetime import datetime
+from importlib.util import find_spec
 from typing import Any, Final
 
-from celery import beat
 from celery.exceptions import ImproperlyConfigured
-from kombu.exceptions import OperationalError
 
-from ... import RaftError
+from ... import RaftError, kit
 from ._session import check_setup, is_conflict, is_outage, session_for
+from ._ticks import Run, SharedScheduler
 
 logger = logging.getLogger("raftify.celery")
 
 _LAST_RUNS: Final = "celery.beat"
-_RETRY_DELAY_S: Final = 1.0
+#: Marks the last run of an entry that a scheduler did not have when it started. Other hosts may still have the entry,
+#: so the key is kept for a while.
+_REMOVED: Final = "removed"
+_REMOVED_TTL_S: Final = 30 * 24 * 3600.0
 
 
-class Scheduler(beat.Scheduler):  # type: ignore[misc]
+class Scheduler(SharedScheduler):
     """Sends the tasks of `beat_schedule`. Among all schedulers with the same URL, at most one sends each tick."""
 
     def __init__(self, app: Any, *args: Any, **options: Any) -> None:
@@ -33,64 +33,59 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
                 "this beat scheduler needs a cluster; set broker_url or beat_raftify_url to raftify://HOST:PORT"
             )
         check_setup(self.url)
-        #: The names of the entries that are known to have a key.
-        self._registered: set[str] = set()
+        self._has_marked_removed = False
         super().__init__(app, *args, **options)
 
     def setup_schedule(self) -> None:
         self.merge_inplace(self.app.conf.beat_schedule)
         self.install_default_entries(self.schedule)
+        if "django_celery_beat" in sys.modules or find_spec("django_celery_beat") is not None:
+            logger.warning(
+                "django-celery-beat is installed, but this scheduler ignores the periodic tasks in its database; to "
+                'send them too, set beat_scheduler = "raftify_ffi.contrib.celery.django_beat:DatabaseScheduler"'
+            )
 
-    def tick(self, *_: Any, **__: Any) -> float:
-        """Sends the tasks that are due, and returns the seconds until the next one may be."""
-        for entry in list(self.schedule.values()):
-            try:
-                if entry.name not in self._registered or self._due_in(entry) == 0:
-                    self._run_if_due(entry)
-            except (OperationalError, RaftError) as error:
-                if isinstance(error, RaftError) and not is_outage(error):
-                    raise
-                logger.error("beat cannot send %s, and will retry: %s", entry.name, error)
-                return _RETRY_DELAY_S
-        return float(min([self.max_interval, *map(self._due_in, self.schedule.values())]))
+    @property
+    def _last_runs(self) -> kit.BlockingDict[Any]:
+        return session_for(self.url).blocking.dict(_LAST_RUNS)
 
-    def _due_in(self, entry: Any) -> float:
-        try:
-            is_due, delay = self.is_due(entry)
-        except Exception:  # one broken schedule must not stop the others
-            logger.exception("beat cannot calculate the next run of %s", entry.name)
-            return float(self.max_interval)
-        return 0.0 if is_due else float(delay if delay and delay > 0 else self.max_interval)
-
-    def _run_if_due(self, entry: Any) -> None:
-        stored = session_for(self.url).blocking.dict(_LAST_RUNS).entry(entry.name)
-        if stored is None:
-            self._store(entry, 0)
-            return  # the next tick reads it back, whichever scheduler has stored it
-        self._registered.add(entry.name)
-        last_run_at = datetime.fromisoformat(stored.value["last_run_at"])
-        entry.last_run_at = last_run_at.astimezone(self.app.timezone) if last_run_at.tzinfo else last_run_at
-        entry.total_run_count = stored.value["total_run_count"]
-        if self._due_in(entry) > 0:
+    def _prepare(self) -> None:
+        if self._has_marked_removed:
             return
-        with self.app.connection_for_write() as connection:
-            connection.ensure_connection(max_retries=0)  # while the broker is down, the tick stays due
-            if self._store(following := next(entry), stored.version):
-                self.schedule[entry.name] = following
-                # Retrying a publish whose outcome is unknown could enqueue the tick twice.
-                once = self.Entry(**dict(entry, options={**entry.options, "retry": False}))
-                self.apply_entry(once, producer=self.Producer(connection, auto_declare=False))
+        for stored in self._last_runs.scan(limit=None):
+            is_ours = stored.value.get("app", self.app.main) == self.app.main
+            if is_ours and stored.key not in self.schedule and _REMOVED not in stored.value:
+                self._store(stored.key, {**stored.value, _REMOVED: True}, stored.version, _REMOVED_TTL_S)
+        self._has_marked_removed = True
 
-    def _store(self, entry: Any, version: int) -> bool:
-        """Stores an entry's last run, and returns False if another scheduler was first."""
-        value = {"last_run_at": entry.last_run_at.isoformat(), "total_run_count": entry.total_run_count}
+    def _load(self, entry: Any, is_first: bool) -> Run:
+        while True:
+            stored = self._last_runs.entry(entry.name)
+            if stored is None:
+                self._swap(entry, Run(None, 0), entry.last_run_at, entry.total_run_count)
+                continue
+            run = Run(
+                datetime.fromisoformat(stored.value["last_run_at"]), stored.value["total_run_count"], stored.version
+            )
+            if not (is_first and _REMOVED in stored.value):
+                return run
+            self._swap(entry, run, self._now(entry), run.number)  # a restored entry starts like a new one
+
+    def _swap(self, entry: Any, old: Run, at: datetime, number: int) -> bool:
+        value = {"last_run_at": at.isoformat(), "total_run_count": number, "app": self.app.main}
+        return self._store(entry.name, value, old.version)
+
+    def _store(self, name: str, value: dict[str, Any], version: int, ttl: float | None = None) -> bool:
         try:
-            session_for(self.url).blocking.dict(_LAST_RUNS).set(entry.name, value, if_version=version)
+            self._last_runs.set(name, value, if_version=version, ttl=ttl)
         except RaftError as error:
             if not is_conflict(error):
                 raise
             return False
         return True
+
+    def _is_transient(self, error: Exception) -> bool:
+        return is_outage(error) or super()._is_transient(error)
 
     @property
     def info(self) -> str:

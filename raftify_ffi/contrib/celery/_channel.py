@@ -2,7 +2,8 @@
 
 Invariants:
 - Every job that has been taken is in `_arrived`, `_unacked` or `_acked` until it is settled, and the kit renews its
-  lease for that long. Closing the channel settles or returns all of them.
+  lease for that long, even while a task holds the GIL. Closing the channel settles or returns all of them. The
+  exception is a job that the pool acknowledges itself (`_early_acks.py`), which is dropped once the pool has it.
 - At most one take is in flight, and only while `_arrived` is empty, so the prefetch count is respected.
 - A forked child never touches the jobs of its parent.
 """
@@ -18,15 +19,30 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent import futures
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from amqp.exceptions import RecoverableConnectionError
 from kombu.transport import virtual
+from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils.json import dumps, loads
 
 from ... import Closed, RaftError, Refused, kit
-from ._session import FLUSH_TIMEOUT_S, RETRY_DELAY_S, Session, is_outage, session_for, through_outages
+from ...kit._common.upgrade import OLDER_RELEASE
+from ._distant import WAITS, delivery_date, find_revoked, ids_to_revoke, revoke_here, store_revoked
+from ._expiry import ExpiringQueue, Lifetime, ttl_of
+from ._redeliveries import Redeliveries
+from ._session import (
+    BINDINGS,
+    FLUSH_TIMEOUT_S,
+    RETRY_DELAY_S,
+    Session,
+    if_supported,
+    is_outage,
+    session_for,
+    through_outages,
+)
 
 if TYPE_CHECKING:
     from ._transport import Transport
@@ -38,11 +54,9 @@ Payload = dict[str, Any]
 
 logger = logging.getLogger("raftify.celery")
 
-#: The dict whose keys are JSON lists of an exchange, a routing key and a queue. The values are the topic patterns.
-BINDINGS: Final = "kombu.bindings"
 _FANOUT_PREFIX: Final = "kombu.fanout."
-#: A broker redelivers a message for as long as it is not acknowledged, so jobs get the most attempts. That also lets
-#: the kit lease them directly to idle workers.
+#: Consumers enforce the limit on redeliveries, so jobs get the most attempts. That also lets the kit lease them directly
+#: to idle workers.
 _ATTEMPTS: Final = 1_000_000
 #: Where a message holds its idempotency key between two attempts to publish it.
 _RETRY_KEY: Final = "raftify_idempotency_key"
@@ -51,7 +65,6 @@ _MAX_JOBS_PER_TAKE: Final = 1000
 _WAIT_S: Final = 20.0
 #: How many broadcast messages are kept for a slow consumer.
 _MAX_UNREAD_BROADCASTS: Final = 10_000
-_MIN_TTL_S: Final = 0.001
 #: The delivery mode of Celery's monitoring events, and the prefixes of their routing keys.
 _TRANSIENT: Final = 1
 _EVENT_KEYS: Final = ("task.", "worker.")
@@ -80,6 +93,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._take_task: asyncio.Task[Any] | None = None
         self._arrived: deque[Job] = deque()
         self._unacked: dict[str, Job] = {}
+        #: The tags in `_unacked` whose jobs the pool acknowledges.
+        self._handed_over: set[str] = set()
+        self._redeliveries = Redeliveries(connection.max_redeliveries)
+        #: The expiring queues in the routing table that was read last.
+        self._routed: dict[str, Lifetime] = {}
         self._next_delay = 0.0
         #: The acknowledged jobs that have not been reported, whether that is scheduled, and the reports in flight.
         self._acked: deque[Job] = deque()
@@ -104,6 +122,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     # ---- queues and bindings -----------------------------------------------------------------------------------------
 
+    def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
+        return to_rabbitmq_queue_arguments(arguments, **options)
+
     def queue_bind(
         self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **_: Any
     ) -> None:
@@ -114,20 +135,28 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 subscriptions[exchange] = self._run(self._shared.channel(_FANOUT_PREFIX + exchange).subscribe())
             return
         self._transport.routed_queues.add(queue)
-        bindings, key = self._blocking.dict(BINDINGS), json.dumps([exchange, routing_key or "", queue])
+        bindings, names = self._blocking.dict(BINDINGS), [exchange, routing_key or "", queue]
+        pattern = kind.prepare_bind(queue, exchange, routing_key or "", arguments)[1]
+        if (expiring := self._transport.expiring.get(queue)) is not None:
+            self._run(expiring.bind(self._shared, json.dumps([*names, *self._transport.lifetimes[queue]]), pattern))
         # Reading first lets a worker start, and empty its queue, while the cluster is over its quota.
-        if call_kit(bindings.entry, key) is None:
-            call_kit(bindings.set, key, kind.prepare_bind(queue, exchange, routing_key or "", arguments)[1])
+        elif call_kit(bindings.entry, key := json.dumps(names)) is None:
+            call_kit(bindings.set, key, pattern)
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", *_: Any, **__: Any) -> None:
         exchange = exchange or "amq.direct"
         if self._transport.subscriptions.get(queue, {}).pop(exchange, None) is not None and queue in self._receivers:
             self._listen(queue)
-        call_kit(self._blocking.dict(BINDINGS).delete, json.dumps([exchange, routing_key or "", queue]))
+        for one in call_kit(self._blocking.dict(BINDINGS).scan, json.dumps([exchange, routing_key or "", queue])[:-1]):
+            if queue in self._transport.expiring:
+                self._transport.expiring[queue].bindings.pop(one.key, None)
+            call_kit(self._blocking.dict(BINDINGS).delete, one.key)
 
     def get_table(self, exchange: str) -> list[tuple[str, str | None, str]]:
         found = call_kit(self._blocking.dict(BINDINGS).scan, f"[{json.dumps(exchange)},", limit=None)
-        return [(key[1], one.value, key[2]) for one in found for key in [json.loads(one.key)]]
+        rows = [(json.loads(one.key), one.value) for one in found]
+        self._routed = {key[2]: Lifetime(*key[3:5]) for key, _ in rows if key[3:]}
+        return list(dict.fromkeys((key[1], pattern, key[2]) for key, pattern in rows))
 
     def _bindings_of(self, queue: str) -> list[str]:
         found = call_kit(self._blocking.dict(BINDINGS).scan, limit=None)
@@ -144,8 +173,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _size(self, queue: str) -> int:
         return self._counts(queue) or 0
 
-    def _new_queue(self, queue: str, **_: Any) -> None:
+    def _new_queue(self, queue: str, arguments: Any = None, **_: Any) -> None:
         self._transport.subscriptions.setdefault(queue, {})
+        if any(lifetime := Lifetime.of(arguments)):
+            self._transport.lifetimes[queue] = lifetime
+            if lifetime.expires is not None:
+                self._transport.expiring.setdefault(queue, ExpiringQueue(queue, lifetime.expires))
+        self._mark_used(queue)
+
+    def _mark_used(self, queue: str) -> None:
+        if (expiring := self._transport.expiring.get(queue)) is not None:
+            self._run(expiring.renew(self._shared))
 
     def _has_queue(self, queue: str, **_: Any) -> bool:
         is_declared = queue in self._transport.subscriptions
@@ -160,6 +198,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         futures.wait(self._settling.copy(), FLUSH_TIMEOUT_S)  # later, an acknowledgement would look like a lost lease
         self._transport.subscriptions.pop(queue, None)
         self._transport.routed_queues.discard(queue)
+        self._transport.lifetimes.pop(queue, None)
+        if (expiring := self._transport.expiring.pop(queue, None)) is not None:
+            expiring.bindings.clear()
         for key in self._bindings_of(queue):
             call_kit(self._blocking.dict(BINDINGS).delete, key)
         if self._counts(queue) is not None:
@@ -170,6 +211,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def basic_publish(self, message: Payload, exchange: str, routing_key: str, **options: Any) -> None:
         """Gives all attempts to publish a message the same idempotency key, because a failed one may be committed."""
+        if (exchange or "").endswith(".pidbox") and not routing_key and (ids := ids_to_revoke(message)):
+            self._run(store_revoked(self._shared, ids))
         # kombu's retries pass the same dict of properties, and Celery's own pass the same dict of headers.
         retried = message["headers" if "task" in message["headers"] else "properties"]
         key = retried.pop(_RETRY_KEY, None) or secrets.token_hex(12)
@@ -181,12 +224,18 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def _put(self, queue: str, message: Payload, idempotency_key: str | None = None, **_: Any) -> None:
         priority = self._get_message_priority(message) * self._transport.priority_sign
-        expiration, ttl = message["properties"].get("expiration"), None
-        # An expired task must reach a worker, which records it as revoked.
-        if expiration is not None and "task" not in message["headers"]:
-            ttl = max(float(expiration) / 1000, _MIN_TTL_S)
-        put = self._blocking.queue(queue).put
-        call_kit(put, dumps(message), priority=priority, attempts=_ATTEMPTS, ttl=ttl, idempotency_key=idempotency_key)
+        routed, ttl = self._routed.get(queue), None
+        if "task" not in message["headers"]:  # an expired task must reach a worker, which records it as revoked
+            lifetime = routed or self._transport.lifetimes.get(queue, Lifetime())
+            ttl = min(
+                filter(None, (ttl_of(message["properties"].get("expiration")), lifetime.message_ttl)), default=None
+            )
+        jobs = self._blocking.queue(queue)
+        put = partial(jobs.put, priority=priority, attempts=_ATTEMPTS, ttl=ttl, idempotency_key=idempotency_key)
+        if (date := delivery_date(message["headers"])) is None or not call_kit(_put_at, put, message, date):
+            call_kit(put, dumps(message))
+        if routed is not None:  # if the queue has just been deleted, this message has created it again
+            self._run(if_supported(self._shared.queue(queue).expire(routed.expires)))
 
     def _put_fanout(self, exchange: str, message: Payload, routing_key: str, **_: Any) -> None:
         publish = self._shared.channel(_FANOUT_PREFIX + exchange).publish(dumps(message))
@@ -216,7 +265,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._return([self._arrived.popleft() for _ in range(len(self._arrived))])
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
-        while (job := self._run(_take_one(self._shared.queue(queue), self._transport.lease))) is not None:
+        self._mark_used(queue)
+        while (job := self._run(_take_one(self._shared.queue(queue), self._transport))) is not None:
             if (message := self._accept(job, no_ack)) is not None:
                 return message
         return None
@@ -228,6 +278,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def request_jobs(self) -> None:
         """Starts a take if the consumers have room for more messages."""
         if self._taking is not None or self._arrived or not self._receivers or not self.qos.can_consume():
+            return
+        if self._redeliveries.must_wait(self._unacked.values()):
             return
         if queues := [queue for queue in self._receivers if self._has_jobs(queue)]:
             self._taking = take = object()
@@ -250,7 +302,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         count = self._room()
         try:
             group = self._shared.queues(queues, round_robin=transport.round_robin)
-            jobs = await group.take_many(count, lease=transport.lease, timeout=_WAIT_S, auto_renew=True)
+            jobs = await group.take_many(count, lease=transport.lease, timeout=_WAIT_S, max_stall=transport.max_stall)
+            jobs = await self._screen(jobs)
         except kit.QueueEmpty:
             jobs = []
         except Exception as error:
@@ -259,6 +312,16 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._next_delay = _EMPTIED_DELAYS_S[: len(jobs) + 1][-1] if len(jobs) < count else 0.0
         self._arrived.extend(jobs)
         transport.inbox.post(partial(self._end_take, take, failure), *[self._deliver_job] * len(jobs))
+
+    async def _screen(self, jobs: list[Job]) -> list[Job]:
+        """Returns the jobs to deliver, after telling the worker which of them were revoked."""
+        try:
+            if revoked := await through_outages(partial(find_revoked, self._shared, jobs)):
+                self._transport.inbox.post(partial(revoke_here, revoked))
+            return await self._redeliveries.screen(jobs, self._unacked.values())
+        except BaseException:
+            await _release(jobs)
+            raise
 
     def _end_take(self, take: object, failure: Exception | None) -> bool:
         if take is self._taking:
@@ -291,6 +354,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if not self._arrived:
             return False  # a cancelled consumer has returned it
         job = self._arrived.popleft()
+        if job.lost:  # this process was paused or cut off, so another worker may have it
+            self._settle(job.release())
+            return False
         callback, no_ack = self._receivers[job.queue]
         if (message := self._accept(job, no_ack)) is not None:
             callback(message)
@@ -323,12 +389,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     # ---- broadcasts --------------------------------------------------------------------------------------------------
 
     def _listen(self, queue: str) -> None:
-        """Makes the queue's listeners match its consumers and fanout bindings."""
+        """Makes the queue's background calls match its consumers and fanout bindings."""
         for listener in self._listening.pop(queue, ()):
             listener.cancel()
         if queue in self._receivers:
             subscriptions = self._transport.subscriptions.get(queue, {}).values()
             self._listening[queue] = [self._session.start(self._forward(queue, one)) for one in subscriptions]
+            if (expiring := self._transport.expiring.get(queue)) is not None and self._has_jobs(queue):
+                self._listening[queue].append(self._session.start(expiring.renew_until_cancelled(self._shared)))
 
     async def _forward(self, queue: str, subscription: kit.Subscription[Any]) -> None:
         inbox, is_dropping = self._transport.inbox, False
@@ -355,10 +423,21 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     # ---- settling ----------------------------------------------------------------------------------------------------
 
+    def describe_job(self, delivery_tag: str) -> tuple[str, str, kit.Receipt] | None:
+        """Returns the URL, queue and receipt with which another process can acknowledge a message."""
+        job = self._unacked.get(delivery_tag)
+        return None if job is None else (self._transport.url, job.queue, job.receipt)
+
+    def hand_over(self, delivery_tag: str) -> None:
+        """Leaves a message's acknowledgement to the pool. `basic_ack` then only makes room for the next message."""
+        if delivery_tag in self._unacked:
+            self._handed_over.add(delivery_tag)
+
     def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
         tags = list(self._unacked) if multiple and delivery_tag in self._unacked else [delivery_tag]
         for tag in tags[: tags.index(delivery_tag) + 1]:
-            if (job := self._pop(tag)) is not None:
+            is_handed_over = tag in self._handed_over
+            if (job := self._pop(tag)) is not None and not is_handed_over:
                 self._ack(job)
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
@@ -376,6 +455,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _pop(self, tag: str) -> Job | None:
         job = self._unacked.pop(tag, None) if self._pid == os.getpid() else None
         if job is not None:
+            self._handed_over.discard(tag)
             self.qos.ack(tag)
             self._transport.on_room()
         return job
@@ -397,7 +477,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         """Starts to report the acknowledged jobs, and returns whether there are any. `_send_acks` waits for them."""
         jobs = [self._acked.popleft() for _ in range(len(self._acked))]
         for job in jobs:
-            self._sent_acks.add(task := asyncio.ensure_future(_send_outcome(job, job.done)))
+            self._sent_acks.add(task := asyncio.ensure_future(_send_outcome(job, partial(job.done, late=True))))
             task.add_done_callback(self._sent_acks.discard)
         return bool(jobs)
 
@@ -409,14 +489,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return settled
 
     def _return(self, jobs: list[Job]) -> None:
-        """Puts jobs back at the front of their queues, in the same order."""
-
-        async def release() -> None:
-            await asyncio.gather(*(job.release() for job in reversed(jobs)))
-
         if jobs:
             with suppress(Closed):  # their leases expire
-                self._session.run(release())
+                self._session.run(_release(jobs))
 
     def close(self) -> None:
         super().close()
@@ -435,6 +510,22 @@ def call_kit(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         raise
 
 
+def _put_at(put: Callable[..., int], message: Payload, date: datetime) -> bool:
+    """Returns False if the cluster has yet to be upgraded for this. The task then waits in a worker."""
+    try:
+        put(dumps({**message, WAITS: True}), at=date)
+    except Refused as error:
+        if error.code != OLDER_RELEASE:
+            raise
+        return False
+    return True
+
+
+async def _release(jobs: list[Job]) -> None:
+    """Puts jobs back at the front of their queues, in the same order."""
+    await asyncio.gather(*(job.release() for job in reversed(jobs)))
+
+
 async def _send_outcome(job: Job, send: Callable[[], Awaitable[bool]]) -> None:
     try:
         if not await through_outages(send):
@@ -450,9 +541,9 @@ async def _send_event(publish: Awaitable[None]) -> None:
         logger.log(logging.DEBUG if is_outage(error) else logging.WARNING, "an event was not sent: %s", error)
 
 
-async def _take_one(queue: kit.Queue[Any], lease: float) -> Job | None:
+async def _take_one(queue: kit.Queue[Any], transport: Transport) -> Job | None:
     try:
-        return await queue.take(lease=lease, timeout=0, auto_renew=True)
+        return await queue.take(lease=transport.lease, timeout=0, max_stall=transport.max_stall)
     except kit.QueueEmpty:
         return None
 

@@ -21,16 +21,20 @@ from kombu.utils.compat import detect_environment
 
 from ... import Closed, RaftError, Refused, kit
 from ..._model.background import log_if_failed
+from ...kit._common.upgrade import OLDER_RELEASE
 from .._outages import OUTAGES
 
 T = TypeVar("T")
 
+#: The dict whose keys are JSON lists of an exchange, a routing key and a queue, followed by the `Lifetime` of a queue
+#: that expires. The values are the topic patterns.
+BINDINGS: Final = "kombu.bindings"
 #: The delay before a background call is retried during an outage.
 RETRY_DELAY_S: Final = 0.5
 #: How long a closing channel or an exiting process waits for its acknowledgements.
 FLUSH_TIMEOUT_S: Final = 10.0
 #: The cluster is being bootstrapped or upgraded, or a busy node has abandoned a query.
-_OUTAGE_CODES: Final = ("raftify.no_state", "raftify.older_release", "raftify.given_up")
+_OUTAGE_CODES: Final = ("raftify.no_state", OLDER_RELEASE, "raftify.given_up")
 
 
 def is_outage(error: BaseException | None) -> bool:
@@ -52,6 +56,16 @@ async def through_outages(call: Callable[[], Awaitable[T]]) -> T:
             if not is_outage(error):
                 raise
         await asyncio.sleep(RETRY_DELAY_S)
+
+
+async def if_supported(call: Awaitable[T]) -> T | None:
+    """Returns the result of a call, or None if the cluster has yet to be upgraded for it."""
+    try:
+        return await call
+    except Refused as error:
+        if error.code != OLDER_RELEASE:
+            raise
+        return None
 
 
 def check_setup(url: str) -> None:

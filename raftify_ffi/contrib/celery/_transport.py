@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import os
 import time
 from importlib import metadata
@@ -13,14 +12,19 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.transport import virtual
 
 from ... import kit
-from ._channel import BINDINGS, Channel, call_kit
+from ._channel import Channel, call_kit
+from ._expiry import ExpiringQueue, Lifetime
 from ._inbox import Inbox
-from ._session import check_setup, session_for
+from ._session import BINDINGS, check_setup, session_for
 
 T = TypeVar("T")
 
 #: The longest lease with which the kit passes a job to an idle worker in one step.
 _DEFAULT_LEASE_S: Final = 20.0
+_DEFAULT_MAX_STALL_S: Final = 3600.0
+_DEFAULT_MAX_REDELIVERIES: Final = 20
+#: How long the event loop delivers messages without a break. On the solo pool, a delivery runs the task.
+_MAX_DELIVERY_S: Final = 0.025
 _PRIORITY_SIGNS: Final = {"redis": -1, "rabbitmq": 1}
 _IS_ROUND_ROBIN: Final = {"round_robin": True, "priority": False}
 
@@ -43,7 +47,9 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.url = _url_of(client)
         check_setup(self.url)
         settings = client.transport_options
-        self.lease = _lease_of(settings.get("lease", _DEFAULT_LEASE_S))
+        self.lease = _seconds(settings, "lease", _DEFAULT_LEASE_S)
+        self.max_stall = _seconds(settings, "max_stall", _DEFAULT_MAX_STALL_S)
+        self.max_redeliveries = _count(settings, "max_redeliveries", _DEFAULT_MAX_REDELIVERIES)
         self.priority_sign = _choice(settings, "priority_order", _PRIORITY_SIGNS)
         self.round_robin = _choice(settings, "queue_order_strategy", _IS_ROUND_ROBIN)
         self._reset()
@@ -56,6 +62,9 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.subscriptions: dict[str, dict[str, kit.Subscription[Any]]] = {}
         #: The queues that are bound to a direct or topic exchange.
         self.routed_queues: set[str] = set()
+        #: The lifetimes of the declared queues that have one, and the queues among them that expire.
+        self.lifetimes: dict[str, Lifetime] = {}
+        self.expiring: dict[str, ExpiringQueue] = {}
         self.inbox = Inbox()
         self._pid = os.getpid()
         self._hub: Any = None
@@ -111,9 +120,11 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def _on_readable(self) -> None:
         self.inbox.wait(0)
-        for _ in range(len(self.inbox.events)):
-            if self.inbox.events:  # a callback may have called `drain_events`
-                self.inbox.events.popleft()()
+        end = time.monotonic() + _MAX_DELIVERY_S
+        while self.inbox.events:
+            self.inbox.events.popleft()()
+            if time.monotonic() > end:
+                return  # Celery acknowledges tasks between two turns of its event loop
 
     def _on_tick(self) -> None:
         self._request_jobs()
@@ -151,10 +162,20 @@ def _url_of(client: Any) -> str:
     return f"raftify://{client.hostname}:{client.port}"
 
 
-def _lease_of(value: object) -> float:
-    if isinstance(value, bool) or not isinstance(value, (int, float)) or not 1 <= value < math.inf:
-        raise ImproperlyConfigured(f"the transport option lease={value!r} must be a number of seconds, at least 1")
+def _seconds(settings: dict[str, Any], name: str, default: float) -> float:
+    value = settings.get(name, default)
+    if isinstance(value, bool) or not isinstance(value, (int, float)) or not 1 <= value <= 1e9:
+        raise ImproperlyConfigured(f"the transport option {name}={value!r} must be a number of seconds, from 1 to 1e9")
     return float(value)
+
+
+def _count(settings: dict[str, Any], name: str, default: int) -> int | None:
+    value = settings.get(name, default)
+    if value is not None and (isinstance(value, bool) or not isinstance(value, int) or value < 0):
+        raise ImproperlyConfigured(
+            f"the transport option {name}={value!r} must be an integer of at least 0, or None for no limit"
+        )
+    return value
 
 
 def _choice(settings: dict[str, Any], name: str, choices: dict[str, T]) -> T:

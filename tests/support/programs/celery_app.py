@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ctypes
+import json
 import os
 import signal
 import time
@@ -14,7 +16,7 @@ app = Celery()
 app.conf.update(
     broker_transport="raftify_ffi.contrib.celery:Transport",
     broker_url=os.environ["TEST_URL"],
-    broker_transport_options={"lease": float(os.environ["TEST_LEASE"])},
+    broker_transport_options=json.loads(os.environ["TEST_OPTIONS"]),
     result_backend=os.environ["TEST_URL"],
     task_acks_late=True,
     task_reject_on_worker_lost=True,
@@ -44,6 +46,32 @@ def crash_once(name: str) -> str:
         marker.touch()
         os.kill(os.getpid(), signal.SIGKILL)
     return name
+
+
+@app.task(name="hold_gil")
+def hold_gil(name: str, seconds: int) -> str:
+    record("started", name)
+    ctypes.PyDLL(None).sleep(seconds)
+    return name
+
+
+@app.task(name="hold_gil_early", acks_late=False)
+def hold_gil_early(name: str, seconds: int) -> str:
+    return hold_gil(name, seconds)
+
+
+@app.task(name="crash")
+def crash(name: str) -> None:
+    """Kills its process, unless its gate is open."""
+    record("started", name)
+    if not Path(f"{name}.open").exists():
+        os.kill(os.getpid(), signal.SIGKILL)
+
+
+@app.task(name="kill_worker_early", acks_late=False)
+def kill_worker_early(name: str) -> None:
+    record("started", name)
+    os.killpg(0, signal.SIGKILL)
 
 
 @app.task(name="join")
