@@ -1099,6 +1099,7 @@ struct raftify_config *raftify_config_new(void);
  *   accept_older_copy             false      see recovery.md; set it for one start only
  *   versions                      -          supported state machine versions: see below
  *   activate_versions             false      activate the next version automatically
+ *   switch_version                0          a version that needs equal bytes on all nodes: see below
  *   format                        1          newest supported library format: see below
  *   requested_format              0          newest library format to activate: see below
  *   activate_format               true       the node may raise the library format: see below
@@ -1114,6 +1115,7 @@ struct raftify_config *raftify_config_new(void);
  *   code_changed_at               0          last index that other code applied: see below
  *   code_error                    -          reported as the status's "error": see below
  *   code_notice                   -          reported as the status's "code_notice": see below
+ *   store_notice                  -          reported as the status's "store_notice"; can be changed
  *   election_tick                 10         ticks without a leader before an election
  *   heartbeat_tick                2          ticks between heartbeats
  *   min_election_tick             0          lower bound of the election timeout; 0: election_tick
@@ -1145,6 +1147,12 @@ struct raftify_config *raftify_config_new(void);
  *
  * "activate_versions": with "true", the next of these versions is activated automatically as soon as
  * every member supports it.
+ *
+ * "switch_version": the last of "versions", if its commands are valid only on a state with the same bytes
+ * as the leader's. It needs prepare = always, library format 3, digests and snapshots. It is activated
+ * automatically, from any earlier version, once every member supports it and a comparison has found no
+ * difference. One member's snapshot then replaces the other states, as in raftify_repair. The state machine
+ * must be able to restore and hash the states of all earlier versions.
  *
  * "format": the newest library format that the state machine supports. Formats version the commands
  * of the Python package's own state machines, so other applications need it only for "prepare". A node stops with
@@ -1415,7 +1423,7 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
  * "languages" is a string that is present if the members' state machines run in different languages.
  * "other_code":{"2":"…"} has the "code" setting of each connected member where it differs from this node's,
- * and "code_notice" is present if that setting is.
+ * and "code_notice" and "store_notice" are present if those settings are.
  *
  * If the state machine reports its size, there is "quota":{"size", "limit", "enforced"}. "size" and "limit"
  * are in bytes, and "limit" is null if the cluster has no state quota.
@@ -2579,6 +2587,21 @@ raftify_status raftify_inspect(const char *dir,
  *   none of these), FORMAT_TOO_NEW. Since: ABI 1.
  */
 raftify_status raftify_check(const char *path, size_t len, char **out, size_t *out_len, struct raftify_error **error);
+
+/**
+ * Verifies a backup, and writes the state machine's own snapshot bytes from it to a new file.
+ *
+ * backup: the path of a backup; UTF-8.
+ * into: the path of a file that does not exist yet; UTF-8.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, WRONG_DIRECTORY (it is not a backup),
+ *   CORRUPT_DATA, FORMAT_TOO_NEW, DISK_FULL, STORAGE. A failed call leaves no file behind. Since: ABI 1.
+ */
+raftify_status raftify_extract_state(const char *backup,
+                                     size_t backup_len,
+                                     const char *into,
+                                     size_t into_len,
+                                     struct raftify_error **error);
 
 /**
  * Creates the data directories `<into>/node-<id>` for the members of a new cluster. Each gets the state,

@@ -111,6 +111,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   accept_older_copy             false      see recovery.md; set it for one start only
 ///   versions                      -          supported state machine versions: see below
 ///   activate_versions             false      activate the next version automatically
+///   switch_version                0          a version that needs equal bytes on all nodes: see below
 ///   format                        1          newest supported library format: see below
 ///   requested_format              0          newest library format to activate: see below
 ///   activate_format               true       the node may raise the library format: see below
@@ -126,6 +127,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   code_changed_at               0          last index that other code applied: see below
 ///   code_error                    -          reported as the status's "error": see below
 ///   code_notice                   -          reported as the status's "code_notice": see below
+///   store_notice                  -          reported as the status's "store_notice"; can be changed
 ///   election_tick                 10         ticks without a leader before an election
 ///   heartbeat_tick                2          ticks between heartbeats
 ///   min_election_tick             0          lower bound of the election timeout; 0: election_tick
@@ -157,6 +159,12 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///
 /// "activate_versions": with "true", the next of these versions is activated automatically as soon as
 /// every member supports it.
+///
+/// "switch_version": the last of "versions", if its commands are valid only on a state with the same bytes
+/// as the leader's. It needs prepare = always, library format 3, digests and snapshots. It is activated
+/// automatically, from any earlier version, once every member supports it and a comparison has found no
+/// difference. One member's snapshot then replaces the other states, as in raftify_repair. The state machine
+/// must be able to restore and hash the states of all earlier versions.
 ///
 /// "format": the newest library format that the state machine supports. Formats version the commands
 /// of the Python package's own state machines, so other applications need it only for "prepare". A node stops with

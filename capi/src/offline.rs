@@ -3,7 +3,7 @@
 use std::ffi::c_char;
 use std::path::Path;
 
-use raftify_engine::offline::{check, rebuild, RebuildOptions};
+use raftify_engine::offline::{check, extract_state, rebuild, RebuildOptions};
 use raftify_engine::Result;
 use serde_json::Value;
 
@@ -41,6 +41,30 @@ pub unsafe extern "C" fn raftify_check(
     let look = || unsafe { hand_out_json(out, out_len, || check(Path::new(text(path, len, "path")?))) };
     // SAFETY: `error` is NULL or writable (preface of the header).
     unsafe { finish(catch(look), error) }
+}
+
+/// Verifies a backup, and writes the state machine's own snapshot bytes from it to a new file.
+///
+/// backup: the path of a backup; UTF-8.
+/// into: the path of a file that does not exist yet; UTF-8.
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, WRONG_DIRECTORY (it is not a backup),
+///   CORRUPT_DATA, FORMAT_TOO_NEW, DISK_FULL, STORAGE. A failed call leaves no file behind. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_extract_state(
+    backup: *const c_char,
+    backup_len: usize,
+    into: *const c_char,
+    into_len: usize,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    let work = || {
+        // SAFETY: NULL, or as many bytes as named (preface of the header).
+        let (backup, into) = unsafe { (text(backup, backup_len, "backup")?, text(into, into_len, "into")?) };
+        extract_state(Path::new(backup), Path::new(into))
+    };
+    // SAFETY: `error` is NULL or writable (preface of the header).
+    unsafe { finish(catch(work), error) }
 }
 
 /// Creates the data directories `<into>/node-<id>` for the members of a new cluster. Each gets the state,

@@ -233,6 +233,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         languages: Some(String::new()),
         quota: Some(raftify_engine::status::QuotaStatus { size: 0, limit: None, enforced: false }),
         code_notice: Some(String::new()),
+        store_notice: Some(String::new()),
         release: Some(String::new()),
         certificate_expires: Some(1),
         certificate_renewal_due: Some(1),

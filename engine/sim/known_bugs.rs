@@ -39,7 +39,7 @@ impl Fault {
 
 /// The number of seeds within which each fault must be found. It is several times the number that
 /// was needed when this was last measured, from several bases.
-const BOUNDS: [(Fault, u64); 57] = [
+const BOUNDS: [(Fault, u64); 59] = [
     (Fault::Core(Bug::AcknowledgesBeforeSync), 50),
     (Fault::Core(Bug::ForgetsItsVote), 50),
     (Fault::Core(Bug::VotesPassTheDisk), 50),
@@ -85,6 +85,8 @@ const BOUNDS: [(Fault, u64); 57] = [
     (Fault::Core(Bug::AnswersUnconfirmed), 500),
     (Fault::Core(Bug::SnapshotsBetweenFragments), 300),
     (Fault::Core(Bug::KeepsFragmentsOfOldTerms), 500),
+    (Fault::Core(Bug::SwitchesUnverified), 1000),
+    (Fault::Core(Bug::ConfirmsCopyEarly), 5000),
     (Fault::Core(Bug::HashesAtAnyIndex), 1500),
     (Fault::Core(Bug::AppliesPastRepair), 1500),
     (Fault::Core(Bug::ReplacesStateWithoutBackup), 1500),

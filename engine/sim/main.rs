@@ -8,6 +8,7 @@
 //! - `RAFTIFY_SIM_BASE=s` begins at seed `s`; "time" begins at a number of this moment.
 //! - `RAFTIFY_SIM_SECONDS=t` lets faults and clients act for `t` seconds, in clusters of 3 to 5
 //!   nodes.
+//! - `RAFTIFY_SIM_ONLY=flag` skips the seeds whose profile lacks this flag.
 //! - `RAFTIFY_SIM_HOURS=h` runs seeds for `h` hours.
 //!
 //! A run that fails is shrunk, and its script is written to a file. Replay it with
@@ -21,6 +22,7 @@ mod resets;
 mod rules;
 mod sim;
 mod stories;
+mod switches;
 mod transfers;
 
 use std::path::PathBuf;
@@ -41,6 +43,12 @@ fn base() -> u64 {
         Ok(text) => text.parse().expect("RAFTIFY_SIM_BASE is a number or \"time\""),
         Err(_) => 1,
     }
+}
+
+fn is_selected(seed: u64) -> bool {
+    let Ok(flag) = std::env::var("RAFTIFY_SIM_ONLY") else { return true };
+    let profile = serde_json::to_value(Profile::drawn(&mut sim::draws::Draws::new(seed))).unwrap();
+    profile[&flag].as_bool().expect("RAFTIFY_SIM_ONLY names a flag of the profile")
 }
 
 /// Shrinks the failed run, writes its script to a file, and prints how to replay it.
@@ -83,6 +91,9 @@ fn seeds_keep_every_promise() {
                 }
                 if until.is_some() && seed % 1000 == 0 {
                     eprintln!("seed {seed}");
+                }
+                if !is_selected(seed) {
+                    continue;
                 }
                 if let Err(failure) = sim::record::try_seed(seed, Profile::stretch) {
                     stopped.store(until.is_some(), Ordering::Relaxed);

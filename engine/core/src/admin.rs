@@ -120,7 +120,11 @@ impl Core {
             AdminCommand::Verify => plan_verify(&self.local, &self.peers)?,
             AdminCommand::Repair(_) if !self.takes_proposals() => Planned::Later,
             AdminCommand::Repair(source) => {
-                self.repairs.plan_repair(&self.local, &self.consensus, &self.peers, source, origin)?
+                let finished = self.repairs.finished_index(&self.local, &self.consensus, &self.pipeline, source);
+                match self.switch.check_source(&self.local, &self.consensus, source, finished)? {
+                    Some(later) => later,
+                    None => self.repairs.plan_repair(&self.local, &self.consensus, &self.peers, source, origin)?,
+                }
             }
         };
         Ok(self.append_planned(command.encode().0, planned, origin))

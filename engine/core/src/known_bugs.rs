@@ -119,6 +119,10 @@ pub enum Bug {
     SnapshotsBetweenFragments,
     /// The state machine is not told that a new term has cut off a command's fragments.
     KeepsFragmentsOfOldTerms,
+    /// The switch copies a state without comparing the members first (S35, switch).
+    SwitchesUnverified,
+    /// Commands follow the switch before a majority has the copy.
+    ConfirmsCopyEarly,
     /// A slice is hashed wherever the current batch ends, instead of at its entry (S25, state digests).
     HashesAtAnyIndex,
     /// A member keeps applying commands to its own state after a repair entry (S26, repair).
@@ -139,7 +143,7 @@ pub enum Bug {
 
 #[cfg(feature = "known-bugs")]
 impl Bug {
-    pub const ALL: [Bug; 52] = [
+    pub const ALL: [Bug; 54] = [
         Bug::AcknowledgesBeforeSync,
         Bug::ForgetsItsVote,
         Bug::VotesPassTheDisk,
@@ -185,6 +189,8 @@ impl Bug {
         Bug::AnswersUnconfirmed,
         Bug::SnapshotsBetweenFragments,
         Bug::KeepsFragmentsOfOldTerms,
+        Bug::SwitchesUnverified,
+        Bug::ConfirmsCopyEarly,
         Bug::HashesAtAnyIndex,
         Bug::AppliesPastRepair,
         Bug::ReplacesStateWithoutBackup,

@@ -50,6 +50,7 @@ mod rng;
 mod snapshot;
 mod start;
 mod status;
+mod switch;
 #[cfg(any(test, feature = "fuzzing"))]
 #[cfg_attr(not(test), allow(dead_code, clippy::unwrap_used))]
 pub mod test_cores;
@@ -74,6 +75,7 @@ pub use rng::Rng;
 pub use snapshot::SnapshotFile;
 pub use start::{new_log, CoreOptions};
 pub use status::Positions;
+pub use switch::{confirmed_copy, SWITCH_FORMAT};
 
 use crate::replication::fetches::resume_sending;
 use crate::requests::left_while_joining;
@@ -112,6 +114,7 @@ use requests::queries::Queries;
 use requests::read_index::PendingReads;
 use requests::Requests;
 use snapshot::Snapshots;
+use switch::Switch;
 use verification::Checks;
 
 /// The index of the bootstrap snapshot. A new cluster's log starts after it, so a node that joins later
@@ -148,6 +151,7 @@ pub struct Core {
     divergence: Divergence,
     checks: Checks,
     repairs: Repairs,
+    switch: Switch,
     snapshots: Snapshots,
 
     peers: PeerTable,
@@ -278,6 +282,7 @@ impl Core {
         self.roll_calls.look();
         self.tick_versions();
         self.tick_repair();
+        self.tick_switch();
         self.drive_checks();
     }
 

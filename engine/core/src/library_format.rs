@@ -25,7 +25,7 @@ use crate::local::Local;
 use crate::log_cache::entry_context::EntryKind;
 use crate::own_entries::OwnEntries;
 use crate::peers::table::PeerTable;
-use crate::types::cluster::{ClusterState, NodeId};
+use crate::types::cluster::{ClusterState, Member, NodeId};
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine_version::MachineVersion;
@@ -125,6 +125,12 @@ fn reliable_format(local: &Local, peers: &PeerTable, id: NodeId) -> u32 {
     let connected = id == local.id || peers.info(id).is_some_and(|info| info.connected);
     let announced = announced_formats(local, peers, id).filter(|_| connected || local.cluster.incarnation.is_empty());
     announced.map_or(1, |formats| formats.requested)
+}
+
+/// Whether this leader is about to activate a newer format.
+pub(crate) fn is_format_due(local: &Local, peers: &PeerTable) -> bool {
+    let requests_newer = |member: &Member| reliable_format(local, peers, member.id) > local.cluster.format().number;
+    local.config.activate_format && local.cluster.members().iter().all(requests_newer)
 }
 
 /// `None` if no member is known to support a format above 1.

@@ -16,6 +16,7 @@ use prost::Message as _;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
+use crate::library_format::is_format_due;
 use crate::local::Local;
 use crate::log_cache::entry_context::{Context, EntryKind, Founding};
 use crate::peers::table::PeerTable;
@@ -25,6 +26,7 @@ use crate::requests::operation::Operation;
 use crate::requests::pending::{Pending, RequestState};
 use crate::requests::propose::{Planned, Proposed};
 use crate::requests::Requests;
+use crate::switch::{is_switching, precedes_switch, SwitchEntry};
 use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
@@ -87,7 +89,18 @@ pub(crate) fn nodes(ids: &[NodeId]) -> String {
 
 /// Whether the application supports the version of this snapshot's state.
 pub(crate) fn can_restore(local: &Local, meta: &SnapshotMeta) -> bool {
-    meta.cluster.incarnation.is_empty() || knows(&local.config.versions, &meta.cluster.machine_version())
+    meta.cluster.incarnation.is_empty() || can_hold(local, &meta.cluster.machine_version())
+}
+
+/// Whether the application can have a state of this version, even if it cannot apply the version's commands.
+fn can_hold(local: &Local, version: &MachineVersion) -> bool {
+    knows(&local.config.versions, version) || precedes_switch(local, version)
+}
+
+/// Whether the application can hold the active version's state, but needs the switch to run commands (S35, switch).
+pub(crate) fn needs_switch(local: &Local) -> bool {
+    let active = local.cluster.machine_version();
+    precedes_switch(local, &active) && !knows(&local.config.versions, &active) && !local.cluster.incarnation.is_empty()
 }
 
 fn first_unknown(local: &Local, pipeline: &ApplyPipeline) -> Option<(u64, MachineVersion)> {
@@ -98,10 +111,10 @@ fn first_unknown(local: &Local, pipeline: &ApplyPipeline) -> Option<(u64, Machin
     }
     let next = pipeline.next_to_apply();
     let present = cluster.machine_version_at(next);
-    if !knows(known, &present) {
+    if !can_hold(local, &present) || pipeline.is_at_unsupported_command() {
         return Some((next, present));
     }
-    let unknown = |version: &&MachineVersion| version.since >= next && !knows(known, version);
+    let unknown = |version: &&MachineVersion| version.since >= next && !can_hold(local, version);
     cluster.machine_versions().iter().find(unknown).map(|version| (version.since, *version))
 }
 
@@ -206,6 +219,11 @@ fn check_change(local: &Local, peers: &PeerTable, number: u32) -> Result<Machine
         let text = format!("version {} of the state machine is active, not {number}: {step}", present.number);
         return Err(refused(text).lasting());
     }
+    check_members(local, peers, number)
+}
+
+/// The part of [`check_change`] that concerns the members.
+pub(crate) fn check_members(local: &Local, peers: &PeerTable, number: u32) -> Result<MachineVersion> {
     let of = |known: &[MachineVersion]| known.iter().find(|version| version.number == number).copied();
     let own = of(&local.config.versions);
     if known_bugs::on(Bug::SetsVersionsUnasked) {
@@ -268,8 +286,11 @@ impl Program {
         self.held.is_some()
     }
 
-    pub(crate) fn held_back_because(&self) -> Option<String> {
-        self.held.clone()
+    pub(crate) fn held_back_because(&self, local: &Local) -> Option<String> {
+        self.held.clone().or_else(|| {
+            let why = needs_switch(local).then(|| why_unknown(local, &local.cluster.machine_version()))?;
+            Some(format!("{why}. Or start every member, and the cluster switches to this application's version"))
+        })
     }
 
     /// Returns the error for calls that need the state machine, if this node is held back.
@@ -378,7 +399,17 @@ impl Program {
             // A member that is about to be added has not announced its versions yet.
             return Ok(Planned::Later);
         }
+        if is_format_due(local, peers) {
+            // The version may depend on that format.
+            return Ok(Planned::Later);
+        }
         let is_in_force = number == local.cluster.machine_version().number;
+        if number == local.config.switch_version && !is_in_force {
+            let text = format!(
+                "version {number} is activated automatically, once every member supports it and their states agree"
+            );
+            return Err(refused(text).lasting());
+        }
         if is_in_force && local.cluster.machine_versions().is_empty() {
             return Ok(Planned::Already);
         }
@@ -434,9 +465,16 @@ impl Core {
     pub(crate) fn apply_version(&mut self, entry: &Entry) -> Result<()> {
         let Ok(version) = MachineVersion::decode(entry.data.as_ref()) else { return Ok(()) };
         let (index, present) = (entry.index, self.local.cluster.machine_version().number);
-        if version.number == present.saturating_add(1) {
+        let copy_index = SwitchEntry::decode(entry.data.as_ref()).ok().and_then(|switch| switch.copy_index);
+        if let Some(copied @ 1..) = copy_index {
+            // A later repair has superseded the copy, unless this holds.
+            if is_switching(&self.local.cluster) && copied == self.local.cluster.repair_index() {
+                self.change_cluster(index, |cluster| cluster.copy_index = copy_index);
+            }
+        } else if version.number == present.saturating_add(1) || (copy_index.is_some() && version.number > present) {
             self.change_cluster(index, |cluster| {
-                cluster.set_machine_version(MachineVersion { since: index, ..version })
+                cluster.set_machine_version(MachineVersion { since: index, ..version });
+                cluster.copy_index = copy_index.or(cluster.copy_index);
             });
             self.out.events.push(Event::VersionChanged { index, version: version.number });
             self.peers.disconnect_without_versions(&mut self.out);
@@ -454,11 +492,12 @@ impl Core {
         if !self.consensus.is_leader() {
             return;
         }
-        if self.program.is_held_back() {
+        if self.program.is_held_back() || needs_switch(&self.local) {
             return hand_over_to_newer(&self.local, &mut self.consensus, &self.peers, &mut self.transfers);
         }
         let (term, next) = (self.consensus.term(), self.local.cluster.machine_version().number.saturating_add(1));
         let wants = self.local.config.activate_versions
+            && next != self.local.config.switch_version
             && self.local.config.versions.iter().any(|version| version.number == next);
         if wants && self.program.proposed != (term, next) && self.takes_proposals() {
             // No need to report a rejection: the status shows which members lack the version.

@@ -238,6 +238,7 @@ impl Core {
             divergence: Divergence::new(start),
             checks: Checks::new(commit_index),
             repairs: Default::default(),
+            switch: Default::default(),
             snapshots: Snapshots::new(now, log.bytes),
             peers: PeerTable::new(founding),
             roll_calls,

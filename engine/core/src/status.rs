@@ -114,7 +114,7 @@ impl Core {
                 .failed
                 .as_ref()
                 .map(ToString::to_string)
-                .or_else(|| self.program.held_back_because())
+                .or_else(|| self.program.held_back_because(&self.local))
                 .or_else(|| self.snapshots.jump_error(&self.local, &self.consensus))
                 .or_else(|| self.repairs.repair_error(&self.local, &self.consensus, &self.peers, &self.pipeline))
                 .or_else(|| self.snapshots.catch_up.error(self.local.core_applied))
@@ -128,6 +128,7 @@ impl Core {
             languages: languages(&self.local, &self.peers),
             quota: self.quota_status(),
             code_notice: self.local.config.code_notice.clone(),
+            store_notice: self.local.config.store_notice.clone(),
             other_code: other_code(&self.local, &self.peers),
             verification: self.checks.verification_status(&self.local, &self.consensus, &self.peers, &self.snapshots),
             repair: self.repairs.repair_status(&self.local, &self.consensus, &self.peers, &self.pipeline),

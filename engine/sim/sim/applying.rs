@@ -12,6 +12,7 @@ use raftify_engine::{Error, ErrorCode};
 
 use super::disk::Sabotage;
 use super::draws::skewed;
+use super::switch::SWITCH_VERSION;
 use super::world::{Event, Place, World};
 use super::{integrity, machine};
 
@@ -52,7 +53,9 @@ impl World {
                 let upto = if gives_up { some } else { batch.entries.len() };
                 let version = batch.version.max(1);
                 assert!(
-                    host.program.contains(&version) || (host.program.is_empty() && version == 1),
+                    host.program.contains(&version)
+                        || (batch.entries.is_empty() && version < SWITCH_VERSION && self.profile.switch)
+                        || (host.program.is_empty() && version == 1),
                     "VIOLATION: node {id} applies version {version}, and its program knows {:?} (S22)",
                     host.program
                 );
@@ -64,6 +67,9 @@ impl World {
                     "VIOLATION: node {id} supports format {}, and applies format {by_log} as {format} (S24)",
                     host.format
                 );
+                if version == SWITCH_VERSION && batch.entries.is_empty() && life.machine.layout == 0 && !gives_up {
+                    life.machine.layout = id;
+                }
                 let mut outcomes = Vec::new();
                 for entry in &batch.entries[..upto] {
                     if spans && life.machine.stage(id, entry, batch.command(entry), format) {
@@ -84,6 +90,14 @@ impl World {
                     if mode == PrepareMode::Always && format > 1 && !self.oracle.unprepared_terms.contains(&entry.term)
                     {
                         life.machine.check_prepared(id, entry.index, batch.command(entry));
+                    }
+                    if version == SWITCH_VERSION {
+                        let layout = *self.oracle.layout.get_or_insert(life.machine.layout);
+                        assert_eq!(
+                            life.machine.layout, layout,
+                            "VIOLATION: node {id} applies {} to other bytes (S35)",
+                            entry.index
+                        );
                     }
                     integrity::check_lineage(&life.core, &life.machine, entry.index);
                     let position = life.machine.apply(entry.index, command);

@@ -22,6 +22,7 @@ use super::lie::Lie;
 use super::machine::Machine;
 use super::network::Stream;
 use super::oracle::Shadow;
+use super::switch::SWITCH_VERSION;
 use super::world::{Event, Place, World, EPOCH, MILLI};
 
 pub struct Host {
@@ -169,6 +170,7 @@ impl World {
         let number = self.lives;
         let mut config = self.profile.config.clone();
         config.versions = host.known();
+        config.switch_version = if host.program.contains(&SWITCH_VERSION) { SWITCH_VERSION } else { 0 };
         config.format = host.format;
         let requested = self.oracle.requested_formats.entry(id).or_default();
         *requested = match config.requested_format {

@@ -18,15 +18,18 @@ pub struct Machine {
     pub taint: u64,
     /// The index of the latest repair whose source this state descends from.
     pub repaired: u64,
+    /// The node whose bytes this state has since the switch, or 0 (see `switch`).
+    pub layout: u64,
     pub fragments: Fragments,
     pub queue: VecDeque<MachineRequest>,
     pub busy: bool,
-    /// The states that it has reached in this life: (index, commands, hash, taint, repaired).
+    /// The states that it has reached in this life: (index, commands, hash, taint, origin).
     marks: Vec<(u64, usize, u64, u64, u64)>,
 }
 
 /// Marks a snapshot in which the taint and the repair follow the index.
 const EXTENDED: u64 = 1 << 63;
+const LAYOUT_SHIFT: u32 = 40;
 
 /// The number of registers. Each command writes its number to one of them.
 pub const KEYS: usize = 32;
@@ -75,7 +78,12 @@ impl Machine {
     pub fn reach(&mut self, index: u64) {
         let index = self.fragments.first_index().map_or(index, |first| first - 1);
         self.applied = index;
-        self.marks.push((index, self.commands.len(), self.hash, self.taint, self.repaired));
+        self.marks.push((index, self.commands.len(), self.hash, self.taint, self.origin()));
+    }
+
+    /// Packs `layout` and `repaired` into one word.
+    fn origin(&self) -> u64 {
+        self.layout << LAYOUT_SHIFT | self.repaired
     }
 
     /// Returns the number of states that a durable machine may come back with: the one at the start
@@ -88,7 +96,7 @@ impl Machine {
     /// or the one `lost` states before it.
     pub fn reopen(mut self, lost: u64) -> Self {
         let at = self.states() - 1 - lost;
-        let Some((applied, commands, hash, taint, repaired)) = self.marks.get(at as usize).copied() else {
+        let Some((applied, commands, hash, taint, origin)) = self.marks.get(at as usize).copied() else {
             return Machine::default();
         };
         self.commands.truncate(commands);
@@ -98,8 +106,9 @@ impl Machine {
             hash,
             last,
             taint,
-            repaired,
-            marks: vec![(applied, commands, hash, taint, repaired)],
+            repaired: origin % (1 << LAYOUT_SHIFT),
+            layout: origin >> LAYOUT_SHIFT,
+            marks: vec![(applied, commands, hash, taint, origin)],
             commands: self.commands,
             ..Machine::default()
         }
@@ -107,9 +116,9 @@ impl Machine {
 
     pub fn snapshot(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(8 * (self.commands.len() + 1));
-        let head = match (self.taint, self.repaired) {
+        let head = match (self.taint, self.origin()) {
             (0, 0) => vec![self.applied],
-            _ => vec![self.applied | EXTENDED, self.taint, self.repaired],
+            _ => vec![self.applied | EXTENDED, self.taint, self.origin()],
         };
         out.extend(head.iter().flat_map(|word| word.to_le_bytes()));
         self.commands.iter().for_each(|c| out.extend_from_slice(&c.to_le_bytes()));
@@ -120,7 +129,9 @@ impl Machine {
         let mut words = bytes.chunks_exact(8).map(decode);
         let first = words.next().unwrap_or(0);
         let mut extension = || if first & EXTENDED == 0 { 0 } else { words.next().unwrap_or(0) };
-        (self.applied, self.taint, self.repaired) = (first & !EXTENDED, extension(), extension());
+        (self.applied, self.taint) = (first & !EXTENDED, extension());
+        let origin = extension();
+        (self.layout, self.repaired) = (origin >> LAYOUT_SHIFT, origin % (1 << LAYOUT_SHIFT));
         self.commands = words.collect();
         self.hash = self.commands.iter().fold(0, |hash, command| mix(hash, *command));
         self.last = registers(&self.commands);

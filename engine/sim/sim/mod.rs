@@ -30,6 +30,7 @@ pub mod script;
 mod session_order;
 pub mod sessions;
 pub mod shrink;
+pub mod switch;
 pub mod versions;
 pub mod world;
 pub mod writing;
@@ -161,6 +162,9 @@ pub fn finish(world: &mut World) {
     let ok = world.run_until_so(limit, |w| w.settled().is_some());
     assert!(ok, "VIOLATION: liveness: no leader that all members follow{}", world.describe());
     world.finish_repairs(limit);
+    if world.profile.switch {
+        world.finish_switch(limit);
+    }
     world.clients.keep = true;
     let mut served: Vec<u64> = Vec::new();
     let end = world.now + limit;

@@ -72,6 +72,8 @@ pub struct Oracle {
     pub newest_election: u64,
     /// (index, node) → the taints of the states that were hashed there. A restarted node may hash an index again.
     pub taints: HashMap<(u64, u64), Vec<u64>>,
+    /// The layout to which commands are applied after the switch (S35, switch).
+    pub layout: Option<u64>,
     command_at: HashMap<u64, u64>,
     /// Commands whose callers were told that they are certainly not done.
     never: HashSet<u64>,

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use raftify_engine::config::Config;
-use raftify_engine::core::FRAGMENT_FORMAT;
+use raftify_engine::core::{FRAGMENT_FORMAT, SWITCH_FORMAT};
 use raftify_engine::prepare::PrepareMode;
 use serde::{Deserialize, Serialize};
 
@@ -156,6 +156,9 @@ pub struct Profile {
     /// Whether some prepared commands span entries, from library format 3 on (S34, fragments).
     #[serde(default)]
     pub fragments: bool,
+    /// Whether nodes are upgraded to a version that needs equal bytes (S35, switch).
+    #[serde(default)]
+    pub switch: bool,
     /// Whether states are compared, corrupted and repaired (S25, state digests; S26, repair).
     #[serde(default)]
     pub digests: bool,
@@ -230,6 +233,7 @@ impl Profile {
             versions: 0,
             formats: 0,
             fragments: false,
+            switch: false,
             digests: false,
             resets: 0.0,
             steady: false,
@@ -360,8 +364,16 @@ impl Profile {
             if rng.chance(0.7) {
                 profile.config.format = FRAGMENT_FORMAT;
             }
+            if rng.chance(0.4) {
+                profile.enable_switch();
+            }
         }
         profile
+    }
+
+    pub fn enable_switch(&mut self) {
+        (self.switch, self.digests, self.versions, self.config.activate_versions) = (true, true, 0, false);
+        (self.config.prepare, self.config.format, self.formats) = (PrepareMode::Always, SWITCH_FORMAT, SWITCH_FORMAT);
     }
 
     /// Draws the faults for S31 (fast failover), and makes a few runs steady.

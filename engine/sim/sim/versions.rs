@@ -6,6 +6,7 @@ use raftify_engine::core::types::machine_version::MachineVersion;
 use super::act::Act;
 use super::draws::pick;
 use super::host::Host;
+use super::switch::SWITCH_VERSION;
 use super::world::{Event, World, MILLI, SECOND};
 
 impl Host {
@@ -29,6 +30,9 @@ impl World {
         }
         let wait = self.draws.deploys.range(20 * MILLI, SECOND / 2);
         self.after(wait, Event::Deploy);
+        if self.profile.switch {
+            return if self.draws.deploys.chance(0.15) { self.draw_integrity() } else { self.draw_switch_deploy() };
+        }
         let deploys = self.profile.versions > 0 || self.profile.formats > 0;
         if self.profile.digests && (!deploys || self.draws.deploys.chance(0.5)) {
             return self.draw_integrity();
@@ -67,14 +71,17 @@ impl World {
 
     /// Gives the node the newest program at the end of a run, so that it can serve.
     pub fn deploy_all_versions(&mut self, id: u64) {
-        let all: Vec<u32> = (1..=self.profile.versions).collect();
-        if self.profile.versions > 0 && self.hosts[&id].program != all {
+        let all = if self.profile.switch { vec![1, SWITCH_VERSION] } else { (1..=self.profile.versions).collect() };
+        if !all.is_empty() && self.hosts[&id].program != all {
             self.deploy(id, all, 0);
         }
     }
 
     /// Checks that a version came into force only when every member had once told that it knows it.
     pub fn check_version(&mut self, node: u64, index: u64, version: u32) {
+        if version == SWITCH_VERSION {
+            self.check_switch(index);
+        }
         let members = self.oracle.members_then(index);
         let never: Vec<u64> = members.into_iter().filter(|id| !self.hosts[id].knew.contains(&version)).collect();
         assert!(

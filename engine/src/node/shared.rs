@@ -45,6 +45,7 @@ impl NodeShared {
             languages: None,
             quota: None,
             code_notice: None,
+            store_notice: None,
             other_code: Default::default(),
             verification: None,
             repair: None,

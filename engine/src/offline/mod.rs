@@ -7,10 +7,12 @@
 //! - New directories appear atomically: they are either complete or absent.
 
 mod check;
+mod extract;
 mod numbering;
 mod rebuild;
 mod source;
 mod token;
 
 pub use check::check;
+pub use extract::extract_state;
 pub use rebuild::{rebuild, RebuildOptions};

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::check::{damage, last_term, must_be_backup, spare};
 use super::numbering::Numbering;
 use crate::cluster::{ClusterState, Uid};
-use crate::core::{is_too_new, noted_applied, Context, EntryKind};
+use crate::core::{confirmed_copy, is_too_new, noted_applied, Context, EntryKind};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::without_remedy;
@@ -161,6 +161,13 @@ impl Source {
         if entries.first().is_none_or(|entry| entry.index != from) {
             let what = format!("entry {from} of the old log cannot be read; recover from another directory");
             return Err(Error::not_done(ErrorCode::CorruptData, what).with_index(from));
+        }
+        if let Some(index) = entries.iter().filter_map(confirmed_copy).find(|index| *index > self.snapshot.index) {
+            let what = format!(
+                "this node had not received the state that the cluster copied at index {index}, and later commands depend on \
+                 it; recover from another directory"
+            );
+            return Err(Error::not_done(ErrorCode::WrongDirectory, what).with_index(index));
         }
         entries.into_iter().map(|entry| kept(entry, self.left_out)).collect()
     }

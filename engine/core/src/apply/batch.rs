@@ -28,6 +28,8 @@ pub(crate) struct BatchResult {
     pub last: Option<(u64, u64)>,
     /// The index of the first entry that only a newer release can apply.
     pub too_new: Option<u64>,
+    /// Whether the next entry is a command of a version that the application cannot apply.
+    pub meets_unsupported: bool,
     /// Whether the batch activates a state machine version. If so, it has no commands.
     pub sets_version: bool,
 }
@@ -55,6 +57,8 @@ pub(crate) struct BatchBuilder<'a> {
     pub max_entries: u64,
     pub max_bytes: u64,
     pub verify_results_after: u64,
+    /// Whether the application can apply commands of the batch's version (S35, switch).
+    pub supports_version: bool,
     pub sessions: &'a mut Sessions,
     pub staged: &'a mut Option<Staged>,
     /// The session of this node's own application.
@@ -73,6 +77,11 @@ impl BatchBuilder<'_> {
         let context = (entry.entry_type == EntryType::EntryNormal as i32).then(|| Context::of(entry)).flatten();
         if let Some(context) = context.filter(|c| c.kind.is_of_machine()) {
             if !self.has_room_for(entry) {
+                return false;
+            }
+            let is_command = matches!(context.kind, EntryKind::Command | EntryKind::CommandInSession);
+            if !self.supports_version && is_command && entry.index > self.applied_before {
+                self.result.meets_unsupported = true;
                 return false;
             }
             *self.staged = Staged::after(*self.staged, entry, &context);

@@ -22,10 +22,12 @@ use crate::requests::pending::RequestState;
 use crate::requests::watches::Changed;
 use crate::requests::Requests;
 use crate::snapshot::Snapshots;
+use crate::switch::precedes_switch;
 use crate::types::entry::Entry;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest, Outcome};
+use crate::types::machine_version::knows;
 use crate::types::request::Reply;
 use crate::{Actions, Core, Fetch};
 
@@ -81,6 +83,8 @@ pub(crate) struct ApplyPipeline {
     duplicates: BTreeMap<u64, Vec<u64>>,
     /// The fragments at the end of the entries that were put into a batch.
     staged: Option<Staged>,
+    /// The index of a command whose version the application cannot apply (S35, switch).
+    unsupported_index: Option<u64>,
     pub delay: ApplyDelay,
     /// The client sessions, as of the last entry that was put into a batch for the state machine.
     pub sessions: Sessions,
@@ -143,6 +147,7 @@ impl ApplyPipeline {
             applied_before: applied,
             duplicates: BTreeMap::new(),
             staged: None,
+            unsupported_index: None,
             start_from: snapshot
                 .filter(|s| s.has_file && durable.is_none() && !known_bugs::on(Bug::DoesNotRestoreAtStart))
                 .map(|s| Arc::new(s.clone())),
@@ -170,6 +175,10 @@ impl ApplyPipeline {
         self.next_index = meta.index.saturating_add(1);
         self.staged = None;
         self.start_from = Some(meta);
+    }
+
+    pub fn is_at_unsupported_command(&self) -> bool {
+        self.unsupported_index == Some(self.next_index)
     }
 
     pub fn is_durable(&self) -> bool {
@@ -332,11 +341,13 @@ impl ApplyPipeline {
         is_unlimited: bool,
     ) -> Result<bool, Error> {
         let low = self.next_index;
+        let version = local.cluster.machine_version_at(self.next_to_apply());
         let mut batch = BatchBuilder {
             proposer: (local.id, local.start),
             max_entries: local.config.machine_batch_entries,
             max_bytes: if is_unlimited { u64::MAX } else { local.config.machine_batch_bytes },
             verify_results_after: local.cluster.verify_results_after,
+            supports_version: !precedes_switch(local, &version) || knows(&local.config.versions, &version),
             sessions: &mut self.sessions,
             staged: &mut self.staged,
             own_session: requests.own.session,
@@ -363,7 +374,9 @@ impl ApplyPipeline {
             let upto = fetched.partition_point(|e| e.index <= high);
             let _ = (from..upto).all(|at| batch.add(&fetched, at, token_of));
         }
-        let BatchResult { mut batch, wanted, named, decided, last, too_new, sets_version } = batch.result;
+        let BatchResult { mut batch, wanted, named, decided, last, too_new, meets_unsupported, sets_version } =
+            batch.result;
+        self.unsupported_index = meets_unsupported.then(|| last.map_or(low, |(index, _)| index.saturating_add(1)));
         if let Some(index) = too_new {
             // A newer release applied this entry, and the node has since been downgraded.
             return Err(entry_too_new(index));
@@ -554,6 +567,9 @@ impl Core {
                 break;
             }
             self.request_digest();
+        }
+        if self.pipeline.is_at_unsupported_command() && !self.program.is_held_back() {
+            self.program.check_support(&self.local, &self.pipeline, &mut self.requests, &mut self.out);
         }
         if !delays {
             self.pipeline.delay.none();

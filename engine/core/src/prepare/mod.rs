@@ -32,6 +32,7 @@ use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::log_cache::entry_context::{is_conf_change, Context, EntryKind};
+use crate::machine_versions::needs_switch;
 use crate::peers::table::PeerTable;
 use crate::prepare::quota::enforced_quota;
 use crate::requests::Requests;
@@ -182,6 +183,7 @@ impl PrepareStep {
         let always =
             local.config.prepare == PrepareMode::Always && (has_prepare_format(local) || self.awaits_format(local));
         always
+            || needs_switch(local)
             || self.held.len() > 0
             || !self.extra.is_empty()
             || self.may_pass_quota(local, peers, pipeline, count, bytes)

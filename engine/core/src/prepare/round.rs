@@ -13,13 +13,14 @@ use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::log_cache::entry_context::{note_session, Context, EntryKind};
 use crate::log_time::LogTime;
-use crate::machine_versions::Program;
+use crate::machine_versions::{needs_switch, Program};
 use crate::peers::table::PeerTable;
 use crate::prepare::quota::{quota_exceeded, quota_room};
 use crate::prepare::{has_prepare_format, PrepareStep};
 use crate::repair::pending_repair;
 use crate::requests::operation::Operation;
 use crate::requests::{Requests, INTERNAL_TOKEN};
+use crate::switch::is_switching;
 use crate::types::entry::{Entries, Entry};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::MachineRequest;
@@ -90,6 +91,8 @@ impl PrepareStep {
         (reached >= self.state_index || known_bugs::on(Bug::PreparesBeforeApplied))
             && !pipeline.restoring()
             && !program.is_held_back()
+            && !needs_switch(local)
+            && !is_switching(&local.cluster)
             && pending_repair(local, consensus).is_none()
             && pipeline.suspect.is_none()
             && self.unconfirmed.len() < MAX_UNCONFIRMED_ROUNDS

@@ -125,9 +125,35 @@ impl Repairs {
         pipeline: &ApplyPipeline,
         id: NodeId,
     ) -> bool {
-        let finished =
-            if id == local.id { Some(finished_repair(consensus, pipeline)) } else { self.finished.get(&id).copied() };
-        finished.unwrap_or(0) >= local.cluster.repair_index()
+        self.finished_index(local, consensus, pipeline, id) >= local.cluster.repair_index()
+    }
+
+    /// The latest repair that this member is known to have finished, or 0.
+    pub(crate) fn finished_index(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &ApplyPipeline,
+        id: NodeId,
+    ) -> u64 {
+        match id == local.id {
+            true => finished_repair(consensus, pipeline),
+            false => self.finished.get(&id).copied().unwrap_or(0),
+        }
+    }
+
+    /// Whether this node needs the snapshot of a repair, and is connected to no member that has it or can take it.
+    pub(crate) fn is_stranded(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+    ) -> bool {
+        pending_repair(local, consensus).is_some_and(|repair| {
+            peers.reachable_start(local, consensus, repair.source).is_none()
+                && self.donor(local, consensus, peers, pipeline, repair).is_none()
+        })
     }
 
     /// The member to get the snapshot from: the source if possible, and otherwise any that has finished.
@@ -212,9 +238,7 @@ impl Repairs {
                  is retried automatically; {way_out}"
             ));
         }
-        let stranded = peers.reachable_start(local, consensus, source).is_none()
-            && self.donor(local, consensus, peers, pipeline, Repair { index, source }).is_none();
-        stranded.then(|| {
+        self.is_stranded(local, consensus, peers, pipeline).then(|| {
             format!("the repair at index {index} is paused, because its source, node {source}, is not connected. Start that node, {way_out}")
         })
     }

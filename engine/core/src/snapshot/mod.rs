@@ -17,6 +17,7 @@ use crate::requests::Requests;
 use crate::snapshot::disk_quota::takes_snapshots;
 use crate::snapshot::index_jump::pending_jump;
 use crate::snapshot::repair::backup_file;
+use crate::switch::obsolete_index;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::error::{Error, ErrorCode};
 use crate::types::log_state::SnapshotMeta;
@@ -352,7 +353,7 @@ impl Snapshots {
             // snapshot pace).
             compact_to = compact_to.min((*oldest).max(by_bytes));
         }
-        let compact_to = compact_to.max(consensus.log().first().saturating_sub(1));
+        let compact_to = compact_to.max(obsolete_index(&meta.cluster)).max(consensus.log().first().saturating_sub(1));
         self.naming = asked;
         self.naming_index = meta.index;
         if known_bugs::on(Bug::PrunesBeforeTheLogNamesIt) {

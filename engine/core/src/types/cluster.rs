@@ -151,6 +151,10 @@ pub struct ClusterState {
     /// The latest repair (S26, repair).
     #[prost(message, optional, tag = "32")]
     pub repair: Option<Repair>,
+    /// The index of the repair that has given a majority the same bytes. 0 while the switch waits for that, and `None` if
+    /// the cluster has had no switch (S35, switch).
+    #[prost(uint64, optional, tag = "37")]
+    pub copy_index: Option<u64>,
 }
 
 impl ClusterState {
@@ -200,6 +204,7 @@ impl ClusterState {
             called: Vec::new(),
             checks: None,
             repair: None,
+            copy_index: None,
             recovered_from: known.recovered_from.clone(),
             ..self.clone()
         };
@@ -371,7 +376,7 @@ impl ClusterState {
     /// The cluster state for a backup at an earlier index, with the version and format of that index. The members
     /// stay as they are, because a restored cluster gets new ones.
     pub fn for_backup_at(&self, index: u64) -> Self {
-        let mut cluster = ClusterState { repair: None, resume_index: 0, ..self.clone() };
+        let mut cluster = ClusterState { repair: None, copy_index: None, resume_index: 0, ..self.clone() };
         cluster.machine.retain(|version| version.since <= index);
         cluster.formats.retain(|format| format.since <= index);
         cluster

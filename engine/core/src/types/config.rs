@@ -8,7 +8,7 @@ use crate::types::cluster::NodeId;
 use crate::types::error::{Error, Result};
 use crate::types::machine_version::{self, MachineVersion};
 use crate::types::prepare::PrepareMode;
-use crate::PREPARE_FORMAT;
+use crate::{PREPARE_FORMAT, SWITCH_FORMAT};
 
 /// The default of `max_proposal_size`: payloads of up to 16 MiB are accepted.
 pub const DEFAULT_MAX_PROPOSAL_SIZE: u64 = 16 << 20;
@@ -18,7 +18,7 @@ const MAX_LANGUAGE: usize = 64;
 /// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
 pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
 /// The settings that the state machine changes at run time. They are not offered to operators.
-const SET_BY_MACHINE: [&str; 4] = ["activate_format", "machine_paused", "code_error", "code_notice"];
+const SET_BY_MACHINE: [&str; 5] = ["activate_format", "machine_paused", "code_error", "code_notice", "store_notice"];
 
 /// The storage engine for the log of a new directory. An existing directory keeps the engine that it was
 /// created with.
@@ -168,6 +168,8 @@ settings! {
     versions: Vec<MachineVersion> = Vec::new(), machine_version::parse;
     /// Whether the next version is activated automatically once every member supports it.
     activate_versions: bool = false, boolean;
+    /// The last of `versions`, if it needs the same bytes on every node; otherwise 0 (S35, switch).
+    switch_version: u32 = 0, small_number;
     /// The newest library format that the state machine supports (S24, library format).
     format: u32 = 1, format_number;
     /// The newest library format that the state machine wants activated, at most `format`. 0 means `format`.
@@ -200,6 +202,8 @@ settings! {
     /// What the application has found out about changed code, for the status: an error, and a notice.
     code_error: Option<String> = None, code_text;
     code_notice: Option<String> = None, code_text;
+    /// Anything else that the state machine wants an operator to see in the status.
+    store_notice: Option<String> = None, code_text;
     /// The maximum number of outstanding batches for the state machine; the next two fields limit the size of
     /// each. Not a public setting: the simulator makes them small.
     #[doc(hidden)]
@@ -405,6 +409,13 @@ impl Config {
         }
         if self.prepare != PrepareMode::Never && self.format < PREPARE_FORMAT {
             return refuse("prepare", format!("it needs library format {PREPARE_FORMAT}; set \"format\" as well"));
+        }
+        let can_switch = self.versions.last().is_some_and(|version| version.number == self.switch_version)
+            && self.prepare == PrepareMode::Always
+            && self.format >= SWITCH_FORMAT;
+        if self.switch_version != 0 && !can_switch {
+            let needs = format!("prepare = always and library format {SWITCH_FORMAT}");
+            return refuse("switch_version", format!("it must be the last of \"versions\", and needs {needs}"));
         }
         if self.heartbeat_tick == 0 {
             return refuse("heartbeat_tick", "0 means never; use 1 or more".into());

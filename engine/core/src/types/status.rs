@@ -73,6 +73,9 @@ pub struct Status {
     /// A difference in code that is expected during an upgrade (S29, changed code).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code_notice: Option<String>,
+    /// A notice from the state machine, such as a lock that has been held for long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_notice: Option<String>,
     /// The code fingerprints of the connected members whose fingerprint differs from this node's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_code: BTreeMap<NodeId, String>,

@@ -205,6 +205,7 @@ mod tests {
             languages: None,
             quota: None,
             code_notice: None,
+            store_notice: None,
             other_code: Default::default(),
             verification: None,
             repair: None,

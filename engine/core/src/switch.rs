@@ -1,0 +1,204 @@
+//! The switch to a state machine version that needs the same bytes on every node, and not only equal contents (S35,
+//! switch). SQL goes from statements to pages this way.
+//!
+//! ```text
+//!  comparison without differences ─► version entry ─► repair from the leader ─► a majority has the copy ─► confirmation
+//!                                    └──────────────────── no commands are logged ─────────────────────────┘
+//! ```
+//!
+//! The cluster state says which of these entries exist, so any leader can take the next step.
+
+use prost::Message as _;
+
+use crate::apply::pipeline::ApplyPipeline;
+use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::known_bugs::{self, Bug};
+use crate::local::Local;
+use crate::log_cache::entry_context::{Context, EntryKind};
+use crate::machine_versions::check_members;
+use crate::peers::table::PeerTable;
+use crate::repair::Repairs;
+use crate::requests::propose::{Planned, Proposed};
+use crate::types::cluster::{ClusterState, NodeId};
+use crate::types::entry::Entry;
+use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::machine_version::MachineVersion;
+use crate::{AdminCommand, Core};
+
+/// The first library format that permits the switch.
+pub const SWITCH_FORMAT: u32 = 3;
+
+/// The pause after a comparison that left a member out, in units of two election timeouts.
+const RETRY_GRACES: u64 = 15;
+
+/// The data of the switch's two entries. It extends [`MachineVersion`], because they are version entries.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct SwitchEntry {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(fixed64, tag = "2")]
+    pub hash: u64,
+    /// 0 begins the switch. Otherwise, a majority has finished the repair at this index. `None` in other version entries.
+    #[prost(uint64, optional, tag = "4")]
+    pub copy_index: Option<u64>,
+}
+
+/// Returns the index of the repair that this entry confirms, if it ends a switch.
+pub fn confirmed_copy(entry: &Entry) -> Option<u64> {
+    Context::of(entry).filter(|context| context.kind == EntryKind::SetVersion)?;
+    SwitchEntry::decode(entry.data.as_ref()).ok()?.copy_index.filter(|index| *index > 0)
+}
+
+/// Whether the state machine can hold a state of this version even if it cannot apply the version's commands.
+pub(crate) fn precedes_switch(local: &Local, version: &MachineVersion) -> bool {
+    version.number < local.config.switch_version
+}
+
+/// Whether commands must wait, because the members may have different bytes.
+pub(crate) fn is_switching(cluster: &ClusterState) -> bool {
+    cluster.copy_index == Some(0)
+}
+
+/// The index up to which a snapshot with this cluster state replaces the log, so that no new member replays commands from
+/// before the switch.
+pub(crate) fn obsolete_index(cluster: &ClusterState) -> u64 {
+    match cluster.copy_index {
+        Some(0) => cluster.repair_index(),
+        index => index.unwrap_or(0),
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Step {
+    Admin(AdminCommand),
+    Append(SwitchEntry),
+}
+
+/// The leader's progress. A new leader starts afresh.
+#[derive(Default)]
+pub(crate) struct Switch {
+    term: u64,
+    /// The index of this leader's latest step.
+    appended: u64,
+    /// The index of its request to verify, while every member has stayed ready for the switch.
+    verify_index: Option<u64>,
+    verify_not_before: Micros,
+    /// Since when it has been unable to get the copy from any member.
+    stranded_since: Option<Micros>,
+}
+
+impl Switch {
+    fn next_step(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+        repairs: &Repairs,
+    ) -> Option<Step> {
+        if self.term != consensus.term() {
+            *self = Switch { term: consensus.term(), appended: consensus.last_index(), ..Switch::default() };
+        }
+        if local.core_applied < self.appended || consensus.has_pending_conf() || local.cluster.is_joint() {
+            return None;
+        }
+        if is_switching(&local.cluster) {
+            return self.next_copy_step(local, consensus, peers, pipeline, repairs);
+        }
+        let is_due = precedes_switch(local, &local.cluster.machine_version())
+            && local.cluster.format().number >= SWITCH_FORMAT
+            && local.cluster.checks.as_ref().is_none_or(|checks| checks.differences.is_empty());
+        match is_due.then(|| check_members(local, peers, local.config.switch_version)) {
+            Some(Ok(version)) => self.next_verify_step(local, version),
+            _ => {
+                self.verify_index = None;
+                None
+            }
+        }
+    }
+
+    /// Has all members compared, and begins the switch if none was left out.
+    fn next_verify_step(&mut self, local: &Local, MachineVersion { number, hash, .. }: MachineVersion) -> Option<Step> {
+        let begin = Step::Append(SwitchEntry { number, hash, copy_index: Some(0) });
+        if known_bugs::on(Bug::SwitchesUnverified) {
+            return Some(begin);
+        }
+        let Some(requested) = self.verify_index else {
+            return (local.now >= self.verify_not_before).then_some(Step::Admin(AdminCommand::Verify));
+        };
+        let pass = local.cluster.checks.as_ref()?.last.as_ref().filter(|pass| pass.started_index > requested)?;
+        self.verify_index = None;
+        self.verify_not_before = local.now.saturating_add(local.grace().saturating_mul(RETRY_GRACES));
+        local.cluster.members().iter().all(|member| pass.compared.contains(&member.id)).then_some(begin)
+    }
+
+    /// Copies this leader's state, or confirms the copy. No command follows an unconfirmed copy, so a leader that cannot
+    /// get it loses nothing by making its own.
+    fn next_copy_step(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        pipeline: &ApplyPipeline,
+        repairs: &Repairs,
+    ) -> Option<Step> {
+        let MachineVersion { number, hash, since } = local.cluster.machine_version();
+        let is_stranded = repairs.is_stranded(local, consensus, peers, pipeline);
+        self.stranded_since = self.stranded_since.or(Some(local.now)).filter(|_| is_stranded);
+        let gives_up = self.stranded_since.take_if(|since| local.now > since.saturating_add(local.grace())).is_some();
+        let index = local.cluster.repair_index();
+        if index < since || gives_up {
+            return Some(Step::Admin(AdminCommand::Repair(local.id)));
+        }
+        let voters = &local.cluster.voters;
+        let finished = voters.iter().filter(|id| repairs.has_finished_repair(local, consensus, pipeline, **id)).count();
+        let is_safe = finished > voters.len() / 2 || known_bugs::on(Bug::ConfirmsCopyEarly);
+        is_safe.then_some(Step::Append(SwitchEntry { number, hash, copy_index: Some(index) }))
+    }
+
+    /// Checks the source of an operator's repair. Commands after the switch are valid only on the copied bytes.
+    pub(crate) fn check_source(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        source: NodeId,
+        finished_index: u64,
+    ) -> Result<Option<Planned>> {
+        // The log may contain a confirmation that is not applied yet.
+        let is_current = self.term == consensus.term() && local.core_applied >= self.appended;
+        if local.config.switch_version != 0 && !is_current {
+            return Ok(Some(Planned::Later));
+        }
+        if local.cluster.member(source).is_none() || finished_index >= local.cluster.copy_index.unwrap_or(0) {
+            return Ok(None);
+        }
+        let text = format!(
+            "cannot repair from node {source}: it has not yet received the state that the cluster switched to; wait for it, \
+             or choose another node"
+        );
+        Err(Error::not_done(ErrorCode::Membership, text))
+    }
+}
+
+impl Core {
+    /// On the leader, takes the next step of the switch. Called on every tick.
+    pub(crate) fn tick_switch(&mut self) {
+        if self.local.config.switch_version == 0 || !self.takes_proposals() || !self.consensus.is_established_leader() {
+            return;
+        }
+        let Core { local, consensus, peers, pipeline, repairs, .. } = self;
+        let Some(step) = self.switch.next_step(local, consensus, peers, pipeline, repairs) else { return };
+        let origin = self.local.origin(u64::MAX);
+        // A step that is rejected now is tried again at the next tick.
+        let proposed = match step {
+            Step::Admin(command) => self.propose_admin(command, origin).unwrap_or(Proposed::Later),
+            Step::Append(_) if self.prepare.has_open_fragments() => Proposed::Later,
+            Step::Append(entry) => self.append_request(EntryKind::SetVersion, entry.encode_to_vec(), origin),
+        };
+        if let Proposed::At(index, _) = proposed {
+            self.switch.appended = index;
+            self.switch.verify_index = matches!(step, Step::Admin(AdminCommand::Verify)).then_some(index);
+        }
+    }
+}
