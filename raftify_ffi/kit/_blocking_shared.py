@@ -46,9 +46,9 @@ class BlockingShared:
     parent's leases.
     """
 
-    def __init__(self, client: BlockingClient, parts: Paths) -> None:
+    def __init__(self, client: BlockingClient, parts: Paths, *, fail_fast: bool = False) -> None:
         self._client = client
-        threads, make = threads_of(client), partial(Shared, parts=parts)
+        threads, make = threads_of(client), partial(Shared, parts=parts, fail_fast=fail_fast)
         self._runner = Runner(threads, make, make(threads.make()))
 
     def _run(self, what: str, work: Callable[[Shared], Awaitable[T]]) -> T:
@@ -225,7 +225,9 @@ class BlockingShared:
         return self._run("list_channels()", lambda shared: shared.list_channels(prefix, after=after, limit=limit))
 
 
-def connect_blocking(*addrs: str, tls: TlsConfig | None = None, allow_in_event_loop: bool = False) -> BlockingShared:
+def connect_blocking(
+    *addrs: str, tls: TlsConfig | None = None, allow_in_event_loop: bool = False, fail_fast: bool = False
+) -> BlockingShared:
     """Connects to the kit like `connect`, for threads, web workers, scripts and notebooks.
 
     It connects on demand, so you can call it at module level. With `allow_in_event_loop=True`, you can also make calls
@@ -237,4 +239,6 @@ def connect_blocking(*addrs: str, tls: TlsConfig | None = None, allow_in_event_l
             shared.counter("visits").add(1)
         ```
     """
-    return BlockingShared(connect_client(*addrs, tls=tls, allow_in_event_loop=allow_in_event_loop), {})
+    return BlockingShared(
+        connect_client(*addrs, tls=tls, allow_in_event_loop=allow_in_event_loop), {}, fail_fast=fail_fast
+    )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from copy import copy
 from dataclasses import replace
+from functools import partial
 from types import TracebackType
 from typing import Any, TypeVar, overload
 
@@ -17,6 +18,7 @@ from .._model.tls import TlsConfig
 from .._replicated.calls import Path
 from ._channels.handles import Channel, Publisher
 from ._channels.state import ChannelInfo, Channels
+from ._common.breaker import CircuitBreaker
 from ._common.namespace import Namespace
 from ._common.paging import page_size
 from ._common.part import Place
@@ -26,6 +28,7 @@ from ._common.values import text_of
 from ._counters import Counter
 from ._dicts.calls import DictCalls
 from ._dicts.handles import Dict
+from ._dicts.state import Dicts
 from ._leases.handles import DEFAULT_TTL_S, Barrier, Election, Group, Lease, ReadWriteLock, count, terms
 from ._leases.keeper import Keeper
 from ._leases.listing import Listing
@@ -56,7 +59,7 @@ class Shared:
     data. Durations such as `ttl` are seconds, `timedelta`s, or strings such as `"500ms"` and `"1h30m"`.
     """
 
-    def __init__(self, cluster: Cluster | Caller, parts: Paths) -> None:
+    def __init__(self, cluster: Cluster | Caller, parts: Paths, *, fail_fast: bool = False) -> None:
         known = sorted(name.removeprefix("_") for name in SharedState.__annotations__)
         if unknown := sorted(parts.keys() - known):
             raise InvalidArgument(
@@ -68,6 +71,9 @@ class Shared:
         self._limit: Timeout = DEFAULT
         self._paths = {name: path if isinstance(path, tuple) else (path,) for name, path in parts.items()}
         self._paths.setdefault("channels", ("_channels",))
+        self._breaker: CircuitBreaker | None = None
+        if fail_fast:  # the probe's place is created first, so that it has no breaker
+            self._breaker = CircuitBreaker(self._caller, partial(self._part("dicts").call, Dicts.get, "", ""))
         self._releases = Releases()
         self._keeper = Keeper(self._part("leases"), self._releases)
         self._dicts = DictCalls(self._part("dicts"))
@@ -77,7 +83,7 @@ class Shared:
 
     def _part(self, name: str) -> Place:
         """Returns the part that corresponds to this field of `SharedState`."""
-        return Place(self._caller, Path(self._paths.get(name, (name,))), self._limit)
+        return Place(self._caller, Path(self._paths.get(name, (name,))), self._limit, self._breaker)
 
     def within(self: S, timeout: Duration | None) -> S:
         """Returns a copy whose calls have a deadline, in seconds or None for no limit.
@@ -319,6 +325,8 @@ class Shared:
         running expire after their TTL.
         """
         await self._releases.finish()
+        if self._breaker is not None:
+            await self._breaker.close()
 
     async def __aenter__(self) -> Shared:
         return self
@@ -337,8 +345,8 @@ def part_of(shared: Shared, name: str) -> tuple[Place, Namespace]:
 class Connected(Shared):
     """A `Shared` that owns its client. `connect` returns it."""
 
-    def __init__(self, client: RaftServiceClient) -> None:
-        super().__init__(client, {})
+    def __init__(self, client: RaftServiceClient, fail_fast: bool = False) -> None:
+        super().__init__(client, {}, fail_fast=fail_fast)
         self._client = client
 
     async def close(self) -> None:
@@ -347,12 +355,14 @@ class Connected(Shared):
         await self._client.close()
 
 
-def connect(*addrs: str, tls: TlsConfig | None = None) -> Shared:
+def connect(*addrs: str, tls: TlsConfig | None = None, fail_fast: bool = False) -> Shared:
     """Connects to the kit of a cluster that runs `SharedState`, as `raftify_cli serve` does.
 
     Args:
         *addrs: The `host:port` of one or more members, or one URL such as `raftify://a:7001/prefix?node=b:7001`.
         tls: The client's certificates, if the cluster uses TLS.
+        fail_fast: Whether to use a circuit breaker. Once every node refuses connections, or a call has timed out
+            without a leader, calls raise `NoLeader` immediately until the cluster answers again.
 
     Example:
         ```python
@@ -360,4 +370,4 @@ def connect(*addrs: str, tls: TlsConfig | None = None) -> Shared:
             await shared.counter("visits").add(1)
         ```
     """
-    return Connected(RaftServiceClient.connect(*addrs, tls=tls))
+    return Connected(RaftServiceClient.connect(*addrs, tls=tls), fail_fast)
