@@ -6,6 +6,9 @@ Importing this module registers the schemes `raftify://` and `async+raftify://`.
 - A sliding window has a counter for each period.
 - A moving window has a running total of its hits, and one key for each hit, named after the total before it. The hits
   in the window are the difference between the total and the oldest of these keys, so a hit costs the same for any limit.
+
+A hit is one command. Library format 2 lacks those for the last two strategies, so there a hit reads and then writes the
+same keys. Clients of 0.2.0 always do.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ from limits.storage.base import TimestampedSlidingWindow
 
 from .. import RaftError, Refused, kit
 from ._outages import check_cluster
+from ._upgrades import NewCommands
 
 __all__ = ["AsyncRaftifyStorage", "RaftifyStorage"]
 
@@ -35,6 +39,7 @@ _MAX_KEY_CHARS: Final = 256
 _FIRST_PAGE_KEYS: Final = 4
 #: The longest TTL that a dict accepts, about 31 years.
 _MAX_TTL_S: Final = 1e9
+_MAX_LIMIT: Final = (1 << 63) - 1
 
 
 def _check_url(url: str) -> None:
@@ -69,6 +74,11 @@ def _moving_window(page: Sequence[tuple[str, Any, int]], size: int, expiry: int)
     return None if len(page) == size else (now, 0)
 
 
+def _moving_options(limit: int, expiry: int) -> dict[str, Any]:
+    """Returns the keyword arguments of `hit_moving_window`."""
+    return {"limit": min(limit, _MAX_LIMIT), "window": _ttl(expiry), "now": time.time()}
+
+
 def _add_hit(
     window: kit.Transaction[Any] | kit.BlockingTransaction[Any], key: str, total: int, amount: int, expiry: int
 ) -> None:
@@ -91,6 +101,11 @@ class _Periods:
         previous = counts.get(self.previous, 0)
         return previous, self._left if previous else 0.0, counts.get(self.current, 0), self._left + self._expiry
 
+    def options(self, limit: int) -> dict[str, Any]:
+        """Returns the keyword arguments of `hit_sliding_window`."""
+        weight, ttl = self._left / self._expiry, _ttl(2 * self._expiry)
+        return {"limit": min(limit, _MAX_LIMIT), "previous": self.previous, "weight": weight, "ttl": ttl}
+
     def hits(self, counts: Mapping[str, int]) -> int:
         return int(counts.get(self.previous, 0) * self._left / self._expiry) + counts.get(self.current, 0)
 
@@ -104,15 +119,19 @@ class RaftifyStorage(
         uri: The cluster's URL.
         wrap_exceptions: Whether to raise `limits.errors.StorageError` instead of the `RaftError` that caused it.
         key_prefix: The name of the dict that holds the counters.
+        fail_fast: Whether calls fail immediately once an outage is known.
     """
 
     STORAGE_SCHEME = ["raftify"]  # noqa: RUF012
 
-    def __init__(self, uri: str, wrap_exceptions: bool = True, key_prefix: str = "limits", **_: object) -> None:
+    def __init__(
+        self, uri: str, wrap_exceptions: bool = True, key_prefix: str = "limits", fail_fast: bool = True, **_: object
+    ) -> None:
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
         _check_url(uri)
         # slowapi calls the synchronous storage from its event loop.
-        self._dict = kit.connect_blocking(uri, allow_in_event_loop=True).dict(key_prefix)
+        self._dict = kit.connect_blocking(uri, allow_in_event_loop=True, fail_fast=fail_fast).dict(key_prefix)
+        self._new_commands = NewCommands()
 
     @property
     def base_exceptions(self) -> type[Exception]:
@@ -146,6 +165,12 @@ class RaftifyStorage(
         return window
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        if amount > limit:
+            return False
+        if self._new_commands.may_work:
+            with self._new_commands.attempt():
+                return self._dict.hit_moving_window(_stored(key), amount, **_moving_options(limit, expiry))
+
         def fits() -> bool:
             return self.get_moving_window(key, limit, expiry)[1] + amount <= limit
 
@@ -162,7 +187,12 @@ class RaftifyStorage(
         return periods.window(self._dict.get_many(periods.keys))
 
     def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        if amount > limit:
+            return False
         periods = _Periods(key, expiry)
+        if self._new_commands.may_work:
+            with self._new_commands.attempt():
+                return self._dict.hit_sliding_window(periods.current, amount, **periods.options(limit))
         counts = self._dict.get_many(periods.keys)
         if periods.hits(counts) + amount > limit:
             return False
@@ -178,8 +208,8 @@ class RaftifyStorage(
             self._dict.delete(period)
 
 
-#: A process id, an event loop and a URL.
-_Place = tuple[int, asyncio.AbstractEventLoop, str]
+#: A process id, an event loop, a URL, and whether calls fail fast.
+_Place = tuple[int, asyncio.AbstractEventLoop, str, bool]
 #: The connections of the async storages. A forked child keeps its parent's, so that no finalizer touches them.
 _connections: dict[_Place, tuple[kit.Shared, AsyncIterator[None]]] = {}
 
@@ -200,15 +230,18 @@ class AsyncRaftifyStorage(
 
     STORAGE_SCHEME = ["async+raftify"]  # noqa: RUF012
 
-    def __init__(self, uri: str, wrap_exceptions: bool = True, key_prefix: str = "limits", **_: object) -> None:
+    def __init__(
+        self, uri: str, wrap_exceptions: bool = True, key_prefix: str = "limits", fail_fast: bool = True, **_: object
+    ) -> None:
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
-        self._url, self._name = uri.removeprefix("async+"), key_prefix
+        self._url, self._name, self._fail_fast = uri.removeprefix("async+"), key_prefix, fail_fast
+        self._new_commands = NewCommands()
         _check_url(self._url)
 
     async def _dict(self) -> kit.Dict[Any]:
-        place = os.getpid(), asyncio.get_running_loop(), self._url
+        place = os.getpid(), asyncio.get_running_loop(), self._url, self._fail_fast
         if place not in _connections:
-            _connections[place] = kit.connect(self._url), _own_connection(place)
+            _connections[place] = kit.connect(self._url, fail_fast=self._fail_fast), _own_connection(place)
             await anext(_connections[place][1])
         return _connections[place][0].dict(self._name)
 
@@ -251,7 +284,12 @@ class AsyncRaftifyStorage(
         return window
 
     async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        if amount > limit:
+            return False
         counters = await self._dict()
+        if self._new_commands.may_work:
+            with self._new_commands.attempt():
+                return await counters.hit_moving_window(_stored(key), amount, **_moving_options(limit, expiry))
 
         async def fits() -> bool:
             return (await self.get_moving_window(key, limit, expiry))[1] + amount <= limit
@@ -270,8 +308,13 @@ class AsyncRaftifyStorage(
         return periods.window(await counters.get_many(periods.keys))
 
     async def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        if amount > limit:
+            return False
         counters = await self._dict()
         periods = _Periods(key, expiry)
+        if self._new_commands.may_work:
+            with self._new_commands.attempt():
+                return await counters.hit_sliding_window(periods.current, amount, **periods.options(limit))
         counts = await counters.get_many(periods.keys)
         if periods.hits(counts) + amount > limit:
             return False

@@ -2,23 +2,26 @@
 tests/integrations."""
 
 import asyncio
+import math
 import os
 import random
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left
+from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left, recorded_calls
 from limits import RateLimitItemPerYear, aio, strategies
 from limits.errors import ConfigurationError, StorageError
 from limits.storage import storage_from_string
+from polling import eventually
 from sql_nodes import serve
 
 import raftify_ffi.contrib.limits
 from raftify_ffi import RaftError
-from raftify_ffi.contrib import _outages
+from raftify_ffi.contrib import _outages, _upgrades
 
 pytestmark = [pytest.mark.xdist_group("limits"), pytest.mark.hangs_after(600)]
 each_strategy = pytest.mark.parametrize("strategy", sorted(strategies.STRATEGIES))
@@ -100,6 +103,7 @@ def test_hits_leave_a_moving_window_on_time_even_if_their_keys_expire_late(url, 
 def test_a_window_can_be_longer_than_the_longest_ttl(url, strategy):
     once = RateLimitItemPerYear(1, 100)
     assert limiter_at(url, strategy).hit(once)
+    assert limiter_at(url, strategy).hit(RateLimitItemPerYear(10**30))
     assert not asyncio.run(limiter_at(f"async+{url}", strategy).hit(once))
 
 
@@ -180,3 +184,55 @@ def test_a_cluster_without_the_kit_is_a_configuration_error(tmp_path, monkeypatc
 def test_a_wrong_url_is_a_configuration_error(scheme):
     with pytest.raises(ConfigurationError, match="not the address of one node"):
         storage_from_string(f"{scheme}://127.0.0.1")
+
+
+@each_strategy
+@pytest.mark.parametrize("scheme", ["", "async+"])
+def test_a_hit_is_one_command_even_under_contention(url, strategy, scheme):
+    limit, limiter = per_decade(10), limiter_at(scheme + url, strategy)
+
+    async def hit_often():
+        hit = limiter.hit if scheme else partial(asyncio.to_thread, limiter.hit)
+        return await asyncio.gather(*(hit(limit) for _ in range(16)))
+
+    with recorded_calls() as sent:
+        assert sum(asyncio.run(hit_often())) == 10
+    assert (len(sent), len(set(sent))) == (16, 1)
+
+
+def test_hits_in_library_format_2_still_count_after_the_upgrade(tmp_path, monkeypatch):
+    limit = per_decade(12)
+    with kit_nodes(tmp_path, format=2) as nodes:
+        limiters = [
+            limiter_at(scheme + nodes.url(name), name, fail_fast=False)
+            for name in ("moving-window", "sliding-window-counter")
+            for scheme in ("", "async+")
+        ]
+
+        def hit(limiter, cost):
+            result = limiter.hit(limit, cost=cost)
+            return asyncio.run(result) if asyncio.iscoroutine(result) else result
+
+        monkeypatch.setattr(_upgrades, "_RETRY_DELAY_S", math.inf)
+        assert all(hit(limiter, 2) for limiter in limiters)
+        with recorded_calls() as sent:
+            assert [hit(limiter, cost) for cost in (1, 7) for limiter in limiters] == [True] * 4 + [False] * 4
+        assert not any(name.startswith("hit_") for name in sent)
+
+        nodes.nodes[1].kill()
+        nodes.format = None
+        nodes.start(1)
+        eventually("the format is raised", lambda: "library format 3 is active" in nodes.nodes[1].text())
+        # The first clients keep to the older commands, as those of 0.2.0 do.
+        upgraded = [limiter_at(nodes.url(name), name) for name in ("moving-window", "sliding-window-counter")]
+        for old, new in zip(limiters[::2], upgraded):
+            with recorded_calls() as sent:
+                assert [hit(new, 7), hit(new, 2)] == [False, True]
+            assert len(sent) == 2
+            assert [hit(old, 5), hit(old, 3), hit(new, 2), hit(new, 1), hit(old, 1)] == [
+                False,
+                True,
+                False,
+                True,
+                False,
+            ]
