@@ -9,16 +9,22 @@ import socket
 import sys
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
+from django.conf import settings
+from django.contrib.sessions.backends import cache as cache_sessions
+from django.contrib.sessions.backends.base import UpdateError
 from django.core.exceptions import ImproperlyConfigured
-from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left
+from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left, recorded_calls
+from polling import eventually
 from processes import Process, free_ports, run_command
 
 from raftify_ffi import RaftError, kit
-from raftify_ffi.contrib.django import RaftifyCache
+from raftify_ffi.contrib.django import LockError, LockNotOwnedError, RaftifyCache
+from raftify_ffi.contrib.django._patterns import Pattern
+from raftify_ffi.contrib.django.sessions import SessionStore
 
 pytestmark = [pytest.mark.xdist_group("django"), pytest.mark.hangs_after(600)]
 PROGRAMS = Path(__file__).resolve().parents[1] / "support" / "programs"
@@ -93,8 +99,10 @@ def test_an_outage_fails_requests_but_logs_nobody_out(tmp_path):
     with kit_nodes(tmp_path) as nodes, site("uvicorn", nodes.url(timeout=1), tmp_path) as port:
 
         def visit(view):
-            """Retries, because the deadline is short."""
-            return next(result for _ in range(PATIENCE_S) if (result := browser.get(view)) != 500)[0]
+            """Retries, because the deadline is short, and the circuit breaker closes only when its probe is answered."""
+            results = []
+            eventually("a request succeeds", lambda: results.append(browser.get(view)) or results[-1] != 500)
+            return results[-1][0]
 
         RaftifyCache(nodes.url(), {}).set("hits", 0, None)
         browser = Browser(port)
@@ -158,3 +166,132 @@ def test_a_missing_certificate_is_improperly_configured(url, tmp_path):
 def test_a_wrong_location_stops_the_site_at_startup(tmp_path):
     done = run_command([sys.executable, "-m", "django_site"], tmp_path, environment("raftify://127.0.0.1"), PATIENCE_S)
     assert "ImproperlyConfigured: the LOCATION of a RaftifyCache is invalid" in done.stderr
+
+
+@pytest.fixture
+def sessions(monkeypatch):
+    """Returns a function that points Django's session engines at a cache."""
+    if not settings.configured:
+        settings.configure(SECRET_KEY="for tests")
+    return lambda cache: monkeypatch.setattr(cache_sessions, "caches", {"default": cache})
+
+
+def test_an_outage_can_count_as_a_miss_but_never_for_sessions_and_locks(sessions):
+    class OwnPrefix(SessionStore):
+        cache_key_prefix = "mine."
+
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        url = f"raftify://127.0.0.1:{reserved.getsockname()[1]}"
+        sessions(cache := RaftifyCache(url, {"OPTIONS": {"IGNORE_EXCEPTIONS": True}}))
+        assert (cache.get("a", 5), cache.get_or_set("a", 6), cache.get_many(["a"])) == (5, 6, {})
+        assert (cache.set("a", 1), cache.delete_many(["a"]), cache.clear()) == (None, None, None)
+        assert (cache.set_many({"a": 1}), cache.ttl("a"), cache.delete_pattern("a?")) == (["a"], 0, 0)
+        assert [call("a") for call in (cache.has_key, cache.touch, cache.delete, cache.persist)] == [False] * 4
+        assert cache.add("a", 1) is cache.add("a", 1, 0) is False
+        with pytest.raises(ValueError, match="not found"):
+            cache.incr("a")
+        calls = [cache.lock("a").acquire, OwnPrefix("k" * 32).load, OwnPrefix("k" * 32).delete, OwnPrefix().create]
+        for call in [*calls, cache_sessions.SessionStore("k" * 32).delete, cache_sessions.SessionStore().create]:
+            with pytest.raises(ConnectionError):
+                call()
+        assert cache.get("a") is None
+
+
+@pytest.mark.parametrize("format", [2, 3])
+def test_parallel_saves_of_a_session_are_not_retried_and_undo_no_logout(url, tmp_path, sessions, format):
+    with ExitStack() as stack:
+        if format == 2:
+            url = stack.enter_context(kit_nodes(tmp_path, format=2)).url()
+        sessions(RaftifyCache(url, {}))
+        (first := SessionStore()).create()
+        stores = [SessionStore(first.session_key) for _ in range(16)]
+        for number, store in enumerate(stores):
+            store["number"] = number
+        with recorded_calls() as sent, ThreadPoolExecutor(16) as threads:
+            list(threads.map(SessionStore.save, stores))
+        if format == 3:
+            assert sent == ["replace_key"] * 16
+        else:
+            assert sent.count("write") == 16
+        assert SessionStore(first.session_key)["number"] in range(16)
+        first.delete()
+        with pytest.raises(UpdateError):
+            stores[0].save()
+        assert not first.exists(first.session_key)
+
+
+def test_ttl_and_persist_have_the_results_of_django_redis(url):
+    cache = RaftifyCache(url, {})
+    cache.set("a", 1, 5000, version=2)
+    assert type(left := cache.ttl("a", version=2)) is int and 4000 < left <= 5000
+    assert (cache.ttl("a"), cache.persist("a")) == (0, False)
+    assert [cache.persist("a", version=2), cache.persist("a", version=2)] == [True, False]
+    assert (cache.ttl("a", version=2), cache.get("a", version=2)) == (None, 1)
+
+
+def test_delete_pattern_keeps_other_versions_and_prefixes(url):
+    cache, other = RaftifyCache(url, {"KEY_PREFIX": "[a]*"}), RaftifyCache(url, {"KEY_PREFIX": "a"})
+    keys = dict.fromkeys(["a1", "a2", "a3", "a33", "b1", "b2"], 1)
+    for one, version in ((cache, 1), (cache, 2), (other, 1)):
+        one.set_many(keys, version=version)
+    assert [cache.delete_pattern(pattern, itersize=2) for pattern in ("a[12]", "*3", "b", "b*")] == [2, 2, 0, 2]
+    assert (cache.get_many(keys), cache.get_many(keys, version=2), other.get_many(keys)) == ({}, keys, keys)
+    assert (cache.delete_pattern("?1", version=2), cache.delete_pattern("*", prefix="a")) == (2, 6)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "matching", "others"),
+    [
+        ("a*b*b", ["abb", "a\nbxbb"], ["ab", "abbx"]),
+        ("a?.", ["ax."], ["a.", "axx"]),
+        ("[^a-c]", ["d", "^"], ["b", ""]),
+        ("[c-a!]", ["b", "!"], ["-", "d"]),
+        (r"\*[\]^]*", ["*]", "*^x"], ["x]", "*\\"]),
+        ("a[]", [], ["a", "a[]"]),
+        ("[ab", ["a"], ["[ab"]),
+        ("a\\", ["a\\"], ["a"]),
+        ("*a" * 30 + "b", ["a" * 30 + "b"], ["a" * 200]),
+    ],
+)
+def test_patterns_follow_the_rules_of_redis(pattern, matching, others):
+    keys = Pattern(pattern)
+    assert [key for key in matching + others if keys.matches(key) and key.startswith(keys.prefix)] == matching
+
+
+def test_a_lock_admits_one_thread_at_a_time(url):
+    cache = RaftifyCache(url, {})
+    lock = cache.lock("lock", sleep=0.01)
+
+    def add(_):
+        with lock:
+            cache.set("n", cache.get("n", 0) + 1)
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(add, range(12)))
+    assert (cache.get("n"), cache.has_key("lock")) == (12, False)
+
+
+def test_a_lock_has_the_results_and_errors_of_redis_py(url):
+    cache = RaftifyCache(url, {})
+    first, second = cache.lock("a", timeout=5000), cache.lock("a", blocking_timeout=0.01, thread_local=False)
+    assert (first.acquire(token="mine"), second.acquire(), second.acquire(blocking=False)) == (True, False, False)
+    assert (first.owned(), second.owned(), second.locked(), cache.get("a")) == (True, False, True, b"mine")
+    assert first.extend(5000) and 9000 < cache.ttl("a") <= 10_000
+    assert first.reacquire() and 4000 < cache.ttl("a") <= 5000
+    for call, text in ((second.__enter__, "is taken"), (second.release, "not held")):
+        with pytest.raises(LockError, match=text):
+            call()
+
+    assert first.extend(0.01, replace_ttl=True) and second.acquire(blocking_timeout=PATIENCE_S)
+    for call in (first.reacquire, first.release):
+        with pytest.raises(LockNotOwnedError):
+            call()
+    with pytest.raises(LockError, match="no timeout"):
+        second.extend(1)
+    assert (second.owned(), cache.ttl("a")) == (True, None)
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(second.release).result()
+    assert first.acquire(token="mine")
+    second.do_release("mine")
+    assert not first.locked()

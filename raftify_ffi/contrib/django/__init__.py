@@ -1,5 +1,6 @@
 """A cache backend and a session engine for Django (docs/integrations/django.md)."""
 
 from ._cache import RaftifyCache
+from ._lock import Lock, LockError, LockNotOwnedError
 
-__all__ = ["RaftifyCache"]
+__all__ = ["Lock", "LockError", "LockNotOwnedError", "RaftifyCache"]

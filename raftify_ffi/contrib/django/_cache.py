@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import functools
 import logging
+import math
 import pickle
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
@@ -13,20 +15,26 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 from ... import Refused, kit
-from .._outages import check_cluster, connection_errors
+from .._outages import ClusterUnavailable, check_cluster, connection_errors
+from .._upgrades import NewCommands
+from ._lock import MAX_TTL_S, Lock
+from ._patterns import Pattern, escape
 
 logger = logging.getLogger("raftify.django")
 
-_MAX_TTL_S: Final = 1e9
+#: The start of the keys of Django's engines `cache` and `cached_db`.
+_SESSION_KEY_PREFIX: Final = "django.contrib.sessions."
+#: The largest page in `delete_pattern`. Pages include the values.
+_SCAN_KEYS: Final = 250
 _INTEGERS: Final = range(-(1 << 63), 1 << 63)
 
 
 @functools.cache
-def _dict_at(url: str) -> kit.BlockingDict[Any]:
+def _connect(url: str, fail_fast: bool) -> tuple[kit.BlockingShared, NewCommands]:
     """Django creates a backend for each thread, or for each request under ASGI. They all share this connection."""
     check_cluster(url, "the LOCATION of a RaftifyCache", ImproperlyConfigured, logger)
     # Async views may call the synchronous methods, for example through `cache_page` or `request.session[…]`.
-    return kit.connect_blocking(url, allow_in_event_loop=True).dict("django.cache")
+    return kit.connect_blocking(url, allow_in_event_loop=True, fail_fast=fail_fast), NewCommands()
 
 
 def _dumps(value: object) -> int | bytes:
@@ -47,105 +55,199 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             raise ImproperlyConfigured(
                 "the LOCATION of a RaftifyCache must be one URL, such as raftify://HOST:PORT?node=HOST:PORT"
             )
-        self._dict = _dict_at(location)
+        options = params.get("OPTIONS", {})
+        shared, self._new_commands = _connect(location, bool(options.get("FAIL_FAST", True)))
+        self._dict = shared.dict("django.cache")
+        self.ignores_outages = bool(options.get("IGNORE_EXCEPTIONS"))
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
         """Returns the TTL in seconds: None for a key that never expires, and 0 for one that is not stored."""
         if timeout is DEFAULT_TIMEOUT:
             timeout = self.default_timeout
-        return None if timeout is None else min(max(0.0, float(timeout)), _MAX_TTL_S)
+        return None if timeout is None else min(max(0.0, float(timeout)), MAX_TTL_S)
 
-    @connection_errors()
+    @contextmanager
+    def _outage_as_miss(self, key: object = "") -> Iterator[None]:
+        """Raises an outage as a `ConnectionError`. With `IGNORE_EXCEPTIONS`, it continues after the block instead."""
+        try:
+            with connection_errors():
+                yield
+        except ClusterUnavailable as error:
+            if not self.ignores_outages or str(key).startswith(_SESSION_KEY_PREFIX):
+                raise
+            logger.debug("treating an outage as a cache miss: %s", error)
+
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        stored = self._dict.get(self.make_and_validate_key(key, version))
+        stored = None
+        with self._outage_as_miss(key):
+            stored = self._dict.get(self.make_and_validate_key(key, version))
         return default if stored is None else _loads(stored)
 
-    @connection_errors()
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
-        names = {self.make_and_validate_key(key, version): key for key in keys}
-        return {names[key]: _loads(stored) for key, stored in self._dict.get_many(names).items()}
+        names, found = {self.make_and_validate_key(key, version): key for key in keys}, {}
+        with self._outage_as_miss():
+            found = self._dict.get_many(names)
+        return {names[key]: _loads(stored) for key, stored in found.items()}
 
-    @connection_errors()
     def has_key(self, key: str, version: int | None = None) -> bool:
-        return self._dict.ttl(self.make_and_validate_key(key, version)) is not None
+        with self._outage_as_miss(key):
+            return self._dict.ttl(self.make_and_validate_key(key, version)) is not None
+        return False
 
-    @connection_errors()
     def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
-        key, ttl = self.make_and_validate_key(key, version), self.get_backend_timeout(timeout)
-        if ttl == 0:
-            self._dict.delete(key)
-        else:
-            self._dict.set(key, _dumps(value), ttl=ttl)
+        name, ttl = self.make_and_validate_key(key, version), self.get_backend_timeout(timeout)
+        with self._outage_as_miss(key):
+            if ttl == 0:
+                self._dict.delete(name)
+            else:
+                self._dict.set(name, _dumps(value), ttl=ttl)
 
-    @connection_errors()
     def set_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[str]:
-        if (ttl := self.get_backend_timeout(timeout)) == 0:
-            self.delete_many(data, version)
-        elif values := {self.make_and_validate_key(key, version): _dumps(value) for key, value in data.items()}:
-            self._dict.update(values, ttl=ttl)
-        return []
+        with self._outage_as_miss():
+            if (ttl := self.get_backend_timeout(timeout)) == 0:
+                self._delete_all([self.make_and_validate_key(key, version) for key in data])
+            elif values := {self.make_and_validate_key(key, version): _dumps(value) for key, value in data.items()}:
+                self._dict.update(values, ttl=ttl)
+            return []
+        return list(data)
 
-    @connection_errors()
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        if (ttl := self.get_backend_timeout(timeout)) == 0:
-            return not self.has_key(key, version)
-        try:
-            self._dict.set(self.make_and_validate_key(key, version), _dumps(value), ttl=ttl, if_version=0)
-        except Refused as error:
-            if error.code == "changed":
-                return False
-            raise
-        return True
+        name, ttl = self.make_and_validate_key(key, version), self.get_backend_timeout(timeout)
+        with self._outage_as_miss(key):
+            if ttl == 0:
+                return self._dict.ttl(name) is None
+            try:
+                self._dict.set(name, _dumps(value), ttl=ttl, if_version=0)
+                return True
+            except Refused as error:
+                if error.code != "changed":
+                    raise
+        return False
 
     @connection_errors()
     def _replace(self, key: str, value: Any, timeout: float) -> bool:
-        """Sets a key only if it exists, and returns whether it does."""
-        key, ttl = self.make_and_validate_key(key), self.get_backend_timeout(timeout)
+        """Saves a session only if it exists, and returns whether it does."""
+        name, ttl = self.make_and_validate_key(key), self.get_backend_timeout(timeout)
         if ttl == 0:
-            return self._dict.delete(key)
+            return self._dict.delete(name)
+        data = _dumps(value)
+        if self._new_commands.may_work:
+            with self._new_commands.attempt():
+                return self._dict.replace(name, data, ttl=ttl)
+        if (entry := self._dict.entry(name)) is None:
+            return False
+        try:
+            self._dict.set(name, data, ttl=ttl, if_version=entry.version)
+        except Refused as error:
+            if error.code != "changed":
+                raise
+            # A concurrent save has won. That is the same as if it had overwritten this one, so there is no retry.
+            return bool(error.data["version"])
+        return True
 
-        def replace(transaction: kit.BlockingTransaction[Any]) -> bool:
-            if exists := transaction.get(key) is not None:
-                transaction.set(key, _dumps(value), ttl=ttl)
-            return exists
-
-        return self._dict.transaction(replace)
-
-    @connection_errors()
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        key, ttl = self.make_and_validate_key(key, version), self.get_backend_timeout(timeout)
-        return self._dict.delete(key) if ttl == 0 else self._dict.touch(key, ttl)
+        name, ttl = self.make_and_validate_key(key, version), self.get_backend_timeout(timeout)
+        with self._outage_as_miss(key):
+            return self._dict.delete(name) if ttl == 0 else self._dict.touch(name, ttl)
+        return False
 
-    @connection_errors()
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> int:
         try:
-            return self._dict.increment(self.make_and_validate_key(key, version), delta, create=False)
+            with self._outage_as_miss(key):
+                return self._dict.increment(self.make_and_validate_key(key, version), delta, create=False)
         except Refused as error:
-            if error.code == "missing":
-                raise ValueError(f"Key {key!r} not found") from None
             if error.code == "not_an_integer":
                 raise TypeError(f"cannot increment the cache key {key!r}: its value is not a 64-bit integer") from None
-            raise
+            if error.code != "missing":
+                raise
+        raise ValueError(f"Key {key!r} not found")
 
-    @connection_errors()
     def delete(self, key: str, version: int | None = None) -> bool:
-        return self._dict.delete(self.make_and_validate_key(key, version))
+        with self._outage_as_miss(key):
+            return self._dict.delete(self.make_and_validate_key(key, version))
+        return False
 
-    @connection_errors()
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
-        names = [self.make_and_validate_key(key, version) for key in keys]
+        with self._outage_as_miss():
+            self._delete_all([self.make_and_validate_key(key, version) for key in keys])
 
+    def _delete_all(self, names: list[str]) -> None:
         def delete(transaction: kit.BlockingTransaction[Any]) -> None:
             for name in names:
                 transaction.delete(name)
 
         self._dict.transaction(delete)
 
-    @connection_errors()
     def clear(self) -> None:
-        self._dict.clear()
+        with self._outage_as_miss():
+            self._dict.clear()
+
+    # These have the signatures of django-redis. `client` selects a Redis server there, and is ignored here.
+
+    def ttl(self, key: str, version: int | None = None, client: object = None) -> int | None:
+        """Returns the seconds until a key expires: None if it has no timeout, and 0 if it does not exist."""
+        with self._outage_as_miss(key):
+            left = self._dict.ttl(self.make_and_validate_key(key, version))
+            return None if left == math.inf else round(left or 0)
+        return 0
+
+    def persist(self, key: str, version: int | None = None, client: object = None) -> bool:
+        """Removes the timeout of a key, and returns whether it had one."""
+        name = self.make_and_validate_key(key, version)
+        with self._outage_as_miss(key):
+            return self._dict.ttl(name) not in (None, math.inf) and self._dict.touch(name, None)
+        return False
+
+    def delete_pattern(
+        self,
+        pattern: str,
+        version: int | None = None,
+        prefix: str | None = None,
+        client: object = None,
+        itersize: int | None = None,
+    ) -> int:
+        """Deletes the keys that match a glob-style pattern, and returns their number.
+
+        `prefix` replaces `KEY_PREFIX`, and `itersize` is the number of keys to examine at a time.
+        """
+        prefix, version = self.key_prefix if prefix is None else prefix, self.version if version is None else version
+        keys = Pattern(self.key_func(pattern, escape(prefix), escape(str(version))))
+        count, after = 0, None
+        with self._outage_as_miss():
+            if keys.is_prefix:
+                return self._dict.clear(keys.prefix)
+            while page := self._dict.scan(keys.prefix, after=after, limit=min(itersize or _SCAN_KEYS, _SCAN_KEYS)):
+                self._delete_all(names := [entry.key for entry in page if keys.matches(entry.key)])
+                count, after = count + len(names), page[-1].key
+        return count
+
+    def lock(
+        self,
+        key: str,
+        version: int | None = None,
+        timeout: float | None = None,
+        sleep: float = 0.1,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        client: object = None,
+        thread_local: bool = True,
+    ) -> Lock:
+        """Returns a lock, for use in a `with` statement or with `acquire` and `release`.
+
+        Args:
+            key: The cache key that holds the lock.
+            version: The version of that key.
+            timeout: The seconds after which the lock expires. By default it never does, even if its holder dies.
+            sleep: The seconds between two attempts to acquire it.
+            blocking: Whether to wait for the lock.
+            blocking_timeout: The longest wait in seconds.
+            client: Ignored.
+            thread_local: Whether only the thread that has acquired the lock can release it.
+        """
+        name = self.make_and_validate_key(key, version)
+        return Lock(self._dict, name, timeout, sleep, blocking, blocking_timeout, thread_local)
 
     # The inherited versions of these make one call for each key, and `aincr` is not atomic and resets the TTL.
 

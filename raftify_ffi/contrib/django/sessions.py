@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -18,6 +19,14 @@ from ._cache import RaftifyCache
 
 class SessionStore(cache.SessionStore):  # type: ignore[misc]
     """Stores sessions in the cache `SESSION_CACHE_ALIAS`, and raises `ConnectionError` during an outage."""
+
+    _cache: Any
+
+    def __init__(self, session_key: str | None = None) -> None:
+        super().__init__(session_key)
+        if isinstance(self._cache, RaftifyCache) and self._cache.ignores_outages:
+            self._cache = copy(self._cache)
+            self._cache.ignores_outages = False
 
     def load(self) -> Any:
         try:
