@@ -115,7 +115,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     @property
     def _blocking(self) -> kit.BlockingShared:
-        return self._session.blocking
+        return self._transport.blocking
 
     def _run(self, call: Coroutine[Any, Any, T]) -> T:
         return call_kit(self._session.run, call)

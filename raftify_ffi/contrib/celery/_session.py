@@ -84,6 +84,7 @@ class Session:
 
     def __init__(self, url: str) -> None:
         self.blocking = kit.connect_blocking(url, allow_in_event_loop=True)  # async views call `delay` too
+        self.fail_fast = kit.connect_blocking(url, allow_in_event_loop=True, fail_fast=True)
         self.shared = kit.connect(url)
         self.pid = os.getpid()
         self._is_closed = False
@@ -145,6 +146,7 @@ class Session:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self.blocking.close()
+        self.fail_fast.close()
 
 
 #: By process id and URL. A forked child keeps its parent's entries, so that no finalizer touches their event loops.

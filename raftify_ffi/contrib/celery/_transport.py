@@ -8,6 +8,7 @@ from importlib import metadata
 from typing import Any, Final, TypeVar
 
 from amqp.exceptions import RecoverableConnectionError
+from celery import current_task
 from celery.exceptions import ImproperlyConfigured
 from kombu.transport import virtual
 
@@ -52,7 +53,16 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.max_redeliveries = _count(settings, "max_redeliveries", _DEFAULT_MAX_REDELIVERIES)
         self.priority_sign = _choice(settings, "priority_order", _PRIORITY_SIGNS)
         self.round_robin = _choice(settings, "queue_order_strategy", _IS_ROUND_ROBIN)
+        self._fails_fast = bool(settings.get("fail_fast", True))
+        if self._fails_fast:  # without a retry policy, kombu would try to connect a producer for 6 seconds
+            client.transport_options = {"max_retries": 0, **settings}
         self._reset()
+
+    @property
+    def blocking(self) -> kit.BlockingShared:
+        """The kit for single calls. A running task waits through an outage, so that it can send its chain's next step."""
+        session = session_for(self.url)
+        return session.fail_fast if self._fails_fast and not current_task else session.blocking
 
     def _reset(self) -> None:
         """Starts without channels. A forked child does not touch the channels of its parent."""
@@ -78,7 +88,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if self._pid != os.getpid():
             self.inbox.close()
             self._reset()
-        shared, timeout = session_for(self.url).blocking, self.client.connect_timeout
+        shared, timeout = self.blocking, self.client.connect_timeout
         # This also checks that the cluster serves the kit, in a library format that has the calls we need.
         call_kit((shared.within(timeout) if timeout else shared).dict(BINDINGS).size)
         return super().establish_connection()
