@@ -230,7 +230,7 @@ impl Database {
     /// `journal_mode`, `locking_mode` or `page_size`.
     pub fn open_writer(&self) -> Result<(Connection, Overlay)> {
         self.with(|file, layers| layers.connect(file))?;
-        let connection = vfs::connect(self).map_err(|error| error.at(self.path()))?;
+        let connection = vfs::connect(self).map_err(|error| self.check().err().unwrap_or(error).at(self.path()))?;
         Ok((connection, Overlay::new(self.clone())))
     }
 

@@ -58,6 +58,8 @@ pub(super) struct CommittedFile {
     /// The pager's data version at the end of our last transaction.
     data_version: c_uint,
     schema_cookie: u32,
+    /// The number of pages when the open transaction began.
+    committed_pages: u32,
     /// The canonical page 1. It is written when the transaction commits.
     first: Box<Page>,
     /// The hash of each page. Empty while the file is statement-based.
@@ -77,12 +79,14 @@ impl CommittedFile {
             return Err(Error::new(ErrorKind::Storage, reason + ", so the file must be on a local disk"));
         }
         pager.db.execute_batch(SETTINGS)?;
+        pager.enable_truncation()?;
         pager.run("BEGIN IMMEDIATE")?;
         pager.db.busy_timeout(BUSY_TIMEOUT)?;
         let first = pager.first()?.unwrap_or(ZEROS);
         Ok(CommittedFile {
             data_version: pager.data_version(),
             schema_cookie: Counters::read(&first).schema,
+            committed_pages: page::page_count(&first),
             first: Box::new(page::canonical(&first)),
             hashes: Vec::new(),
             checksum: 0,
@@ -99,9 +103,11 @@ impl CommittedFile {
             Mode::Pages => {
                 let stamp = self.scan()?;
                 self.applied = stamp.applied;
+                // A write transaction hides a wrong page count, because SQLite corrects it in its cache.
+                let page_count = self.restart(Pager::first)??.map(|first| page::page_count(&first));
                 match stamp.checksum {
                     None => self.finish_adoption(),
-                    Some(checksum) if checksum == self.checksum => Ok(()),
+                    Some(checksum) if checksum == self.checksum && page_count == Some(self.page_count()) => Ok(()),
                     Some(_) => Err(Error::damaged("the pages do not match their checksum")),
                 }
             }
@@ -148,7 +154,8 @@ impl CommittedFile {
     fn finish_adoption(&mut self) -> Result<()> {
         self.begin()?;
         let db = &self.pager.db;
-        if db.table_exists(Some("main"), "_raftify")? {
+        // `table_exists` would use the cached schema, which is from before a restore.
+        if db.prepare("SELECT 1 FROM sqlite_schema WHERE name = '_raftify'")?.exists([])? {
             let applied: Option<i64> = db.query_row("SELECT max(applied) FROM _raftify", [], |row| row.get(0))?;
             let applied = self.applied.max(applied.and_then(|index| index.try_into().ok()).unwrap_or(0));
             db.execute_batch("DROP TABLE _raftify")?;
@@ -254,9 +261,13 @@ impl CommittedFile {
         // SQLite sets the change counter.
         Counters { change: 0, schema: self.schema_cookie }.write(&mut first, Journal::Wal);
         stamp.write(&mut first);
-        self.pager.write_first(&first, page::page_count(&first))?;
+        let page_count = page::page_count(&first);
+        if page_count < self.committed_pages {
+            self.pager.truncate(page_count)?;
+        }
+        self.pager.write(1, &first)?;
         self.pager.run("COMMIT")?;
-        self.applied = stamp.applied;
+        (self.applied, self.committed_pages) = (stamp.applied, page_count);
         if schema_changed {
             self.pager.clear_cache();
         }

@@ -11,6 +11,8 @@ mod diff;
 mod entry;
 mod error;
 mod file;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod locks;
 mod overlay;
 mod page;
@@ -19,6 +21,8 @@ mod pager;
 mod restore;
 mod scratch;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 mod vfs;
 
 pub use database::{file_mode, Database, Options, Status};

@@ -1,6 +1,6 @@
 //! A connection that reads and writes whole pages, through SQLite's virtual table `sqlite_dbpage`.
 
-use std::ffi::{c_int, c_uint};
+use std::ffi::{c_char, c_int, c_uint, c_void};
 use std::path::Path;
 use std::ptr;
 use std::time::Duration;
@@ -46,6 +46,11 @@ fn read(db: &Connection, number: u32, page: &mut Page) -> Result<bool> {
     }
 }
 
+/// With `auto_vacuum`, a commit would otherwise move pages by itself.
+extern "C" fn vacuum_nothing(_: *mut c_void, _schema: *const c_char, _: c_uint, _: c_uint, _: c_uint) -> c_uint {
+    0
+}
+
 pub(super) struct Pager {
     pub(super) db: Connection,
 }
@@ -54,6 +59,8 @@ impl Pager {
     pub(super) fn open(path: &Path, timeout: Duration) -> Result<Self> {
         let db = connect(path, OpenFlags::SQLITE_OPEN_READ_WRITE, timeout)?;
         db.execute_batch(SETTINGS)?;
+        // SAFETY: the connection is open, and the callback uses none of its arguments.
+        unsafe { ffi::sqlite3_autovacuum_pages(db.handle(), Some(vacuum_nothing), ptr::null_mut(), None) };
         Ok(Pager { db })
     }
 
@@ -73,7 +80,7 @@ impl Pager {
         read(&self.db, number, page)?.then_some(()).ok_or_else(|| Error::damaged(format!("page {number} is missing")))
     }
 
-    /// Writes a page other than the first.
+    /// Only `COMMIT` may follow page 1, because another statement would load the new schema too early.
     pub(super) fn write(&self, number: u32, page: &Page) -> Result<()> {
         if number != LOCK_PAGE {
             let mut insert = self.db.prepare_cached("INSERT INTO sqlite_dbpage (pgno, data) VALUES (?, ?)")?;
@@ -82,11 +89,14 @@ impl Pager {
         Ok(())
     }
 
-    /// Writes page 1, and drops the pages after `page_count`. Only `COMMIT` may follow: another statement would load the
-    /// new schema too early, and another write would cancel the truncation.
-    pub(super) fn write_first(&self, first: &Page, page_count: u32) -> Result<()> {
-        let mut insert = self.db.prepare_cached("INSERT INTO sqlite_dbpage (pgno, data) VALUES (1, ?), (?, NULL)")?;
-        insert.execute((first.as_slice(), i64::from(page_count) + 1))?;
+    /// Adds a second instance of the virtual table, because the write of page 1 would cancel a truncation in its own.
+    pub(super) fn enable_truncation(&self) -> Result<()> {
+        Ok(self.db.execute_batch("CREATE VIRTUAL TABLE temp.truncation USING sqlite_dbpage")?)
+    }
+
+    /// Makes the commit drop the pages after `page_count`.
+    pub(super) fn truncate(&self, page_count: u32) -> Result<()> {
+        self.db.execute("INSERT INTO temp.truncation (pgno, data) VALUES (?, NULL)", [i64::from(page_count) + 1])?;
         Ok(())
     }
 

@@ -133,12 +133,11 @@ impl Restore {
     /// Rolls back anything that is not committed, and returns the file.
     fn end(&mut self) {
         let Some(mut file) = self.file.take() else { return };
-        if let Err(error) = file.restart(|_| ()) {
-            self.database.stop(error);
-        }
+        let restarted = self.database.check().and_then(|()| file.restart(|_| ()));
         let mut state = self.database.state();
-        if self.database.check().is_ok() {
-            self.database.changed(&file, &state.staged);
+        match restarted {
+            Ok(()) => self.database.changed(&file, &state.staged),
+            Err(error) => drop(self.database.stop(error)),
         }
         state.file = Some(file);
     }
