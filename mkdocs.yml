@@ -65,6 +65,7 @@ nav:
       - internals/wire-format.md
       - internals/disk-format.md
       - internals/objects-format.md
+      - internals/sql-pages.md
 
 # `mkdocs build --strict` fails on each of these warnings.
 validation:
