@@ -87,11 +87,12 @@ def test_the_static_library_shows_the_functions_of_the_header_and_no_others(pref
     listed = run(["nm", "--defined-only", "--extern-only", "--format=posix", "libraftify_capi.a"], prefix / "lib")
     shown = {line.split()[0] for line in listed.splitlines() if " " in line}
     shared = run(["nm", "-D", "--defined-only", "--format=posix", "libraftify_capi.so"], prefix / "lib")
-    assert shown == {line.split()[0] for line in shared.splitlines()}
-    # A program may have an LMDB of its own.
+    assert shown == {line.split()[0] for line in shared.splitlines() if not line.startswith("raftify_sql_")}
+    # A program may have an LMDB and an SQLite of its own.
     (tmp_path / "own.c").write_text(
         "#include <raftify.h>\n"
         "int mdb_env_create(void **env) { (void)env; return 42; }\n"
+        "int sqlite3_initialize(void) { return 42; }\n"
         "int main(void) { return mdb_env_create(0) != 42 || raftify_abi_version() != RAFTIFY_ABI_VERSION; }\n"
     )
     found = {"PKG_CONFIG_PATH": str(prefix / "lib" / "pkgconfig")}

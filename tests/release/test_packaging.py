@@ -96,11 +96,12 @@ def library(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads ELF symbols with nm")
-def test_the_library_exports_the_functions_of_the_header_and_no_others(library: Path) -> None:
+def test_the_library_exports_the_functions_of_the_headers_and_no_others(library: Path) -> None:
     need("nm")
     listed = run(["nm", "-D", "--defined-only", "--format=posix", str(library)], ROOT)
     exported = {line.split()[0] for line in listed.splitlines()}
-    header = re.sub(r"/\*.*?\*/", "", (ROOT / "include" / "raftify.h").read_text(), flags=re.DOTALL)
+    headers = (ROOT / "include" / "raftify.h").read_text() + (ROOT / "capi" / "raftify_sql.h").read_text()
+    header = re.sub(r"/\*.*?\*/", "", headers, flags=re.DOTALL)
     assert exported == set(re.findall(r"\b(raftify_\w+)\(", header))
 
 
@@ -172,7 +173,7 @@ def build_quickly(place: Path) -> None:
     (place / ".cargo" / "config.toml").write_text(
         "".join(
             f"[profile.release.package.{crate}]\nopt-level = 0\n"
-            for crate in ("raftify-core", "raftify-engine", "raftify-capi")
+            for crate in ("raftify-core", "raftify-engine", "raftify-sqlite", "raftify-capi")
         )
     )
 

@@ -23,8 +23,8 @@ const PROGRESS_STEPS: i32 = 200;
 const MAX_CACHED_SQL_BYTES: usize = 16 << 10;
 /// The size of each half of the statement cache.
 const CACHE_GENERATION_BYTES: usize = 1 << 20;
-/// Debian's limit, which statements of earlier releases may need.
-const MAX_PARAMETERS: u64 = 250_000;
+/// The memory for a connection's caches of pages and statements, which is added to its limit.
+const CACHE_BYTES: i64 = 8 << 20;
 
 /// The settings of an `SqliteStore`.
 #[derive(Clone, Copy)]
@@ -80,7 +80,6 @@ pub struct Connection {
 impl Connection {
     pub fn new(db: Db, database: Database, access: Access, memory_bytes: u64, value_bytes: u64) -> Result<Self> {
         db.set_limit(ffi::SQLITE_LIMIT_LENGTH, value_bytes);
-        db.set_limit(ffi::SQLITE_LIMIT_VARIABLE_NUMBER, MAX_PARAMETERS);
         db.set_foreign_keys(true)?;
         // SAFETY: the handle is live, and the callbacks need no data.
         db.check(unsafe {
@@ -96,7 +95,7 @@ impl Connection {
             recent: HashMap::new(),
             older: HashMap::new(),
             recent_bytes: 0,
-            memory_left: memory_bytes.min(1 << 60) as i64,
+            memory_left: memory_bytes.min(1 << 60) as i64 + CACHE_BYTES,
             volatile: BTreeSet::new(),
         })
     }
@@ -130,10 +129,15 @@ impl Connection {
         if self.valid_for == current {
             return Ok(false);
         }
-        self.invalidate();
-        self.db.execute("PRAGMA writable_schema = RESET", &[])?;
+        self.reload_schema()?;
         self.valid_for = current;
         Ok(true)
+    }
+
+    /// This also reconnects the virtual tables.
+    pub fn reload_schema(&mut self) -> Result<()> {
+        self.invalidate();
+        self.db.execute("PRAGMA writable_schema = RESET", &[]).map(drop)
     }
 
     /// Runs `body` under the rules for users' SQL.

@@ -41,7 +41,10 @@ pub enum Error {
     /// The code and message of a `Refused`.
     Refused(&'static str, String),
     /// A result is too large. A write has already made its changes.
-    LargeResult(usize),
+    LargeResult {
+        limit: usize,
+        has_written: bool,
+    },
     Stopped(Stop),
     Storage(storage::Error),
     /// The transaction has been rolled back by an earlier call.
@@ -89,7 +92,7 @@ impl Error {
     /// Returns whether the error concerns only its statement, so that a transaction can go on.
     pub fn is_recoverable(&self) -> bool {
         match self {
-            Error::Refused(..) => true,
+            Error::Refused(..) | Error::LargeResult { has_written: false, .. } => true,
             Error::Sqlite(code, _) => matches!(
                 code & 0xff,
                 ffi::SQLITE_ERROR | ffi::SQLITE_CONSTRAINT | ffi::SQLITE_MISMATCH | ffi::SQLITE_TOOBIG
@@ -103,7 +106,7 @@ impl Error {
         match self {
             Error::Sqlite(code, message) => (class_of(*code), message.clone()),
             Error::Refused(code, message) => (code, message.clone()),
-            Error::LargeResult(limit) => (
+            Error::LargeResult { limit, .. } => (
                 "sqlite3.DataError",
                 format!("the answer has more than {} MB; ask for less at a time, with LIMIT", limit >> 20),
             ),

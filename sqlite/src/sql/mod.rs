@@ -10,6 +10,7 @@ mod connection;
 mod error;
 mod functions;
 mod handles;
+mod limit_clause;
 mod memory;
 mod msgpack;
 mod plan;

@@ -5,6 +5,7 @@ use std::ffi::c_int;
 
 use super::call::{Call, QUICK_MAX_BYTES};
 use super::error::{Error, Result};
+use super::limit_clause;
 use super::msgpack::{Decoder, Encode, Item, Value};
 use super::raw::{Db, Statement};
 use super::rules::Effects;
@@ -27,13 +28,20 @@ pub struct Prepared {
 
 impl Prepared {
     pub fn new(db: &Db, call: &Call<'_>, sql: &str) -> Result<Prepared> {
-        let statement = db.prepare(sql)?;
-        let (kind, effects) = (Kind::of(sql), call.effects.take());
+        let (kind, mut is_quick) = (Kind::of(sql), None);
+        let statement = db.prepare(sql).or_else(|error| match &error {
+            Error::Sqlite(_, message) if kind == Kind::Change && message.ends_with("syntax error") => {
+                is_quick = Some(false); // `Plan` would not understand it
+                db.prepare(&limit_clause::rewrite(db, sql)?.ok_or(error)?)
+            }
+            _ => Err(error),
+        })?;
+        let effects = call.effects.take();
         call.effects.borrow_mut().add(&effects);
         let inserts_row_id = matches!(kind, Kind::Insert | Kind::Upsert)
             && effects.inserts_into.as_ref().is_some_and(|table| db.has_row_ids(table));
         call.check()?; // the lookup may have failed for lack of memory
-        Ok(Prepared { statement, kind, effects, inserts_row_id, is_quick: None, names: None })
+        Ok(Prepared { statement, kind, effects, inserts_row_id, is_quick, names: None })
     }
 
     /// Binds the next row of parameters, runs the statement, and adds its rows to `rows`.
@@ -126,7 +134,10 @@ impl Rows {
                 let value = statement.column(index)?;
                 let size = if let Value::Text(data) | Value::Blob(data) = value { data.len() } else { 0 };
                 if self.data.len() + size > self.max_bytes {
-                    return Err(Error::LargeResult(self.max_bytes));
+                    return Err(Error::LargeResult {
+                        limit: self.max_bytes,
+                        has_written: statement.read_only_flag() == 0,
+                    });
                 }
                 call.need_thread_if(self.data.len() + size > 4 * QUICK_MAX_BYTES)?;
                 match value {

@@ -198,6 +198,7 @@ impl Statement {
     getters! {
         parameter_count: c_int = sqlite3_bind_parameter_count;
         column_count: c_int = sqlite3_column_count;
+        read_only_flag: c_int = sqlite3_stmt_readonly;
     }
 
     pub fn parameter_name(&self, index: c_int) -> Option<Cow<'_, str>> {

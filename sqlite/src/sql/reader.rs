@@ -35,6 +35,16 @@ fn would_write() -> Error {
     Error::Refused("raftify.sql_changes", "a query cannot write; use execute(…) for this statement".into())
 }
 
+fn checks_integrity(sql: &str) -> bool {
+    sql.match_indices('_').any(|(at, _)| {
+        let is_at = |start: usize, name: &str| {
+            let found = at.checked_sub(start).and_then(|start| sql.get(start..start + name.len()));
+            found.is_some_and(|found| found.eq_ignore_ascii_case(name))
+        };
+        is_at("integrity".len(), "integrity_check") || is_at("quick".len(), "quick_check")
+    })
+}
+
 impl Reader {
     pub fn open(database: Database) -> Result<Self> {
         let (db, limits) = (Db::new(database.storage.open_reader()?), database.limits);
@@ -71,6 +81,11 @@ impl Reader {
         skip_parameters(&mut parameters.clone())?;
         let mut rows = Rows::new(MAX_RESULT_BYTES as usize);
         self.guarded(call, |connection| {
+            if checks_integrity(sql) {
+                // FTS5 would compare the rows with its cached index, and report a later write as corruption.
+                call.need_thread_if(true)?;
+                connection.reload_schema()?;
+            }
             connection.with_statement(call, sql, |_, prepared| match prepared.kind {
                 Kind::Vacuum => Err(would_write()),
                 _ => prepared.run(call, &mut parameters, &mut rows),

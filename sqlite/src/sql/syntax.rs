@@ -124,8 +124,13 @@ pub fn is_plain_vacuum(sql: &str) -> bool {
         && tokens.next().is_none()
 }
 
-fn unquoted(name: &str) -> &str {
-    name.trim_matches(['\'', '"', '`', '[', ']'])
+pub fn unquoted(name: &str) -> String {
+    let inside = name.get(1..name.len().saturating_sub(1)).unwrap_or_default();
+    match name.get(..1) {
+        Some("[") => inside.into(),
+        Some(quote @ ("'" | "\"" | "`")) => inside.replace(&quote.repeat(2), quote),
+        _ => name.into(),
+    }
 }
 
 /// A statement of a dump that cannot run as it is.

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import abc
 import itertools
 import operator
 import sqlite3
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from typing import Any, Final
 
@@ -14,6 +15,8 @@ from msgspec import msgpack
 
 from ...._errors import Refused
 from ...._ffi.library import ffi
+from ..format import Parameters, Rows
+from ..syntax import is_write
 from .library import call
 
 #: The callables of all connections, by the number that the library knows them by.
@@ -25,7 +28,23 @@ _numbers: Final = itertools.count(1)
 _replies: Final = threading.local()
 
 
-class UserFunctions:
+class Cursor:
+    """The rows of a query, with the methods of `sqlite3.Cursor` that fetch them."""
+
+    def __init__(self, rows: Iterable[tuple[Any, ...]]) -> None:
+        self._rows = iter(rows)
+
+    def __iter__(self) -> Iterator[tuple[Any, ...]]:
+        return self._rows
+
+    def fetchone(self) -> Any:
+        return next(self._rows, None)
+
+    def fetchall(self) -> list[tuple[Any, ...]]:
+        return list(self._rows)
+
+
+class UserFunctions(abc.ABC):
     """The methods of `sqlite3.Connection` that define functions. Passing None in place of a callable removes one."""
 
     def __init__(self, id: int) -> None:
@@ -37,6 +56,15 @@ class UserFunctions:
     def _run(self, request: str, *arguments: object, seconds: float | None = None, quick: bool = False) -> Any:
         self._calls += 1
         return call(request, self._id, self._calls, seconds, quick, *arguments, callback=self._callback)
+
+    def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
+        """Runs a query on this node, for example to find out which functions SQLite has."""
+        if is_write(sql):
+            raise sqlite3.NotSupportedError(f"on_connect can only read; run {sql[:60]!r} through the store instead")
+        return Cursor(self._select(sql, parameters))
+
+    @abc.abstractmethod
+    def _select(self, sql: str, parameters: Parameters) -> Rows: ...
 
     def create_function(
         self, name: str, narg: int, func: Callable[..., Any] | None, *, deterministic: bool = False

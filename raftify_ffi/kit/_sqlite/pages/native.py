@@ -15,10 +15,11 @@ import os
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from ...._errors import Closed
 from ...._util.threads import start_daemon
+from ..format import Parameters, Rows, read_answers, read_rows, write_statement
 from ..limits import WriteLimits
 from .functions import UserFunctions
 from .library import Damaged as Damaged
@@ -256,6 +257,13 @@ class Writer(Connection):
         """Rolls back the open transaction, and drops the overlay."""
         self._run("discard")
 
+    def _select(self, sql: str, parameters: Parameters) -> Rows:
+        self.begin()
+        try:
+            return read_answers(self.run(write_statement(sql, parameters)))[0]
+        finally:
+            self.rollback()
+
 
 class Reader(Connection):
     """A connection that reads committed data. `seconds` and `quick` are as for `Writer`."""
@@ -263,7 +271,7 @@ class Reader(Connection):
     def query(
         self,
         sql: str,
-        parameters: Sequence[Any] | dict[str, Any],
+        parameters: Parameters,
         seconds: float | None = None,
         read_index: int | None = None,
         *,
@@ -284,3 +292,6 @@ class Reader(Connection):
         """Begins a read transaction, and returns the applied index of its snapshot."""
         index: int = self._run("begin")
         return index
+
+    def _select(self, sql: str, parameters: Parameters) -> Rows:
+        return read_rows(self.query(sql, parameters))

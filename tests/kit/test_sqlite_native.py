@@ -1,0 +1,357 @@
+"""The bundled SQLite gives the results and errors of Python's `sqlite3`. `SQL_SEEDS=100` tries more seeds."""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec import msgpack
+from native_sql import NativeSql, command, native_sql
+
+from raftify_ffi import Refused
+from raftify_ffi.kit._sqlite.dumps import TableRows, dump_steps, literal
+from raftify_ffi.kit._sqlite.format import OLD_SHARED, SHARED, joined, read_answers, write_statement
+from raftify_ffi.kit._sqlite.pages.native import NeedsThread
+from raftify_ffi.kit._sqlite.regexp import regexp
+
+SEEDS = range(int(os.environ.get("SQL_SEEDS", "3")))
+VALUES = (None, 0, 1, 2, 3, -129, 1 << 40, -(1 << 63), 1.5, -0.0, "", "a", "é\0z", "x" * 300, b"", b"\xff\0")
+SCHEMA = (
+    "CREATE TABLE a (id INTEGER PRIMARY KEY, v UNIQUE, w)",
+    "CREATE TABLE b (id INTEGER PRIMARY KEY AUTOINCREMENT, v CHECK (v IS NOT 3), w REFERENCES a ON DELETE CASCADE)",
+    "CREATE TABLE c (id PRIMARY KEY, v NOT NULL, w REFERENCES a DEFERRABLE INITIALLY DEFERRED) WITHOUT ROWID",
+    "CREATE TABLE log (v, w)",
+    "CREATE VIRTUAL TABLE words USING fts5 (v)",
+)
+
+
+@pytest.fixture
+def db(tmp_path: Path) -> Iterator[NativeSql]:
+    with native_sql(tmp_path) as opened:
+        yield opened
+
+
+def generated(choices: random.Random) -> tuple[str, Any]:
+    pick, table = choices.choice, choices.choice("abc")
+    conflict = pick(["", "", "OR IGNORE", "OR REPLACE", "OR FAIL", "OR ROLLBACK"])
+    returning = pick(["", "", " RETURNING id, v AS é"])
+    body = pick(["INSERT INTO log VALUES (changes(), last_insert_rowid())", "SELECT RAISE(FAIL, 'no') WHERE new.v = 2"])
+    sql = pick(
+        [
+            *[f"INSERT {conflict} INTO {table} VALUES (:id, :v, :w){returning}"] * 4,
+            f"INSERT INTO {table} VALUES (:id, :v, :w) ON CONFLICT DO UPDATE SET v = :v{returning}",
+            f"WITH one(x) AS (SELECT :id) UPDATE {conflict} {table} SET v = :v WHERE id IN one",
+            f"/* a comment */ delete FROM {table} WHERE id = :id OR v = :v{returning}; -- another",
+            "INSERT INTO words VALUES ('word ' || :id)",
+            "INSERT INTO log VALUES (changes(), last_insert_rowid())",
+            "SELECT changes(), last_insert_rowid()",
+            f"SELECT *, typeof(:v) FROM {table} ORDER BY id",
+            "SELECT rowid FROM words WHERE words MATCH 'word'",
+            "SELECT missing FROM a",
+            f"CREATE TRIGGER t{table} AFTER {pick(['INSERT', 'UPDATE'])} ON {table} BEGIN {body}; END",
+            f"DROP TRIGGER t{table}",
+            pick(["SAVEPOINT s", "ROLLBACK TO s", "RELEASE s"]),
+            pick(["PRAGMA defer_foreign_keys = ON", "PRAGMA recursive_triggers = ON", "PRAGMA recursive_triggers", ""]),
+        ]
+    )
+    named = {"id": pick([1, 2, 3, 4, 5, "x"]), "v": pick(VALUES), "w": pick([None, None, 1, 2])}
+    if choices.random() < 0.5:
+        return sql, named
+    return re.sub(r":\w+", "?", sql), [named[name] for name in re.findall(r":(\w+)", sql)]
+
+
+def outcome(run: Callable[[], Any]) -> Any:
+    """Returns the result in a form that tells 1 from 1.0, or the error."""
+    try:
+        return repr(run())
+    except Refused as error:
+        return error.code, str(error), hasattr(sqlite3, "SQLITE_ERROR") and error.data["sqlite_errorname"]
+    except sqlite3.Error as error:
+        return f"sqlite3.{type(error).__name__}", str(error), getattr(error, "sqlite_errorname", False)
+
+
+def expected_answers(plain: sqlite3.Connection, statements: list[tuple[str, Any]]) -> list[Any]:
+    answers = []
+    for sql, parameters in statements:
+        cursor = plain.execute(sql, parameters)
+        rows, columns = cursor.fetchall(), tuple(name for name, *_ in cursor.description or ())
+        ((count, row_id),) = plain.execute("SELECT changes(), last_insert_rowid()")
+        count = count if sql.startswith(("INSERT", "WITH", "/*")) else 0
+        has_row_id = count and sql.startswith("INSERT") and "INTO c" not in sql and (row_id or "UPDATE" not in sql)
+        answers.append((rows, columns, count, row_id if has_row_id else None))
+    return answers
+
+
+def answers_of(run: Callable[..., Any], statements: list[tuple[str, Any]]) -> list[Any]:
+    return [(list(rows), rows.columns, rows.rowcount, rows.lastrowid) for rows in run(*statements)]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_each_transaction_behaves_as_on_a_new_sqlite3_connection(db: NativeSql, tmp_path: Path, seed: int) -> None:
+    choices = random.Random(seed)
+
+    def write(*statements: Any, foreign_keys: bool) -> Any:
+        with suppress(NeedsThread):
+            return db.write(*statements, foreign_keys=foreign_keys, quick=True)
+        return db.write(*statements, foreign_keys=foreign_keys)
+
+    def committed(plain: sqlite3.Connection, statements: list[tuple[str, Any]]) -> Any:
+        answers = expected_answers(plain, statements)
+        plain.execute("COMMIT")
+        return answers
+
+    for number in range(250):
+        foreign_keys = choices.random() < 0.9
+        statements = [generated(choices) for _ in range(choices.choice([1, 1, 2, 5]))]
+        statements = statements if number else [(sql, ()) for sql in SCHEMA]
+        with closing(sqlite3.connect(tmp_path / "plain.db", isolation_level=None)) as plain:
+            plain.executescript(f"PRAGMA synchronous = OFF; PRAGMA foreign_keys = {foreign_keys}; BEGIN")
+            if number and choices.random() < 0.05:  # a write that never reaches the log
+                with suppress(Refused):
+                    db.writer.write(command(*statements))
+            elif not number or choices.random() < 0.6:
+                found = outcome(partial(answers_of, partial(write, foreign_keys=foreign_keys), statements))
+                assert found == outcome(partial(committed, plain, statements)), statements
+            else:
+                db.writer.start_round()
+                db.writer.begin(foreign_keys)
+                for one in statements:
+                    found = outcome(partial(answers_of, db.run, [one]))
+                    assert found == outcome(partial(expected_answers, plain, [one])), (statements, one)
+                    assert db.writer.in_transaction == plain.in_transaction
+                    if not plain.in_transaction:
+                        break
+                else:
+                    assert outcome(db.commit) == outcome(plain.commit), statements
+                    assert db.writer.in_transaction == plain.in_transaction
+                db.writer.rollback()
+            plain.rollback()
+            query = f"SELECT * FROM {choices.choice(['a', 'b', 'c', 'log', 'words'])}"
+            assert repr(list(db.query(query))) == repr(plain.execute(query).fetchall())
+            if number % 50 == 49:
+                assert db.query("PRAGMA integrity_check") == [("ok",)]
+
+
+BINDINGS = "Incorrect number of bindings supplied. The current statement uses"
+INVALID_TEXT = "Could not decode to UTF-8 column 'v' with text '"
+
+
+@pytest.mark.parametrize(
+    ("sql", "parameters", "kind", "message"),
+    [
+        ("SELECT ?", [], "Programming", f"{BINDINGS} 1, and there are 0 supplied."),
+        ("", [1], "Programming", f"{BINDINGS} 0, and there are 1 supplied."),
+        ("SELECT :a, @b", {"a": 1}, "Programming", "You did not supply a value for binding parameter :b."),
+        ("SELECT ?", {}, "Programming", "Binding 1 has no name, but you supplied a dictionary (which has only names)."),
+        ("SELECT 1; SELECT 2", [], "Programming", "You can only execute one statement at a time."),
+        ("SELECT 1\0", [], "Programming", "the query contains a null character"),
+        ("SELECT ?", [1 << 63], "Programming", "Python int too large to convert to SQLite INTEGER"),
+        ("SELECT ?", [True], "Programming", "parameters are numbers, text, bytes and nothing, in a list or a map"),
+        ("SELECT CAST(x'61ff' AS TEXT) v", [], "Operational", f"{INVALID_TEXT}a\ufffd'"),
+        ("SELECT format('%.999c', 'a') || x'ff' v", [], "Operational", f"{INVALID_TEXT}{'a' * 150}"),
+        ("SELECT zeroblob(1 << 30)", [], "Data", "string or blob too big"),
+    ],
+)
+def test_bad_input_gives_the_error_of_sqlite3(
+    db: NativeSql, sql: str, parameters: Any, kind: str, message: str
+) -> None:
+    for run in (partial(db.query, sql, parameters), partial(db.writer.write, msgpack.encode([[sql, parameters]]))):
+        with pytest.raises(Refused) as raised:
+            run()
+        assert (raised.value.code, str(raised.value)) == (f"sqlite3.{kind}Error", message)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_arbitrary_bytes_are_answered_or_refused(db: NativeSql, seed: int) -> None:
+    choices = random.Random(seed)
+    valid = command(("SELECT ?, ?", [1.5, "é"], [b"x", None]), ("SELECT :a", {"a": 1 << 40}), "DELETE FROM t LIMIT 1")
+    for _ in range(1000):
+        data = bytearray(valid)
+        for _ in range(choices.randint(1, 3)):
+            at = choices.randrange(len(data))
+            data[at : at + choices.randint(0, 2)] = choices.randbytes(choices.randint(0, 2))
+        with suppress(Refused):
+            db.writer.write(bytes(data))
+    assert db.write("SELECT 1") == [[(1,)]]
+
+
+def test_parameters_bind_by_position_and_in_any_number(db: NativeSql) -> None:
+    assert db.query("SELECT :a, $b, :a, ?1", [1, 2]) == [(1, 2, 1, 1)]
+    assert db.query(f"SELECT 7 IN ({','.join('?' * 40_000)})", list(range(40_000))) == [(1,)]
+    db.write("CREATE TABLE t (v)")
+    (rows,) = db.write(("INSERT INTO t VALUES (?) RETURNING v", [1], [2]))
+    assert (rows, rows.rowcount, rows.lastrowid) == ([(1,), (2,)], 2, None)
+
+
+def test_older_clients_and_batches_of_callers_get_their_answers(db: NativeSql) -> None:
+    db.write("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
+    insert = write_statement("INSERT INTO t (v) VALUES (1)", ())
+    upsert = write_statement("INSERT INTO t VALUES (1, 1) ON CONFLICT DO UPDATE SET v = 2", ())
+    old = joined([(insert, 1)], msgpack.encode([OLD_SHARED, []]))
+    shared = joined([(insert, 1), (upsert, 1)], msgpack.encode([SHARED, []]))
+    assert msgpack.decode(db.apply(db.writer.write(insert))) == [[[], [], 1]]
+    assert msgpack.decode(db.apply(db.writer.write(old))) == [[[], [], 0], [[], [], 1]]
+    assert [rows.lastrowid for rows in read_answers(db.apply(db.writer.write(shared)), 1)] == [3, None]
+
+    db.writer.write(command("CREATE VIEW seen AS SELECT last_insert_rowid()"))
+    with pytest.raises(Refused, match="sqlite_source_id") as raised:
+        db.writer.write(shared)
+    assert raised.value.data["statement"] == 0
+    db.writer.start_round()  # the view was never logged
+    db.apply(db.writer.write(shared))
+
+
+def test_a_transaction_sees_only_its_own_counters(db: NativeSql) -> None:
+    db.write("CREATE TABLE t (v)", "INSERT INTO t VALUES (1), (2)")
+    db.writer.begin(last_row_id=7)
+    counters = "SELECT changes(), total_changes(), last_insert_rowid()"
+    assert db.run(counters, "UPDATE t SET v = 0")[0] == [(0, 0, 7)]
+    assert db.run(counters) == [[(2, 2, 7)]]
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "ATTACH ':memory:' AS other",
+        "VACUUM INTO 'copy.db'",
+        "CREATE TEMP TABLE x (v)",
+        "CREATE TABLE temp.x (v)",
+        "CREATE TRIGGER temp.x AFTER INSERT ON t BEGIN SELECT 1; END",
+        "PRAGMA temp.user_version = 1",
+        "PRAGMA journal_mode = OFF",
+        "PRAGMA page_size = 1024",
+        "PRAGMA schema_version = 1",
+        "PRAGMA query_only = OFF",
+        "PRAGMA hard_heap_limit = 1",
+        "EXPLAIN PRAGMA ignore_check_constraints = ON",
+        "UPDATE sqlite_dbpage SET data = zeroblob(4096)",
+        "SELECT count(*) FROM sqlite_dbpage",
+        "CREATE VIRTUAL TABLE x USING sqlite_dbpage",
+        "SELECT fts3_tokenizer('simple')",
+        "SELECT load_extension('missing')",
+        "ROLLBACK",
+    ],
+)
+def test_sql_that_could_harm_the_node_or_other_callers_is_refused(
+    db: NativeSql, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sql: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    db.write("CREATE TABLE t (v)")
+    for run in (db.write, db.query):
+        with pytest.raises(Refused) as raised:
+            run(sql)
+        assert raised.value.code in ("sqlite3.NotSupportedError", "raftify.sql_changes")
+
+
+def test_a_script_cannot_end_its_transaction_or_unlock_the_schema(db: NativeSql) -> None:
+    with pytest.raises(Refused, match="sqlite_master may not be modified"):
+        db.write("BEGIN", "CREATE TABLE t (v)", "COMMIT", "PRAGMA writable_schema = ON", "DELETE FROM sqlite_master")
+    assert db.write("SELECT * FROM sqlite_master") == [[]]
+    with pytest.raises(Refused) as raised:
+        db.query("CREATE TABLE t (v)")
+    assert raised.value.code == "raftify.sql_changes"
+
+
+def test_a_dump_recreates_virtual_tables_and_sequences(db: NativeSql) -> None:
+    with closing(sqlite3.connect(":memory:")) as plain:
+        plain.executescript(";".join([*SCHEMA, "INSERT INTO b (id) VALUES (9); INSERT INTO words VALUES ('it''s')"]))
+        script = ["CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);", "INSERT INTO _raftify VALUES(0,1,1,1);"]
+        for step in dump_steps(lambda sql: plain.execute(sql).fetchall()):
+            if isinstance(step, TableRows):
+                rows = plain.execute(f"SELECT * FROM {step.name}")
+                script += [f"INSERT INTO {step.name} VALUES({','.join(map(literal, row))});" for row in rows]
+            else:
+                script.append(step)
+    db.write(*script, foreign_keys=False)
+    assert db.query("SELECT * FROM words('it')") == [("it's",)]
+    assert db.write("INSERT INTO b DEFAULT VALUES")[0].lastrowid == 10
+
+    raw = (
+        "INSERT INTO sqlite_master(type,name,tbl_name,rootpage,sql)VALUES('table','x','x',0,'CREATE VIRTUAL TABLE {}')"
+    )
+    for definition, reason in [("x USING sqlite_dbpage", "not supported"), ("y USING fts5(v)", "malformed")]:
+        with pytest.raises(Refused, match=reason):
+            db.write(raw.format(definition))
+    assert db.write("PRAGMA integrity_check") == [[("ok",)]]
+
+
+@pytest.mark.parametrize("options", ["", "WITHOUT ROWID"])
+def test_update_and_delete_accept_a_limit(db: NativeSql, options: str) -> None:
+    db.write(f'CREATE TABLE "a""b" (x, rowid, v, PRIMARY KEY (x, rowid)) {options}', 'CREATE INDEX i ON "a""b" (v)')
+    db.write(('INSERT INTO "a""b" VALUES (?, 0, 0)', *([x] for x in range(6))))
+    update = 'UPDATE OR ABORT main."a""b" AS t SET v = ? IS NOT DISTINCT FROM 1 WHERE t.x > ? ORDER BY x DESC LIMIT ?;'
+    assert db.write((update, [1, 2, 2]))[0].rowcount == 2
+    delete = 'WITH c AS (SELECT 0 LIMIT 1) DELETE FROM "a""b" INDEXED BY i WHERE v IN c -- why\n RETURNING x '
+    assert sorted(db.write(f"{delete} ORDER BY x LIMIT 2 OFFSET 1")[0]) == [(1,), (2,)]
+    assert db.query('SELECT x, v FROM "a""b" ORDER BY x') == [(0, 0), (3, 0), (4, 1), (5, 1)]
+    assert db.write('DELETE FROM "a""b" LIMIT 3')[0].rowcount == 3
+    with pytest.raises(Refused, match="syntax error"):
+        db.write('DELETE FROM "a""b" LIMIT 1; SELECT 1')
+
+
+def test_watches_learn_which_tables_are_written_and_read(db: NativeSql) -> None:
+    db.write(
+        *SCHEMA, "CREATE VIEW Both AS SELECT a.v FROM a JOIN b USING (id)", "INSERT INTO a VALUES (1, 1, 1), (2, 2, 2)"
+    )
+    assert db.tables is None
+    db.write(("DELETE FROM A WHERE id = ?", [1]), foreign_keys=False)
+    assert db.tables == ["a"]
+    db.write(("DELETE FROM A WHERE id = ?", [2]))
+    assert db.tables == ["a", "b"]
+    db.reader.create_function("clock", 0, int)
+    assert db.reader.tables_read("SELECT * FROM both WHERE v = ?") == {"a", "b"}
+    for sql in (
+        "SELECT * FROM words",
+        "SELECT * FROM words_data",
+        "SELECT date()",
+        "SELECT clock()",
+        "PRAGMA page_count",
+    ):
+        assert db.reader.tables_read(sql) is None
+
+
+def test_a_read_transaction_keeps_its_snapshot(db: NativeSql) -> None:
+    db.write("CREATE TABLE t (v)", "INSERT INTO t VALUES (1)")
+    assert db.reader.begin() == db.index
+    db.write("ALTER TABLE t ADD w", "INSERT INTO t VALUES (2, 2)")
+    assert msgpack.decode(db.reader.query("SELECT * FROM t", [], None, 1)) == [["v"], [[1]], 1]
+    db.reader.rollback()
+    assert len(db.query("PRAGMA table_info(t)")) == len(db.query("SELECT * FROM t")) == 2
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_regexp_matches_as_in_statement_based_replication(db: NativeSql, seed: int) -> None:
+    choices = random.Random(seed)
+    tokens = [*"aabAé1_ \n.^$|*+?()[]-{},\\'", "(a|b)", "(?:", "(?P<n>", "[^", "a-c", "{2}", "{1,2}", "{,2}", "{2,1}"]
+    tokens += [f"\\{name}" for name in (*"dDwWsSbBAZn.1x", "x41", "u00c9")]
+    for _ in range(1500):
+        pattern = choices.choice(["", "", "(?i)", "(?m)", "(?is)"]) + "".join(
+            choices.choices(tokens, k=choices.randint(0, 5))
+        )
+        texts = ["".join(choices.choices("aabAÉé1_ \n.-]{", k=choices.randint(0, 5))) for _ in range(8)]
+        values = [*texts, None, 11, 1e16, 1e-5, 1.0]
+        try:
+            expected: object = [tuple(regexp(pattern, value) for value in values)]
+        except ValueError as error:
+            expected = str(error)
+        try:
+            found: object = db.query("SELECT " + ",".join(f"?{n + 2} REGEXP ?1" for n in range(13)), [pattern, *values])
+        except Refused as error:
+            found = str(error)
+        assert found == expected, (pattern, values)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "reason"), [("((){9999}){9999}", "too large"), ("(" * 99, "too deeply"), ("(a?){3000}b", "steps")]
+)
+def test_an_expensive_pattern_is_refused(db: NativeSql, pattern: str, reason: str) -> None:
+    with pytest.raises(Refused, match=reason):
+        db.query("SELECT ? REGEXP ?", ["a" * 1000, pattern])
