@@ -176,3 +176,9 @@ def _own_import_path() -> Iterator[None]:
     before = list(sys.path)
     yield
     sys.path[:] = before
+
+
+@pytest.fixture
+def sql_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes the SQL nodes of this process and its children replicate pages."""
+    monkeypatch.setenv("RAFTIFY_TEST_SQL_PAGES", "1")

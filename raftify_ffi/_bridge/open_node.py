@@ -97,6 +97,8 @@ class Opening:
         if store.supported_versions:
             versions = (f"{number}:{hash}" if hash else str(number) for number, hash in store.supported_versions)
             settings["versions"], settings["activate_versions"] = ",".join(versions), store.activates_versions
+        if store.switch_version:
+            settings["switch_version"] = store.switch_version
         if learners := learners_of(self._peers or {}):
             settings["initial_learners"] = ",".join(map(str, learners))
         if "log_dir" in settings:

@@ -17,7 +17,7 @@ from .._errors import StorageError, WrongDirectory
 from .._ffi.log_inspection import inspect
 from .._ffi.offline import check
 from .._model.call_format import is_call
-from .._model.store_kind import BYTE_STORE, CLASS_PREFIX, KIT_STORE, SQL_STORE, sqlite_version_hash
+from .._model.store_kind import BYTE_STORE, CLASS_PREFIX, KIT_STORE, SQL_PAGES_NAME, SQL_STORE, sqlite_version_hash
 
 #: The number of entries in the first read. A class normally has its initial state among them.
 _FIRST_PAGE_ENTRIES: Final = 8
@@ -78,7 +78,8 @@ def _stored_kind(directory: Path, kind: str) -> str | None:
 
 
 def _sqlite_hashes() -> Iterator[str]:
-    return (sqlite_version_hash(f"3.{minor}.{patch}") for minor in range(31, 100) for patch in range(20))
+    yield sqlite_version_hash(SQL_PAGES_NAME)
+    yield from (sqlite_version_hash(f"3.{minor}.{patch}") for minor in range(31, 100) for patch in range(20))
 
 
 def _start_of_state(directory: Path, index: int) -> bytes:

@@ -118,6 +118,8 @@ class Host(NamedTuple):
     warn: Callable[[str], None] = lambda text: None
     #: Sets the `store_notice` of the node's status. An empty string clears it.
     set_notice: Callable[[str], None] = lambda text: None
+    #: Stops the node, because the store has found a local fault outside `apply`.
+    fail: Callable[[Exception], None] = lambda error: None
 
 
 class Store(ABC):
@@ -129,6 +131,8 @@ class Store(ABC):
     supported_versions: tuple[tuple[int, str], ...] = ()
     #: Whether the next version is activated as soon as every member supports it.
     activates_versions = False
+    #: The last of those versions, if it needs the same bytes on every node (S35, switch). Otherwise 0.
+    switch_version = 0
     #: The newest library format that the store supports. It must support all older ones too.
     format: int = 1
     #: The newest library format that the store wants activated, if that is older than `format`.

@@ -11,6 +11,9 @@ CLASS_PREFIX: Final = "the class "
 KIT_STORE: Final = f"{CLASS_PREFIX}SharedState"
 #: Part of the reason that the engine gives when it rejects a peer of another kind.
 STORE_MISMATCH_ADVICE: Final = "give every member the same `store` argument"
+#: The state machine version in which SQL replicates pages, and the name that its hash is made from.
+SQL_PAGES_VERSION: Final = 1000
+SQL_PAGES_NAME: Final = "pages"
 
 
 def sqlite_version_hash(version: str) -> str:

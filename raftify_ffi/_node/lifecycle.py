@@ -213,7 +213,7 @@ class RunningNode(NodeCalls):
         """Returns the applied index of a durable store, or None for a store that starts empty."""
         if not self._store.is_durable:
             return None
-        self._store.host = Host(self._config.max_proposal_size, self._warn, self._set_store_notice)
+        self._store.host = Host(self._config.max_proposal_size, self._warn, self._set_store_notice, self._store_failed)
         return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
 
     def _warn(self, text: str) -> None:
@@ -222,6 +222,15 @@ class RunningNode(NodeCalls):
     def _set_store_notice(self, text: str) -> None:
         with contextlib.suppress(RaftError):  # the node has stopped
             self.change_setting("store_notice", text)
+
+    def _store_failed(self, error: Exception) -> None:
+        if self.applier is not None and not self.applier.has_ended:
+            extra = {"node_id": self.node_id, "term": None}
+            self._loggers["raft"].critical(
+                "node %d: stopped, because its store failed: %s", self.node_id, error, extra=extra
+            )
+            self.applier.failed(error)
+            self.applier.stop()
 
     def _started(self, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()

@@ -383,7 +383,7 @@ def _file_patience(seconds: float) -> None:
 
 async def test_a_file_that_another_program_has_changed_stops_its_node_and_is_filled_anew(db: Alone) -> None:
     await db.run("CREATE TABLE t (v)")
-    db.store._opened.file.db.execute("ROLLBACK")
+    db.store._node.opened.file.db.execute("ROLLBACK")
     with closing(sqlite3.connect(db.path)) as shell, shell:
         shell.execute("INSERT INTO t VALUES ('of the shell')")
     with pytest.raises(WrongDirectory):
@@ -404,7 +404,7 @@ async def test_a_database_with_tables_of_its_own_is_left_alone(tmp_path: Path) -
 
 
 async def test_the_write_ahead_log_begins_anew_under_a_steady_load(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
-    checkpoints = db.store._opened.writer._checkpoints
+    checkpoints = db.store._node.opened.writer._checkpoints
     monkeypatch.setattr(checkpoints, "_limit", 100)
     monkeypatch.setattr("raftify_ffi.kit._sqlite.statements.checkpoints._LARGE_WAL_PAGES", 100)
     monkeypatch.setattr("raftify_ffi.kit._sqlite.statements.checkpoints._SHORT_CHECKPOINT_S", 1000.0)
@@ -420,7 +420,7 @@ async def test_the_write_ahead_log_begins_anew_under_a_steady_load(db: Alone, mo
 async def test_commands_wait_for_a_long_checkpoint_only_if_the_write_ahead_log_is_huge(
     db: Alone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    checkpoints = db.store._opened.writer._checkpoints
+    checkpoints = db.store._node.opened.writer._checkpoints
     for name, value in {
         "_LARGE_WAL_PAGES": 100,
         "_HUGE_WAL_PAGES": 600,
@@ -446,7 +446,7 @@ async def test_a_checkpoint_syncs_the_database_although_commands_go_on(
     await db.run("CREATE TABLE t (v)")
     synced: list[str] = []
     monkeypatch.setattr(os, "fsync", lambda file: synced.append(os.readlink(f"/proc/self/fd/{file}")))
-    checkpoints = db.store._opened.writer._checkpoints
+    checkpoints = db.store._node.opened.writer._checkpoints
     for _ in range(2):
         await db.run("INSERT INTO t VALUES (1)")
         await asyncio.to_thread(checkpoints.make)

@@ -46,8 +46,8 @@ async def follower(tmp_path: Path) -> AsyncIterator[Alone]:
 
 
 def connection_of(db: Alone) -> sqlite3.Connection:
-    assert db.store._opened is not None
-    return db.store._opened.file.db
+    assert db.store._node is not None
+    return db.store._node.opened.file.db
 
 
 async def test_a_delayed_begin_does_not_resume_a_transaction_on_a_new_leader(db: Alone) -> None:
@@ -183,7 +183,7 @@ async def test_a_statement_that_is_rejected_after_its_changes_ends_the_transacti
 
 async def test_heartbeats_keep_the_lock_of_a_transaction(db: Alone) -> None:
     await db.propose(BEGIN)
-    tx, write = db.store._opened.leader._open, write_statement("CREATE TABLE t (v)", ())
+    tx, write = db.store._node.opened.leader._open, write_statement("CREATE TABLE t (v)", ())
     tx.heartbeat_deadline = 0
     assert (await db.prepare(write, write_request(b"id", 0, Action.HEARTBEAT)))[0] is WAIT
     assert await db.prepare(write) == [WAIT]

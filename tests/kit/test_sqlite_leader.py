@@ -67,7 +67,7 @@ async def test_a_follower_notices_another_result_and_stops_if_it_cannot_apply(db
     create, insert, update = db.log
     async with opened(tmp_path / "follower.db") as follower:
         (failed,) = await follower.replay(insert)
-        assert is_of_this_node(failed) and follower.store._opened.file.applied == 0
+        assert is_of_this_node(failed) and follower.store._node.opened.file.applied == 0
         _, differs = await follower.replay(create, update)
         assert "another result" in str(differs) and not is_of_this_node(differs)
 

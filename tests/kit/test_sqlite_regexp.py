@@ -103,7 +103,7 @@ async def test_an_interruption_stops_the_remaining_matches_of_a_row(
 
         def search_until_interrupted(_: Pattern, text: str) -> bool:
             searched.append(text)
-            while not all(watch.reason for watch in list(db.store._opened.writer.watchdog._watches)):
+            while not all(watch.reason for watch in list(db.store._node.opened.queries._watchdog._watches)):
                 time.sleep(0.01)
             return True
 

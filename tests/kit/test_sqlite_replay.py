@@ -66,7 +66,7 @@ class Site:
 
     def __init__(self, raft: Any, client: RaftServiceClient) -> None:
         self.client, self.db, self.other = client, SqliteStore.on(client), SqliteStore.on(raft)
-        self.leader = raft.store._opened.leader
+        self.leader = raft.store._node.opened.leader
 
     async def lose(self, *writes: str) -> None:
         await self.leader.discard()

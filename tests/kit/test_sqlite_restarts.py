@@ -256,7 +256,7 @@ async def test_the_shortcut_for_single_writes_agrees_with_a_first_run(
                 for entry, result in zip(db.log, results, strict=True):
                     assert await follower.replay(entry) == [result]
                     if is_cold:
-                        follower.store._opened.writer.statements.forget()
+                        follower.store._node.opened.writer.statements.forget()
                 assert follower.rows() == db.rows()
 
 

@@ -66,15 +66,15 @@ async def test_a_lost_snapshot_is_replaced_only_while_the_data_is_unchanged(
         await session.execute("BEGIN IMMEDIATE")
         await session.commit()  # opens a client session, which is such an entry
         await leader.raft.read(timeout=TIMEOUT_S)
-        leader.raft.store._opened.file.changed_at = leader.raft.status.applied_index
+        leader.raft.store._node.opened.file.changed_at = leader.raft.status.applied_index
         await session.execute("BEGIN")
         assert await session.execute("SELECT * FROM t") == [(1,)]
         for node in cluster.nodes:
-            node.raft.store._opened.queries.end_transactions()
+            node.raft.store._node.opened.queries.end_transactions()
         assert await session.execute("SELECT * FROM t") == [(1,)]
         await session.execute("INSERT INTO t VALUES (2)")
         await session.commit()
-    assert not any(node.raft.store._opened.queries._transactions for node in cluster.nodes)
+    assert not any(node.raft.store._node.opened.queries._transactions for node in cluster.nodes)
 
 
 @pytest.mark.parametrize("statements", [[], ["BEGIN", "SELECT 1"]])
@@ -86,7 +86,7 @@ async def test_cancelling_a_query_stops_it_on_the_node(
     async with one_node(tmp_path, store) as raft, connected(raft.addr) as session:
         for sql in statements:
             await session.execute(sql)
-        running = store._opened.writer.watchdog._watches
+        running = store._node.opened.queries._watchdog._watches
         query = asyncio.create_task(session.execute(f"{ENDLESS} SELECT count(*) FROM n"))
         await until(lambda: running)
         query.cancel()
@@ -114,13 +114,13 @@ async def test_a_failed_first_read_leaves_no_snapshot_open(tmp_path: Path) -> No
     async with opened(tmp_path / "data.db") as db:
         with pytest.raises(Refused, match="no such table"):
             await db.methods.query(write_session_query(b"id", "SELECT v FROM t", (), TIMEOUT_S, True, None, 0))
-        assert not db.store._opened.queries._transactions
+        assert not db.store._node.opened.queries._transactions
 
 
 async def write_and_measure(db: Alone, size: int) -> int:
     """Writes a value, and returns the size of the write-ahead log after the next write."""
     await db.run(f"INSERT INTO t VALUES (zeroblob({size}))")
-    await asyncio.to_thread(db.store._opened.writer._checkpoints.make)
+    await asyncio.to_thread(db.store._node.opened.writer._checkpoints.make)
     await db.run("INSERT INTO t VALUES (1)")
     return Path(f"{db.path}-wal").stat().st_size
 
@@ -144,7 +144,7 @@ async def test_a_full_write_ahead_log_ends_the_reads_that_pin_it(
         assert await write_and_measure(db, 200_000) > 200_000
         assert await read(b"idle", "SELECT v FROM t", 2) == ([(1,)], 2)
         running = asyncio.create_task(read(b"busy", f"{ENDLESS} SELECT count(*) FROM t, n", 2))
-        await until(lambda: db.store._opened.writer.watchdog._watches)
+        await until(lambda: db.store._node.opened.queries._watchdog._watches)
         assert await write_and_measure(db, 400_000) < 100_000
         with pytest.raises(Refused, match=r"query was stopped.*max_wal_bytes=500000"):
             await running
@@ -162,7 +162,7 @@ async def test_writes_continue_while_another_process_pins_a_full_write_ahead_log
         with closing(sqlite3.connect(db.path)) as other:
             other.executescript("BEGIN; SELECT * FROM t")
             assert await write_and_measure(db, 600_000) > 600_000
-            assert not db.store._opened.writer._checkpoints.is_overdue
+            assert not db.store._node.opened.writer._checkpoints.is_overdue
         assert await write_and_measure(db, 600_000) < 100_000
 
 
@@ -191,7 +191,7 @@ async def test_slow_queries_do_not_block_others_and_start_again_when_a_thread_is
         sql = f"{ENDLESS} SELECT count(*) FROM n"
         asked = (db.methods.query(write_session_query(id, sql, (), 3600, False, None, 0)) for id in ids)
         slow = [asyncio.ensure_future(one) for one in asked]
-        await until(lambda: len(db.store._opened.queries._slow_threads._waiters or ()) == 2)
+        await until(lambda: len(db.store._node.opened.queries._slow_threads._waiters or ()) == 2)
         monkeypatch.setattr(queries, "_SLOW_QUERY_S", TIMEOUT_S)
         assert await db.ask("SELECT 1") == [(1,)]
         for id, task in zip(ids, slow):

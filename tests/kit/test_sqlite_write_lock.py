@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
+import socket
 import sys
 from pathlib import Path
 from typing import Any
@@ -14,8 +16,10 @@ from polling import until
 from processes import Process
 
 from raftify_ffi import RaftServiceClient, Refused
+from raftify_ffi._monitor.frame import frame
+from raftify_ffi.cli import _status
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import attempts
+from raftify_ffi.kit._sqlite import attempts, write_lock
 from raftify_ffi.kit._sqlite.limits import WriteLimits
 from raftify_ffi.testing import RaftClusters
 
@@ -118,7 +122,7 @@ async def test_cancelling_a_statement_stops_it_on_the_leader(
         for db in (SqliteStore.on(client), SqliteStore.on(follower.raft)):
             tx = await db.begin(timeout=TIMEOUT_S)
             running = asyncio.create_task(tx.execute(f"CREATE TABLE t AS {ENDLESS}", timeout=NEVER_S))
-            await until(lambda: cluster.leader.raft.store._opened.writer.watchdog._watches)
+            await until(lambda: cluster.leader.raft.store._node.opened.queries._watchdog._watches)
             running.cancel()
             assert await db.execute("SELECT name FROM sqlite_master WHERE name = 't'", timeout=TIMEOUT_S) == []
             await asyncio.wait([running])
@@ -144,3 +148,23 @@ async def test_heartbeats_do_not_keep_an_idle_transaction_open(tmp_path: Path) -
         await tx._attempt._heartbeats
         with pytest.raises(Refused, match="idle_timeout"):
             await tx.commit()
+
+
+async def test_a_transaction_that_holds_the_lock_for_long_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(write_lock, "_NOTICE_INTERVAL_S", 0.01)
+    store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
+    async with one_node(tmp_path, store) as raft:
+        db = SqliteStore.on(raft)
+        async with db.begin(timeout=TIMEOUT_S):
+            waiting = asyncio.create_task(db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S))
+            store._node.opened.leader._open.began -= NEVER_S
+            await until(lambda: "has held the write lock" in caplog.text)
+            await until(lambda: raft.status.store_notice)
+            holder = f"a transaction of process {os.getpid()} on {socket.gethostname()} has held the write lock for 36"
+            (advice,) = (await _status.look([raft.addr], TIMEOUT_S)).advice()
+            assert str(advice).startswith(holder)
+            assert frame(raft.status, None, None, True, 0)["warnings"][0].startswith(holder)
+        await waiting
+        await until(lambda: raft.status.store_notice is None)

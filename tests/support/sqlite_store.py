@@ -11,7 +11,7 @@ from typing import Any
 
 from raftify_ffi import Applied, Refused
 from raftify_ffi._apply.faults import is_of_this_node
-from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Reply
+from raftify_ffi._model.prepare import WAIT, Fragment, PrepareBatch, Proposal, Reply
 from raftify_ffi._model.store import placed
 from raftify_ffi._model.store_interface import Batch
 from raftify_ffi.kit import SqliteStore
@@ -21,8 +21,8 @@ from raftify_ffi.kit._sqlite.format import read_answers, read_rows, write_comman
 TIME = 2_000_000_000.25
 
 
-def applied(index: int, time: float = TIME, format: int = 2) -> Applied:
-    return placed(2, False, format)(index, 1, time)
+def applied(index: int, time: float = TIME, format: int = 2, version: int = 2) -> Applied:
+    return placed(version, False, format)(index, 1, time)
 
 
 async def _result(value: Any) -> Any:
@@ -39,17 +39,19 @@ class Alone:
         self.index = 0
         self.log: list[bytes] = []
         #: The library format in which commands are applied.
-        self.format = 2
+        self.format = self.methods.requested_format
+        self.version = self.methods.switch_version or 2
 
     async def prepare(self, *commands: bytes, deadline: float | None = None) -> list[Any]:
         """Returns the leader's verdicts."""
         proposals = [Proposal(command, deadline) for command in commands]
-        batch = PrepareBatch(proposals, TIME + self.index + 1, 2, 2, False, 0, lambda: None)
+        batch = PrepareBatch(proposals, TIME + self.index + 1, self.version, self.format, False, 0, lambda: None)
         return list(await _result(self.methods.prepare(batch)))
 
     async def replay(self, *entries: bytes) -> list[Any]:
         """Applies log entries in one batch. Returns the result or exception of each, up to the first local fault."""
-        batch = [(entry, applied(at, TIME + at, self.format)) for at, entry in enumerate(entries, self.index + 1)]
+        numbered = enumerate(entries, self.index + 1)
+        batch = [(entry, applied(at, TIME + at, self.format, self.version)) for at, entry in numbered]
         self.index += len(batch)
         self.log += entries
         outcome = await _result(self.methods.begin_batch(Batch.of(*batch)))
@@ -74,6 +76,11 @@ class Alone:
             if logged := {at: one for at, one in verdicts.items() if isinstance(one, bytes)}:
                 verdicts.update(zip(logged, await self.replay(*logged.values())))
             for at, one in verdicts.items():
+                while isinstance(one, Fragment):
+                    await self.replay(one.data)
+                    (one,) = await self.prepare(commands[at])
+                    if isinstance(one, bytes):
+                        (one,) = await self.replay(one)
                 found[at] = one.result if isinstance(one, Reply) else one
         return found
 

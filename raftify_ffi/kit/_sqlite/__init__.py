@@ -5,7 +5,8 @@
   `sessions.py` emulates a connection for the DB-API module and the shell, and `dumps.py` describes a
   database as SQL.
 - `format.py`: the encoding of commands, entries, queries and replies. It is stored in logs, and must never change.
-- `store.py`: the store that a node uses. `statements/` replicates its writes.
+- `store.py`: the store that a node uses. `node_store.py` opens its file as an `open_database.py` of `pages/` or of
+  `statements/`, and switches from one to the other.
 - `syntax.py` classifies statements, `controls.py` checks those that control a transaction, and `limits.py` limits them.
   `workers.py` has the threads that run them. `regexp.py` implements `REGEXP`.
 - `write_lock.py`: the leader's queue of writers. `queries.py`: the threads and transactions of queries.

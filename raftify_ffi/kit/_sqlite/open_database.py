@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import inspect
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Iterable
 from typing import Any
@@ -23,9 +21,6 @@ class OpenDatabase(ABC):
     def __init__(self, queries: Queries, watches: Watches) -> None:
         self.queries = watches.queries = queries
         self._watches = watches
-        #: Cleared while a snapshot is restored into an empty database, because SQLite locks the file meanwhile.
-        self._is_filled = asyncio.Event()
-        self._is_filled.set()
 
     @property
     @abstractmethod
@@ -60,27 +55,18 @@ class OpenDatabase(ABC):
         if tables is None:
             self.queries.schema_changed()
 
-    def answer(self, query: bytes) -> bytes | Awaitable[bytes]:
-        return self.queries.answer(query) if self._is_filled.is_set() else self._answer_later(query)
-
-    async def _answer_later(self, query: bytes) -> bytes:
-        await self._is_filled.wait()
-        answer = self.queries.answer(query)
-        return await answer if inspect.isawaitable(answer) else answer
-
     async def restore(self, chunks: Iterable[bytes]) -> None:
         self.queries.end_transactions()
-        if not self.applied_index:
-            self._is_filled.clear()
+        self.leader.forget_transaction()
+        self._committed(None)
         try:
-            self.leader.forget_transaction()
-            self._committed(None)
             await self._replace_content(chunks)
         finally:
             self._committed(None)
-            self._is_filled.set()
 
     async def close(self) -> None:
+        """Closes the file. Running queries continue, unless they were closed."""
+        self.queries.end_transactions()
+        self._committed(None)
         self.leader.close()
-        self.queries.close()
         await self._close_file()

@@ -19,7 +19,7 @@ from .database import BlockingDatabase, Database
 from .format import HEADER, read_command, read_entry
 from .limits import WriteLimits
 from .node_store import SqlNodeStore
-from .open_database import OpenDatabase
+from .pages.database import PAGES_PREFIX
 
 #: The first SQLite release with generated columns, which are needed to evaluate the date functions.
 _OLDEST_SQLITE: Final = (3, 31, 0)
@@ -99,8 +99,8 @@ class SqliteStore:
         #: The SQLite versions that this process supports, by store version. Any listed after its own are for upgraded
         #: nodes.
         self._versions = dict(enumerate(known[: known.index(sqlite) + 1], start=_FIRST_VERSION))
-        #: The open database, while the node is running.
-        self._opened: OpenDatabase | None = None
+        #: The node's interface, while the node is running.
+        self._node: SqlNodeStore | None = None
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Gives an older release's pickle the defaults of the settings that were added since."""
@@ -130,21 +130,24 @@ class SqliteStore:
     def decode(command: bytes) -> list[list[Any]]:
         """Decodes a logged command into its statements: the SQL of each, followed by the parameters of each run.
 
-        `raftify_cli debug persisted --decode raftify_ffi.kit:SqliteStore` uses this.
+        `raftify_cli debug persisted --decode raftify_ffi.kit:SqliteStore` uses this. An entry that holds pages has no
+        statements.
         """
+        if not command or command.startswith(PAGES_PREFIX):
+            return []
         entry = read_entry(command)
         commands = [command] if entry is None else [call.command for call in entry.calls]
         return [statement for one in commands for statement in read_command(one) if statement != [HEADER]]
 
     def query(self, data: bytes) -> bytes | Awaitable[bytes]:
         """Answers a query encoded by `Database`, from this node's current state."""
-        if self._opened is None:
+        if self._node is None:
             raise Closed(f"{self!r} is not open: its node does not run")
-        return self._opened.answer(data)
+        return self._node.answer(data)
 
     def __raftify_store__(self) -> SqlNodeStore:
         """Returns the interface through which a node calls this store."""
-        return SqlNodeStore(self._path, self._sqlite, self._versions, self._limits, self.query, self._set_opened)
+        return SqlNodeStore(self._path, self._sqlite, self._versions, self._limits, self.query, self._set_node)
 
-    def _set_opened(self, database: OpenDatabase | None) -> None:
-        self._opened = database
+    def _set_node(self, node: SqlNodeStore | None) -> None:
+        self._node = node

@@ -115,6 +115,8 @@ class WriteLock(ABC, Generic[T]):
         self.stop_timer()
         if self._notice_timer is not None:
             self._notice_timer.cancel()
+        if self._notice:
+            self._host.set_notice("")
 
     def _update_notice(self) -> None:
         """Reports a transaction that holds the lock for long. It repeats while the lock cannot be taken."""

@@ -19,7 +19,7 @@ from typing import IO, Final
 from ...._errors import StorageError
 from ...._util.threads import in_thread
 from ..format import PLACE
-from .file import DatabaseFile, connect, create_private, page_damage, remove
+from .file import PAGE_BYTES, DatabaseFile, connect, create_private, page_damage, remove
 from .syncs import OpenFile, synced_meanwhile
 
 #: The number of pages copied at a time (16 MB), and the size of a snapshot chunk.
@@ -185,3 +185,10 @@ def _save(db: sqlite3.Connection, backup: Path) -> None:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
+
+
+def clear_file(path: Path) -> None:
+    """Empties a closed database of either mode, which other processes may be reading. Blocks on disk I/O."""
+    with contextlib.closing(sqlite3.connect(":memory:")) as empty, contextlib.closing(connect(path)) as db:
+        empty.executescript(f"PRAGMA page_size = {PAGE_BYTES}; PRAGMA user_version = 0")
+        empty.backup(db)

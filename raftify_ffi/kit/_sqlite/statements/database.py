@@ -34,10 +34,17 @@ class StatementDatabase(OpenDatabase):
 
     @classmethod
     async def open(
-        cls, path: Path, sqlite: str, versions: dict[int, str], limits: WriteLimits, watches: Watches, host: Host
+        cls,
+        path: Path,
+        sqlite: str,
+        versions: dict[int, str],
+        limits: WriteLimits,
+        watches: Watches,
+        host: Host,
+        can_switch: bool,
     ) -> StatementDatabase:
         def open_file() -> DatabaseFile:
-            file = DatabaseFile(path, sqlite, versions)
+            file = DatabaseFile(path, sqlite, versions, can_switch)
             remove_copies(path)
             return file
 

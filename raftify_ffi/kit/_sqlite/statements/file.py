@@ -96,9 +96,10 @@ def create_private(path: Path) -> None:
 class DatabaseFile:
     """The database file, which stays open while its node runs."""
 
-    def __init__(self, path: Path, sqlite: str, versions: dict[int, str]) -> None:
+    def __init__(self, path: Path, sqlite: str, versions: dict[int, str], can_switch: bool = False) -> None:
         """`sqlite` is this process's SQLite version. `versions` maps each store version that it supports to an SQLite
-        version."""
+        version. With `can_switch`, the file may be from another one: the node then applies no commands until it has
+        switched to pages (S35, switch)."""
         self.path = path
         #: The index of the last command that is in the file.
         self.applied = 0
@@ -106,7 +107,7 @@ class DatabaseFile:
         self.changed_at = 0
         #: The version of the store in which that command was applied.
         self.version = max(versions)
-        self._versions = versions
+        self._versions, self._can_switch = dict(versions), can_switch
         #: SQLite's `data_version`, which changes when another connection writes to the file.
         self._data_version = 0
         try:
@@ -172,7 +173,9 @@ class DatabaseFile:
             return
         self.applied, self.version, written = row
         self.changed_at = self.applied
-        if self._versions.get(self.version) != written:
+        if self._can_switch:
+            self._versions[self.version] = written
+        elif self._versions.get(self.version) != written:
             raise WrongDirectory(
                 f"{self.path} was written by SQLite {written}, and this program has SQLite {sqlite}. To upgrade SQLite, "
                 f'list both versions on every node: SqliteStore(…, versions=["{written}", "{sqlite}"]), the oldest first',
@@ -294,8 +297,10 @@ class DatabaseFile:
 
     def read_place(self) -> None:
         """Reads the applied index after the file's contents were replaced. A file without any commit has none."""
-        row = self.db.execute(f"SELECT applied, version FROM {PLACE}").fetchone()
-        self.applied, self.version = row or (0, self.version)
+        row = self.db.execute(f"SELECT applied, version, sqlite FROM {PLACE}").fetchone()
+        self.applied, self.version = row[:2] if row else (0, self.version)
+        if row and self._can_switch:
+            self._versions[self.version] = row[2]
         self.changed_at = self.applied
 
     def reached(self, index: int) -> None:

@@ -1,0 +1,188 @@
+"""The leader's step (S27): runs each write on the overlay, and logs the pages that it has changed.
+
+Every command is its own transaction, so any failure is a rejection without an effect. Only damage stops the node.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Final, TypeVar
+
+from ...._errors import Refused, StorageError
+from ...._model.prepare import FULL, WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
+from ...._model.store_interface import Host
+from ..controls import check_command, check_in_transaction, frees_space
+from ..format import NO_RESULTS, Action, Begin, Request, read_request, read_texts, stale_snapshot
+from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
+from ..syntax import Kind, classify
+from ..write_lock import BATCH_TIME_LIMIT_S, OpenTransaction, WriteLock
+from .file import PageFile
+from .native import Commit, NeedsThread, Stopped, Writer
+
+T = TypeVar("T")
+
+#: A batch moves to a thread after this long, and at a command of this size.
+_LOOP_TIME_LIMIT_S: Final = 0.01
+_MAX_LOOP_COMMAND_BYTES: Final = 256 << 10
+_FAILURES: Final = (Refused, Stopped, StorageError)
+
+
+class PageLeader(WriteLock[OpenTransaction]):
+    """Gives verdicts on proposed commands."""
+
+    def __init__(self, file: PageFile, writer: Writer, limits: WriteLimits, watchdog: Watchdog, host: Host) -> None:
+        super().__init__(limits, host)
+        self._file, self._writer, self._watchdog = file, writer, watchdog
+        #: Whether the last verdict was a fragment, so that the next batch is the same command.
+        self._has_fragments = False
+        #: Whether the current batch has logged anything.
+        self._has_logged = False
+
+    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
+        self._has_logged = False
+        if self._has_fragments:
+            return self._continue_fragments(batch)
+        verdicts: list[Verdict] = []
+        if self._open is None:
+            self._writer.start_round()
+            if not batch.waiting:
+                verdicts = self._prepare_on_loop(batch)
+        if len(verdicts) == len(batch.proposals):
+            return verdicts
+        return self._prepare_later(batch, partial(self._judge, batch, verdicts))
+
+    def _prepare_on_loop(self, batch: PrepareBatch) -> list[Verdict]:
+        """Returns the verdicts for the quick writes at the start of a batch."""
+        verdicts: list[Verdict] = []
+        ends = time.monotonic() + _LOOP_TIME_LIMIT_S
+        for command, _ in batch.proposals:
+            if len(command) > _MAX_LOOP_COMMAND_BYTES or read_request(command) is not None:
+                break
+            try:
+                verdicts.append(self._run_command(command, batch, partial(self._writer.write, quick=True)))
+            except (NeedsThread, Stopped):
+                break
+            except _FAILURES as error:
+                verdicts.append(self._rejection(error))
+            if self._has_fragments or time.monotonic() > ends:
+                break
+        return verdicts
+
+    async def _prepare_later(self, batch: PrepareBatch, judge: Callable[[], list[Verdict]]) -> list[Verdict]:
+        return self._schedule_waiting(batch, await self._file.on_thread(judge))
+
+    async def _continue_fragments(self, batch: PrepareBatch) -> list[Verdict]:
+        verdict = await self._file.on_thread(self._next_entry)
+        if not self._has_fragments:
+            batch.wake()  # this batch does not count the waiting commands
+        return [verdict]
+
+    def forget_transaction(self) -> None:
+        if self._open is not None:
+            super().forget_transaction()
+            self._writer.rollback()
+
+    async def discard(self) -> None:
+        self.stop_timer()
+        super().forget_transaction()
+        self._has_fragments = False
+        if not self._file.is_closing:
+            await self._file.on_thread(self._writer.discard)
+
+    # ---- running SQL -------------------------------------------------------------------------------------------------
+
+    def _accept(self, commit: Commit) -> Verdict:
+        self._has_logged, self._has_fragments = True, commit.is_fragment
+        return Fragment(commit.entry) if commit.is_fragment else commit.entry
+
+    def _next_entry(self) -> Verdict:
+        self._has_fragments = False
+        try:
+            return self._accept(self._writer.next_entry())
+        except _FAILURES as error:
+            return self._rejection(error)
+
+    def _watched(self, run: Callable[..., T], *arguments: object, deadline: float | None) -> T:
+        """Makes a call of the writer that stops if its transaction is cancelled or the node stops."""
+        with self._watchdog.watching(self._writer, self._interruption):
+            return run(*arguments, None if deadline is None else max(0.0, deadline - time.monotonic()))
+
+    def _interruption(self) -> str:
+        if (tx := self._open) is not None and tx.id in self._watchdog.cancelled:
+            return "was cancelled"
+        return "was interrupted" if self.is_interrupted or self._file.is_closing else ""
+
+    def _rejection(self, error: Exception) -> Refused:
+        """Converts a failure for its caller."""
+        if isinstance(error, Stopped):
+            reasons = {"interrupt": self._interruption(), "deadline": DEADLINE_PASSED}
+            reason = reasons[error.reason] if error.reason in reasons else self._limits.exceeded(error.reason)
+            refused: Refused = LimitExceeded(f"the write was rolled back, because it {reason}")
+            refused.data = {} if error.statement is None else {"statement": error.statement}
+        elif isinstance(error, Refused):
+            refused = error
+        else:
+            refused = LimitExceeded(f"the write was rolled back, because the leader's disk failed: {error}")
+        data = {**(refused.data or {}), "in_transaction": self._open is not None and self._writer.in_transaction}
+        return Refused(str(refused), code=refused.code, data=data, committed=False)
+
+    # ---- a write that is its own transaction -------------------------------------------------------------------------
+
+    def _run_command(self, command: bytes, batch: PrepareBatch, write: Callable[[bytes, bool], Commit]) -> Verdict:
+        statements = read_texts(command)
+        is_plain = all(classify(sql).kind in (Kind.READ, Kind.WRITE) for sql in {sql for (sql,) in statements})
+        foreign_keys = is_plain or check_command(statements)
+        if batch.full and not frees_space(statements):
+            return FULL
+        return self._accept(write(command, foreign_keys))
+
+    def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
+        deadline, is_crowded = proposal.deadline, self._has_logged
+        if is_crowded:  # a slow write starts the next batch, so that it does not delay the earlier ones
+            deadline = time.monotonic() + BATCH_TIME_LIMIT_S
+        try:
+            write = partial(self._watched, self._writer.write, deadline=deadline)
+            return self._run_command(proposal.command, batch, write), False
+        except _FAILURES as error:
+            if is_crowded and isinstance(error, Stopped) and error.reason == "deadline":
+                return WAIT, True
+            return self._rejection(error), False
+
+    # ---- interactive transactions ------------------------------------------------------------------------------------
+
+    def _begin(self, id: bytes, options: Begin) -> OpenTransaction | Refused:
+        if options.read_index is not None and self._file.changed_at > options.read_index:
+            return stale_snapshot()
+        try:
+            self._writer.begin(options.foreign_keys, options.last_row_id)
+        except _FAILURES as error:
+            return self._rejection(error)
+        return OpenTransaction(id, options)
+
+    def _roll_back(self) -> None:
+        self._writer.rollback()
+
+    def _step(self, tx: OpenTransaction, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        writer = self._writer
+        try:
+            if request.action is Action.RUN:
+                statements = read_texts(request.command)
+                check_in_transaction(statements, tx.options.foreign_keys)
+                if batch.full and not frees_space(statements):
+                    self._abort("the database has reached its quota")
+                    return FULL
+                return Reply(self._watched(writer.run, request.command, deadline=proposal.deadline))
+            commit = self._watched(writer.commit, NO_RESULTS, deadline=proposal.deadline)
+        except _FAILURES as error:
+            rejection = self._rejection(error)
+            if not writer.in_transaction:
+                self._abort("a statement failed")
+            return rejection
+        if commit.changed_pages:
+            self._end("its commit did not reach the log")
+            return self._accept(commit)
+        self._end("it changed nothing")
+        writer.discard()
+        return Reply(NO_RESULTS)

@@ -1,0 +1,212 @@
+"""Clusters that replicate SQL as pages."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import sqlite3
+from collections.abc import Awaitable
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster import STABLE_LEADER, free_addrs, one_node
+from polling import until
+from sql_nodes import node
+from sqlite_clusters import pages_of, stores
+
+from raftify_ffi import MembershipError, RaftError, RaftServiceClient, Refused
+from raftify_ffi.kit import Database, SqliteStore
+from raftify_ffi.testing import RaftClusters
+
+pytestmark = pytest.mark.usefixtures("sql_pages")
+
+TIMEOUT_S = 120.0
+NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)"
+ARGUMENTS = ["2", "-1.5", "'now'", "'{\"a\": [1]}'", "'$.a'", "'Zoë'", "x'00ff'", "NULL"]
+#: Their results depend on the time, on chance, or on the connection.
+VOLATILE = ("random", "date", "time", "current_", "julianday", "strftime", "unixepoch", "changes", "total_c", "last_")
+
+
+def rows_in(path: Path, sql: str) -> list[Any]:
+    with closing(sqlite3.connect(path)) as db:
+        return db.execute(sql).fetchall()
+
+
+def assert_same_pages(*paths: Path) -> None:
+    assert len({pages_of(path) for path in paths}) == 1
+    assert rows_in(paths[0], "PRAGMA integrity_check") == [("ok",)]
+
+
+async def outcome_of(call: Awaitable[Any]) -> Any:
+    try:
+        return list(await call)
+    except Refused as error:
+        return str(error)
+
+
+async def test_every_node_stores_what_each_built_in_function_returned(
+    raft_cluster: RaftClusters, tmp_path: Path
+) -> None:
+    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    db, chance = SqliteStore.on(cluster.leader.raft), random.Random(0)
+    await db.execute("CREATE TABLE t (call PRIMARY KEY, value) WITHOUT ROWID", timeout=TIMEOUT_S)
+    functions = await db.query("SELECT DISTINCT name, narg FROM pragma_function_list WHERE name GLOB '[a-z]*'")
+    expected: dict[str, Any] = {}
+
+    async def check(name: str, count: int) -> None:
+        call = f'"{name}"({", ".join(chance.choices(ARGUMENTS, k=count if count >= 0 else 2))})'
+        insert = f"REPLACE INTO t SELECT ?, {call} RETURNING value"
+        written = await outcome_of(db.execute(insert, [call], timeout=TIMEOUT_S))
+        read = await outcome_of(db.query(f"SELECT {call}", timeout=TIMEOUT_S))
+        if isinstance(written, list):
+            assert name.startswith(VOLATILE) or written == read, call
+            expected[call] = written[0][0]
+
+    await asyncio.gather(*(check(*one) for one in functions))
+    assert len(expected) > 100
+    await cluster.settle()
+    for one in cluster.nodes:
+        assert dict(rows_in(tmp_path / f"{one.id}.db", "SELECT * FROM t")) == expected
+    assert_same_pages(*tmp_path.glob("?.db"))
+
+
+async def test_statements_need_not_be_deterministic(raft_cluster: RaftClusters, tmp_path: Path) -> None:
+    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    db = SqliteStore.on(cluster.followers[0].raft)
+    script = """
+        CREATE TABLE t (id INTEGER PRIMARY KEY, at DEFAULT (datetime('now', 'localtime')), v DEFAULT (randomblob(9000)));
+        CREATE INDEX by_day ON t (date(at));
+        INSERT INTO t (id) VALUES (9223372036854775807), (NULL), (NULL);
+        DELETE FROM t WHERE id = 9223372036854775807;
+    """
+    await db.executescript(script, timeout=TIMEOUT_S)
+    await db.execute("VACUUM", timeout=TIMEOUT_S)
+    assert await db.query("SELECT count(*), freelist_count FROM t, pragma_freelist_count") == [(2, 0)]
+    await cluster.settle()
+    assert_same_pages(*tmp_path.glob("?.db"))
+    assert (await cluster.leader.raft.verify(timeout=TIMEOUT_S)).differences == ()
+
+
+async def test_a_transaction_may_exceed_the_size_of_an_entry(raft_cluster: RaftClusters, tmp_path: Path) -> None:
+    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER, max_proposal_size=64 << 10)
+    db = SqliteStore.on(cluster.followers[0].raft)
+    await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+    small, large = "INSERT INTO t VALUES (1) RETURNING v", f"{NUMBERS} INSERT INTO t SELECT randomblob(3000) FROM n"
+    calls = [(small, []), (large, [100]), (small, []), (large, [100]), ("INSERT INTO u VALUES (1)", []), (small, [])]
+    found = await asyncio.gather(*(outcome_of(db.execute(*call, timeout=TIMEOUT_S)) for call in calls))
+    assert found == [[(1,)], [], [(1,)], [], "no such table: u", [(1,)]]
+    async with db.begin(timeout=TIMEOUT_S) as tx:
+        for _ in range(4):
+            await tx.execute("INSERT INTO t VALUES (?)", [random.randbytes(50_000)], timeout=TIMEOUT_S)
+    assert await db.query("SELECT count(*), sum(length(v)) FROM t", timeout=TIMEOUT_S) == [(207, 800_003)]
+    await cluster.settle()
+    assert_same_pages(*tmp_path.glob("?.db"))
+
+
+async def test_a_damaged_file_is_saved_and_rebuilt(
+    raft_cluster: RaftClusters, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    db, damaged = SqliteStore.on(cluster.leader.raft), cluster.followers[0]
+    await db.executescript("CREATE TABLE t (v); INSERT INTO t VALUES ('original')", timeout=TIMEOUT_S)
+    await cluster.settle()
+    await damaged.raft.snapshot()
+    await db.execute("INSERT INTO t VALUES ('later')", timeout=TIMEOUT_S)
+    await cluster.settle()
+    await damaged.stop()
+    path = tmp_path / f"{damaged.id}.db"
+    with closing(sqlite3.connect(path, isolation_level=None)) as other:
+        other.execute("UPDATE t SET v = 'changed'")
+    with caplog.at_level(logging.WARNING):
+        await damaged.start()
+    await cluster.settle()
+    assert rows_in(path, "SELECT v FROM t") == [("original",), ("later",)]
+    (warning,) = [text for text in caplog.messages if "the old file is" in text]
+    assert rows_in(Path(warning.rpartition(" is ")[2]), "SELECT v FROM t") == [("changed",)] * 2
+
+
+async def test_a_node_stops_if_its_file_is_damaged_while_it_runs(tmp_path: Path) -> None:
+    path = tmp_path / "data.db"
+    async with one_node(tmp_path, SqliteStore(path)) as raft:
+        await SqliteStore.on(raft).executescript("CREATE TABLE t (v); INSERT INTO t VALUES ('original')")
+    with suppress(RaftError):
+        async with one_node(tmp_path, SqliteStore(path)) as raft:
+            with closing(sqlite3.connect(path, timeout=0)) as other:
+                other.execute("PRAGMA wal_checkpoint")
+            with path.open("r+b") as file:
+                file.seek(file.read().index(b"original"))
+                file.write(b"modified")
+            with pytest.raises(RaftError):
+                await raft.snapshot()
+            await until(raft.is_finished)
+    async with one_node(tmp_path, SqliteStore(path)) as raft:
+        assert await SqliteStore.on(raft).query("SELECT * FROM t") == [("original",)]
+
+
+async def write_batches(db: Database, chance: random.Random, first: int, outcomes: dict[int, Any]) -> None:
+    """Inserts numbered batches of random rows. Records the size of each, and its sum if it was acknowledged."""
+    insert = f"{NUMBERS} INSERT INTO t SELECT ?, random() % 1000000, randomblob(2000) FROM n"
+    for batch in range(first, 1 << 30, 2):
+        count = chance.choice([1, 1, 20, 300])
+        outcomes[batch] = count, None
+        statements = [(insert, [count, batch]), ("SELECT sum(v) FROM t WHERE batch = ?", [batch])]
+        try:
+            if chance.random() < 0.5:
+                rows = (await db.transaction(statements, timeout=TIMEOUT_S))[-1]
+            else:
+                async with db.begin(timeout=TIMEOUT_S) as tx:
+                    for statement in statements:
+                        rows = await tx.execute(*statement, timeout=TIMEOUT_S)
+            outcomes[batch] = count, rows[0][0]
+        except RaftError as error:
+            if error.committed is False:
+                del outcomes[batch]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", [0])
+async def test_large_transactions_stay_atomic_through_kills_snapshots_and_leader_changes(
+    tmp_path: Path, seed: int
+) -> None:
+    chance, addrs, outcomes = random.Random(seed), free_addrs(3), {}
+    (tmp_path / "node.toml").write_text("max_proposal_size = 131072\ntrailing_entries = 0\n")
+    with ExitStack() as stack:
+
+        def start(node_id: int) -> Any:
+            return stack.enter_context(node(tmp_path, node_id, addrs, "--config", "node.toml"))
+
+        processes = {node_id: start(node_id) for node_id in (1, 2, 3)}
+        async with RaftServiceClient.connect(*addrs) as client:
+            db = SqliteStore.on(client)
+            await db.executescript("CREATE TABLE t (batch, v, pad); CREATE INDEX i ON t (batch, v)", timeout=TIMEOUT_S)
+            writers = [asyncio.create_task(write_batches(db, random.Random(seed + n), n, outcomes)) for n in (0, 1)]
+            try:
+                for fault in chance.sample(["kill", "kill", "kill leader", "snapshot", "transfer"] * 2, 10):
+                    goal = len(outcomes) + chance.randrange(3, 8)
+                    await until(lambda: len(outcomes) >= goal)  # noqa: B023
+                    victim = chance.choice((1, 2, 3))
+                    with suppress(MembershipError, RaftError):
+                        if fault == "snapshot":
+                            await client.snapshot(timeout=TIMEOUT_S)
+                        elif fault == "transfer":
+                            await client.transfer_leader(timeout=TIMEOUT_S)
+                        elif fault == "kill leader":
+                            victim = (await client.status(timeout=TIMEOUT_S)).leader_id or victim
+                    if fault.startswith("kill"):
+                        processes[victim].kill()
+                        processes[victim] = start(victim)
+            finally:
+                for writer in writers:
+                    writer.cancel()
+                await asyncio.gather(*writers, return_exceptions=True)
+            await db.execute("CREATE INDEX by_pad ON t (pad)", timeout=TIMEOUT_S)
+            stored = await db.query("SELECT batch, count(*), sum(v) FROM t GROUP BY batch", timeout=TIMEOUT_S)
+        found = {batch: (count, total) for batch, count, total in stored}
+        assert all(outcomes[batch] in (one, (one[0], None)) for batch, one in found.items())
+        assert {batch for batch, (_, total) in outcomes.items() if total is not None} <= found.keys()
+        paths = [tmp_path / f"logs/sql-{node_id}/data.db" for node_id in processes]
+        await until(lambda: len({pages_of(path) for path in paths}) == 1)
+        assert_same_pages(*paths)
