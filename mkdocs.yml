@@ -27,6 +27,8 @@ nav:
       - kit/channels.md
   - Integrations:
       - integrations/celery.md
+      - integrations/celery-tasks.md
+      - integrations/celery-beat.md
       - integrations/apscheduler.md
       - integrations/django.md
       - integrations/limits.md

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from celery_cluster import PATIENCE_S, app_for, cluster_of
 from cli_runner import raftify_cli
+from kit_nodes import kit_nodes
 from polling import eventually
 
 from raftify_ffi import kit
@@ -104,3 +105,17 @@ def test_distant_tasks_wait_in_the_cluster_and_stay_revoked_without_a_worker(tmp
         eventually("the task is discarded", lambda: revoked.state == "REVOKED", PATIENCE_S)
         eventually("only the distant task is left", lambda: counts(url) == (0, 1, 0, 0), PATIENCE_S)
         assert cluster.records("started") == {"kept": 1}
+
+
+@DEEP
+def test_in_library_format_2_tasks_wait_in_the_worker_and_are_redelivered_without_limit(tmp_path: Path) -> None:
+    (old := tmp_path / "old").mkdir()
+    with kit_nodes(old, format=2) as nodes, cluster_of(1, tmp_path) as cluster, app_for(url := nodes.url()) as app:
+        worker = cluster.worker(url, "prefork", max_redeliveries=0)
+        distant = app.send_task("run", ["distant"], countdown=3600)
+        results = [app.send_task("crash_once", ["crash"]), app.send_task("hold_gil_early", ["early", 0])]
+        assert [result.get(PATIENCE_S) for result in results] == ["crash", "early"]
+        worker.wait_for_line(f"[{distant.id}] received", PATIENCE_S)
+        distant.revoke()
+        assert app.control.inspect(timeout=PATIENCE_S, limit=1).revoked() == {"celery@worker": [distant.id]}
+        eventually("only the distant task is left", lambda: counts(url) == (0, 0, 1, 0), PATIENCE_S)
