@@ -6,7 +6,7 @@ import contextlib
 import re
 import sqlite3
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
@@ -16,7 +16,7 @@ from ..kit._sqlite.blocking_sessions import BlockingSession
 from ..kit._sqlite.format import Parameters, Rows
 from ..kit._sqlite.scripts import statements_of
 from ..kit._sqlite.sessions import Session
-from ..kit._sqlite.syntax import Kind, classify
+from ..kit._sqlite.syntax import Kind, classify, tokens_of
 from ._unsupported import rejecting_unsupported
 from ._url import parse_url
 
@@ -30,6 +30,11 @@ CLOSED: Final = "Cannot operate on a closed database."
 _ISOLATION_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 _NATIVE_TYPES: Final = frozenset((type(None), int, float, str, bytes))
 _MISSING_FUNCTION: Final = re.compile(r"(?:no such|unknown) (?:function|collation sequence): (.*?)(?:\(\))?$")
+_GENERIC_ERROR: Final[dict[str, object]] = {"sqlite_errorcode": 1, "sqlite_errorname": "SQLITE_ERROR"}
+
+
+class IntegerOverflow(sqlite3.ProgrammingError, OverflowError):
+    """A parameter is too large. It is an `OverflowError`, as in `sqlite3`."""
 
 
 @contextlib.contextmanager
@@ -42,10 +47,11 @@ def sqlite_errors(registered: Container[str] = ()) -> Iterator[None]:
         kind: type[Exception] = sqlite3.OperationalError
         message, details = str(error), {}
         if isinstance(error, (InvalidArgument, InvalidConfig)):
-            kind = sqlite3.ProgrammingError
+            kind = IntegerOverflow if "64-bit SQLite integer" in message else sqlite3.ProgrammingError
         elif isinstance(error, Refused):
             kind = getattr(Connection, str(error.code).removeprefix("sqlite3."), kind)
-            details = error.data if isinstance(error.data, dict) else {}
+            details = _GENERIC_ERROR if kind is sqlite3.OperationalError else {}
+            details = details | (error.data if isinstance(error.data, dict) else {})
             if error.code == "raftify.wrong_call":
                 message = "this cluster has no SQL database; start its nodes with `raftify_cli serve --sql`"
             if (missing := _MISSING_FUNCTION.search(message)) and missing[1].lower() in registered:
@@ -66,6 +72,9 @@ def connect(
     isolation_level: str | None = "",
     check_same_thread: bool = False,
     autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
+    detect_types: int = 0,
+    cached_statements: int = 128,
+    uri: bool = False,
 ) -> Connection:
     """Connects to a cluster of `SqliteStore`s.
 
@@ -76,13 +85,16 @@ def connect(
         isolation_level: None for autocommit. Otherwise `INSERT`, `UPDATE`, `DELETE` and `REPLACE` begin a transaction.
         check_same_thread: Ignored, because any thread may use the connection.
         autocommit: True or False to override `isolation_level`. See `Connection.autocommit`.
+        detect_types: It must be 0, because the nodes do not send the declared types of columns.
+        cached_statements: Ignored, because the nodes prepare the statements.
+        uri: Ignored, because `url` is always a URL.
 
     Raises:
         ProgrammingError: The URL is invalid.
         OperationalError: The cluster did not answer.
     """
     with sqlite_errors():
-        return Connection(BlockingSession(parse_url(url, timeout)), isolation_level, autocommit)
+        return Connection(BlockingSession(parse_url(url, timeout)), isolation_level, autocommit, detect_types)
 
 
 def _connect(runner: BlockingSession) -> tuple[int, ...]:
@@ -119,7 +131,13 @@ class Connection:
         runner: BlockingSession,
         isolation_level: str | None = "",
         autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
+        detect_types: int = 0,
     ) -> None:
+        if detect_types:
+            raise sqlite3.NotSupportedError(
+                "detect_types is not supported, because the nodes do not send the types of columns; convert the values "
+                "in a row_factory"
+            )
         self._runner = runner
         self._closed = False
         self._registered: set[str] = set()
@@ -195,10 +213,13 @@ class Connection:
             raise ValueError(f"isolation_level={level!r}: it must be None, '', 'DEFERRED', 'IMMEDIATE' or 'EXCLUSIVE'")
         self._isolation_level = level and level.upper()
 
-    def cursor(self) -> Cursor:
-        """Returns a new cursor."""
+    def cursor(self, factory: Callable[[Connection], Cursor] | None = None) -> Cursor:
+        """Returns a new cursor. `factory` can be a subclass of `Cursor`."""
         self._check_open()
-        return Cursor(self)
+        cursor = (factory or Cursor)(self)
+        if not isinstance(cursor, Cursor):
+            raise TypeError(f"factory must return a Cursor, not {type(cursor).__name__}")
+        return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         """Runs a statement on a new cursor, and returns the cursor."""
@@ -292,10 +313,10 @@ class Cursor:
             raise sqlite3.ProgrammingError("Cannot operate on a closed cursor.")
         self.connection._check_open()
 
-    def _run(self, sql: str, rows: Iterable[Any], *, begins: bool) -> None:
+    def _run(self, sql: str, rows: Iterable[Any]) -> None:
         self._check_open()
         self._set_result(Rows(), -1)
-        adapted = list(map(_adapted, rows))
+        adapted, begins = _adapted(sql, rows), self.connection._dml_begins
         result = self.connection._call(lambda session: session.execute(sql, adapted, begins=begins))
         self._set_result(result, result.rowcount if _kind(sql) is Kind.WRITE else -1)
 
@@ -305,16 +326,17 @@ class Cursor:
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         """Runs one statement, with a sequence or a mapping of parameters."""
-        _kind(sql)
-        self._run(sql, [parameters], begins=self.connection._dml_begins)
-        self.lastrowid = self.connection._runner.session.last_row_id
+        is_empty = _kind(sql) is Kind.READ and not classify(sql).verb
+        self._run(sql, [parameters])
+        if not is_empty:
+            self.lastrowid = self.connection._runner.session.last_row_id
         return self
 
     def executemany(self, sql: str, rows: Iterable[Any], /) -> Cursor:
         """Runs a DML statement once for each row of parameters."""
         if _kind(sql) is not Kind.WRITE:
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
-        self._run(sql, rows, begins=self.connection._dml_begins)
+        self._run(sql, rows)
         return self
 
     def executescript(self, script: str, /) -> Cursor:
@@ -328,8 +350,7 @@ class Cursor:
         if self.connection._is_legacy:
             self.connection.commit()
         for sql in statements:
-            self._run(sql, [()], begins=False)
-        self._set_result(Rows(), -1)
+            self.connection._call(partial(Session.execute, sql=sql))
         return self
 
     def __iter__(self) -> Cursor:
@@ -374,17 +395,33 @@ def _kind(sql: object) -> Kind:
     return classify(sql).kind
 
 
-def _adapted(parameters: Any) -> Parameters:
-    """Applies `sqlite3`'s adapters, such as those for dates."""
+def _adapted(sql: str, rows: Iterable[Any]) -> list[Parameters]:
+    """Applies `sqlite3`'s adapters, such as those for dates, to each row of parameters."""
+    plain = _NATIVE_TYPES.difference(kind for kind, _ in list(sqlite3.adapters))
+    names: list[str] | None = None
 
     def adapt(value: Any) -> Any:
-        return value if type(value) in _NATIVE_TYPES else sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
+        return value if type(value) in plain else sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
 
-    if isinstance(parameters, Mapping):
-        return {name: adapt(value) for name, value in parameters.items()}
-    if not hasattr(parameters, "__getitem__"):
-        raise sqlite3.ProgrammingError(f"parameters must be a sequence or a mapping, not {type(parameters).__name__}")
-    return list(map(adapt, parameters))
+    def adapt_row(row: Any) -> Parameters:
+        nonlocal names
+        if not hasattr(row, "__getitem__"):
+            raise sqlite3.ProgrammingError(f"parameters must be a sequence or a mapping, not {type(row).__name__}")
+        if not isinstance(row, Mapping):
+            return list(map(adapt, row))
+        # As in `sqlite3`, a mapping can have defaults, and unused values of any type.
+        if names is None:
+            names = [token[0][1:] for token in tokens_of(sql) if token[0][0] in ":@$?"]
+        values = {name: value for name, value in row.items() if type(value) in plain}
+        for name in names:
+            try:
+                value = row[name]
+            except LookupError:
+                continue  # SQLite reports it
+            values[name] = adapt(value)
+        return values
+
+    return list(map(adapt_row, rows))
 
 
 @lru_cache(maxsize=256)

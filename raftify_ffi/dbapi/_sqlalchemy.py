@@ -105,9 +105,8 @@ class _AsyncCursor(Cursor):
 
 
 class _AsyncConnection(Connection):
-    def cursor(self) -> Cursor:
-        self._check_open()
-        return _AsyncCursor(self)
+    def cursor(self, factory: Callable[[Connection], Cursor] | None = None) -> Cursor:
+        return super().cursor(factory or _AsyncCursor)
 
 
 class _AsyncContext(SQLiteExecutionContext):
@@ -130,6 +129,10 @@ class AsyncRaftifyDialect(RaftifyDialect):
         isolation_level: str | None = "",
         check_same_thread: bool = False,
         autocommit: bool | int = dbapi.LEGACY_TRANSACTION_CONTROL,
+        detect_types: int = 0,
+        cached_statements: int = 128,
+        uri: bool = False,
     ) -> Any:
         with sqlite_errors():
-            return _AsyncConnection(_GreenletSession(parse_url(url, timeout)), isolation_level, autocommit)
+            runner = _GreenletSession(parse_url(url, timeout))
+            return _AsyncConnection(runner, isolation_level, autocommit, detect_types)

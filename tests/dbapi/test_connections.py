@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import datetime
+import gc
 import os
 import random
 import sqlite3
 import sys
+import threading
 from collections.abc import Iterator
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from functools import partial
 from operator import methodcaller
 from pathlib import Path
@@ -19,7 +22,7 @@ import pytest
 from certificates import Authority
 from polling import eventually
 from processes import Process, free_ports
-from sql_nodes import CLI, drop_all, serve
+from sql_nodes import CLI, drop_all, node, serve
 
 from raftify_ffi import dbapi
 
@@ -233,6 +236,108 @@ def test_the_rest_of_a_lost_transaction_cannot_commit(db: dbapi.Connection, addr
                 step()
         assert not other.in_transaction
     assert db.execute("SELECT * FROM t").fetchall() == []
+
+
+def test_busy_timeout_sets_the_wait_for_the_write_lock(db: dbapi.Connection, addr: str) -> None:
+    db.execute("INSERT INTO t VALUES (1, 1)")
+    with closing(dbapi.connect(f"raftify://{addr}", timeout=3600)) as other:
+        assert other.execute("PRAGMA busy_timeout").fetchall() == [(3_600_000,)]
+        other.execute("PRAGMA busy_timeout = 0")
+        with pytest.raises(sqlite3.OperationalError) as locked:  # otherwise it gets the lock after `idle_timeout`
+            other.execute("DELETE FROM t")
+        assert locked.value.retryable
+
+
+def test_pragmas_for_a_local_file_are_harmless(db: dbapi.Connection) -> None:
+    db.executescript("PRAGMA optimize; PRAGMA page_size = 512; PRAGMA auto_vacuum = FULL; PRAGMA incremental_vacuum")
+    db.executescript("PRAGMA synchronous = OFF; PRAGMA temp_store = MEMORY")
+    for pragma, row in [
+        *[("synchronous", (0,)), ("temp_store", (2,)), ("page_size", (4096,)), ("wal_checkpoint(FULL)", (0, 0, 0))],
+        *[("journal_mode = DELETE", ("wal",)), ("locking_mode = EXCLUSIVE", ("normal",)), ("secure_delete = 1", (0,))],
+    ]:
+        assert db.execute(f"PRAGMA {pragma}").fetchall() == [row]
+    for pragma in ("ignore_check_constraints = ON", "max_page_count = 10"):
+        with pytest.raises(sqlite3.NotSupportedError, match=pragma.split()[0]):
+            db.execute(f"PRAGMA {pragma}")
+
+
+def test_only_a_statement_that_needs_a_registered_function_fails(db: dbapi.Connection) -> None:
+    db.create_function("regexp", 2, lambda *_: None)
+    db.create_function("Slug", 1, str.lower, deterministic=True)
+    db.create_aggregate("product", 1, object)
+    db.create_collation("german", lambda *_: 0)
+    assert db.execute("SELECT 'abc' REGEXP 'b'").fetchall() == [(1,)]
+    for sql in (
+        *("SELECT SLUG(v) FROM t", "SELECT product(v) FROM t", "SELECT v FROM t ORDER BY v COLLATE german"),
+        *("UPDATE t SET v = slug(v)", "CREATE INDEX by_slug ON t (slug(v))"),
+    ):
+        with pytest.raises(sqlite3.OperationalError, match=r"no such .* SQL runs on the nodes"):
+            db.execute(sql)
+    with pytest.raises(sqlite3.OperationalError, match=r"^no such function: misspelt$"):
+        db.execute("SELECT misspelt(1)")
+
+
+def test_connections_share_a_thread_that_ends_with_the_last_one(addr: str) -> None:
+    def client_threads() -> set[threading.Thread]:
+        return {thread for thread in threading.enumerate() if thread.name == "raftify-client"} - others
+
+    gc.collect()  # an earlier test may have dropped a connection
+    others = set(threading.enumerate())
+    with ExitStack() as stack:
+        for number in range(20):
+            stack.enter_context(closing(dbapi.connect(f"raftify://{addr}", timeout=60 + number)))
+        assert len(client_threads()) == 1
+    assert not client_threads()
+
+
+def test_a_dropped_connection_rolls_back_while_others_stay_open(db: dbapi.Connection, addr: str) -> None:
+    dropped = dbapi.connect(f"raftify://{addr}", timeout=60)
+    dropped.execute("INSERT INTO t VALUES (1, 'dropped')")
+    session = dropped._runner.session
+    del dropped
+    gc.collect()
+    eventually("it has rolled back", lambda: not session.in_transaction)
+    assert db.execute("INSERT INTO t VALUES (1, 'kept')").rowcount == 1
+
+
+def test_closing_a_connection_ends_only_its_own_call(db: dbapi.Connection, addr: str) -> None:
+    db.execute("INSERT INTO t VALUES (1, 'kept')")
+    other = dbapi.connect(f"raftify://{addr}", timeout=3600)
+    with ThreadPoolExecutor(1) as thread:
+        waiting = thread.submit(other.execute, "DELETE FROM t")
+        eventually("it waits for the lock", lambda: db.execute("SELECT 1") and other._runner.session._scope)
+        other.close()
+        with pytest.raises(sqlite3.OperationalError, match="closed"):
+            waiting.result()
+    db.commit()
+    assert db.execute("SELECT v FROM t").fetchall() == [("kept",)]
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_child_has_its_own_client_and_transaction(db: dbapi.Connection, addr: str) -> None:
+    db.execute("INSERT INTO t VALUES (1, 'parent')")
+    if not (child := os.fork()):
+        status = 1
+        try:
+            for connection in (db, dbapi.connect(f"raftify://{addr}", timeout=60)):
+                assert connection.execute("SELECT * FROM t").fetchall() == []
+                connection.close()
+            status = 0
+        finally:
+            os._exit(status)
+    assert os.waitpid(child, 0)[1] == 0
+    db.commit()
+    assert db.execute("SELECT v FROM t").fetchall() == [("parent",)]
+
+
+@pytest.mark.deep
+def test_a_new_connection_reaches_a_new_cluster_at_the_same_address(tmp_path: Path) -> None:
+    addr = f"127.0.0.1:{free_ports(1)[0]}"
+    with ExitStack() as stack:
+        for name in ("first", "second"):
+            (tmp_path / name).mkdir()
+            with node(tmp_path / name, 1, [addr]):
+                stack.enter_context(closing(dbapi.connect(f"raftify://{addr}", 60))).execute("CREATE TABLE t (v)")
 
 
 async def test_cursors_rows_and_adapters_work_even_in_an_event_loop(db: dbapi.Connection) -> None:

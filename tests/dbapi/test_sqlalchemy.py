@@ -7,18 +7,21 @@ import os
 import random
 import sqlite3
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.operations import Operations
-from cluster import free_addrs
+from alembic.runtime.migration import RevisionStep
+from alembic.script.revision import Revision, RevisionMap
+from cluster import free_addrs, one_node
 from doc_examples import blocks
 from locations import ROOT
 from polling import eventually
@@ -26,7 +29,10 @@ from sql_nodes import drop_all, node, serve
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
-from raftify_ffi import connect_blocking
+from raftify_ffi import connect_blocking, dbapi
+from raftify_ffi.dbapi import _connection
+from raftify_ffi.kit import SqliteStore
+from raftify_ffi.kit._sqlite import attempts
 
 pytestmark = pytest.mark.xdist_group("sqlalchemy")
 
@@ -121,6 +127,129 @@ def test_an_asyncio_engine_commits_rolls_back_and_survives_cancellation(url: str
     for step in (write, read):  # the pool's connections outlive an event loop
         with ThreadPoolExecutor(1) as thread:
             thread.submit(asyncio.run, step()).result()
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "1"))))
+async def test_cancelled_tasks_release_the_lock_and_affect_no_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", 60)
+    choices = random.Random(seed)
+
+    async def deposit(number: int) -> int:
+        async with engine.begin() as connection:
+            for _ in range(2):
+                await connection.execute(sa.insert(Transfer).values(target=number))
+        return number
+
+    # No timeout of the node can release a lock that a cancelled task has kept.
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=3600)) as raft:
+        engine = create_async_engine(f"sqlite+raftify://{raft.addr}?timeout=60")
+        async with engine.begin() as connection:
+            await connection.run_sync(Base.metadata.create_all)
+        done: list[int] = []
+        for number in range(0, 60, 3):
+            cancelled, *others = choices.sample([asyncio.create_task(deposit(number + n)) for n in range(3)], 3)
+            await asyncio.wait([cancelled], timeout=choices.random() * 0.03)
+            cancelled.cancel()
+            done += await asyncio.gather(*others)
+            await asyncio.wait([cancelled])
+            done += [] if cancelled.cancelled() else [cancelled.result()]
+        done.append(await deposit(60))
+        counts = dict(await SqliteStore.on(raft).query("SELECT target, count(*) FROM transfers GROUP BY 1", timeout=60))
+        await engine.dispose()
+    assert set(counts.values()) == {2} and counts.keys() >= set(done)
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [((3, 31, 1), (3, 45, 0)), ((3, 45, 0), (3, 31, 1))])
+def test_features_depend_on_the_sqlite_of_the_nodes(
+    url: str, monkeypatch: pytest.MonkeyPatch, ours: tuple[int, ...], theirs: tuple[int, ...]
+) -> None:
+    monkeypatch.setattr(dbapi, "sqlite_version_info", ours)
+    monkeypatch.setattr(_connection, "_connect", lambda _: theirs)
+    engine = sa.create_engine(url)
+    engine.connect().close()
+    dialect, is_new = engine.dialect, theirs > ours
+    assert dialect.insert_returning == dialect.update_returning == dialect.delete_returning == is_new
+    assert (dialect.insertmanyvalues_max_parameters > 999) == is_new
+    engine.dispose()
+
+
+def rebuild_accounts(op: Operations, column: str) -> None:
+    with op.batch_alter_table("accounts", recreate="always") as batch:
+        batch.add_column(sa.Column(column, sa.Text))
+
+
+def migrate(url: str, *steps: Callable[[Operations], object], **options: object) -> None:
+    """Applies the steps that the database lacks, as the `env.py` of `alembic init` does."""
+    revisions = [Revision(str(number), str(number - 1) if number else None) for number in range(len(steps))]
+    revision_map = RevisionMap(lambda: revisions)
+    assert len(revision_map.heads) == 1  # this links the revisions
+
+    def pending(heads: tuple[str, ...], context: MigrationContext) -> Iterator[RevisionStep]:
+        for revision, step in list(zip(revisions, steps))[int(heads[0]) + 1 if heads else 0 :]:
+            revision.doc, revision.module = "", SimpleNamespace(upgrade=partial(step, Operations(context)))
+            yield RevisionStep(revision_map, revision, True)
+
+    engine = sa.create_engine(url, poolclass=sa.NullPool)
+    with engine.connect() as connection:
+        context = MigrationContext.configure(connection, opts={"fn": pending, **options})
+        with context.begin_transaction():
+            context.run_migrations()
+
+
+@pytest.fixture
+def accounts(url: str) -> Iterator[sa.Engine]:
+    engine = sa.create_engine(url)
+    Base.metadata.create_all(engine)
+    with orm.Session(engine) as session, session.begin():
+        session.add_all([Account(id=1, balance=5), Transfer(source=1, target=1)])
+    yield engine
+    engine.dispose()
+
+
+def columns_of(engine: sa.Engine) -> list[str]:
+    inspector = sa.inspect(engine)
+    assert set(inspector.get_table_names()) <= {"accounts", "alembic_version", "transfers"}
+    return [column["name"] for column in inspector.get_columns("accounts")][2:]
+
+
+def test_hosts_that_migrate_at_once_run_each_migration_once(url: str, accounts: sa.Engine) -> None:
+    steps = [partial(rebuild_accounts, column=column) for column in "ab"]
+    with ThreadPoolExecutor(3) as hosts:
+        list(hosts.map(lambda _: migrate(url, *steps), range(3)))
+    assert columns_of(accounts) == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("options", "kept"),
+    [({}, []), ({"transaction_per_migration": True}, ["a"]), ({"transactional_ddl": False}, ["a", "b"])],
+)
+def test_a_failed_migration_is_undone(url: str, accounts: sa.Engine, options: dict, kept: list[str]) -> None:
+    def fail(op: Operations) -> None:
+        op.add_column("accounts", sa.Column("b", sa.Text))
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        migrate(url, partial(rebuild_accounts, column="a"), fail, **options)
+    assert columns_of(accounts) == kept
+
+
+def test_a_migration_can_turn_foreign_keys_off(url: str, accounts: sa.Engine) -> None:
+    def rebuild(op: Operations) -> None:
+        op.execute("PRAGMA foreign_keys = OFF")
+        rebuild_accounts(op, "a")
+
+    migrate(f"{url}&foreign_keys=on", lambda op: op.execute("UPDATE accounts SET balance = 6"), rebuild)
+    with accounts.connect() as connection:
+        assert connection.exec_driver_sql("SELECT balance, a, target FROM accounts, transfers").all() == [(6, None, 1)]
+
+
+def test_migrations_on_sqlite3_are_unchanged(accounts: sa.Engine) -> None:
+    engine = sa.create_engine("sqlite://")
+    with engine.connect() as connection:
+        assert not MigrationContext.configure(connection).impl.transactional_ddl
+    engine.dispose()
 
 
 def test_an_invalid_url_fails_when_the_engine_is_created() -> None:

@@ -151,6 +151,19 @@ async def test_a_transaction_that_began_with_reads_is_replayed_only_on_unchanged
     assert await site.db.query("SELECT v FROM t") == [(11,)]
 
 
+async def test_a_statement_that_commits_by_itself_runs_again_whatever_its_result(site: Site) -> None:
+    writes = ["INSERT INTO t VALUES (2, 'other')"]
+
+    async def network(request: Request, send: Send) -> bytes:
+        if request.action is Action.COMMIT and writes:
+            await site.lose(writes.pop())
+        return await send()
+
+    intercept(site.client, network)
+    assert (await session_of(site.client).execute("INSERT INTO t (v) VALUES (last_insert_rowid())")).lastrowid == 3
+    assert await site.db.query("SELECT * FROM t") == [(1, 0), (2, "other"), (3, 0)]
+
+
 async def test_a_commit_with_an_unknown_outcome_is_not_replayed(site: Site) -> None:
     async def network(request: Request, send: Send) -> bytes:
         reply = await send()

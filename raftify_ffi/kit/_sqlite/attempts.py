@@ -64,9 +64,9 @@ def was_lost(error: BaseException) -> bool:
     return _says(error, _LOST)
 
 
-def mark_retryable(error: Refused) -> None:
-    """Sets `retryable` if running the transaction again may succeed. A leader's refusal does not carry it."""
-    error.retryable |= _says(error, _TRANSIENT)
+def mark_retryable(error: RaftError) -> None:
+    """Sets `retryable` if running the transaction again may succeed. A leader's rejection does not carry it."""
+    error.retryable |= _says(error, _TRANSIENT) or (isinstance(error, RaftTimeout) and error.committed is False)
 
 
 def transaction_ended() -> Refused:
@@ -186,7 +186,9 @@ class Attempt:
             mark_retryable(error)
             raise
         except (Exception, asyncio.CancelledError) as error:
-            self._is_running &= not isinstance(error, RaftError)
+            if isinstance(error, RaftError):
+                self._is_running = False
+                mark_retryable(error)
             await self.roll_back()
             if action in _LOGGED_ACTIONS or not isinstance(error, RaftError) or error.committed is False:
                 raise

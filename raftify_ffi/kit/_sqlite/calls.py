@@ -21,7 +21,7 @@ import msgspec
 
 from ..._client.abandoned_batches import AbandonedBatches
 from ..._client.caller import Caller
-from ..._errors import Refused
+from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout, milliseconds
 from .._common.batcher import ByName
 from .attempts import Attempt, mark_retryable
@@ -137,7 +137,7 @@ class SqlCalls:
             timeout = await gate.enter(False, caller.limit(timeout))
         try:
             return await caller.propose(command, timeout, after_abandoned=False)
-        except Refused as error:
+        except RaftError as error:
             mark_retryable(error)
             raise
         finally:

@@ -5,8 +5,8 @@ The DB-API module and the SQL shell pass every statement through a `Session`, in
 - Outside a transaction, a read is a linearizable query and takes no lock.
 - A transaction takes the write lock at its first write. Its earlier reads see one snapshot on a node. As in SQLite, it
   cannot write once that snapshot is out of date, so it is serializable.
-- If the cluster ends a transaction, every statement fails until the caller ends it too. The rest of its statements can
-  therefore never commit on their own.
+- If a transaction ends on the cluster and cannot be replayed, every statement fails until the caller ends it too. The
+  rest of its statements can therefore never commit on their own.
 - The nodes know `changes()` only within a transaction. Until its first write, statements get the session's value.
 """
 
@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 import os
 import re
+import time
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
@@ -24,7 +25,7 @@ from ..._client.caller import Caller
 from ..._errors import Closed, Refused
 from ..._model.tls import TlsConfig
 from ..._util.cancel_scope import CancelScope
-from .attempts import cancel_sql, mark_retryable
+from .attempts import cancel_sql, mark_retryable, was_lost
 from .calls import calls_of
 from .database import Database
 from .dumps import quoted
@@ -188,12 +189,22 @@ class Session:
                 if error.code == "sqlite3.OperationalError" and len(rows) == 1:
                     await self._rollback()
                 raise
-        try:
-            result = await self._run(sql, rows)
-            await self._commit()
-            return result
-        finally:
-            await self._rollback()
+        return await self._autocommit(sql, rows)
+
+    async def _autocommit(self, sql: str, rows: Sequence[Parameters]) -> Rows:
+        """Runs a statement as its own transaction. Its caller has seen nothing yet, so a failed replay is harmless."""
+        row_id, deadline = self.last_row_id, time.monotonic() + self.settings.statement_timeout
+        while True:
+            try:
+                result = await self._run(sql, rows)
+                await self._commit()
+                return result
+            except Refused as error:
+                if not was_lost(error) or time.monotonic() >= deadline:
+                    raise
+                self.last_row_id = row_id
+            finally:
+                await self._rollback()
 
     async def end_and_begin(self, sql: str) -> None:
         """Runs `COMMIT` or `ROLLBACK`, and begins the next transaction. It does so after a failed commit too, so that

@@ -1,0 +1,288 @@
+"""Generated calls have the same outcomes on the DB-API module and on `sqlite3`. `SQL_SEEDS` sets the number of seeds.
+
+What the generators avoid is listed under "Differences from sqlite3" in docs/guides/sqlalchemy.md.
+"""
+
+from __future__ import annotations
+
+import collections
+import decimal
+import enum
+import os
+import random
+import sqlite3
+import sys
+import warnings
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from sql_nodes import drop_all, serve
+
+from raftify_ffi import dbapi
+from raftify_ffi.kit._sqlite.like import CaseSensitiveLike
+
+pytestmark = pytest.mark.xdist_group("dbapi_differential")
+MISUSE = (sqlite3.InterfaceError, sqlite3.Warning, sqlite3.ProgrammingError, TypeError, ValueError)
+SEEDS = range(int(os.environ.get("SQL_SEEDS", "2")))
+
+
+class Colour(str, enum.Enum):
+    RED = "red"
+
+
+class Point:
+    def __conform__(self, protocol: object) -> str:
+        return "1;2"
+
+
+class Indexed:
+    """A sequence that is not registered as one."""
+
+    def __len__(self) -> int:
+        return 2
+
+    def __getitem__(self, index: int) -> int:
+        return [7, 8][index]
+
+
+def named_row(cursor: Any, row: tuple[Any, ...]) -> dict[str, Any]:
+    return {column[0]: value for column, value in zip(cursor.description, row, strict=True)}
+
+
+SCHEMA = """
+CREATE TABLE t (id INTEGER PRIMARY KEY, v);
+CREATE TABLE child (parent REFERENCES t DEFERRABLE INITIALLY DEFERRED);
+CREATE TABLE strict_child (parent REFERENCES t);
+CREATE TABLE keyed (name TEXT PRIMARY KEY, n) WITHOUT ROWID;
+"""
+VALUES = [
+    *["None", "True", "-2**63", "1.5", "float('inf')", "float('nan')", "''", "'Blue'", "'blue'", "'é\\0x'", "b''"],
+    *["bytearray(b'a')", "memoryview(b'b')", "Colour.RED", "Point()"],
+]
+BAD_VALUES = ["2**63", "object()", "decimal.Decimal(1)", "[1]", "'\\ud800'"]
+STATEMENTS = [
+    *["INSERT INTO t VALUES ({n}, 'a')", "INSERT OR ROLLBACK INTO t VALUES ({n}, 'b')", "INSERT INTO t (v) VALUES (1)"],
+    *["REPLACE INTO t VALUES ({n}, x'00')", "INSERT OR IGNORE INTO t VALUES ({n}, 'Blue');", "DELETE FROM keyed"],
+    *["INSERT INTO t VALUES ({n}, 0) ON CONFLICT (id) DO UPDATE SET v = 'again'", "REPLACE INTO keyed VALUES ({n}, 1)"],
+    *["UPDATE t SET v = 1.5 WHERE id > {n}", " /* c */ delete FROM t WHERE id = {n}", "INSERT INTO child VALUES ({n})"],
+    *["INSERT INTO strict_child VALUES ({n})", "DELETE FROM strict_child", "DELETE FROM child"],
+    *[
+        "SELECT * FROM t",
+        "SELECT * FROM t",
+        "SELECT * FROM child",
+        "SELECT * FROM missing",
+        "VALUES (1, 'a'), (2, 'b')",
+    ],
+    *["SELECT id, id, v AS 'a b' FROM t WHERE v LIKE 'b%'", "SELECT 'a' LIKE 'A', v NOT LIKE '_lue' FROM t"],
+    *["", "-- nothing", "SELECT 1; SELECT 2", "SELEC 1", "CREATE TABLE other{n} (a)", "DROP TABLE other{n}"],
+    *["BEGIN", "BEGIN IMMEDIATE", "begin exclusive transaction", "COMMIT", "END", "ROLLBACK"],
+    *["SAVEPOINT {s}", "SAVEPOINT {s}", "RELEASE {s}", "RELEASE SAVEPOINT {s}", "ROLLBACK TO {s}"],
+    *["PRAGMA table_info(t)", "PRAGMA user_version", "PRAGMA user_version = {n}"],
+    *["PRAGMA journal_mode", "PRAGMA journal_mode = WAL", "PRAGMA encoding", "PRAGMA encoding = 'UTF-8'"],
+    *["PRAGMA auto_vacuum", "PRAGMA locking_mode", "PRAGMA shrink_memory", "PRAGMA count_changes = OFF"],
+    *["PRAGMA foreign_key_check", "PRAGMA busy_timeout = {n}0000", "PRAGMA busy_timeout", "PRAGMA missing.cache_size"],
+]
+PRAGMAS = [
+    *["foreign_keys", "foreign_keys", "case_sensitive_like", "recursive_triggers", "legacy_alter_table", "cache_size"],
+    *["read_uncommitted", "analysis_limit", "automatic_index", "journal_size_limit", "trusted_schema"],
+    "wal_autocheckpoint",
+]
+CALLS = [
+    *["{on}.execute({sql!r})"] * 24,
+    *["{on}.execute('PRAGMA {pragma}')", "{on}.execute('pragma main.{pragma} = {flag};')"],
+    *["{on}.execute('PRAGMA {pragma}({flag})')", "read_only({write!r})"],
+    *["{on}.execute('INSERT INTO t (v) VALUES (?)', [{value}])", "{on}.execute('SELECT ?, typeof(?1)', ({value},))"]
+    * 2,
+    *["{on}.execute('SELECT :a, @b, $a', dict(a={value}, b=1, unused=object()))", "{on}.execute('SELECT ?', [{bad}])"],
+    *["{on}.execute('SELECT :a, :b', collections.defaultdict(int, a=1))", "{on}.execute('SELECT :a', dict(b=1))"],
+    *["{on}.execute('SELECT ?, ?', Indexed())", "{on}.execute('SELECT ?, ?', 'ab')", "{on}.execute('SELECT ?', [])"],
+    *["{on}.execute('SELECT ?', 1)", "{on}.execute('SELECT ?', iter([1]))", "{on}.execute('SELECT 1', None)"],
+    *["{on}.execute('SELECT ?', dict(a=1))", "{on}.execute(b'SELECT 1')", "{on}.execute('SELECT ?', [1, 2])"],
+    *["{on}.executemany('UPDATE t SET v = ? WHERE id <= ?', (({value}, n) for n in range({n} - 1)))"] * 2,
+    *["{on}.executemany('REPLACE INTO keyed VALUES (:k, 2)', [dict(k='a'), dict(k='b')])"],
+    *["{on}.executemany('SELECT ?', [[1]])", "{on}.executemany('DELETE FROM t', 1)", "db.executescript(1)"],
+    *["db.executescript('UPDATE t SET v = {n}; SELECT 1; -- end')", "db.executescript('BEGIN; DELETE FROM keyed;')"],
+    *["db.executescript('DELETE FROM child; SELECT * FROM missing; DELETE FROM t')"],
+    *["setattr(cursor, 'arraysize', {n})", "cursor.connection is db", "cursor.setinputsizes([1])", "renew_cursor()"],
+    *["cursor.setoutputsize(1)", "type(db.cursor(factory=Subclass)).__name__", "db.cursor(lambda _: 1)"],
+    *["setattr({on}, 'row_factory', {factory})", "setattr(db, 'text_factory', {text})"],
+    *["setattr(db, 'isolation_level', {level})", "db.commit()", "db.commit()", "db.rollback()", "in_block({sql!r})"]
+    * 2,
+    *["db.create_function('unused{unique}', 1, len, deterministic=True)", "db.create_collation('unused{unique}', max)"],
+    *["setattr(db, 'autocommit', {mode})"] * (2 if sys.version_info >= (3, 12) else 0),
+]
+FETCHES = ["cursor.fetchone()", "cursor.fetchmany()", "cursor.fetchmany(size=2)", "next(cursor)"]
+#: The calls that close the cursor and the connection, and later ones.
+LAST_CALLS = [
+    *["cursor.close()", "cursor.close()", "cursor.fetchall()", "cursor.execute('SELECT 1')", "renew_cursor()"],
+    *["db.close()", "db.close()", "db.commit()", "db.cursor()", "cursor.fetchone()"],
+    *["db.create_function('f', 1, len)", "in_block('SELECT 1')", "db.in_transaction"],
+]
+
+
+def generate(choices: random.Random) -> str:
+    choose, n = choices.choice, choices.randint(1, 6)
+    return choose(CALLS).format(
+        on=choose(["db", "cursor", "cursor"]),
+        sql=choose(STATEMENTS).format(n=n, s=choose(["a", '"A"', "b"])),
+        write=choose(["DELETE FROM t", "CREATE TABLE new (a)", "PRAGMA user_version = 9", "SELECT * FROM t"]),
+        n=n,
+        unique=choices.getrandbits(32),
+        pragma=choose(PRAGMAS),
+        flag=choose(["ON", "off", "1", "0", "true", "no", "2", '"yes"']),
+        value=choose(VALUES),
+        bad=choose(BAD_VALUES),
+        factory=choose(["None", "None", "sqlite3.Row", "named_row"]),
+        text=choose(["str", "str", "bytes", "bytearray", "len"]),
+        level=choose(["None", "''", "''", "'deferred'", "'IMMEDIATE'", "'serializable'", "1"]),
+        mode=choose(["True", "False", "-1", "-1", "0"]),
+    )
+
+
+class Subject:
+    """A connection of either module, with one cursor."""
+
+    def __init__(self, module: Any, db: Any) -> None:
+        self.db, self.module = db, module
+        self.names = {**globals(), "db": db, "renew_cursor": self.renew_cursor, "in_block": self.in_block}
+        self.names["read_only"] = self.read_only
+        self.names.update(Subclass=type("Subclass", (module.Cursor,), {}), collections=collections, decimal=decimal)
+        db.executescript(SCHEMA)
+        self.renew_cursor()
+
+    def renew_cursor(self) -> None:
+        self.names["cursor"] = self.db.cursor()
+
+    def in_block(self, sql: str) -> None:
+        with self.db:
+            self.db.execute("UPDATE t SET v = 'block' WHERE id = 1")
+            self.db.execute(sql)
+
+    def read_only(self, sql: str) -> list[Any]:
+        self.db.execute("PRAGMA query_only = ON")
+        try:
+            return self.db.execute(sql).fetchall()
+        finally:
+            self.db.execute("PRAGMA query_only = OFF")
+
+    def plain(self, value: Any) -> object:
+        if isinstance(value, self.module.Cursor):
+            rows = None if value is self.names["cursor"] else self.plain(value.fetchall())
+            return "cursor", value.description, value.rowcount, value.lastrowid, value.arraysize, rows
+        if isinstance(value, sqlite3.Row):
+            return "row", value.keys(), repr(tuple(value))
+        return list(map(self.plain, value)) if isinstance(value, list) else repr(value)
+
+    def outcome(self, call: str) -> object:
+        try:
+            with warnings.catch_warnings():
+                warnings.simplefilter("ignore", DeprecationWarning)
+                result = self.plain(eval(call, self.names))
+        except Exception as error:
+            # SQLite's own messages must be the same. Python's differ between its releases.
+            is_from_sqlite = isinstance(error, (sqlite3.OperationalError, sqlite3.IntegrityError))
+            kinds = [kind for kind in (OverflowError, StopIteration) if isinstance(error, kind)]
+            result = (type(error), str(error)) if is_from_sqlite else (*kinds, "misuse")
+            if not (is_from_sqlite or kinds or isinstance(error, MISUSE)):
+                raise
+            if is_from_sqlite and sys.version_info >= (3, 11):
+                result += (error.sqlite_errorcode, error.sqlite_errorname)
+        return result
+
+    def state(self) -> object:
+        level = self.db.isolation_level
+        return self.db.in_transaction, level and level.upper()  # Python 3.10 keeps its case
+
+
+@pytest.fixture(scope="module")
+def addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with serve(tmp_path_factory.mktemp("node")) as addr:
+        yield addr
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_generated_calls_have_the_outcomes_of_sqlite3(addr: str, tmp_path: Path, seed: int) -> None:
+    drop_all(addr)
+    choices = random.Random(seed)
+    options = {"timeout": 60, "isolation_level": choices.choice(["", None]), "check_same_thread": False}
+    options |= {"detect_types": 0, "cached_statements": 0, "uri": False}
+    with (
+        closing(dbapi.connect(f"raftify://{addr}", **options)) as db,
+        closing(sqlite3.connect(tmp_path / "model.db", **options)) as model,
+    ):
+        model.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF")
+        ours, theirs = Subject(dbapi, db), Subject(sqlite3, model)
+        calls = []
+        for _ in range(300):
+            calls.append(generate(choices))
+            if calls[-1].startswith(
+                ("cursor.execute('", 'cursor.execute("')
+            ):  # `sqlite3` runs a statement until its last row is fetched
+                calls += [*choices.sample(FETCHES, choices.randrange(3)), "cursor.fetchall()"]
+        for number, call in enumerate(calls, start=1):
+            found, expected = ((one.outcome(call), one.state()) for one in (ours, theirs))
+            assert found == expected, "\n".join(calls[:number])
+        for call in LAST_CALLS:
+            assert ours.outcome(call) == theirs.outcome(call), call
+
+
+OPERANDS = [
+    *[
+        "p",
+        "t.p",
+        "(p)",
+        "p || '%'",
+        "'%' || p COLLATE NOCASE",
+        "lower(p)",
+        "CAST(p AS TEXT)",
+        "(SELECT p)",
+        "?1",
+        "-1.5e+3",
+    ],
+    *["CASE WHEN v LIKE 'a%' THEN p ELSE end END", "max(p) OVER ()", "iif(v LIKE p, 'A%', p)", "1 <= 2", "x'41' || ''"],
+    '"like"',
+]
+EXPRESSIONS = [
+    *[
+        "v LIKE {}",
+        "v not like {}",
+        "v LIKE {} ESCAPE '{e}'",
+        "like({}, v)",
+        "NOT like({}, v, '{e}')",
+        "v LIKE {} <> 1",
+    ],
+    *[
+        "v LIKE /* LIKE */ {} AND 'LIKE' = 'LIKE'",
+        "v LIKE {} IS NULL",
+        "like LIKE {} = t.like",
+        "(v LIKE {}) + 1 AS like",
+    ],
+    *["v LIKE {} LIKE 1", "v LIKE {} IN (1) name", "CASE WHEN v LIKE {} THEN 'yes' END"],
+]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_rewritten_like_has_the_results_of_case_sensitive_like(seed: int) -> None:
+    choices = random.Random(seed)
+
+    def text() -> str:
+        return "".join(choices.choices("aaAA%%_[]*?^\\'é", k=choices.randrange(4)))
+
+    rows = [(text(), text(), text(), text()) for _ in range(400)]
+    rows += [(value, value, value, value) for value, *_ in rows] + [("".join(row[0] * 2), *row[1:]) for row in rows]
+    with closing(sqlite3.connect(":memory:")) as plain, closing(sqlite3.connect(":memory:")) as model:
+        for db in (plain, model):
+            db.execute("CREATE TABLE t (v, p, like, end)")
+            db.executemany("INSERT INTO t VALUES (?, ?, ?, ?)", [*rows, (None, "a", 1, 1), ("a", None, 1, 1)])
+        model.execute("PRAGMA case_sensitive_like = ON")
+        for _ in range(60):
+            expression = choices.choice(EXPRESSIONS)
+            operand, escape = choices.choice(OPERANDS), choices.choice(["\\", "^", "a", "''"])
+            sql = f"SELECT ?1, {expression.format(operand, e=escape)} FROM t -- end"
+            like, parameters = CaseSensitiveLike(sql), [text()]
+            found, expected = plain.execute(like.sql, parameters), model.execute(sql, parameters)
+            assert found.fetchall() == expected.fetchall(), sql
+            assert like.original_name(found.description[1][0]) == expected.description[1][0]
