@@ -257,7 +257,12 @@ async def test_timers_fire_once_over_a_change_of_the_leader(raft_cluster: RaftCl
         assert await shared.timers.cancel("cleanup")
         assert not await shared.timers.at("launch", soon, queue="jobs", value={"rocket": 5})
         assert [*await shared.timers.all()] == ["yearly"]
-        assert sum(await shared.queue("jobs").counts()) == 0
+        # A slow failover lets the periodic timer fire again before it is cancelled, but only once in each period.
+        again = (await shared.queue("jobs").counts()).waiting
+        assert time.monotonic() - begun >= 1.2 * (1 + again)
+        for _ in range(again):
+            async with await shared.queue("jobs").take() as job:
+                assert job.value == "cleanup"
 
 
 async def test_wrong_arguments_are_told_to_their_caller(raft_cluster: RaftClusters) -> None:
