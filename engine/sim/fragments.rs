@@ -6,6 +6,7 @@ use raftify_engine::prepare::PrepareMode;
 use raftify_engine::request::{Reply, Request};
 use raftify_engine::{Committed, Error, ErrorCode};
 
+use crate::sim::act::Act;
 use crate::sim::clients::Op;
 use crate::sim::finish;
 use crate::sim::fragments::fragment_count;
@@ -97,6 +98,30 @@ fn s34_a_snapshot_does_not_wait_for_the_last_fragment() {
     assert!(staged(&world, follower) >= 2);
     world.crash(follower, true, MILLI);
     world.calm();
+    finish(&mut world);
+}
+
+/// The backup has the index before the fragments, and must still count as a backup of the current state (S33).
+#[test]
+fn s34_a_member_with_staged_fragments_catches_up_during_an_alarm() {
+    let mut profile = Profile { digests: true, ..profile() };
+    profile.config.trailing_entries = 0;
+    let (mut world, leader) = before_large_command(profile);
+    let follower = world.others(leader)[0];
+    world.perform(Act::Corrupt { node: follower });
+    world.perform(Act::Verify { node: leader });
+    world.run_for(SECOND);
+    world.propose(leader, Some(10 * SECOND)).unwrap();
+    run_until_staged(&mut world, follower, 2);
+    world.cut_off(follower);
+    world.done(leader, 3);
+    let token = world.ask(leader, Op::Other, Request::Snapshot, Some(SECOND)).unwrap();
+    world.outcome(token).unwrap();
+    world.calm();
+    world.settle();
+    world.run_for(5 * SECOND);
+    let status = world.hosts[&follower].life.as_ref().unwrap().core.status();
+    assert_eq!((status.verification.unwrap().replaced_states.len(), staged(&world, follower)), (1, 0));
     finish(&mut world);
 }
 

@@ -67,7 +67,8 @@ impl World {
                     "VIOLATION: node {id} supports format {}, and applies format {by_log} as {format} (S24)",
                     host.format
                 );
-                if version == SWITCH_VERSION && batch.entries.is_empty() && life.machine.layout == 0 && !gives_up {
+                let has_switched = version == SWITCH_VERSION && life.core.cluster().copy_index.is_some();
+                if has_switched && batch.entries.is_empty() && life.machine.layout == 0 && !gives_up {
                     life.machine.layout = id;
                 }
                 let mut outcomes = Vec::new();

@@ -59,6 +59,8 @@ pub(crate) struct BatchBuilder<'a> {
     pub verify_results_after: u64,
     /// Whether the application can apply commands of the batch's version (S35, switch).
     pub supports_version: bool,
+    /// Whether the application has a switch version. It is then told the version of a new cluster before any command.
+    pub can_switch: bool,
     pub sessions: &'a mut Sessions,
     pub staged: &'a mut Option<Staged>,
     /// The session of this node's own application.
@@ -79,7 +81,8 @@ impl BatchBuilder<'_> {
             if !self.has_room_for(entry) {
                 return false;
             }
-            let is_command = matches!(context.kind, EntryKind::Command | EntryKind::CommandInSession);
+            let is_command =
+                matches!(context.kind, EntryKind::Command | EntryKind::CommandInSession | EntryKind::Fragment);
             if !self.supports_version && is_command && entry.index > self.applied_before {
                 self.result.meets_unsupported = true;
                 return false;
@@ -161,9 +164,12 @@ impl BatchBuilder<'_> {
         let is = |version: MachineVersion| {
             version.number == self.cluster.machine_version_at(entry.index.saturating_add(1)).number
         };
-        context.kind == EntryKind::SetVersion
-            && entry.index > self.applied_before
-            && MachineVersion::decode(entry.data.as_ref()).is_ok_and(is)
+        entry.index > self.applied_before
+            && match context.kind {
+                EntryKind::SetVersion => MachineVersion::decode(entry.data.as_ref()).is_ok_and(is),
+                EntryKind::Founding => self.can_switch,
+                _ => false,
+            }
     }
 
     /// Asks the session table whether to apply the entry. Returns `None` to skip it, and otherwise whether

@@ -206,6 +206,15 @@ impl ApplyPipeline {
         staged.map_or(self.next_index, |staged| staged.first_index).saturating_sub(1)
     }
 
+    /// The newest index that a snapshot can have while the log is applied up to `index`, as far as is known yet.
+    pub fn snapshot_index_within(&self, index: u64) -> u64 {
+        if self.queued() >= index {
+            self.snapshot_index().min(index)
+        } else {
+            index
+        }
+    }
+
     /// The size of the fragments after [`Self::snapshot_index`].
     pub fn staged_bytes(&self) -> u64 {
         self.staged.map_or(0, |staged| staged.bytes)
@@ -348,6 +357,7 @@ impl ApplyPipeline {
             max_bytes: if is_unlimited { u64::MAX } else { local.config.machine_batch_bytes },
             verify_results_after: local.cluster.verify_results_after,
             supports_version: !precedes_switch(local, &version) || knows(&local.config.versions, &version),
+            can_switch: local.config.switch_version != 0,
             sessions: &mut self.sessions,
             staged: &mut self.staged,
             own_session: requests.own.session,

@@ -30,10 +30,7 @@ impl Snapshots {
     ) -> usize {
         let Some(quota) = local.config.disk_quota.filter(|_| takes_snapshots(local)) else { return entries.len() };
         let (snapshot, committed) = (consensus.snapshot_index(), consensus.commit_index());
-        // No snapshot can cover fragments before their command is complete (S34, fragments).
-        let reachable =
-            if pipeline.queued() >= committed { pipeline.snapshot_index().min(committed) } else { committed };
-        let can_compact = reachable > snapshot && pipeline.suspect.is_none();
+        let can_compact = pipeline.snapshot_index_within(committed) > snapshot && pipeline.suspect.is_none();
         // The rest of the quota is for trailing entries, and for spare and partly filled segments.
         let limit = (quota / 8).saturating_mul(3);
         let log = consensus.log();

@@ -199,7 +199,8 @@ impl Core {
         let needs_saving = has_state && self.local.config.repairs && repair_index <= self.consensus.snapshot_index();
         let mut known = cluster.into_iter().chain([&*self.local.cluster]);
         let differs = alarm.is_some() || known.any(|cluster| may_differ(cluster, repair_index, [self.local.id, from]));
-        if needs_saving && differs && !self.snapshots.catch_up.admits(from, index, self.local.core_applied) {
+        let state_index = self.pipeline.snapshot_index_within(self.local.core_applied);
+        if needs_saving && differs && !self.snapshots.catch_up.admits(from, index, state_index) {
             return Err("it first saves its state as a backup, because the members' states differ".into());
         }
         Ok(())
