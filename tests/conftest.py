@@ -36,9 +36,9 @@ os.environ["RAFTIFY_ENDPOINTS"] = "no-address-in-tests"
 
 # In a source tree the package is imported from there. An installed package is imported from where
 # it is installed.
-_header = ROOT / "include" / "raftify.h"
+_headers = [path for path in (ROOT / "include" / "raftify.h", ROOT / "capi" / "raftify_sql.h") if path.exists()]
 _native = ROOT / "raftify_ffi" / "_native.py"
-if _header.exists() and (not _native.exists() or _native.stat().st_mtime < _header.stat().st_mtime):
+if any(not _native.exists() or _native.stat().st_mtime < header.stat().st_mtime for header in _headers):
     runpy.run_path(str(ROOT / "raftify_ffi" / "_build_ffi.py"), run_name="__main__")
 # Tests start many processes. With PYTHONDONTWRITEBYTECODE set, each would compile the source tree again.
 compileall.compile_dir(ROOT / "raftify_ffi", quiet=2)

@@ -27,7 +27,9 @@ pub unsafe extern "C" fn raftify_sql_call(
         let mut answer = SqlBytes { data: ptr::null(), len: 0 };
         // SAFETY: the callback leaves the answer empty, or keeps it valid until it is called again.
         unsafe {
-            callback.inspect(|callback| callback(request.as_ptr(), request.len(), &raw mut answer));
+            if let Some(callback) = callback {
+                callback(request.as_ptr(), request.len(), &raw mut answer);
+            }
             slice(answer.data, answer.len, "reply").unwrap_or_default().to_vec()
         }
     };

@@ -4,7 +4,7 @@ use super::error::{Error, Result};
 use super::msgpack::{Decoder, Item, Value};
 
 const HEADER: &str = "--2";
-/// How `SHARED` and `OLD_SHARED` begin, and how only `SHARED` goes on.
+/// The common prefix of `SHARED` and `OLD_SHARED`, and the text that follows it in `SHARED`.
 const SHARED_START: &str = "SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE ";
 const NEW_SHARED_CONDITION: &str = "type != 'index' AND (";
 

@@ -89,7 +89,7 @@ impl Error {
         Error::Refused("sqlite3.NotSupportedError", message.into())
     }
 
-    /// Returns whether the error concerns only its statement, so that a transaction can go on.
+    /// Returns whether the error concerns only its statement, so that a transaction can continue.
     pub fn is_recoverable(&self) -> bool {
         match self {
             Error::Refused(..) | Error::LargeResult { has_written: false, .. } => true,

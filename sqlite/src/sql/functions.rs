@@ -1,4 +1,4 @@
-//! SQL functions: `REGEXP`, `total_changes()`, and those that users define in Python.
+//! SQL functions: `REGEXP`, `total_changes()`, and user-defined functions in Python.
 
 use std::ffi::{c_int, c_void, CString};
 use std::ptr;
@@ -113,7 +113,7 @@ pub fn define_total_changes(db: &Db) -> Result<()> {
 /// Runs the body of a function, and reports its error or panic to SQLite.
 ///
 /// # Safety
-/// The first three arguments are those of a running SQL function.
+/// The first three arguments come from a running SQL function.
 unsafe fn evaluate(
     context: *mut Context,
     count: c_int,

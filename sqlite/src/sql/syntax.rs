@@ -49,7 +49,7 @@ impl<'a> Iterator for Tokens<'a> {
 }
 
 impl Tokens<'_> {
-    /// Consumes the next tokens, and returns whether they are those of `sql`, in any case.
+    /// Consumes the next tokens, and returns whether they match `sql`, ignoring case.
     fn skip_over(&mut self, sql: &str) -> bool {
         Tokens(sql).all(|wanted| self.next().is_some_and(|token| token.eq_ignore_ascii_case(wanted)))
     }

@@ -1,4 +1,4 @@
-//! The temporary files of queries, such as those of a large sort. They are beside the database, because the system's
+//! The temporary files of queries, for example for a large sort. They are beside the database, because the system's
 //! directory is often small or in memory, and they count against `max_write_bytes`.
 //!
 //! This is SQLite's default VFS. It passes all other files to the system's.

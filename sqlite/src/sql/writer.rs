@@ -191,8 +191,8 @@ impl Writer {
                 error @ Error::Sqlite(..) => self.overlay.failure().map_or(error, Error::from),
                 other => other,
             };
-            let goes_on = is_interactive && error.is_recoverable() && !call.is_stopped();
-            let in_transaction = goes_on && self.connection.db.in_transaction();
+            let can_continue = is_interactive && error.is_recoverable() && !call.is_stopped();
+            let in_transaction = can_continue && self.connection.db.in_transaction();
             if !in_transaction {
                 self.roll_back();
             }
