@@ -7,8 +7,10 @@ library format instead, which rises once every member requests the next one. One
   one gives it its default. Commands must not change it in an older format, unless it replaces a removed field.
 - A field is replaced by marking it `Removed(2)`. Objects no longer have it: in every format they hold only the new
   fields, and convert them for older snapshots (`Converting`). Raising the format therefore moves no data.
+- A field is held in another form than snapshots have with `Added(format, factory, converted=True)` (`Converting`).
+  For a `dict[str, V]`, the annotation `OrderedTable[str, V]` is enough.
 - An index over other fields is marked `Derived(factory)`. It is neither stored nor hashed, and
-  `_finish_loading` rebuilds it (`Converting`).
+  `Replicated._finish_loading` rebuilds it.
 - A command is added with `@added_in(2)`, or hidden from callers with `@internal_from(2)`.
 - A command that changes its behaviour compares `self.raft._format` with a constant that names the change, and its
   class is marked `@changed_in(2)`.
@@ -132,9 +134,9 @@ class Derived(NamedTuple):
 
 
 class Converting(Protocol):
-    """The methods of a class with `Removed` or converted fields. Such a class cannot be used in a dict of parts.
+    """The methods of a class with `Removed` or converted fields.
 
-    Digests hash the fields in memory, including the order of dicts. So a state that was loaded from an older format
+    Digests hash the fields in memory, including the order of plain dicts. So a state that was loaded from an older format
     must equal the state that applied the log, in that order too.
     """
 
@@ -148,9 +150,6 @@ class Converting(Protocol):
         """Adds a piece of a field to an object that started with its defaults. Fields arrive in the order of their
         declaration, and may be split differently than they were saved.
         """
-
-    def _finish_loading(self) -> Iterator[None]:
-        """Builds `Derived` attributes in short steps, after the whole state has been read. Any class may define it."""
 
 
 def changed_in(format: int) -> Callable[[T], T]:

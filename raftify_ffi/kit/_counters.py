@@ -28,12 +28,12 @@ class Counters(Replicated):
     def __init__(self) -> None:
         self.numbers = OrderedTable()
 
-    @command(frees_space=lambda self, name, number: self.numbers.get(name, 0) + number == 0)
+    @command(frees_space=lambda self, name, number: number == 0 or name in self.numbers)
     def add(self, name: str, number: int) -> int:
         """Adds to the counter, and returns the new value."""
         return self._set(name, self.numbers.get(name, 0) + number)
 
-    @command(frees_space=lambda self, name, number: number == 0)
+    @command(frees_space=lambda self, name, number: number == 0 or name in self.numbers)
     def set(self, name: str, number: int) -> int:
         """Sets the counter, and returns the previous value."""
         before: int = self.numbers.get(name, 0)

@@ -15,7 +15,7 @@ from .._replicated.formats import NO_FORMAT, Added, Removed
 from .._replicated.replicated import declared_fields_only
 from .._replicated.table.field import pieces
 from .._replicated.table.ordered import GroupedTable, in_order
-from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
+from ._common.lengths import MAX_COMMAND_ITEMS, MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
 from ._common.paging import MAX_PAGE_ITEMS, PageSize, page_of
 from ._common.part import Place, Values
 from ._common.runner import BlockingHandle
@@ -69,7 +69,7 @@ class Sets(Replicated):
     def __init__(self) -> None:
         self.members = Members()
 
-    @command
+    @command(frees_space=lambda self, name, members: all(self.members.items.get(name, one) == b"" for one in members))
     def add(self, name: str, members: list[bytes]) -> int:
         """Adds members, and returns how many of them are new."""
         table = self.members.items
@@ -129,11 +129,17 @@ class Set:
 
     async def add(self, *members: Member) -> int:
         """Adds members, and returns how many of them are new."""
-        return await self._place.call(Sets.add, self.name, [*map(_member, members)])
+        return await self._change(Sets.add, members)
 
     async def discard(self, *members: Member) -> int:
         """Removes members, and returns how many of them were in the set."""
-        return await self._place.call(Sets.discard, self.name, [*map(_member, members)])
+        return await self._change(Sets.discard, members)
+
+    async def _change(self, method: Any, members: tuple[Member, ...]) -> int:
+        encoded, total = [*map(_member, members)], 0
+        for start in range(0, len(encoded) or 1, MAX_COMMAND_ITEMS):
+            total += await self._place.call(method, self.name, encoded[start : start + MAX_COMMAND_ITEMS])
+        return total
 
     async def has(self, member: Member) -> bool:
         """Returns whether the set contains `member`."""

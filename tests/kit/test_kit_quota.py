@@ -12,7 +12,8 @@ import pytest
 from cluster import STABLE_LEADER
 
 from raftify_ffi import QuotaExceeded, Refused, kit
-from raftify_ffi.kit import SharedState
+from raftify_ffi.kit import SharedState, _sets
+from raftify_ffi.kit._dicts import stored
 from raftify_ffi.testing import Cluster, RaftClusters
 
 QUOTA = 400_000
@@ -50,6 +51,8 @@ async def test_a_full_cluster_keeps_locks_drains_queues_and_accepts_deletes(raft
         await shared.counter("counter").add()
         await asyncio.gather(*(queue.put(number) for number in range(4)))
         await small.set("expires", 1, ttl=1)
+        first = await shared.queue("once").put(1, idempotency_key="order 1")
+        await shared.timers.every("daily", "1d", queue="once")
         async with shared.lock("held", ttl=10):
             keys = await fill(shared)
             assert 17 <= len(keys) <= 21
@@ -63,6 +66,16 @@ async def test_a_full_cluster_keeps_locks_drains_queues_and_accepts_deletes(raft
             ):
                 with pytest.raises(QuotaExceeded):
                     await rejected
+            # Calls that add nothing have their usual outcome.
+            with pytest.raises(Refused, match="not the expected 0"):
+                await small.set("c", "longer", if_version=0)
+            with pytest.raises(kit.NotAcquired):
+                await shared.lock("held").acquire(timeout=0)
+            await small.set("c", 2)
+            assert (await small.increment("c"), await small.replace("absent", 1)) == (3, False)
+            assert (await shared.set("set").add(1), await shared.counter("counter").add(0)) == (0, 1)
+            assert await shared.queue("once").put(1, idempotency_key="order 1") == first
+            assert not await shared.timers.every("daily", "1d", queue="once")
             mixed = await asyncio.gather(
                 small.set("x", 1), small.delete("a"), small.set("y", 1), small.delete("b"), return_exceptions=True
             )
@@ -79,6 +92,20 @@ async def test_a_full_cluster_keeps_locks_drains_queues_and_accepts_deletes(raft
         assert await shared.locks() == []
         await asyncio.gather(*map(shared.dict("filler").delete, keys))
         await once_there_is_room(lambda: small.set("x", 1))
+
+
+async def test_one_large_call_is_split_or_rejected_before_it_is_logged(
+    raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = await raft_cluster(SharedState, nodes=1)
+    async with kit.connect(*cluster.addrs.values()) as connection:
+        shared = connection.within(60)
+        for module in (stored, _sets):
+            monkeypatch.setattr(module, "MAX_COMMAND_ITEMS", 2)
+        with pytest.raises(Refused, match="has 3 keys, but the limit is 2") as caught:
+            await shared.dict("d").update(dict.fromkeys("abc", 1))
+        assert (caught.value.code, await shared.dict("d").size()) == ("too_many", 0)
+        assert (await shared.set("s").add(*"abcab"), await shared.set("s").discard(*"xbcac")) == (3, 3)
 
 
 async def disturb(cluster: Cluster[SharedState], rng: random.Random) -> None:

@@ -6,13 +6,17 @@ import copy
 import dataclasses
 import pickle
 import random
+import sys
 import tracemalloc
+from types import ModuleType
 from typing import Annotated, Any
 
 import pytest
 from digest_passes import differences
+from doc_examples import blocks
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from locations import ROOT
 from machines import Replica
 from table_history import digest_of
 
@@ -366,6 +370,16 @@ def test_the_size_of_a_table_is_close_to_its_memory(length: int, monkeypatch: py
     tracemalloc.stop()
     walk = SizeWalk(state)
     assert len(list(walk.steps)) <= 1 and walk.size == pytest.approx(used, rel=0.25)
+
+
+def test_the_example_of_the_guide_works(monkeypatch: pytest.MonkeyPatch) -> None:
+    (block,) = blocks(ROOT / "docs" / "guides" / "tables.md")
+    monkeypatch.setitem(sys.modules, "orders", module := ModuleType("orders"))
+    exec(block.text, vars(module))
+    replica = Replica(module.Orders)
+    numbers = [replica.call(module.Orders.place, *order) for order in (("ann", "tea"), ("ann", "cup"), ("anna", "pot"))]
+    replica.call(module.Orders.pay, "ann", numbers[1])
+    assert replica.state.latest("ann", 5) == [module.Order("cup", True), module.Order("tea", False)]
 
 
 # ---- the kit ---------------------------------------------------------------------------------------------------------

@@ -30,8 +30,7 @@ class NameIndex(Packed):
         return self._table.scan(start)
 
     def include(self, name: str) -> None:
-        if self._table.get(key := encode_text(name)) is None:
-            self._table.put(key)
+        self._table.put(encode_text(name))
 
     def include_in_steps(self, names: Iterable[str]) -> Iterator[None]:
         for count, name in enumerate(names, 1):

@@ -162,15 +162,23 @@ class Dicts(Timed):
 
     # ---- writes ------------------------------------------------------------------------------------------------------
 
-    def _shrinks(self, name: str, values: dict[str, bytes | None], *_: object) -> bool:
-        """Returns whether a write only deletes, or deletes at least as many keys and bytes as it sets."""
+    def _needs_no_room(self, name: str, values: dict[str, bytes | None]) -> bool:
+        """Returns whether a write sets no more keys and bytes than it deletes or replaces."""
         added = [len(key) + len(data) for key, data in values.items() if data is not None]
-        deleted = [
-            len(key) + len(item.data)
-            for key, data in values.items()
-            if data is None and (item := self.items.get(name, key)) is not None
-        ]
-        return len(added) <= len(deleted) and sum(added) <= sum(deleted)
+        removed = [len(key) + len(item.data) for key in values if added and (item := self.items.get(name, key))]
+        return len(added) <= len(removed) and sum(added) <= sum(removed)
+
+    def _adds_nothing(self, name: str, values: dict[str, bytes | None], versions: dict[str, int], *_: object) -> bool:
+        return self._conflict(name, versions) is not None or self._needs_no_room(name, values)
+
+    def _conflict(self, name: str, versions: dict[str, int]) -> tuple[str, int] | None:
+        """Returns the first key that does not have the given version, and the version that it has."""
+        for key, version in sorted(versions.items()):
+            item = self.items.get(name, key)
+            has = 0 if item is None else item.version
+            if version != has and not self._is_same_write(version, has):
+                return key, has
+        return None
 
     def _check_lengths(self, name: str, values: dict[str, bytes | None], ttls: dict[str, Seconds]) -> None:
         if len(name) > MAX_NAME_CHARS and any(data is not None for data in values.values()):
@@ -179,7 +187,7 @@ class Dicts(Timed):
             if len(key) > MAX_KEY_CHARS and values[key] is not None and not self.items.has(name, key):
                 check_length(self, "dict key", key, MAX_KEY_CHARS)
 
-    @command(frees_space=_shrinks)
+    @command(frees_space=_adds_nothing)
     def write(
         self, name: str, values: dict[str, bytes | None], versions: dict[str, int], ttls: dict[str, Seconds]
     ) -> int:
@@ -189,20 +197,18 @@ class Dicts(Timed):
         Keys in `ttls` expire after that many seconds, unless they are set again.
         """
         self._check_lengths(name, values, ttls)
-        for key, version in sorted(versions.items()):
-            item = self.items.get(name, key)
-            has = 0 if item is None else item.version
-            if version != has and not self._is_same_write(version, has):
-                text = message_in(
-                    self.raft._format,
-                    "key {key!r} in the dict {name!r} has version {actual}, not the expected {expected}; "
-                    "read it again and retry",
-                    key=key[:_QUOTED_CHARS],
-                    name=name[:_QUOTED_CHARS],
-                    actual=has,
-                    expected=version,
-                )
-                raise Refused(text, code="changed", data={"version": has})
+        if versions and (conflict := self._conflict(name, versions)):
+            key, has = conflict
+            text = message_in(
+                self.raft._format,
+                "key {key!r} in the dict {name!r} has version {actual}, not the expected {expected}; "
+                "read it again and retry",
+                key=key[:_QUOTED_CHARS],
+                name=name[:_QUOTED_CHARS],
+                actual=has,
+                expected=versions[key],
+            )
+            raise Refused(text, code="changed", data={"version": has})
         return self._write(name, values, ttls)
 
     @added_in(2)
@@ -254,7 +260,7 @@ class Dicts(Timed):
         return list(versions)
 
     @added_in(2)
-    @command
+    @command(frees_space=lambda self, name, key, amount, ttl, create: not create or self.items.has(name, key))
     def increment_key(self, name: str, key: str, amount: int, ttl: Seconds | None, create: bool) -> int:
         """Adds to an integer, and returns the sum. An existing key keeps its TTL, and a new one gets `ttl`."""
         item = self.items.get(name, key)
@@ -294,8 +300,11 @@ class Dicts(Timed):
             self.write(name, values, {}, {})
         return count, keys[-2] if len(keys) > _MAX_CLEARED_KEYS else None
 
+    def _replaces_in_place(self, name: str, key: str, data: bytes, *_: object) -> bool:
+        return (item := self.items.get(name, key)) is None or len(data) <= len(item.data)
+
     @added_in(3)
-    @command
+    @command(frees_space=_replaces_in_place)
     def replace_key(self, name: str, key: str, data: bytes, ttl: Seconds | None) -> bool:
         """Sets a key only if it exists, and returns whether it does."""
         if exists := self.items.get(name, key) is not None:
@@ -311,7 +320,7 @@ class Dicts(Timed):
         return carried_over + _sum(name, key, self.items.get(name, key), amount) > limit
 
     @added_in(3)
-    @command(frees_space=_exceeds_sliding_window)
+    @command(frees_space=lambda self, *hit: self.items.has(*hit[:2]) or self._exceeds_sliding_window(*hit))
     def hit_sliding_window(
         self, name: str, key: str, amount: int, limit: int, previous: str, weight: _Share, ttl: Seconds
     ) -> bool:

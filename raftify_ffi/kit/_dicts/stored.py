@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Generic
 
+from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
 from .._common.errors import WrongType
+from .._common.lengths import MAX_COMMAND_ITEMS
 from .._common.typed import V, ValueCodec
 from .._common.values import text_of
 from .calls import DictCalls, Write
@@ -47,6 +49,14 @@ class StoredDict(Generic[V]):
         self, values: dict[str, bytes | None], versions: dict[str, int], ttls: dict[str, float]
     ) -> Awaitable[int]:
         """Writes the values if the keys in `versions` still have them. Only unconditional writes are batched."""
+        if (count := max(len(values), len(versions))) > MAX_COMMAND_ITEMS:
+            raise Refused(
+                f"one write to the dict {self._name[:100]!r} has {count:,} keys, but the limit is {MAX_COMMAND_ITEMS:,}; "
+                "split it into several calls",
+                code="too_many",
+                data={"limit": MAX_COMMAND_ITEMS},
+                committed=False,
+            )
         if versions:
             return self.place.call(Dicts.write, self._name, values, versions, ttls)
         return self._calls.write((self._name, self._limit), Write(values, ttls))

@@ -150,7 +150,14 @@ class Leases(Timed):
     def _exists(self, name: str) -> bool:
         return name in self.holding.ends or name in self.waiting.ends
 
-    @command(frees_space=lambda self, name, owner, *_: owner in self.claims)
+    def _adds_no_claim(
+        self, name: str, owner: str, ttl: float, room: int, together: int, value: str, wait: bool
+    ) -> bool:
+        """Returns whether the owner has a claim, or does not wait for a lease that is full."""
+        is_full = self.holding.count(name) + together > min(room, *self.rooms.keys(name), ANY)
+        return owner in self.claims or (is_full and not wait)
+
+    @command(frees_space=_adds_no_claim)
     def claim(
         self,
         name: str,

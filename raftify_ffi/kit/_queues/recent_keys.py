@@ -26,10 +26,17 @@ class RecentKeys(Replicated):
 
     def claim(self, queue: str, key: str, number: int) -> int:
         """Returns the number of the job that was put with this key. If there is none, the key gets `number`."""
-        digest = blake2b(pair(queue, key).encode(), digest_size=16).digest()
+        digest = _digest(queue, key)
         if (earlier := self.newer.get(digest) or self.older.get(digest)) is not None:
             return earlier
         if len(self.newer) >= KEYS_PER_GENERATION:
             self.newer, self.older = {}, self.newer
         self.newer[digest] = number
         return number
+
+    def has(self, queue: str, key: str | None) -> bool:
+        return key is not None and ((digest := _digest(queue, key)) in self.newer or digest in self.older)
+
+
+def _digest(queue: str, key: str) -> bytes:
+    return blake2b(pair(queue, key).encode(), digest_size=16).digest()

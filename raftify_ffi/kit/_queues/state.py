@@ -96,14 +96,14 @@ class Queues(Dispatcher):
         return [self._put(queue, job) for job in jobs]
 
     @added_in(2)
-    @command
+    @command(frees_space=lambda self, queue, jobs: all(self._recent_keys.has(queue, key) for _, _, key in jobs))
     def put_jobs(self, queue: str, jobs: list[Put]) -> list[int]:
         """Puts several jobs into a queue. For an idempotency key that it has seen, it returns the earlier number."""
         self._check_queue_name(queue, len(jobs))
         return [self._put_once(queue, put) for put in jobs]
 
     @added_in(3)
-    @command
+    @command(frees_space=lambda self, queue, put, date: self._recent_keys.has(queue, put[2]))
     def put_job_at(self, queue: str, put: Put, date: Date) -> int:
         """Like `put_jobs`, for one job that is delayed until a date by the leader's clock."""
         self._check_queue_name(queue)

@@ -125,14 +125,18 @@ class Timers(Timed):
             self._index_timer(name, timer)
             yield
 
-    @command
+    def _replaces_timer(self, name: str, when: object, queue: str, data: bytes, *_: object) -> bool:
+        """Lets an application that sets its timers at every start do so at the quota."""
+        return (old := self.timers.get(name)) is not None and old.queue == queue and len(data) <= len(old.data)
+
+    @command(frees_space=_replaces_timer)
     def every(
         self, name: str, seconds: Seconds, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5
     ) -> bool:
         """Sets a periodic timer. If an identical one is already set, leaves it running and returns False."""
         return self._set(name, Timer(queue, data, priority, attempts, seconds, 0.0, None, 0.0, 0))
 
-    @command
+    @command(frees_space=_replaces_timer)
     def at(self, name: str, date: Date, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
         """Sets a one-shot timer. If the date has passed, it fires immediately. A date more than a day ago is ignored,
         because the timer may have fired before and been forgotten."""
@@ -140,7 +144,7 @@ class Timers(Timed):
             return False
         return self._set(name, Timer(queue, data, priority, attempts, 0.0, date, None, date, 0))
 
-    @command
+    @command(frees_space=_replaces_timer)
     def cron(self, name: str, times: Times, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
         """Sets a timer with a cron schedule."""
         times = in_order(times)
@@ -148,7 +152,7 @@ class Timers(Timed):
         return self._set(name, Timer(queue, data, priority, attempts, 0.0, 0.0, times, date, 0))
 
     @added_in(2)
-    @command
+    @command(frees_space=_replaces_timer)
     def schedule_timer(
         self,
         name: str,

@@ -19,11 +19,7 @@ ACCEPTED = {
     "limits": "cancel_permits reset_limit",
     "_channels": "delete_messages",
 }
-REJECTED = {
-    "dicts": "increment_key replace_key",
-    "sets": "add",
-    "queues": "put put_all put_jobs put_job_at every at cron schedule_timer",
-}
+REJECTED = {"queues": "put put_all"}
 
 
 def is_accepted(state: SharedState, part: str, name: str, arguments: dict[str, Any]) -> bool | None:
@@ -32,19 +28,40 @@ def is_accepted(state: SharedState, part: str, name: str, arguments: dict[str, A
         return True
     if name in REJECTED.get(part, "").split():
         return False
-    if name in ("write", "write_each"):
-        deletes = [data is None for data in arguments["values"].values()]
-        return all(deletes) or (None if any(deletes) else False)
+    if part == "dicts" and not name.startswith("hit_"):
+        return _is_write_accepted(state, name, arguments)
+    if part == "sets":
+        return set(arguments["members"]) <= set(state.sets.contents(arguments["name"]))
+    if name in ("put_jobs", "put_job_at"):  # only a repeated idempotency key needs no space
+        return None if all(key for _, _, key in arguments.get("jobs") or [arguments["put"]]) else False
+    if name in ("every", "at", "cron", "schedule_timer"):
+        return None if arguments["name"] in state.queues.timers else False
     if name in ("hit_moving_window", "hit_sliding_window"):  # only a hit that is over the limit needs no space
         return arguments["amount"] > arguments["limit"] or (None if arguments["name"] in state.dicts.names() else False)
     if name == "claim":
-        return arguments["owner"] in state.leases.claims
+        return arguments["owner"] in state.leases.claims or (False if arguments["wait"] else None)
     if name == "publish_messages":
         return not arguments["messages"]
     if part == "counters":
-        return arguments["number"] + (state.counters.value(arguments["name"]) if name == "add" else 0) == 0
+        return arguments["number"] == 0 or state.counters.value(arguments["name"]) != 0
     assert part == "limits", f"add {part}.{name} to the simulator's rules for the quota"
     return arguments["name"] in state.limits.free or None
+
+
+def _is_write_accepted(state: SharedState, name: str, arguments: dict[str, Any]) -> bool | None:
+    items = state.dicts.contents(arguments["name"]).items
+    if name == "increment_key":
+        return not arguments["create"] or arguments["key"] in items or None  # an expired key may still be stored
+    if name == "replace_key":
+        return arguments["key"] not in items or len(arguments["data"]) <= len(items[arguments["key"]].data)
+    values = arguments["values"]
+    if name == "write_each":
+        return all(data is None for data in values.values())
+    if all(data is None or (key in items and len(data) <= len(items[key].data)) for key, data in values.items()):
+        return True
+    if any((version == 0) == (key in items) for key, version in arguments["versions"].items()):
+        return True  # its caller must learn of the conflict
+    return None if arguments["versions"] or items.keys() & values.keys() else False
 
 
 @contextmanager
