@@ -125,6 +125,8 @@ class Removed(NamedTuple):
     """Marks a field that exists only in the snapshots of older library formats. Its class is `Converting`."""
 
     format: int
+    #: The format that added it.
+    since: int = 1
 
 
 class Derived(NamedTuple):

@@ -53,7 +53,7 @@ class Layout:
         formats: dict[str, range],
         marked: dict[str, Marked],
         marks: dict[int, str],
-        removed: dict[str, int],
+        removed: dict[str, range],
         derived: dict[str, Callable[[], Any]],
         tables: dict[str, TableType],
     ) -> None:
@@ -67,7 +67,7 @@ class Layout:
         self.since = since
         #: The fields and the commands that exist only in some library formats.
         self.added, self.formats = added, formats
-        #: The format that removed each field that objects no longer have, and the defaults of the derived attributes.
+        #: The formats that store each field that objects no longer have, and the defaults of the derived attributes.
         self.removed, self.derived = removed, derived
         self.attributes = frozenset((*fields, *parts, *derived)).difference(removed)
         self.marked = marked
@@ -108,7 +108,7 @@ class Layout:
     def stores(self, name: str, format: int) -> bool:
         """Returns whether snapshots in this library format contain a field or a part."""
         since = self.added[name].format if name in self.added else 1
-        return since <= format < self.removed.get(name, NO_FORMAT)
+        return format in self.removed.get(name, range(since, NO_FORMAT))
 
     def converts(self, name: str) -> bool:
         """Returns whether objects hold a field in another form than snapshots."""

@@ -173,7 +173,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     added: dict[str, Added] = {}
     marked: dict[str, Marked] = {}
     marks: dict[int, str] = {}
-    removed: dict[str, int] = {}
+    removed: dict[str, range] = {}
     derived: dict[str, Callable[[], Any]] = {}
     tables: dict[str, TableType] = {}
     for field, annotation in hints.items():
@@ -191,7 +191,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             derived[field] = marker.default
             continue
         if isinstance(marker, Removed):
-            removed[field] = marker.format
+            removed[field] = range(marker.since, marker.format)
         elif marker is not None:
             added[field] = marker
         annotation = filled(annotation, given[home_of(cls, field)])

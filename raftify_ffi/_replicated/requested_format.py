@@ -40,8 +40,7 @@ def _may_build_zones(old: Interface, new: Interface) -> bool:
 def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
     yield from (vars(base).get("__raftify_format__", 1) for base in cls.__mro__)
     yield from (added.format for added in layout.added.values())
-    yield from layout.removed.values()
-    for formats in layout.formats.values():
+    for formats in (*layout.removed.values(), *layout.formats.values()):
         yield from (formats.start, formats.stop)
     for part in layout.parts.values():
         yield from _marked_formats(part.cls, part.layout)

@@ -6,15 +6,15 @@ import copy
 from collections.abc import AsyncIterator, Iterable, Iterator
 from itertools import groupby, repeat
 from operator import itemgetter
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final
+from typing import Annotated, Any, ClassVar, Final
 
 from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
-from .._replicated.formats import NO_FORMAT, Added, Removed
+from .._replicated.formats import Added, Removed
 from .._replicated.replicated import declared_fields_only
 from .._replicated.table.field import pieces
-from .._replicated.table.ordered import GroupedTable, in_order
+from .._replicated.table.ordered import GroupedTable, StoredGroups, in_order
 from ._common.lengths import MAX_COMMAND_ITEMS, MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
 from ._common.paging import MAX_PAGE_ITEMS, PageSize, page_of
 from ._common.part import Place, Values
@@ -29,32 +29,32 @@ _Links = tuple[None, bytes | None, bytes | None]
 
 
 class Members(Replicated):
-    """The members of each set. Snapshots store them as linked lists (`Rows`)."""
+    """The members of each set."""
 
-    if TYPE_CHECKING:
-        items: GroupedTable
-    else:
-        items: Annotated[dict[tuple[str, bytes], _Links], Added(1, GroupedTable, converted=True)]
-    ends: Annotated[dict[str, tuple[bytes, bytes, int]], Removed(NO_FORMAT)]
-
-    def __init__(self) -> None:
-        self.items = GroupedTable()
+    #: Formats 1 and 2 store them as linked lists (`Rows`).
+    items: Annotated[dict[tuple[str, bytes], _Links], Removed(3)]
+    ends: Annotated[dict[str, tuple[bytes, bytes, int]], Removed(3)]
+    groups: Annotated[StoredGroups, Added(3, GroupedTable, converted=True)]
 
     def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
-        table = copy.copy(self.items)
-        if name == "ends":
+        table = copy.copy(self.groups)
+        if name == "groups":
+            yield pieces(table.steps())
+        elif name == "ends":
             yield pieces(row and (row[0], row[1:], len(row[0]) + len(row[1]) + len(row[2])) for row in table.ends())
         else:
             rows = in_order(table.linked_keys())
             yield pieces(row and (row[1:3], (None, *row[3:]), len(row[1]) + 3 * len(row[2])) for row in rows)
 
     def _load_field(self, name: str, piece: Any) -> None:
-        if name == "ends":
+        if name == "groups":
+            self.groups.load(piece)
+        elif name == "ends":
             for set_name in piece:
-                self.items.move_to_end(set_name)
+                self.groups.move_to_end(set_name)
         else:
             for set_name, keys in groupby(piece, itemgetter(0)):
-                self.items.update(set_name, ((member, b"") for _, member in keys))
+                self.groups.update(set_name, ((member, b"") for _, member in keys))
 
 
 @declared_fields_only
@@ -69,10 +69,10 @@ class Sets(Replicated):
     def __init__(self) -> None:
         self.members = Members()
 
-    @command(frees_space=lambda self, name, members: all(self.members.items.get(name, one) == b"" for one in members))
+    @command(frees_space=lambda self, name, members: all(self.members.groups.get(name, one) == b"" for one in members))
     def add(self, name: str, members: list[bytes]) -> int:
         """Adds members, and returns how many of them are new."""
-        table = self.members.items
+        table = self.members.groups
         if len(name) > MAX_NAME_CHARS and not table.count(name):
             check_length(self, "set name", name)
         for member in members:
@@ -85,7 +85,7 @@ class Sets(Replicated):
     def discard(self, name: str, members: list[bytes]) -> int:
         """Removes members, and returns how many of them were in the set."""
         self._changes(name)
-        return sum(self.members.items.pop(name, member) is not None for member in members)
+        return sum(self.members.groups.pop(name, member) is not None for member in members)
 
     def _changes(self, name: str) -> None:
         self.raft._changes("size", name)
@@ -94,26 +94,26 @@ class Sets(Replicated):
     @query
     def has(self, name: str, member: bytes) -> bool:
         """Returns whether the set contains `member`."""
-        return self.members.items.get(name, member) is not None
+        return self.members.groups.get(name, member) is not None
 
     @query
     def size(self, name: str) -> int:
-        return self.members.items.count(name)
+        return self.members.groups.count(name)
 
     @query
     def contents(self, name: str) -> list[bytes]:
         """Returns the members in insertion order."""
-        return [member for member, _ in self.members.items.items(name)]
+        return [member for member, _ in self.members.groups.items(name)]
 
     @query
     def set_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
         """Returns the sizes of the next sets in order of name, or nothing after the last one."""
-        return page_of(self.members.items.scan_names(prefix, after), limit)
+        return page_of(self.members.groups.scan_names(prefix, after), limit)
 
     @query
     def member_page(self, name: str, after: bytes | None = None) -> list[bytes]:
         """Returns the next members of a set in byte order, or nothing after the last one."""
-        return list(page_of(self.members.items.scan(name, b"", after), MAX_PAGE_ITEMS))
+        return list(page_of(self.members.groups.scan(name, b"", after), MAX_PAGE_ITEMS))
 
 
 #: The allowed member types. Others could be equal in Python but distinct in the state, like 1 and 1.0.

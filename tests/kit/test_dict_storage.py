@@ -141,8 +141,7 @@ async def test_dicts_match_a_model_across_snapshots_and_formats(seed: int) -> No
     pair = Pair(random.Random(seed))
     first, second = pair.replicas
     for number in range(20):
-        if number == 8:
-            first.format = second.format = 2
+        first.format = second.format = 1 + number // 7
         for _ in range(8):
             pair.step()
             pair.check()

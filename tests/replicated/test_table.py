@@ -390,6 +390,10 @@ async def test_the_kit_has_the_results_and_snapshots_of_release_0_2_0() -> None:
     assert [await digest_of(format) for format in (1, 2)] == ["a48f0d06fc455eac", "c713863ada55e125"]
 
 
+async def test_the_kit_has_the_same_results_with_the_snapshots_of_format_3() -> None:
+    assert await digest_of(3, has_snapshots=False) == await digest_of(2, has_snapshots=False)
+
+
 def test_a_page_of_a_listing_reads_only_its_own_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     state, scan, read = kit.SharedState(), ByteTable.scan, []
     for name in map(str, range(100, 400)):

@@ -78,11 +78,12 @@ def contents_of(snapshot: bytes) -> list[Any]:
     return [rows[0][2]["fields"], sorted(fields.items())]
 
 
-async def digest_of(format: int) -> str:
+async def digest_of(format: int, *, has_snapshots: bool = True) -> str:
     replica, digest = Replica(Tenants, format=format), hashlib.sha256()
     for step in range(200):
         if step % 40 == 0:
-            digest.update(repr((replica.state.listings(), contents_of(await replica.snapshot()))).encode())
+            contents = contents_of(await replica.snapshot()) if has_snapshots else None
+            digest.update(repr((replica.state.listings(), contents)).encode())
             await replica.restart()
             digest.update(replica.state.listings().encode())
         digest.update(repr(replica.call(Tenants.change, step)).encode())

@@ -3,8 +3,8 @@
 They replace dicts that earlier releases store in snapshots. Queries show that order, and the digests of release 0.2.0
 include it, so a node that is rolled back must find it intact.
 
-Each value starts with a *position*, which rises with every insertion. A restore assigns new positions in the same order,
-so they differ between nodes and are not hashed. They have a fixed length and no zero byte, which keeps sizes equal.
+Each value starts with a *position*, which rises with every insertion. Restoring such a dict assigns new positions in the
+same order, so they differ between nodes and are not hashed. They have a fixed length and no zero byte, which keeps sizes equal.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import chain, islice
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec import msgpack
 
@@ -32,9 +32,15 @@ _POSITION_BYTES: Final = 7
 _BUCKET_BITS: Final = 10
 #: A longer name is shortened with a hash where it is repeated for each key.
 _MAX_PREFIX_BYTES: Final = 32
+#: Precedes the names of the groups in a snapshot. It sorts above every prefix.
+_COUNT_PREFIX: Final = b"\xff"
 
 _encode_into: Final = msgpack.Encoder().encode_into
 _decode_bucket: Final = msgpack.Decoder(list[tuple[Any, ...]]).decode
+
+
+def _position_after(position: bytes) -> bytes:
+    return (int.from_bytes(position, "big") + 1).to_bytes(_POSITION_BYTES, "big").replace(b"\0", b"\1")
 
 
 class _Positioned(ByteTable):
@@ -55,12 +61,17 @@ class _Positioned(ByteTable):
 
     def set(self, key: bytes, value: bytes, is_last: bool = False) -> bytes | None:
         """Sets a key, which keeps its position unless `is_last` is set. Returns the previous value without it."""
-        position = self._next_position
-        old = self.put(key, position + value, 0 if is_last else _POSITION_BYTES)
+        old = self.put(key, self._next_position + value, 0 if is_last else _POSITION_BYTES)
         if old is None or is_last:
-            following = (int.from_bytes(position, "big") + 1).to_bytes(_POSITION_BYTES, "big")
-            self._next_position = following.replace(b"\0", b"\1")
+            self._next_position = _position_after(self._next_position)
         return old and old[_POSITION_BYTES:]
+
+    def load(self, entries: list[tuple[bytes, bytes]]) -> None:
+        """Appends entries that have their positions."""
+        if entries:
+            self.extend(entries)
+            highest = max(map(itemgetter(1), entries))[:_POSITION_BYTES]
+            self._next_position = max(self._next_position, _position_after(highest))
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return ((key, value[_POSITION_BYTES:]) for key, value in self.scan(start))
@@ -236,7 +247,19 @@ class GroupedTable(Packed):
         else:
             self._counts.pop(key)
 
-    # ---- snapshots, in steps that None separates ---------------------------------------------------------------------
+    # ---- snapshots ---------------------------------------------------------------------------------------------------
+
+    def steps(self) -> Iterator[Step]:
+        """Yields the entries as they are, in order of key."""
+        counts = ((_COUNT_PREFIX + name, value) for name, value in self._counts.scan())
+        return ((key, value, len(key) + len(value)) for key, value in chain(self._items.scan(), counts))
+
+    def load(self, piece: dict[bytes, bytes]) -> None:
+        """Adds the next entries of `steps`."""
+        self._items.load([entry for entry in piece.items() if entry[0] < _COUNT_PREFIX])
+        self._counts.load([(key[1:], value) for key, value in piece.items() if key >= _COUNT_PREFIX])
+
+    # ---- snapshots in library formats 1 and 2, in steps that None separates ------------------------------------------
 
     def ordered_names(self) -> Iterator[str | None]:
         rows = in_order((value[:_POSITION_BYTES], name) for name, value in self._counts.scan())
@@ -283,3 +306,10 @@ class GroupedTable(Packed):
 
 def _count_in(value: bytes | None) -> int:
     return 0 if value is None else int(value[_POSITION_BYTES:], 16)
+
+
+#: The annotation of a field that holds a `GroupedTable`, which snapshots store as a dict.
+if TYPE_CHECKING:
+    StoredGroups = GroupedTable
+else:
+    StoredGroups = dict[bytes, bytes]

@@ -14,14 +14,14 @@ import copy
 import struct
 from collections.abc import Iterable, Iterator
 from itertools import islice, takewhile
-from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 from ... import Replicated
 from ..._replicated.formats import Added, Derived, Removed
 from ..._replicated.table.byte_table import ByteTable
-from ..._replicated.table.field import Step, pieces
+from ..._replicated.table.field import PIECE_ENTRIES, Step, pieces
 from ..._replicated.table.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
-from ..._replicated.table.ordered import GroupedTable
+from ..._replicated.table.ordered import GroupedTable, StoredGroups
 from .._common.rows import pair
 
 #: The header of a record is twice the version. An odd number is followed by the deadline, on the clock of the alarms.
@@ -66,11 +66,9 @@ class Items(Replicated):
     #: Format 1 links the keys of a dict in insertion order. Each dict has its first key, last key and length.
     items: Annotated[dict[tuple[str, str], _Linked], Removed(2)]
     ends: Annotated[dict[str, tuple[str, str, int]], Removed(2)]
-    #: The records by dict and key. The dicts are in the order that `ends` has in format 1.
-    if TYPE_CHECKING:
-        tables: GroupedTable
-    else:
-        tables: Annotated[dict[str, dict[str, bytes]], Added(2, GroupedTable, converted=True)]
+    #: Format 2 has the records by dict and key. The dicts are in the order of `ends`.
+    tables: Annotated[dict[str, dict[str, bytes]], Removed(3, since=2)]
+    groups: Annotated[StoredGroups, Added(3, GroupedTable, converted=True)]
     #: The fresh TTLs by dict and key, oldest first: the index of the command, and the seconds.
     fresh: Annotated[dict[tuple[str, str], tuple[int, float]], Added(2, dict)]
     #: The last time report: the clock of the alarms, and the clock of the log.
@@ -82,7 +80,7 @@ class Items(Replicated):
 
     def _stored(self, name: str, key: str) -> bytes:
         """Returns the record of a key, or nothing."""
-        return self.tables.get(name, encode_text(key)) or b""
+        return self.groups.get(name, encode_text(key)) or b""
 
     def _live(self, record: bytes) -> Item | None:
         return None if not record or 0 < _deadline_of(record) <= self.passed else _item_of(record)
@@ -93,7 +91,7 @@ class Items(Replicated):
 
     def count(self, name: str) -> int:
         """Returns the number of stored keys."""
-        return self.tables.count(name)
+        return self.groups.count(name)
 
     def get(self, name: str, key: str) -> Item | None:
         """Returns an item, unless it is absent or has expired."""
@@ -101,11 +99,11 @@ class Items(Replicated):
 
     def contents(self, name: str) -> dict[str, Item]:
         """Returns the items that have not expired, in insertion order."""
-        return {decode_text(key): item for key, record in self.tables.items(name) if (item := self._live(record))}
+        return {decode_text(key): item for key, record in self.groups.items(name) if (item := self._live(record))}
 
     def scan(self, name: str, prefix: str, after: str | None) -> Iterator[tuple[str, Item | None]]:
         """Yields the stored keys that start with `prefix` and follow `after` in order, each with the result of `get`."""
-        for key, record in self.tables.scan(name, encode_text(prefix), None if after is None else encode_text(after)):
+        for key, record in self.groups.scan(name, encode_text(prefix), None if after is None else encode_text(after)):
             yield decode_text(key), self._live(record)
 
     # ---- writing -----------------------------------------------------------------------------------------------------
@@ -113,13 +111,13 @@ class Items(Replicated):
     def put(self, name: str, key: str, data: bytes, version: int, keeps_ttl: bool = False) -> None:
         # If `data` is not bytes, this raises before anything has changed.
         new = _record(data, version, self.deadline(name, key) or 0.0 if keeps_ttl else 0.0)
-        old = self.tables.put(name, encode_text(key), new)
+        old = self.groups.put(name, encode_text(key), new)
         if old is not None and not keeps_ttl and (self.fresh or old[0] & 1):
             self._forget_ttl(name, key, old)
 
     def delete(self, name: str, key: str) -> bool:
         """Deletes a key, and returns whether it was stored."""
-        if (record := self.tables.pop(name, encode_text(key))) is not None:
+        if (record := self.groups.pop(name, encode_text(key))) is not None:
             self._forget_ttl(name, key, record)
         return record is not None
 
@@ -128,7 +126,7 @@ class Items(Replicated):
     def set_ttl(self, name: str, key: str, seconds: float | None) -> None:
         """Replaces or removes the TTL of a stored key."""
         if self._forget_ttl(name, key, record := self._stored(name, key)):
-            self.tables.put(name, encode_text(key), _record(*_item_of(record)))
+            self.groups.put(name, encode_text(key), _record(*_item_of(record)))
         if seconds is not None:
             self.add_ttl(name, key, seconds)
 
@@ -155,7 +153,7 @@ class Items(Replicated):
         self.passed, self.reported_at = passed, self.raft.now
         started = 0
         for (name, key), (_, seconds) in takewhile(lambda entry: entry[1][0] <= seen, self.fresh.items()):
-            self.tables.put(name, encode_text(key), _record(*_item_of(self._stored(name, key)), passed + seconds))
+            self.groups.put(name, encode_text(key), _record(*_item_of(self._stored(name, key)), passed + seconds))
             self._deadlines.put(_index_key(passed + seconds, name, key))
             started += 1
         if started:
@@ -176,26 +174,35 @@ class Items(Replicated):
     # ---- snapshots ---------------------------------------------------------------------------------------------------
 
     def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
-        table = copy.copy(self.tables)
-        if name == "tables":
+        table = copy.copy(self.groups)
+        if name == "groups":
+            yield pieces(table.steps())
+        elif name == "tables":
             yield map(_by_dict, pieces(_records(table)))
         else:
             yield pieces(_linked_items(table) if name == "items" else _ends(table))
 
     def _load_field(self, name: str, piece: Any) -> None:
-        tables = self.tables
-        if name == "items":
+        groups = self.groups
+        if name == "groups":
+            groups.load(piece)
+        elif name == "items":
             for (dict_name, key), (item, _, _) in piece.items():
-                tables.put(dict_name, encode_text(key), _record(*item))
+                groups.put(dict_name, encode_text(key), _record(*item))
         elif name == "ends":
             for dict_name in piece:
-                tables.move_to_end(dict_name)
+                groups.move_to_end(dict_name)
         else:
             for dict_name, records in piece.items():
-                tables.update(dict_name, zip(map(encode_text, records), records.values()))
-                for key, record in records.items():
-                    if deadline := _deadline_of(record):
-                        self._deadlines.put(_index_key(deadline, dict_name, key))
+                groups.update(dict_name, zip(map(encode_text, records), records.values()))
+
+    def _finish_loading(self) -> Iterator[None]:
+        records = ((name, *entry) for name, _ in self.groups.scan_names() for entry in self.groups.scan(name))
+        for count, (name, key, record) in enumerate(records, 1):
+            if deadline := _deadline_of(record):
+                self._deadlines.put(_index_key(deadline, name, decode_text(key)))
+            if not count % PIECE_ENTRIES:
+                yield
 
 
 def _records(table: GroupedTable) -> Iterator[Step]:

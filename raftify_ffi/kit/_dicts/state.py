@@ -593,9 +593,9 @@ class Dicts(Timed):
     @query
     def names(self) -> list[str]:
         """Returns the names of all dicts."""
-        return [name for name, _ in self.items.tables.scan_names()]
+        return [name for name, _ in self.items.groups.scan_names()]
 
     @query
     def name_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
         """Returns the dicts whose names start with `prefix` and follow `after`, in order, with their numbers of keys."""
-        return dict(islice(self.items.tables.scan_names(prefix, after), limit))
+        return dict(islice(self.items.groups.scan_names(prefix, after), limit))

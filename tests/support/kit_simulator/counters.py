@@ -56,7 +56,7 @@ class CountersAndSets:
     def _diverge(self, _: bool) -> None:
         name, state = self.random.choice(NAMES), self.world.cluster.state
         state.counters._set(name, 100)
-        state.sets.members.items.update(name, [(msgpack.encode(MEMBERS[0]), b"")])
+        state.sets.members.groups.update(name, [(msgpack.encode(MEMBERS[0]), b"")])
         self.numbers = {**self.numbers, name: 100}
         self.members = {**self.members, name: self.members[name] | {MEMBERS[0]}}
         self.states.append((self.numbers, self.members))
