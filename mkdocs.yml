@@ -10,6 +10,7 @@ nav:
       - tutorial.md
   - Guides:
       - guides/objects.md
+      - guides/tables.md
       - guides/stores.md
       - guides/clients.md
       - guides/sqlite.md
