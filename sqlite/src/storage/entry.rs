@@ -32,11 +32,6 @@ pub struct Outcome<'a> {
     pub schema_changed: bool,
 }
 
-/// Returns whether the bytes claim to be an entry with pages.
-pub fn is_entry(bytes: &[u8]) -> bool {
-    bytes.starts_with(&PREFIX)
-}
-
 /// Decodes the outcome of an entry without applying it.
 pub fn outcome(bytes: &[u8]) -> Result<Outcome<'_>> {
     Ok(Entry::decode(bytes)?.header.outcome())

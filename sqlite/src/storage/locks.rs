@@ -38,23 +38,27 @@ pub(super) fn close(file: fs::File) {
 static CLAIMED: Mutex<Vec<(u64, u64)>> = Mutex::new(Vec::new());
 
 /// The right to use a file in this process.
-pub(super) struct Claim((u64, u64));
+pub(super) struct Claim {
+    id: (u64, u64),
+    /// Keeps the inode number from being reused for another file, also in a forked child.
+    _inode: Option<fs::File>,
+}
 
 impl Claim {
     pub(super) fn new(path: &Path) -> Result<Self> {
-        let id = Self::id(path)?;
+        let (id, _inode) = (Self::id(path)?, system::hold_inode(path));
         let mut claimed = lock(&CLAIMED);
         if claimed.contains(&id) {
             let reason = "another node of this process, or of the process that forked it, uses this file";
             return Err(Error::new(ErrorKind::InUse, reason));
         }
         claimed.push(id);
-        Ok(Claim(id))
+        Ok(Claim { id, _inode })
     }
 
     /// Returns the claim for the file that the path names now.
     pub(super) fn renewed(self, path: &Path) -> Result<Self> {
-        if Self::id(path)? == self.0 {
+        if Self::id(path)? == self.id {
             return Ok(self);
         }
         Claim::new(path)
@@ -67,13 +71,17 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        lock(&CLAIMED).retain(|id| *id != self.0);
+        lock(&CLAIMED).retain(|id| *id != self.id);
     }
 }
 
 #[cfg(not(all(target_os = "linux", target_pointer_width = "64")))]
 mod system {
     pub(super) fn install() {}
+
+    pub(super) fn hold_inode(_: &std::path::Path) -> Option<std::fs::File> {
+        None
+    }
 
     pub(super) fn close_file(file: std::fs::File) {
         // Closing it would release the locks of the bundled SQLite as well.
@@ -84,7 +92,10 @@ mod system {
 #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
 mod system {
     use std::ffi::{c_char, c_int, c_void};
+    use std::fs::File;
     use std::os::fd::IntoRawFd;
+    use std::os::unix::fs::OpenOptionsExt;
+    use std::path::Path;
     use std::sync::atomic::{AtomicI32, Ordering};
     use std::sync::Mutex;
     use std::{mem, process, ptr};
@@ -122,7 +133,12 @@ mod system {
         }
     }
 
-    pub(super) fn close_file(file: std::fs::File) {
+    /// Closing this kind of descriptor releases no locks.
+    pub(super) fn hold_inode(path: &Path) -> Option<File> {
+        File::options().read(true).custom_flags(libc::O_PATH).open(path).ok()
+    }
+
+    pub(super) fn close_file(file: File) {
         // SAFETY: the descriptor has no other owner.
         unsafe { close(file.into_raw_fd()) };
     }

@@ -26,7 +26,7 @@ mod tests;
 mod vfs;
 
 pub use database::{file_mode, Database, Options, Status};
-pub use entry::{is_entry, outcome, Outcome, ENTRY_OVERHEAD_BYTES};
+pub use entry::{outcome, Outcome, ENTRY_OVERHEAD_BYTES};
 pub use error::{Error, ErrorKind, Result};
 pub use file::Mode;
 pub use locks::initialize;

@@ -67,11 +67,6 @@ impl Overlay {
         self.0.state().layers.failure.clone()
     }
 
-    /// Returns whether the command has committed or spilled any pages.
-    pub fn has_changes(&self) -> bool {
-        self.0.state().layers.command.len() > 0
-    }
-
     /// Returns how many pages the command has committed or spilled.
     pub fn written_pages(&self) -> usize {
         self.0.state().layers.command.len()

@@ -133,7 +133,7 @@ impl Cluster {
             }
             if random.one_in(8) {
                 // The command is abandoned, before or after its first fragment.
-                if random.one_in(2) && node.overlay.has_changes() {
+                if random.one_in(2) && node.overlay.written_pages() > 0 {
                     match node.overlay.next_entry(&node.writer, b"x", b"", 0).unwrap() {
                         Piece::Fragment(fragment) => accepted.push((fragment, None)),
                         Piece::Last(entry) => assert!(!outcome(&entry).unwrap().changed),

@@ -127,3 +127,18 @@ fn staged_fragments_outlast_a_snapshot_and_do_not_move_the_applied_index() {
     assert_eq!((snapshot.applied(), snapshot.page_count()), (9, 1));
     assert_eq!((node.database.status().applied, node.database.status().staged_bytes), (last.0, 0));
 }
+
+#[test]
+fn a_node_copies_a_schema_that_its_sqlite_cannot_parse() {
+    let ((_first, leader_path), (_second, path)) = (new_path(), new_path());
+    let leader = Node::open(&leader_path);
+    leader.run(&fill(1, 1));
+    leader.run("PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = sql || ' WITH NEWER SYNTAX'");
+    let snapshot = snapshot_bytes(leader.database.snapshot().unwrap()).unwrap();
+    restore(&Database::open(&path, OPTIONS).unwrap(), &snapshot).unwrap();
+
+    let follower = Database::open(&path, OPTIONS).unwrap();
+    follower.apply(&[(3, &leader.run("INSERT INTO t (data) VALUES (2)").concat())]).unwrap();
+    follower.empty_wal(&mut || ()).unwrap();
+    assert!(follower.backup().is_none() && pages(&follower) == pages(&leader.database));
+}

@@ -134,7 +134,8 @@ fn damaged_while_open(path: &Path) -> (Node, Vec<Vec<u8>>, Vec<u64>) {
 
 #[test]
 fn a_damaged_page_is_neither_built_on_nor_sent() {
-    let uses: [fn(&Node, &[Vec<u8>]) -> Result<()>; 3] = [
+    type Use = fn(&Node, &[Vec<u8>]) -> Result<()>;
+    let uses: [Use; 3] = [
         |node, entries| node.apply(entries),
         |node, _| snapshot_bytes(node.database.snapshot()?).map(drop),
         |node, _| {

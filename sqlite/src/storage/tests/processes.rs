@@ -33,7 +33,7 @@ fn write_until_killed(path: &Path) -> ! {
         let index = node.database.status().applied + 1000;
         let change = format!(
             "REPLACE INTO t VALUES ({index} % 17000, noise({index}, {index} * 7 % 90001)); PRAGMA user_version = {index}; {}",
-            if index % 5000 == 0 { "VACUUM" } else { "" }
+            if index.is_multiple_of(5000) { "VACUUM" } else { "" }
         );
         let entries = node.prepare(&change);
         let indexes = index + 1 - entries.len() as u64..;
