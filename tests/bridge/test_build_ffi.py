@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftify_ffi._build_ffi import HEADER, HeaderError, declarations
+from raftify_ffi._build_ffi import HEADER, SQL_HEADER, HeaderError, declarations
 from raftify_ffi._ffi import library
 from raftify_ffi._ffi.library import check_library, ffi, lib
 
@@ -63,7 +63,7 @@ def test_a_header_that_is_not_understood_is_refused(header: str) -> None:
 
 @pytest.mark.skipif(not HEADER.exists(), reason="installed, without the source tree")
 def test_our_own_header_has_every_function_the_package_calls() -> None:
-    text = declarations(HEADER.read_text())
+    text = declarations(HEADER.read_text()) + declarations(SQL_HEADER.read_text())
     package = Path(library.__file__).parents[1]
     called = {name for file in package.rglob("*.py") for name in re.findall(r"\blib\.(raftify_\w+)", file.read_text())}
     assert len(called) > 20
