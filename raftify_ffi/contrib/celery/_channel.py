@@ -1,4 +1,4 @@
-"""The kombu channel: queues are kit queues, fanout exchanges are kit channels, and bindings are keys of a dict.
+"""The kombu channel, which adds consuming and acknowledging to `Publisher`.
 
 Invariants:
 - Every job that has been taken is in `_arrived`, `_unacked` or `_acked` until it is settled, and the kit renews its
@@ -11,63 +11,41 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 import os
-import secrets
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from concurrent import futures
 from contextlib import suppress
-from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from amqp.exceptions import RecoverableConnectionError
-from kombu.transport import virtual
-from kombu.transport.base import to_rabbitmq_queue_arguments
-from kombu.utils.json import dumps, loads
+from kombu.utils.json import loads
 
-from ... import Closed, RaftError, Refused, kit
-from ...kit._common.upgrade import OLDER_RELEASE
-from ._distant import WAITS, delivery_date, find_revoked, ids_to_revoke, revoke_here, store_revoked
-from ._expiry import ExpiringQueue, Lifetime, ttl_of
+from ... import Closed, RaftError, kit
+from ._distant import find_revoked, revoke_here
+from ._publisher import Publisher
 from ._redeliveries import Redeliveries
 from ._session import (
-    BINDINGS,
     FLUSH_TIMEOUT_S,
     RETRY_DELAY_S,
-    Session,
-    if_supported,
     is_outage,
-    session_for,
     through_outages,
 )
 
 if TYPE_CHECKING:
     from ._transport import Transport
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Job = kit.Job[Any]
-Payload = dict[str, Any]
 
 logger = logging.getLogger("raftify.celery")
 
-_FANOUT_PREFIX: Final = "kombu.fanout."
-#: Consumers enforce the limit on redeliveries, so jobs get the most attempts. That also lets the kit lease them directly
-#: to idle workers.
-_ATTEMPTS: Final = 1_000_000
-#: Where a message holds its idempotency key between two attempts to publish it.
-_RETRY_KEY: Final = "raftify_idempotency_key"
 _MAX_JOBS_PER_TAKE: Final = 1000
 #: How long one wait for jobs lasts. An idle consumer notices an outage at its end.
 _WAIT_S: Final = 20.0
 #: How many broadcast messages are kept for a slow consumer.
 _MAX_UNREAD_BROADCASTS: Final = 10_000
-#: The delivery mode of Celery's monitoring events, and the prefixes of their routing keys.
-_TRANSIENT: Final = 1
-_EVENT_KEYS: Final = ("task.", "worker.")
 #: The longest time for which acknowledgements are collected, so that they share one command.
 _ACK_DELAY_S: Final = 0.025
 #: The pause before a take while the consumer has little room, which makes batches larger.
@@ -77,13 +55,11 @@ _REFILL_DELAY_S: Final = 0.004
 _EMPTIED_DELAYS_S: Final = (0.0, 0.002, 0.008, 0.016)
 
 
-class Channel(virtual.Channel):  # type: ignore[misc]
-    supports_fanout = True
+class Channel(Publisher):
     do_restore = False  # `close` returns the jobs themselves, instead of publishing copies
 
     def __init__(self, connection: Transport, **options: Any) -> None:
         super().__init__(connection, **options)
-        self._transport = connection
         self._pid = os.getpid()
         #: The queues that are being consumed: their callbacks, and whether messages need no acknowledgement.
         self._receivers: dict[str, tuple[Callable[[Any], object], bool]] = {}
@@ -96,154 +72,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         #: The tags in `_unacked` whose jobs the pool acknowledges.
         self._handed_over: set[str] = set()
         self._redeliveries = Redeliveries(connection.max_redeliveries)
-        #: The expiring queues in the routing table that was read last.
-        self._routed: dict[str, Lifetime] = {}
         self._next_delay = 0.0
         #: The acknowledged jobs that have not been reported, whether that is scheduled, and the reports in flight.
         self._acked: deque[Job] = deque()
         self._is_ack_scheduled = False
         self._sent_acks: set[asyncio.Task[None]] = set()
-        self._settling: set[futures.Future[Any]] = set()
-
-    @property
-    def _session(self) -> Session:
-        return session_for(self._transport.url)
-
-    @property
-    def _shared(self) -> kit.Shared:
-        return self._session.shared
-
-    @property
-    def _blocking(self) -> kit.BlockingShared:
-        return self._transport.blocking
-
-    def _run(self, call: Coroutine[Any, Any, T]) -> T:
-        return call_kit(self._session.run, call)
-
-    # ---- queues and bindings -----------------------------------------------------------------------------------------
-
-    def prepare_queue_arguments(self, arguments: Any, **options: Any) -> Any:
-        return to_rabbitmq_queue_arguments(arguments, **options)
-
-    def queue_bind(
-        self, queue: str, exchange: str = "", routing_key: str = "", arguments: Any = None, **_: Any
-    ) -> None:
-        exchange = exchange or "amq.direct"
-        if (kind := self.typeof(exchange)).type == "fanout":
-            subscriptions = self._transport.subscriptions.setdefault(queue, {})
-            if exchange not in subscriptions:
-                subscriptions[exchange] = self._run(self._shared.channel(_FANOUT_PREFIX + exchange).subscribe())
-            return
-        self._transport.routed_queues.add(queue)
-        bindings, names = self._blocking.dict(BINDINGS), [exchange, routing_key or "", queue]
-        pattern = kind.prepare_bind(queue, exchange, routing_key or "", arguments)[1]
-        if (expiring := self._transport.expiring.get(queue)) is not None:
-            self._run(expiring.bind(self._shared, json.dumps([*names, *self._transport.lifetimes[queue]]), pattern))
-        # Reading first lets a worker start, and empty its queue, while the cluster is over its quota.
-        elif call_kit(bindings.entry, key := json.dumps(names)) is None:
-            call_kit(bindings.set, key, pattern)
-
-    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", *_: Any, **__: Any) -> None:
-        exchange = exchange or "amq.direct"
-        if self._transport.subscriptions.get(queue, {}).pop(exchange, None) is not None and queue in self._receivers:
-            self._listen(queue)
-        for one in call_kit(self._blocking.dict(BINDINGS).scan, json.dumps([exchange, routing_key or "", queue])[:-1]):
-            if queue in self._transport.expiring:
-                self._transport.expiring[queue].bindings.pop(one.key, None)
-            call_kit(self._blocking.dict(BINDINGS).delete, one.key)
-
-    def get_table(self, exchange: str) -> list[tuple[str, str | None, str]]:
-        found = call_kit(self._blocking.dict(BINDINGS).scan, f"[{json.dumps(exchange)},", limit=None)
-        rows = [(json.loads(one.key), one.value) for one in found]
-        self._routed = {key[2]: Lifetime(*key[3:5]) for key, _ in rows if key[3:]}
-        return list(dict.fromkeys((key[1], pattern, key[2]) for key, pattern in rows))
-
-    def _bindings_of(self, queue: str) -> list[str]:
-        found = call_kit(self._blocking.dict(BINDINGS).scan, limit=None)
-        return [one.key for one in found if json.loads(one.key)[2] == queue]
-
-    def _counts(self, queue: str) -> int | None:
-        """Returns the number of messages that no consumer has, or None if the queue has never been used."""
-        try:
-            counts = call_kit(self._blocking.queue(queue).counts)
-        except Refused:
-            return None
-        return counts.waiting + counts.delayed
-
-    def _size(self, queue: str) -> int:
-        return self._counts(queue) or 0
-
-    def _new_queue(self, queue: str, arguments: Any = None, **_: Any) -> None:
-        self._transport.subscriptions.setdefault(queue, {})
-        if any(lifetime := Lifetime.of(arguments)):
-            self._transport.lifetimes[queue] = lifetime
-            if lifetime.expires is not None:
-                self._transport.expiring.setdefault(queue, ExpiringQueue(queue, lifetime.expires))
-        self._mark_used(queue)
-
-    def _mark_used(self, queue: str) -> None:
-        if (expiring := self._transport.expiring.get(queue)) is not None:
-            self._run(expiring.renew(self._shared))
-
-    def _has_queue(self, queue: str, **_: Any) -> bool:
-        is_declared = queue in self._transport.subscriptions
-        return is_declared or self._counts(queue) is not None or bool(self._bindings_of(queue))
-
-    def _purge(self, queue: str) -> int:
-        return call_kit(self._blocking.queue(queue).purge)
-
-    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
-        if if_empty and self._size(queue):
-            return
-        futures.wait(self._settling.copy(), FLUSH_TIMEOUT_S)  # later, an acknowledgement would look like a lost lease
-        self._transport.subscriptions.pop(queue, None)
-        self._transport.routed_queues.discard(queue)
-        self._transport.lifetimes.pop(queue, None)
-        if (expiring := self._transport.expiring.pop(queue, None)) is not None:
-            expiring.bindings.clear()
-        for key in self._bindings_of(queue):
-            call_kit(self._blocking.dict(BINDINGS).delete, key)
-        if self._counts(queue) is not None:
-            with suppress(Refused):  # another client has just deleted it
-                call_kit(self._blocking.queue(queue).delete)
-
-    # ---- publishing --------------------------------------------------------------------------------------------------
-
-    def basic_publish(self, message: Payload, exchange: str, routing_key: str, **options: Any) -> None:
-        """Gives all attempts to publish a message the same idempotency key, because a failed one may be committed."""
-        if (exchange or "").endswith(".pidbox") and not routing_key and (ids := ids_to_revoke(message)):
-            self._run(store_revoked(self._shared, ids))
-        # kombu's retries pass the same dict of properties, and Celery's own pass the same dict of headers.
-        retried = message["headers" if "task" in message["headers"] else "properties"]
-        key = retried.pop(_RETRY_KEY, None) or secrets.token_hex(12)
-        try:
-            super().basic_publish(message, exchange, routing_key, idempotency_key=key, **options)
-        except RecoverableConnectionError:
-            retried[_RETRY_KEY] = key
-            raise
-
-    def _put(self, queue: str, message: Payload, idempotency_key: str | None = None, **_: Any) -> None:
-        priority = self._get_message_priority(message) * self._transport.priority_sign
-        routed, ttl = self._routed.get(queue), None
-        if "task" not in message["headers"]:  # an expired task must reach a worker, which records it as revoked
-            lifetime = routed or self._transport.lifetimes.get(queue, Lifetime())
-            ttl = min(
-                filter(None, (ttl_of(message["properties"].get("expiration")), lifetime.message_ttl)), default=None
-            )
-        jobs = self._blocking.queue(queue)
-        put = partial(jobs.put, priority=priority, attempts=_ATTEMPTS, ttl=ttl, idempotency_key=idempotency_key)
-        if (date := delivery_date(message["headers"])) is None or not call_kit(_put_at, put, message, date):
-            call_kit(put, dumps(message))
-        if routed is not None:  # if the queue has just been deleted, this message has created it again
-            self._run(if_supported(self._shared.queue(queue).expire(routed.expires)))
-
-    def _put_fanout(self, exchange: str, message: Payload, routing_key: str, **_: Any) -> None:
-        publish = self._shared.channel(_FANOUT_PREFIX + exchange).publish(dumps(message))
-        if message["properties"].get("delivery_mode") == _TRANSIENT and (routing_key or "").startswith(_EVENT_KEYS):
-            # A worker sends events from its event loop, and would retry a heartbeat there for as long as an outage lasts.
-            self._settle(_send_event(publish))
-        else:
-            self._run(publish)
 
     # ---- consuming ---------------------------------------------------------------------------------------------------
 
@@ -481,13 +314,6 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             task.add_done_callback(self._sent_acks.discard)
         return bool(jobs)
 
-    def _settle(self, call: Coroutine[Any, Any, None]) -> futures.Future[None]:
-        """Starts a background call that `close` waits for."""
-        settled = self._session.finish_later(call)
-        self._settling.add(settled)
-        settled.add_done_callback(self._settling.discard)
-        return settled
-
     def _return(self, jobs: list[Job]) -> None:
         if jobs:
             with suppress(Closed):  # their leases expire
@@ -498,27 +324,6 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if self._pid == os.getpid():
             self.basic_recover()
             futures.wait(self._settling.copy(), FLUSH_TIMEOUT_S)
-
-
-def call_kit(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Returns the result of a blocking call to the kit, and raises an outage as kombu's connection error."""
-    try:
-        return call(*args, **kwargs)
-    except RaftError as error:
-        if is_outage(error):
-            raise RecoverableConnectionError(str(error)) from error
-        raise
-
-
-def _put_at(put: Callable[..., int], message: Payload, date: datetime) -> bool:
-    """Returns False if the cluster has yet to be upgraded for this. The task then waits in a worker."""
-    try:
-        put(dumps({**message, WAITS: True}), at=date)
-    except Refused as error:
-        if error.code != OLDER_RELEASE:
-            raise
-        return False
-    return True
 
 
 async def _release(jobs: list[Job]) -> None:
@@ -532,13 +337,6 @@ async def _send_outcome(job: Job, send: Callable[[], Awaitable[bool]]) -> None:
             logger.warning("%s was no longer leased to this consumer, so it may be delivered again", job)
     except RaftError as error:
         logger.warning("%s was not acknowledged, so it will be delivered again: %s", job, error)
-
-
-async def _send_event(publish: Awaitable[None]) -> None:
-    try:
-        await publish
-    except RaftError as error:
-        logger.log(logging.DEBUG if is_outage(error) else logging.WARNING, "an event was not sent: %s", error)
 
 
 async def _take_one(queue: kit.Queue[Any], transport: Transport) -> Job | None:

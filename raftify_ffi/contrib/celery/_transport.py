@@ -13,9 +13,10 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.transport import virtual
 
 from ... import kit
-from ._channel import Channel, call_kit
+from ._channel import Channel
 from ._expiry import ExpiringQueue, Lifetime
 from ._inbox import Inbox
+from ._publisher import call_kit
 from ._session import BINDINGS, check_setup, session_for
 
 T = TypeVar("T")
