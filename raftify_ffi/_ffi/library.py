@@ -68,7 +68,7 @@ def check_library(ffi: Any, library: Any, path: Path) -> None:
     try:
         version = library.raftify_abi_version()
         for name in dir(library):
-            if not name.startswith(("raftify_sql_", "raftify_repeat_")):  # only optional features call these
+            if not name.startswith("raftify_sql_"):  # a library can be built without SQLite
                 getattr(library, name)
     except AttributeError as error:
         raise ImportError(

@@ -8,9 +8,9 @@ import pytest
 from locations import ROOT
 
 
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="django-celery-beat would pin Django to an older version")
 @pytest.mark.hangs_after(300)
 def test_several_hosts_send_each_tick_of_the_database_once(tmp_path: Path) -> None:
-    pytest.importorskip("django_celery_beat")
     program = ROOT / "tests" / "support" / "programs" / "django_beat_hosts.py"
     done = subprocess.run([sys.executable, program, tmp_path / "site.db"], capture_output=True, text=True)
     assert done.stdout == "ok\n", done.stderr

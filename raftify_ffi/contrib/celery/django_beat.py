@@ -10,7 +10,7 @@ disagree with Django's admin.
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import datetime, timezone
 from typing import Any
 
 try:
@@ -20,6 +20,7 @@ except ModuleNotFoundError as error:
         f"{__name__} requires django-celery-beat; install it with `pip install django-celery-beat`", name=error.name
     ) from error
 
+from django.conf import settings
 from django.db import DatabaseError, InterfaceError, router
 
 from ._ticks import Run, SharedScheduler
@@ -50,7 +51,8 @@ class DatabaseScheduler(SharedScheduler, schedulers.DatabaseScheduler):  # type:
         return entry.model.pk
 
     def _now(self, entry: Any) -> datetime:
-        return entry._default_now()  # type: ignore[no-any-return]
+        now = datetime.now(timezone.utc)
+        return now if getattr(settings, "DJANGO_CELERY_BEAT_TZ_AWARE", True) else now.replace(tzinfo=None)
 
     def _set_last_run(self, entry: Any, at: datetime, number: int) -> None:
         super()._set_last_run(entry, at, number)
