@@ -1,4 +1,4 @@
-"""Makes Alembic run its migrations in one transaction that holds the write lock, so that hosts can migrate at once.
+"""Makes Alembic run its migrations in one transaction that holds the write lock, so that concurrent runs are safe.
 
 Alembic chooses its implementation by the dialect's name, which we share with `sqlite3`. Importing this module therefore
 replaces the one for SQLite with a subclass that differs only for our driver.

@@ -233,6 +233,14 @@ class Connection:
         """Runs a script on a new cursor, and returns the cursor."""
         return self.cursor().executescript(script)
 
+    def _run_script(self, script: str) -> None:
+        with sqlite_errors():
+            statements = statements_of(script)
+        if self._is_legacy:
+            self.commit()
+        for sql in statements:
+            self._call(partial(Session.execute, sql=sql))
+
     def commit(self) -> None:
         """Commits the open transaction, if there is one. If this raises, the error's `committed` is the outcome."""
         self._end_transaction("COMMIT")
@@ -253,28 +261,16 @@ class Connection:
             self._closed = True
             self._runner.close()
 
-    def create_function(self, name: str, narg: int, func: object, *, deterministic: bool = False) -> None:
-        """Accepts a function, but never calls it, because SQL runs on the nodes.
+    def create_function(self, *arguments: Any, **named: Any) -> None:
+        """Accepts a function with the arguments of `sqlite3`, but never calls it, because SQL runs on the nodes.
 
         If they have a function of that name, such as `regexp`, theirs runs. Otherwise a statement that needs it fails.
+        `create_aggregate`, `create_window_function` and `create_collation` do the same.
         """
-        self._register(name)
-
-    def create_aggregate(self, name: str, n_arg: int, aggregate_class: object) -> None:
-        """Accepts an aggregate function, like `create_function`."""
-        self._register(name)
-
-    def create_window_function(self, name: str, num_params: int, aggregate_class: object, /) -> None:
-        """Accepts a window function, like `create_function`."""
-        self._register(name)
-
-    def create_collation(self, name: str, callback: object, /) -> None:
-        """Accepts a collation, like `create_function`."""
-        self._register(name)
-
-    def _register(self, name: str) -> None:
         self._check_open()
-        self._registered.add(str.lower(name))
+        self._registered.add(str.lower(arguments[0] if arguments else named.get("name", "")))
+
+    create_aggregate = create_window_function = create_collation = create_function
 
     def __enter__(self) -> Connection:
         self._check_open()
@@ -345,12 +341,7 @@ class Cursor:
         It first commits the open transaction, unless you have set the connection's `autocommit`.
         """
         self._check_open()
-        with sqlite_errors():
-            statements = statements_of(script)
-        if self.connection._is_legacy:
-            self.connection.commit()
-        for sql in statements:
-            self.connection._call(partial(Session.execute, sql=sql))
+        self.connection._run_script(script)
         return self
 
     def __iter__(self) -> Cursor:
