@@ -24,7 +24,7 @@ class StallGuard:
         self._running: tuple[float, Repeat] | None = None
 
     def reset(self, left: float) -> None:
-        """Schedules the native renewals anew, for a lease that has `left` seconds left."""
+        """Reschedules the native renewals, for a lease that has `left` seconds left."""
         interval, started = self._lease * _INTERVAL_FRACTION, clock()
         schedule = Schedule(min(max(left - self._lease / 2, 0.0), interval), interval, self._limit)
         with suppress(*CLOSED):
