@@ -19,6 +19,8 @@ use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::machine_versions::can_restore;
 use crate::requests::pending::RequestState;
+use crate::requests::queries::Queries;
+use crate::requests::read_index::PendingReads;
 use crate::requests::watches::Changed;
 use crate::requests::Requests;
 use crate::snapshot::Snapshots;
@@ -429,6 +431,17 @@ impl ApplyPipeline {
         }
     }
 
+    fn pass_skips(&mut self, requests: &mut Requests, reads: &mut PendingReads, queries: &mut Queries) {
+        while let Some(Outstanding::Skip { last_index }) = self.outstanding.front() {
+            // A durable state machine may be ahead of the entries that are scanned for the session table.
+            self.applied = self.applied.max(*last_index);
+            self.result_digest.advance(*last_index);
+            self.outstanding.pop_front();
+            requests.watches.applied(Changed::Answers(&[]));
+            reads.complete_applied_reads(self, requests, queries);
+        }
+    }
+
     /// Records that the state machine has restored a snapshot, and returns its index.
     fn finish_restore(&mut self, id: u64) -> Result<u64, Error> {
         let Some(Outstanding::Restore { meta, .. }) = self.take_answered(id) else {
@@ -584,7 +597,7 @@ impl Core {
         if !delays {
             self.pipeline.delay.none();
         }
-        self.pass_skips();
+        self.pipeline.pass_skips(&mut self.requests, &mut self.reads, &mut self.queries);
         if !self.pipeline.told_restored && !self.pipeline.restoring() {
             self.pipeline.told_restored = true;
             self.out.restored = true;
@@ -609,17 +622,6 @@ impl Core {
     /// until then (S6 snapshot before log).
     pub fn snapshot_to_restore(&self, request: u64) -> Option<Arc<SnapshotMeta>> {
         self.pipeline.snapshot_to_restore(request)
-    }
-
-    fn pass_skips(&mut self) {
-        while let Some(Outstanding::Skip { last_index }) = self.pipeline.outstanding.front() {
-            // A durable state machine may be ahead of the entries that are scanned for the session table.
-            self.pipeline.applied = self.pipeline.applied.max(*last_index);
-            self.pipeline.result_digest.advance(*last_index);
-            self.pipeline.outstanding.pop_front();
-            self.requests.watches.applied(Changed::Answers(&[]));
-            self.reads.complete_applied_reads(&self.pipeline, &mut self.requests, &mut self.queries);
-        }
     }
 
     /// Handles a response from the state machine. An unsolicited or out-of-order response is a bug in the
@@ -674,7 +676,7 @@ impl Core {
             }
         };
         self.stop_on_error(result);
-        self.pass_skips();
+        self.pipeline.pass_skips(&mut self.requests, &mut self.reads, &mut self.queries);
         self.snapshots.note_snapshot_digest(&self.pipeline);
     }
 }
