@@ -386,7 +386,8 @@ LANGUAGES := tests/examples/test_examples.py
 PACKAGING := tests/release
 UPGRADES := $(wildcard tests/compat/test_older_release*.py) tests/compat/test_raftify_py_clients.py
 
-deep-slow: $(INSTALLED) ## the Python tests that take too long for `make test`
+deep-slow: $(INSTALLED) ## the tests that take too long for `make test`
+	cargo test $(RUST) --lib $(PLAIN) -- --ignored storage::
 	$(PYTEST) -m deep $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES))
 
 deep-seeds: SEED := $(shell date +%s)
