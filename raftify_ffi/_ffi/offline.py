@@ -1,4 +1,4 @@
-"""Offline operations on data directories and backups. Blocking wrappers for `raftify_check` and `raftify_rebuild`."""
+"""Offline operations on data directories and backups. They all block on disk I/O."""
 
 from __future__ import annotations
 
@@ -23,6 +23,12 @@ def check(path: str | os.PathLike[str]) -> dict[str, Any]:
     size = ffi.new("size_t *")
     call(lib.raftify_check, text, len(text), out, size)
     return taken_json(out, size)
+
+
+def extract_state(backup: str | os.PathLike[str], into: str | os.PathLike[str]) -> None:
+    """Verifies a backup, and writes the store's own snapshot from it to a new file. Raises a `StorageError`."""
+    source, target = os.fsencode(backup), os.fsencode(into)
+    call(lib.raftify_extract_state, source, len(source), target, len(target))
 
 
 def rebuild(

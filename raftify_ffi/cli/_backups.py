@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 from collections.abc import Mapping
@@ -19,11 +20,13 @@ from .._replicated.snapshot.rows import head_of
 from . import _arguments, _backup_streams, _cluster, _decode, _options, _persisted, _progress, _render
 from ._exit import CliError, ExitCode, code_of, one_line
 from ._import import parse_peers
+from ._temporary import temporary_directory
 
 #: The seconds within which a node has to accept the connection, if no deadline is given.
 _CONNECT_TIMEOUT_S = 5.0
 #: The suffix of a file or directory while the library is writing it.
 _UNFINISHED = ".part"
+_EXPORT_CHUNK_BYTES = 4 << 20
 
 
 _output = click.option(
@@ -145,6 +148,28 @@ def _inspect(file: str, output: str | None) -> None:
         _render.console().print(_render.fields(file, shown))
     if not found["whole"]:
         raise CliError(_damaged(found), ExitCode.CORRUPT)
+
+
+@snapshot.command("export", short_help="Write the database of an SQL backup to an SQLite file.")
+@click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
+@click.argument("database", type=click.Path(), callback=_arguments.path)
+def _export(file: str, database: str) -> None:
+    """Verify the backup FILE of an SQL cluster, and write its database to a new file that sqlite3 can open.
+
+    It needs room for a temporary copy of the database in TMPDIR. If FILE is -, the backup is read from stdin.
+    """
+    from .._ffi.offline import extract_state
+    from ..kit._sqlite.pages import native
+
+    if os.path.lexists(database):
+        raise CliError(f"{database} exists already; name a new file", ExitCode.USAGE)
+    with _backup_streams.as_file(file) as path, temporary_directory() as directory:
+        extract_state(path, state := Path(directory, "state"))
+        with state.open("rb") as stream:
+            if not stream.peek().startswith(b"SQLite format 3\0"):
+                raise CliError(f"{file} is not the backup of an SQL cluster; name one that is", ExitCode.USAGE)
+            native.export(iter(lambda: stream.read(_EXPORT_CHUNK_BYTES), b""), Path(database))
+    _render.paragraph(f"{database}: the database of {file}")
 
 
 def _damaged(found: Mapping[str, Any]) -> str:

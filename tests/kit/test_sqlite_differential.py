@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlite_clusters import stores
+from sqlite_clusters import pages_of, stores
 
 from raftify_ffi import MembershipError, RaftServiceClient, Refused
 from raftify_ffi.kit import Database, Rows, SqliteStore
@@ -116,6 +116,8 @@ def begin(plain: sqlite3.Connection) -> None:
 def flush(plain: sqlite3.Connection) -> None:
     """Flushes full-text indexes, as a cluster does after each call, and keeps the counters. Otherwise SQLite would
     flush them in a later statement, which could see that."""
+    if os.environ.get("RAFTIFY_TEST_SQL_PAGES"):
+        return  # only a cluster that replicates statements does
     changes, row_id = plain.execute("SELECT changes(), last_insert_rowid()").fetchone()
     plain.execute("SAVEPOINT flush")
     plain.execute("RELEASE flush")
@@ -202,7 +204,12 @@ def contents(db: sqlite3.Connection, *, with_index: bool) -> dict[str, Any]:
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
 @pytest.mark.smoke
-async def test_a_cluster_agrees_with_plain_sqlite(raft_cluster: RaftClusters, tmp_path: Path, seed: int) -> None:
+@pytest.mark.parametrize("has_pages", [False, True], ids=["statements", "pages"])
+async def test_a_cluster_agrees_with_plain_sqlite(
+    raft_cluster: RaftClusters, tmp_path: Path, request: pytest.FixtureRequest, seed: int, has_pages: bool
+) -> None:
+    if has_pages:
+        request.getfixturevalue("sql_pages")
     generator = Generator(seed)
     cluster = await raft_cluster(stores(tmp_path), trailing_entries=0, verify_results=True)
     with closing(sqlite3.connect(":memory:", isolation_level=None, cached_statements=0)) as plain:
@@ -242,3 +249,8 @@ async def test_a_cluster_agrees_with_plain_sqlite(raft_cluster: RaftClusters, tm
                 assert contents(file, with_index=False) == contents(plain, with_index=False)
                 files.append(contents(file, with_index=True))
         assert files[0] == files[1] == files[2]
+        if has_pages:
+            assert len({pages_of(path) for path in tmp_path.glob("?.db")}) == 1
+            async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
+                found = await SqliteStore.on(client).query("PRAGMA integrity_check", timeout=TIMEOUT_S)
+            assert found == plain.execute("PRAGMA main.integrity_check").fetchall()

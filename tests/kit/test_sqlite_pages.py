@@ -12,12 +12,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER, free_addrs, one_node
+from cluster import STABLE_LEADER, free_addrs, one_node, quick_config
 from polling import until
 from sql_nodes import node
 from sqlite_clusters import pages_of, stores
+from sqlite_store import copied, opened
 
-from raftify_ffi import MembershipError, RaftError, RaftServiceClient, Refused
+from raftify_ffi import MembershipError, Raft, RaftError, RaftServiceClient, Refused
+from raftify_ffi._ffi.offline import rebuild
+from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
+from raftify_ffi.cli import _app
+from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import Database, SqliteStore
 from raftify_ffi.testing import RaftClusters
 
@@ -144,6 +149,74 @@ async def test_a_node_stops_if_its_file_is_damaged_while_it_runs(tmp_path: Path)
             await until(raft.is_finished)
     async with one_node(tmp_path, SqliteStore(path)) as raft:
         assert await SqliteStore.on(raft).query("SELECT * FROM t") == [("original",)]
+
+
+def has_switched(raft: Raft[Any]) -> bool:
+    versions = raft.status.versions
+    return versions is not None and versions.in_force == SQL_PAGES_VERSION
+
+
+async def test_a_cluster_switches_once_every_node_is_upgraded(
+    raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as older:
+        older.delenv("RAFTIFY_TEST_SQL_PAGES")
+        cluster = await raft_cluster(stores(tmp_path))
+    async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
+        db = SqliteStore.on(client)
+        await db.execute("CREATE TABLE t (node, v DEFAULT (random()))", timeout=TIMEOUT_S)
+        for one in cluster.nodes:
+            assert not has_switched(one.raft)
+            await one.stop()
+            if one.id == 2:  # it replays statements into an empty file
+                for file in tmp_path.glob("2.db*"):
+                    file.unlink()
+            await one.start()
+            await db.execute("INSERT INTO t (node) VALUES (?)", [one.id], timeout=TIMEOUT_S)
+        await until(lambda: all(has_switched(one.raft) for one in cluster.nodes))
+        await db.execute("INSERT INTO t VALUES (4, date('now', 'localtime'))", timeout=TIMEOUT_S)
+        await cluster.restart_all()
+        assert await db.query("SELECT node FROM t", timeout=TIMEOUT_S) == [(1,), (2,), (3,), (4,)]
+        assert await db.query("SELECT name FROM sqlite_master", timeout=TIMEOUT_S) == [("t",)]
+    await cluster.settle()
+    assert_same_pages(*tmp_path.glob("?.db"))
+
+
+async def test_a_snapshot_of_either_mode_replaces_a_file_of_the_other(tmp_path: Path) -> None:
+    async with opened(tmp_path / "old.db") as old, opened(tmp_path / "new.db") as new:
+        await old.methods.upgrade(2, 1, 2)
+        old.version = 2
+        for db, name in ((old, "statements"), (new, "pages")):
+            await db.run(f"CREATE TABLE t AS SELECT '{name}'")
+        snapshots = {"statements": await copied(old), "pages": await copied(new)}
+        for name in ("pages", "statements", "pages"):
+            await old.methods.restore_chunks(snapshots[name])
+            assert await old.ask("SELECT * FROM t") == [(name,)]
+            await old.restart()
+            assert await old.ask("SELECT * FROM t") == [(name,)]
+
+
+@pytest.mark.parametrize("has_pages", [False, True])
+async def test_a_backup_can_be_exported_and_restored_on_another_sqlite(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_pages: bool
+) -> None:
+    backup, exported, (addr,) = tmp_path / "backup", tmp_path / "exported.db", free_addrs(1)
+    with monkeypatch.context() as older:
+        older.setattr(sqlite3, "sqlite_version", "3.35.5")
+        if not has_pages:
+            older.delenv("RAFTIFY_TEST_SQL_PAGES")
+        store = SqliteStore(tmp_path / "old.db")
+        async with one_node(tmp_path, store) as raft, RaftServiceClient.connect(raft.addr) as client:
+            await SqliteStore.on(raft).execute("CREATE TABLE t AS SELECT 1 AS v", timeout=TIMEOUT_S)
+            await client.backup(backup)
+    export = ["snapshot", "export", str(backup), str(exported)]
+    assert [_app.execute(export), _app.execute(export)] == [0, ExitCode.USAGE]
+    assert rows_in(exported, "SELECT name, v FROM sqlite_master, t") == [("t", 1)]
+    rebuild(backup, tmp_path / "restored", {1: addr})
+    async with Raft.build(1, addr, SqliteStore(tmp_path / "new.db"), quick_config(tmp_path / "restored")) as raft:
+        await until(lambda: has_switched(raft))
+        await SqliteStore.on(raft).execute("INSERT INTO t VALUES (2)", timeout=TIMEOUT_S)
+        assert await SqliteStore.on(raft).query("SELECT v FROM t", timeout=TIMEOUT_S) == [(1,), (2,)]
 
 
 async def write_batches(db: Database, chance: random.Random, first: int, outcomes: dict[int, Any]) -> None:

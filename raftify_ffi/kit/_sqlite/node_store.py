@@ -143,6 +143,11 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
                     await self._open_statements()
         except Exception as error:  # it must stop this node, and not become the entry's outcome
             raise LocalFault(f"cannot convert {self._path}: {error}") from error
+        if not is_empty:
+            self.host.warn(
+                f"SQL replicates pages from version {version} on. A repair now copies one node's file to the others, "
+                "and writes wait for it. Once the cluster is healthy, you can delete the backups of that repair"
+            )
 
     async def restore_chunks(self, chunks: Any) -> None:
         with contextlib.ExitStack() as stack:
