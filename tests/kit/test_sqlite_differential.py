@@ -107,16 +107,22 @@ class Generator:
         return found
 
 
+def replicates_pages() -> bool:
+    return bool(os.environ.get("RAFTIFY_TEST_SQL_PAGES"))
+
+
 def begin(plain: sqlite3.Connection) -> None:
-    """Begins a transaction as a cluster does: `changes()` is 1, and `last_insert_rowid()` is 0."""
+    """Begins a transaction as a cluster does: `last_insert_rowid()` is 0, and `changes()` is 0, or 1 with statements."""
     plain.execute("BEGIN")
     plain.execute("REPLACE INTO temp.start (rowid) VALUES (0)")
+    if replicates_pages():
+        plain.execute("DELETE FROM temp.start WHERE 0")
 
 
 def flush(plain: sqlite3.Connection) -> None:
     """Flushes full-text indexes, as a cluster does after each call, and keeps the counters. Otherwise SQLite would
     flush them in a later statement, which could see that."""
-    if os.environ.get("RAFTIFY_TEST_SQL_PAGES"):
+    if replicates_pages():
         return  # only a cluster that replicates statements does
     changes, row_id = plain.execute("SELECT changes(), last_insert_rowid()").fetchone()
     plain.execute("SAVEPOINT flush")
@@ -195,9 +201,10 @@ async def compare_transaction(db: Database, plain: sqlite3.Connection, generator
 def contents(db: sqlite3.Connection, *, with_index: bool) -> dict[str, Any]:
     """Returns the schema and all rows. The layout of the full-text index is compared only between nodes."""
     schema = db.execute("SELECT type, name, sql FROM sqlite_master WHERE name != '_raftify' ORDER BY name").fetchall()
+    schema = [row for row in schema if with_index or not row[1].startswith(("search_", "sqlite_stat"))]
     found = {"schema": schema, "version": db.execute("PRAGMA user_version").fetchall()}
     for kind, name, _ in schema:
-        if kind == "table" and (with_index or not name.startswith(("search_", "sqlite_stat"))):
+        if kind == "table":
             found[name] = sorted(db.execute(f"SELECT * FROM {name}"), key=repr)
     return found
 
@@ -217,7 +224,9 @@ async def test_a_cluster_agrees_with_plain_sqlite(
         plain.execute("CREATE TABLE temp.start (unused)")
         async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
             db = SqliteStore.on(client)
-            search = f"{'VIRTUAL ' if seed % 2 else ''}TABLE search {'USING ' + generator.pick('fts4', 'fts5') if seed % 2 else ''}"
+            # With full-text indexes, an old SQLite has another `last_insert_rowid()` than the bundled one.
+            is_virtual = seed % 2 and (not has_pages or sqlite3.sqlite_version_info >= (3, 50))
+            search = f"VIRTUAL TABLE search USING {generator.pick('fts4', 'fts5')}" if is_virtual else "TABLE search "
             schema = ["CREATE TABLE log (x, y)", f"CREATE {search}(words)", *map(generator.table, TABLES)]
             await compare_command(db, plain, [(sql, []) for sql in schema])
             for number in range(1, 121):
