@@ -19,6 +19,7 @@ from sqlite_clusters import pages_of, stores
 from sqlite_store import copied, opened
 
 from raftify_ffi import MembershipError, Raft, RaftError, RaftServiceClient, Refused
+from raftify_ffi._apply.faults import LocalFault
 from raftify_ffi._ffi.offline import rebuild
 from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
 from raftify_ffi.cli import _app
@@ -109,6 +110,19 @@ async def test_a_transaction_may_exceed_the_size_of_an_entry(raft_cluster: RaftC
     assert await db.query("SELECT count(*), sum(length(v)) FROM t", timeout=TIMEOUT_S) == [(207, 800_003)]
     await cluster.settle()
     assert_same_pages(*tmp_path.glob("?.db"))
+
+
+async def test_an_entry_for_other_pages_is_a_local_fault(tmp_path: Path) -> None:
+    async with opened(tmp_path / "leader.db") as leader, opened(tmp_path / "follower.db") as follower:
+        await leader.run("CREATE TABLE t (v)", "INSERT INTO t VALUES (1)")
+        (outcome,) = await follower.replay(leader.log[1])
+        assert isinstance(outcome, LocalFault) and "builds on" in str(outcome)
+
+
+async def test_a_long_statement_stays_within_the_memory_limit(tmp_path: Path) -> None:
+    async with opened(tmp_path / "data.db", max_write_memory=4 << 20) as db:
+        (outcome,) = await db.run(f"CREATE TABLE t AS SELECT 1 IN ({'1,' * 300_000}1)")
+        assert isinstance(outcome, Refused) and "max_write_memory" in str(outcome)
 
 
 async def test_a_damaged_file_is_saved_and_rebuilt(

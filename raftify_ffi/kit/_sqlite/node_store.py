@@ -29,7 +29,7 @@ from .format import read_entry
 from .limits import WriteLimits
 from .open_database import OpenDatabase
 from .pages import native
-from .pages.database import OnConnect, PageDatabase
+from .pages.database import OnConnect, PageDatabase, failing
 from .queries import Queries
 from .watches import Watches
 
@@ -190,7 +190,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
 
     def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
         if (batch.version == SQL_PAGES_VERSION) != self._has_pages:
-            raise self._other_mode()
+            return failing(self._other_mode())
         database = self._database
         database.leader.forget_transaction()
         return database.apply(batch)

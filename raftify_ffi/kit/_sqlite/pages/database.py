@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
+from ...._apply.faults import LocalFault
 from ...._errors import Refused
 from ...._model.digests import DigestPart, StateDigest
 from ...._model.store_interface import Apply, Batch, Host
@@ -111,6 +112,8 @@ class PageDatabase(OpenDatabase):
             return self._results(self.file.apply(entries, quick=True))
         except NeedsThread:
             return self._apply_later(entries)
+        except Exception as error:
+            return failing(error)
 
     async def _apply_later(self, entries: Sequence[tuple[int, bytes]]) -> Apply:
         def apply() -> Applied:
@@ -118,7 +121,10 @@ class PageDatabase(OpenDatabase):
                 self.file.database.empty_wal(self.queries.end_old_reads)
             return self.file.apply(entries)
 
-        return self._results(await self.file.on_thread(apply))
+        try:
+            return self._results(await self.file.on_thread(apply))
+        except Exception as error:
+            return failing(error)
 
     def _results(self, applied: Applied) -> Apply:
         self._committed(None if applied.tables is None else set(applied.tables))
@@ -153,6 +159,15 @@ class PageDatabase(OpenDatabase):
 
     async def _close_file(self) -> None:
         await in_thread(partial(self.file.close, self._writer.close))
+
+
+def failing(error: Exception) -> Apply:
+    """Returns the function for a batch that was not applied. It stops the node at the first command."""
+
+    def fail(_command: bytes) -> bytes:
+        raise LocalFault(str(error)) from error
+
+    return fail
 
 
 def _reject_unprepared(_command: bytes) -> bytes:
