@@ -426,8 +426,10 @@ async def test_commands_wait_for_a_long_checkpoint_only_if_the_write_ahead_log_i
         "_HUGE_WAL_PAGES": 600,
         "_SHORT_CHECKPOINT_S": 0.0,
         "_MAX_ATTEMPTS": 3,
+        "_INTERVAL_S": 3600.0,
     }.items():
         monkeypatch.setattr(f"raftify_ffi.kit._sqlite.statements.checkpoints.{name}", value)
+    checkpoints._not_before += 3600  # on a slow machine, a periodic checkpoint would reset the log between the writes
     await db.run("CREATE TABLE t (v)")
     made = []
     monkeypatch.setattr(checkpoints, "make", lambda make=checkpoints.make: made.append(make()))
