@@ -162,7 +162,8 @@ class ByteTable(Packed):
         self._bytes += len(new) - len(page)
         self._changes += 1
         if len(new) > _MAX_PAGE_BYTES:
-            self._split(number)
+            # Ascending keys leave full pages behind. Half pages would also waste a third of the allocator's memory.
+            self._split(number, start if old is None and start > len(new) * 7 // 8 else 0)
         return old
 
     def pop(self, key: bytes) -> bytes | None:
@@ -218,12 +219,12 @@ class ByteTable(Packed):
         self._bytes -= _large_size(key, value)
         return value
 
-    def _split(self, number: int) -> None:
-        """Halves a page until no part is too long."""
+    def _split(self, number: int, at: int = 0) -> None:
+        """Splits a page before the entry at that offset, or else in the middle, until no part is too long."""
         page, large = self._pages[number], self._large[number]
         if len(page) <= _MAX_PAGE_BYTES:
             return
-        middle = page.rfind(_START, 0, len(page) // 2 + 2) or page.find(_START, 2)
+        middle = at or page.rfind(_START, 0, len(page) // 2 + 2) or page.find(_START, 2)
         if middle == len(page) - 2:
             return
         below, above = _key_at(page, page.rfind(_START, 0, middle)), _key_at(page, middle)
