@@ -404,7 +404,7 @@ impl Program {
             return Ok(Planned::Later);
         }
         let is_in_force = number == local.cluster.machine_version().number;
-        if number == local.config.switch_version && !is_in_force {
+        if number != 0 && number == local.config.switch_version && !is_in_force {
             let text = format!(
                 "version {number} is activated automatically, once every member supports it and their states agree"
             );
