@@ -147,6 +147,27 @@ async def test_a_damaged_file_is_saved_and_rebuilt(
     assert rows_in(Path(warning.rpartition(" is ")[2]), "SELECT v FROM t") == [("changed",)] * 2
 
 
+async def test_verify_finds_a_damaged_page_that_no_write_has_touched(
+    raft_cluster: RaftClusters, tmp_path: Path
+) -> None:
+    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    leader, damaged = cluster.leader, cluster.followers[0]
+    await SqliteStore.on(leader.raft).execute("CREATE TABLE t AS SELECT 'orig' || 'inal' AS v", timeout=TIMEOUT_S)
+    await cluster.settle()
+    path = tmp_path / f"{damaged.id}.db"
+    for written in (path, path.with_suffix(".db-wal")):
+        with written.open("r+b") as file:
+            if (at := file.read().rfind(b"original")) >= 0:
+                file.seek(at)
+                file.write(b"modified")
+    (difference,) = (await leader.raft.verify(timeout=TIMEOUT_S)).differences
+    assert difference.label.startswith("pages 1 to") and difference.groups[-1] == (damaged.id,)
+    await damaged.restart()
+    await cluster.settle()
+    assert rows_in(path, "SELECT v FROM t") == [("original",)]
+    assert (await leader.raft.verify(timeout=TIMEOUT_S)).differences == ()
+
+
 async def test_a_node_stops_if_its_file_is_damaged_while_it_runs(tmp_path: Path) -> None:
     path = tmp_path / "data.db"
     async with one_node(tmp_path, SqliteStore(path)) as raft:
