@@ -368,6 +368,9 @@ impl World {
         if let Some(life) = self.hosts[&at.0].life.as_ref().filter(|_| format > self.oracle.newest_format) {
             self.oracle.activated_format(life.core.cluster());
         }
+        if self.profile.switch {
+            self.check_copies(at.0);
+        }
         if positions.leader == at.0 && !prepares {
             self.oracle.unprepared_terms.insert(positions.term);
         }

@@ -74,6 +74,9 @@ pub struct Oracle {
     pub taints: HashMap<(u64, u64), Vec<u64>>,
     /// The layout to which commands are applied after the switch (S35, switch).
     pub layout: Option<u64>,
+    /// The newest repair that each node has had in its snapshot, and whether the switch's copy was seen confirmed.
+    pub copies: HashMap<u64, u64>,
+    pub is_copy_confirmed: bool,
     command_at: HashMap<u64, u64>,
     /// Commands whose callers were told that they are certainly not done.
     never: HashSet<u64>,
@@ -293,6 +296,12 @@ impl Oracle {
     pub fn members_from(&mut self, node: u64, index: u64, members: Members) {
         let known = self.members.entry(index).or_insert_with(|| members.clone());
         assert_eq!(*known, members, "VIOLATION: node {node} has other members from index {index} on");
+    }
+
+    /// Returns each set of voters that the cluster has had from this index on.
+    pub fn voters_since(&self, index: u64) -> impl Iterator<Item = &Vec<u64>> {
+        let then = self.members.range(..=index).next_back();
+        then.into_iter().chain(self.members.range(index..)).map(|(_, (voters, _, _))| voters)
     }
 
     /// Returns the ids of the members at this index, as far as a node has reported them.

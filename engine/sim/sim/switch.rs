@@ -46,6 +46,23 @@ impl World {
         panic!("VIOLATION: liveness: the switch does not finish (S35){}", self.describe());
     }
 
+    /// Checks that a majority has had the copy when some node first applies its confirmation.
+    pub fn check_copies(&mut self, id: u64) {
+        let Some(core) = self.hosts[&id].life.as_ref().map(|life| &life.core) else { return };
+        let oracle = &mut self.oracle;
+        let newest = oracle.copies.entry(id).or_default();
+        *newest = core.snapshot().map_or(0, |meta| meta.cluster.repair_index()).max(*newest);
+        let Some(index) = core.cluster().copy_index.filter(|index| *index > 0) else { return };
+        if !std::mem::replace(&mut oracle.is_copy_confirmed, true) {
+            let has_copy = |id: &&u64| oracle.copies.get(id) >= Some(&index);
+            let mut voters = oracle.voters_since(index).chain([&core.cluster().voters]);
+            assert!(
+                voters.any(|voters| voters.iter().filter(has_copy).count() > voters.len() / 2),
+                "VIOLATION: the copy at {index} is confirmed before a majority has it (S35)"
+            );
+        }
+    }
+
     /// Checks that every member has hashed its state before the switch at this index.
     pub fn check_switch(&mut self, index: u64) {
         self.count("switches");
