@@ -179,6 +179,6 @@ def _own_import_path() -> Iterator[None]:
 
 
 @pytest.fixture
-def sql_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes the SQL nodes of this process and its children replicate pages."""
-    monkeypatch.setenv("RAFTIFY_TEST_SQL_PAGES", "1")
+def sql_statements(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes the SQL nodes of this process and its children replicate statements, like those of release 0.2.0."""
+    monkeypatch.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")

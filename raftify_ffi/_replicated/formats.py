@@ -37,7 +37,7 @@ T = TypeVar("T", bound=type[Any])
 #: The newest format that changed every replicated class, such as the encoding of calls or snapshots.
 CLASS_FORMAT: Final = 2
 #: The newest format that changed `SqliteStore`.
-SQL_FORMAT: Final = 2
+SQL_FORMAT: Final = 3
 #: The newest format that this release supports.
 NEWEST_FORMAT: Final = 3
 #: The format of a field that no library format has.

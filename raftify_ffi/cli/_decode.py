@@ -18,6 +18,29 @@ TABLE_WIDTH = 96
 Decoder = Callable[[bytes], object]
 
 
+def imported(option: str, spec: str, expected: str) -> Any:
+    """Returns the object that an option names as `module:attribute`."""
+    module_name, _, attribute = spec.partition(":")
+    if not module_name or not attribute:
+        raise CliError(f"{option} {spec}: expected {expected}", ExitCode.USAGE)
+    here = os.getcwd()
+    if here not in sys.path:
+        sys.path.insert(0, here)
+    try:
+        target: Any = importlib.import_module(module_name)
+    except Exception as error:
+        raise CliError(
+            f"{option} {spec}: cannot import {module_name}: {one_line(error)}; "
+            "start raftify_cli where it can be imported",
+            ExitCode.USAGE,
+        ) from error
+    for part in attribute.split("."):
+        if not hasattr(target, part):
+            raise CliError(f"{option} {spec}: {module_name} has no {attribute}; check its spelling", ExitCode.USAGE)
+        target = getattr(target, part)
+    return target
+
+
 def load(spec: str) -> Decoder:
     """Returns the decoder that `module:Class` names. The module is looked for in the current
     directory too. If the class has a method `decode`, that is the decoder, and otherwise the class
@@ -26,29 +49,12 @@ def load(spec: str) -> Decoder:
     The library itself never unpickles data, and never imports anything that data names. Only the
     module that is named here runs.
     """
-    module_name, _, attribute = spec.partition(":")
-    if not module_name or not attribute:
-        raise CliError(
-            f"--decode {spec}: expected module:Class, for instance myapp.commands:SetCommand", ExitCode.USAGE
-        )
-    here = os.getcwd()
-    if here not in sys.path:
-        sys.path.insert(0, here)
-    try:
-        target: Any = importlib.import_module(module_name)
-    except Exception as error:
-        raise CliError(
-            f"--decode {spec}: cannot import {module_name}: {one_line(error)}; "
-            "start raftify_cli where it can be imported",
-            ExitCode.USAGE,
-        ) from error
-    for part in attribute.split("."):
-        if not hasattr(target, part):
-            raise CliError(f"--decode {spec}: {module_name} has no {attribute}; check its spelling", ExitCode.USAGE)
-        target = getattr(target, part)
+    target = imported("--decode", spec, "module:Class, for instance myapp.commands:SetCommand")
     target = getattr(target, "decode", target)
     if not callable(target):
-        raise CliError(f"--decode {spec}: {attribute} must be callable or have a decode method", ExitCode.USAGE)
+        raise CliError(
+            f"--decode {spec}: {spec.partition(':')[2]} must be callable or have a decode method", ExitCode.USAGE
+        )
     decoder: Decoder = target
     return decoder
 

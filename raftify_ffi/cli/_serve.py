@@ -14,7 +14,7 @@ from .._model.address import checked_address, checked_node_id
 from .._model.paths import expand_path
 from .._model.quota import default_disk_quota, default_quota
 from .._model.store_kind import KIT_STORE, SQL_STORE
-from . import _arguments, _cluster
+from . import _arguments, _cluster, _decode
 from ._endpoints import DEFAULT_ADDR
 from ._exit import CliError, ExitCode
 from ._import import parse_peers
@@ -84,6 +84,11 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     help="A setting of SqliteStore, such as write_timeout=5m or max_write_bytes=4GiB. Repeat it for each one.",
 )
 @click.option(
+    "--on-connect",
+    metavar="MODULE:FUNCTION",
+    help="With --sql: a function that defines SQL functions, aggregates and collations on each connection.",
+)
+@click.option(
     "--http",
     metavar="HOST:PORT",
     help="Serve /metrics, /healthz, /readyz and a read-only status page here, without authentication or TLS.  [default: off]",
@@ -96,6 +101,7 @@ def _serve(
     state_quota: int | None,
     sql: bool,
     sql_settings: dict[str, Any],
+    on_connect: str | None,
     http: str | None,
 ) -> None:
     """Run a node of a coordination service for locks, elections, queues and the rest of the kit:
@@ -115,6 +121,11 @@ def _serve(
 
     if sql_settings and not sql:
         raise click.UsageError("--sql-setting needs --sql")
+    if on_connect is not None:
+        if not sql:
+            raise click.UsageError("--on-connect needs --sql")
+        expected = "module:function, for instance myapp.db:add_functions"
+        sql_settings["on_connect"] = _decode.imported("--on-connect", on_connect, expected)
     if http is not None:
         checked_address(http, "--http")
     try:

@@ -98,6 +98,7 @@ async def test_the_kit_diverges_and_is_repaired(tmp_path: Path) -> None:
         assert await cluster.states_equal()
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_database_diverges_and_is_repaired(tmp_path: Path) -> None:
     async with Cluster(stores(tmp_path), tmp_path) as cluster:
         db = SqliteStore.on(cluster[1].raft)
@@ -119,6 +120,7 @@ async def test_a_database_diverges_and_is_repaired(tmp_path: Path) -> None:
 
 
 @pytest.mark.deep
+@pytest.mark.usefixtures("sql_statements")
 async def test_databases_that_a_diverged_leader_replaces_are_saved_and_reported_until_acknowledged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

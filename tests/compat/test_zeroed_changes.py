@@ -21,7 +21,7 @@ from raftify_ffi import Raft, StateDiverged, StorageError
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
-pytestmark = pytest.mark.xdist_group("recorded members")
+pytestmark = [pytest.mark.usefixtures("sql_statements"), pytest.mark.xdist_group("recorded members")]
 
 
 class Recorded:

@@ -154,8 +154,8 @@ def test_invalid_sql_begins_no_transaction(db: dbapi.Connection, sql: str) -> No
 def test_a_failed_commit_does_not_switch_autocommit_on(db: dbapi.Connection, addr: str) -> None:
     with closing(dbapi.connect(f"raftify://{addr}", timeout=60, autocommit=False)) as other:
         other.execute("INSERT INTO t VALUES (1, 1)")
-        with pytest.raises(sqlite3.NotSupportedError, match="last row id"):  # the cluster ends the transaction
-            other.execute("INSERT INTO t VALUES (?, 1)", [2**63 - 1])
+        with pytest.raises(sqlite3.DataError, match="ask for less"):  # the cluster ends the transaction
+            other.execute("INSERT INTO t VALUES (3, 3) RETURNING zeroblob(17000000)")
         with pytest.raises(sqlite3.OperationalError):
             other.commit()
         other.execute("INSERT INTO t VALUES (2, 2)")
@@ -385,3 +385,10 @@ def test_a_url_has_several_nodes_and_certificates(tmp_path: Path) -> None:
         eventually("the database exists", (tmp_path / "logs" / "sql-1" / "data.db").exists)
         with closing(dbapi.connect(f"raftify://{down}?node={up}&timeout=60&{urlencode(files)}")) as db:
             assert db.execute("SELECT 1").fetchall() == [(1,)]
+
+
+def test_vacuum_frees_pages_outside_a_transaction(db: dbapi.Connection) -> None:
+    db.executescript("INSERT INTO t VALUES (1, zeroblob(50000)); DELETE FROM t")
+    assert db.execute("PRAGMA freelist_count").fetchone() != (0,)
+    db.execute("VACUUM")
+    assert db.execute("PRAGMA freelist_count").fetchone() == (0,)

@@ -102,7 +102,7 @@ ALONE = [
     (
         ["CREATE TABLE t (id INTEGER PRIMARY KEY)", "CREATE TABLE log (id, changed DEFAULT (changes ( ) ))"],
         ["INSERT INTO t VALUES (NULL), (NULL), (NULL)", "INSERT INTO log (id) VALUES (0)"],
-        [(0, 1), (0, 1)],
+        [(0, 0), (0, 0)],
     ),
     (
         ["CREATE TABLE t (id INTEGER PRIMARY KEY)", "CREATE TABLE log (id, last)"],

@@ -119,6 +119,7 @@ async def test_a_snapshot_is_the_state_of_its_index_while_commands_go_on(db: Alo
 
 
 @pytest.mark.parametrize("has_read", [False, True], ids=["has only opened it", "has read it"])
+@pytest.mark.usefixtures("sql_statements")
 async def test_an_empty_file_is_filled_beside_another_program_that(db: Alone, tmp_path: Path, has_read: bool) -> None:
     await db.run("CREATE TABLE t (v)", *["INSERT INTO t VALUES (randomblob(3000))"] * 100)
     async with opened(tmp_path / "other.db") as other:
@@ -150,6 +151,7 @@ async def test_a_query_waits_until_an_empty_file_is_filled(db: Alone, tmp_path: 
         await filling
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_node_that_is_killed_while_its_file_is_filled_begins_with_an_empty_one(
     db: Alone, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -177,6 +179,7 @@ async def test_a_node_that_is_killed_while_its_file_is_filled_begins_with_an_emp
         assert again.rows() == db.rows()
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_damaged_file_gives_no_snapshot(db: Alone) -> None:
     await db.run("CREATE TABLE t (v)", *["INSERT INTO t VALUES (randomblob(3000))"] * 50)
     await db.methods.close()
@@ -216,6 +219,7 @@ REFUSED = [
 ]
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_what_differs_between_nodes_is_refused_by_name_and_changes_nothing(db: Alone) -> None:
     await db.run("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, v)", "INSERT INTO t (v) VALUES (1)")
     before = db.rows()
@@ -227,6 +231,7 @@ async def test_what_differs_between_nodes_is_refused_by_name_and_changes_nothing
     assert await db.run("SELECT count(*) FROM t") == [[(1,)]]
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_the_time_and_random_numbers_are_those_of_the_entry(tmp_path: Path) -> None:
     asked = (
         "SELECT datetime('now'), date(), CURRENT_TIMESTAMP, strftime('%f', 'NOW'), unixepoch('now'), time('now', '-1 hour'), "
@@ -255,6 +260,7 @@ async def test_the_time_and_random_numbers_are_those_of_the_entry(tmp_path: Path
         f"INSERT INTO search (rowid, v) VALUES ({LAST}, 'x')",
     ],
 )
+@pytest.mark.usefixtures("sql_statements")
 async def test_the_last_row_id_is_refused(db: Alone, sql: str) -> None:
     await db.run(
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v)",
@@ -277,6 +283,7 @@ async def test_the_last_row_id_is_refused(db: Alone, sql: str) -> None:
     ]
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_another_version_of_sqlite_is_another_version_of_the_store(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -292,7 +299,7 @@ async def test_another_version_of_sqlite_is_another_version_of_the_store(
         versions = db.methods.supported_versions
         assert versions[0] == before[0] and [number for number, _ in versions] == [2, 3]
         assert db.methods.activates_versions
-    for wrong in (["1.0"], [own], "9.1.0", ["9.1.0", "9.1.0"]):
+    for wrong in ("9.1.0", ["9.1.0", "9.1.0"]):
         with pytest.raises(InvalidConfig):
             SqliteStore(tmp_path / "data.db", versions=wrong)
 
@@ -363,6 +370,7 @@ async def test_rows_that_do_not_fit_a_search_index_stop_no_node(db: Alone) -> No
     assert isinstance(outcomes[3], Refused) and outcomes[4] == [(1,)]
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_other_programs_read_the_file_and_cannot_write_to_it(db: Alone, tmp_path: Path) -> None:
     await db.run("CREATE TABLE t (v)")
     with closing(sqlite3.connect(db.path, timeout=0.01)) as shell:
@@ -381,6 +389,7 @@ def _file_patience(seconds: float) -> None:
     _file.connect.__defaults__ = (seconds,)
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_file_that_another_program_has_changed_stops_its_node_and_is_filled_anew(db: Alone) -> None:
     await db.run("CREATE TABLE t (v)")
     db.store._node.opened.file.db.execute("ROLLBACK")
@@ -403,6 +412,7 @@ async def test_a_database_with_tables_of_its_own_is_left_alone(tmp_path: Path) -
         assert db.execute("SELECT name FROM sqlite_master").fetchall() == [("mine",)]
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_the_write_ahead_log_begins_anew_under_a_steady_load(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
     checkpoints = db.store._node.opened.writer._checkpoints
     monkeypatch.setattr(checkpoints, "_limit", 100)
@@ -417,6 +427,7 @@ async def test_the_write_ahead_log_begins_anew_under_a_steady_load(db: Alone, mo
     assert max(sizes) < 450, sizes
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_commands_wait_for_a_long_checkpoint_only_if_the_write_ahead_log_is_huge(
     db: Alone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -442,6 +453,7 @@ async def test_commands_wait_for_a_long_checkpoint_only_if_the_write_ahead_log_i
     assert not checkpoints.is_overdue
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_checkpoint_syncs_the_database_although_commands_go_on(
     db: Alone, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -518,6 +530,7 @@ def test_dicts_keep_columns_that_share_a_name(columns: list[str], keys: list[str
         "EXPLAIN QUERY PLAN SELECT v FROM t WHERE v = 1",
     ],
 )
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_query_about_the_schema_sees_every_acknowledged_change(db: Alone, question: str) -> None:
     def on_a_new_connection() -> list[Any]:
         with closing(sqlite3.connect(db.path)) as new:

@@ -87,6 +87,7 @@ async def test_a_transaction_sees_the_connection_as_in_sqlite3(db: Alone, tmp_pa
 
 
 @pytest.mark.parametrize("module", ["fts4", "fts5"])
+@pytest.mark.usefixtures("sql_statements")
 async def test_flushing_a_full_text_index_keeps_the_counters(db: Alone, tmp_path: Path, module: str) -> None:
     trigger = "CREATE TRIGGER copy AFTER INSERT ON t BEGIN INSERT INTO search VALUES (new.v); END"
     await db.run([f"CREATE VIRTUAL TABLE search USING {module}(v)", trigger])
@@ -111,9 +112,10 @@ async def test_every_call_starts_with_the_same_connection(db: Alone) -> None:
         await db.run(before, RECORD)
         await db.run(before)
         await interactive(db, [RECORD])
-    assert await db.ask("SELECT * FROM seen") == [(1, 0)] * 10
+    assert await db.ask("SELECT * FROM seen") == [(0, 0)] * 10
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_an_explain_that_followers_cannot_repeat_ends_its_transaction(db: Alone) -> None:
     _, refused = await interactive(db, [WRITE], ["EXPLAIN DELETE FROM _raftify"])
     assert isinstance(refused, Refused) and "outside the transaction" in str(refused)
@@ -121,6 +123,7 @@ async def test_an_explain_that_followers_cannot_repeat_ends_its_transaction(db: 
 
 
 @pytest.mark.parametrize("sql", ["EXPLAIN SELECT 1", "explain DELETE FROM t", "PRAGMA main.page_size"])
+@pytest.mark.usefixtures("sql_statements")
 async def test_the_leader_answers_a_read_that_cannot_be_logged(db: Alone, sql: str) -> None:
     before = len(db.log)
     _, rows, _ = await db.run(WRITE, sql, WRITE)

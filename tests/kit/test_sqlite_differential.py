@@ -108,7 +108,7 @@ class Generator:
 
 
 def replicates_pages() -> bool:
-    return bool(os.environ.get("RAFTIFY_TEST_SQL_PAGES"))
+    return not os.environ.get("RAFTIFY_TEST_SQL_STATEMENTS")
 
 
 def begin(plain: sqlite3.Connection) -> None:
@@ -215,8 +215,8 @@ def contents(db: sqlite3.Connection, *, with_index: bool) -> dict[str, Any]:
 async def test_a_cluster_agrees_with_plain_sqlite(
     raft_cluster: RaftClusters, tmp_path: Path, request: pytest.FixtureRequest, seed: int, has_pages: bool
 ) -> None:
-    if has_pages:
-        request.getfixturevalue("sql_pages")
+    if not has_pages:
+        request.getfixturevalue("sql_statements")
     generator = Generator(seed)
     cluster = await raft_cluster(stores(tmp_path), trailing_entries=0, verify_results=True)
     with closing(sqlite3.connect(":memory:", isolation_level=None, cached_statements=0)) as plain:

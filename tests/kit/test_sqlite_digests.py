@@ -93,6 +93,7 @@ async def test_a_pass_ends_while_a_table_grows_faster_than_it_is_read(copies: li
     assert await compare(copies, write) == ["table users, rowid 4400"]
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_cancelled_digest_closes_its_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     connections: queue.Queue[sqlite3.Connection] = queue.Queue()
     may_continue = threading.Event()

@@ -67,6 +67,7 @@ async def test_a_snapshot_taken_during_the_first_transaction_can_be_restored(db:
     assert await follower.run("SELECT 1") == [[(1,)]]
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_an_interrupt_while_a_statement_is_inspected_commits_nothing(db: Alone) -> None:
     await db.run("CREATE TABLE t (v)", "INSERT INTO t VALUES (1)")
     connection = connection_of(db)
@@ -82,6 +83,7 @@ async def test_an_interrupt_while_a_statement_is_inspected_commits_nothing(db: A
     assert await db.ask("SELECT v FROM t") == [(1,)]
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_an_interrupt_does_not_hide_the_row_ids_of_a_table(db: Alone) -> None:
     await db.run("CREATE TABLE t (v)", "SELECT 1")
     connection = connection_of(db)
@@ -108,6 +110,7 @@ async def test_leading_whitespace_does_not_change_a_result(db: Alone) -> None:
 
 
 @pytest.mark.parametrize("sql", ["EXPLAIN SELECT * FROM f", "EXPLAIN QUERY PLAN PRAGMA recursive_triggers = ON"])
+@pytest.mark.usefixtures("sql_statements")
 async def test_an_explain_that_depends_on_the_node_is_not_logged(db: Alone, sql: str) -> None:
     await db.run("CREATE VIRTUAL TABLE f USING fts5(v)")
     _, beside_a_write = await db.run(sql, ["INSERT INTO f VALUES ('a')", sql])
@@ -117,6 +120,7 @@ async def test_an_explain_that_depends_on_the_node_is_not_logged(db: Alone, sql:
 
 
 @pytest.mark.parametrize("format", [1, 2])
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_command_that_an_older_leader_logged_is_harmless_anywhere_in_the_log(
     db: Alone, tmp_path: Path, format: int
 ) -> None:
@@ -150,6 +154,7 @@ async def test_a_command_that_an_older_leader_logged_is_harmless_anywhere_in_the
         assert found[0] == found[1]
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_write_that_an_older_leader_logged_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
         db = SqliteStore.on(raft)
@@ -171,6 +176,7 @@ async def test_a_write_that_an_older_leader_logged_is_retried(tmp_path: Path, mo
         ("WITH c AS (SELECT $a(() ) INSERT INTO t VALUES (1)", {"a(()": 1}),  # it is mistaken for a read
     ],
 )
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_statement_that_is_rejected_after_its_changes_ends_the_transaction(
     db: Alone, sql: str, parameters: Any
 ) -> None:
@@ -212,6 +218,7 @@ async def test_a_repeated_commit_reports_the_outcome_of_the_first(
         assert await db.query("SELECT * FROM t") == []
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_rejection_survives_a_snapshot_on_the_follower_that_waits_for_it(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,6 +17,8 @@ from raftify_ffi.kit._sqlite import node_store
 from raftify_ffi.kit._sqlite.statements.file import remove
 from raftify_ffi.testing import RaftClusters
 
+pytestmark = pytest.mark.usefixtures("sql_statements")
+
 PATIENCE = 60.0
 
 

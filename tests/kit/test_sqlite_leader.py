@@ -62,6 +62,7 @@ def test_limits_must_be_positive_numbers(value: Any) -> None:
         SqliteStore("data.db", idle_timeout=value)
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_follower_notices_another_result_and_stops_if_it_cannot_apply(db: Alone, tmp_path: Path) -> None:
     await db.run("CREATE TABLE t (v)", "INSERT INTO t VALUES (1)", "UPDATE t SET v = 2")
     create, insert, update = db.log
@@ -93,6 +94,7 @@ async def test_a_retried_statement_of_a_transaction_runs_once(db: Alone) -> None
         (["BEGIN", "DELETE FROM plain"], "no COMMIT"),
     ],
 )
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_write_that_could_split_or_stop_the_nodes_is_rejected(db: Alone, sql: Any, reason: str) -> None:
     await db.run(
         "CREATE TABLE plain (id INTEGER PRIMARY KEY, name UNIQUE)",
@@ -150,6 +152,7 @@ async def test_a_write_reruns_only_the_watches_of_its_tables(db: Alone) -> None:
         "CREATE TABLE a (id INTEGER PRIMARY KEY)",
         "CREATE TABLE b (id REFERENCES a ON DELETE CASCADE)",
         "CREATE TABLE c (id)",
+        ["INSERT INTO a VALUES (1)", "INSERT INTO b VALUES (1)"],
     )
     watched = db.methods.watched
     assert watched.changed_by(3) is None
@@ -181,6 +184,7 @@ async def test_batched_callers_get_their_own_row_ids(db: Alone, tmp_path: Path, 
             assert type((await follower.replay(entry))[0]) is bytes
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_sqlite_calls_python_only_on_threads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """On the main thread, `sqlite3` would swallow the exception of a signal handler."""
     threads: set[threading.Thread] = set()

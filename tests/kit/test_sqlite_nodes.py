@@ -114,6 +114,7 @@ async def test_a_new_member_is_served_while_writes_go_on(raft_cluster: RaftClust
         assert await SqliteStore.on(member).query("SELECT count(*) FROM t") == expected
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_member_with_another_sqlite_is_refused_and_a_new_one_comes_into_force_everywhere(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -27,8 +27,6 @@ from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import Database, SqliteStore
 from raftify_ffi.testing import RaftClusters
 
-pytestmark = pytest.mark.usefixtures("sql_pages")
-
 TIMEOUT_S = 120.0
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)"
 ARGUMENTS = ["2", "-1.5", "'now'", "'{\"a\": [1]}'", "'$.a'", "'Zoë'", "x'00ff'", "NULL"]
@@ -186,6 +184,28 @@ async def test_a_node_stops_if_its_file_is_damaged_while_it_runs(tmp_path: Path)
         assert await SqliteStore.on(raft).query("SELECT * FROM t") == [("original",)]
 
 
+ON_CONNECT = """
+def add(db):
+    db.create_function("twice", 1, lambda value: 2 * value, deterministic=True)
+    db.create_collation("backwards", lambda a, b: (a < b) - (a > b))
+"""
+
+
+async def test_serve_gives_each_connection_the_functions_of_on_connect(tmp_path: Path) -> None:
+    (tmp_path / "functions.py").write_text(ON_CONNECT)
+    addrs = free_addrs(1)
+    with node(tmp_path, 1, addrs, "--on-connect", "functions:add"):
+        async with RaftServiceClient.connect(*addrs) as client:
+            db = SqliteStore.on(client)
+            script = "CREATE TABLE t (v); CREATE INDEX i ON t (twice(v)); INSERT INTO t VALUES (twice('a')), ('b')"
+            await db.executescript(script, timeout=TIMEOUT_S)
+            for _ in range(2):  # a repeated query is first tried on the event loop
+                rows = await db.query("SELECT twice(v) FROM t ORDER BY v COLLATE backwards", timeout=TIMEOUT_S)
+                assert rows == [("bb",), ("aaaa",)]
+            with pytest.raises(Refused, match="TypeError"):
+                await db.execute("INSERT INTO t VALUES (NULL)", timeout=TIMEOUT_S)
+
+
 def has_switched(raft: Raft[Any]) -> bool:
     versions = raft.status.versions
     return versions is not None and versions.in_force == SQL_PAGES_VERSION
@@ -195,7 +215,7 @@ async def test_a_cluster_switches_once_every_node_is_upgraded(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as older:
-        older.delenv("RAFTIFY_TEST_SQL_PAGES")
+        older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
         cluster = await raft_cluster(stores(tmp_path))
     async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
         db = SqliteStore.on(client)
@@ -239,7 +259,7 @@ async def test_a_backup_can_be_exported_and_restored_on_another_sqlite(
     with monkeypatch.context() as older:
         older.setattr(sqlite3, "sqlite_version", "3.35.5")
         if not has_pages:
-            older.delenv("RAFTIFY_TEST_SQL_PAGES")
+            older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
         store = SqliteStore(tmp_path / "old.db")
         async with one_node(tmp_path, store) as raft, RaftServiceClient.connect(raft.addr) as client:
             await SqliteStore.on(raft).execute("CREATE TABLE t AS SELECT 1 AS v", timeout=TIMEOUT_S)

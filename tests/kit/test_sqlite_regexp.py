@@ -81,6 +81,7 @@ def test_an_unsupported_or_expensive_pattern_is_rejected(pattern: str, reason: s
         regexp(pattern, "a" * 1000)
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_regexp_works_in_queries_and_writes_from_format_2(tmp_path: Path) -> None:
     async with opened(tmp_path / "data.db") as db:
         db.format = 1
@@ -95,6 +96,7 @@ async def test_regexp_works_in_queries_and_writes_from_format_2(tmp_path: Path) 
         assert await copied(db) and db.rows()
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_an_interruption_stops_the_remaining_matches_of_a_row(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -22,6 +22,8 @@ from raftify_ffi.kit._sqlite.format import joined, read_answers, with_header, wr
 from raftify_ffi.kit._sqlite.statements.statements import Statements
 from raftify_ffi.testing import RaftClusters
 
+pytestmark = pytest.mark.usefixtures("sql_statements")
+
 LAST = 2**63 - 1
 #: The first statement of a shared command from an older client. It is stored in logs, so it is spelled out here.
 OLD_GUARD = (

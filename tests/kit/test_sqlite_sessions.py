@@ -126,6 +126,7 @@ async def write_and_measure(db: Alone, size: int) -> int:
 
 
 @pytest.mark.parametrize("format", [1, 2])
+@pytest.mark.usefixtures("sql_statements")
 async def test_a_full_write_ahead_log_ends_the_reads_that_pin_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, format: int
 ) -> None:
@@ -153,6 +154,7 @@ async def test_a_full_write_ahead_log_ends_the_reads_that_pin_it(
         assert await db.ask("SELECT count(*) FROM t") == [(5,)]
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_writes_continue_while_another_process_pins_a_full_write_ahead_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

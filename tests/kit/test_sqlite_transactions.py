@@ -41,6 +41,7 @@ async def test_writers_wait_in_order_and_queries_see_only_committed_rows(tmp_pat
         )
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_an_idle_or_oversized_transaction_is_rolled_back(tmp_path: Path) -> None:
     store = SqliteStore(tmp_path / "data.db", idle_timeout=1, max_transaction_size=1000)
     async with one_node(tmp_path, store) as raft:
@@ -69,7 +70,7 @@ async def test_the_blocking_form_commits_or_rolls_back(tmp_path: Path) -> None:
                 tx.executescript("SAVEPOINT s; DELETE FROM t; ROLLBACK TO s")
                 assert tx.query("PRAGMA table_info(t)")[0][1] == "v"
             with pytest.raises(KeyError), db.begin() as tx:
-                assert [name for _, name, _ in tx.query("PRAGMA database_list")] == ["main"]
+                assert [name for _, name, _ in tx.query("PRAGMA database_list") if name != "temp"] == ["main"]
                 tx.execute("DELETE FROM t")
                 raise KeyError
             return db.query("SELECT v FROM t")

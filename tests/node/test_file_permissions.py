@@ -52,6 +52,7 @@ async def test_logs_snapshots_and_backups_are_private(tmp_path: Path, log_engine
     assert mode(logs) == 0o777, "other users' nodes may share the parent"
 
 
+@pytest.mark.usefixtures("sql_statements")
 async def test_the_sqlite_file_and_its_copies_are_private(tmp_path: Path) -> None:
     database = tmp_path / "sql" / "app.db"
     async with one_node(tmp_path / "logs", SqliteStore(database)) as node:

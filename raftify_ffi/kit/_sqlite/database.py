@@ -29,7 +29,7 @@ _WATCH_TIMEOUT_S: Final = 30.0
 class Database:
     """An async handle to a cluster's database. Get one from `SqliteStore.on(raft)` or `SqliteStore.on(client)`.
 
-    Invalid SQL, a constraint violation or a non-deterministic statement raises `Refused`, and changes nothing. The
+    Invalid SQL or a constraint violation raises `Refused`, and changes nothing. The
     error's `code` names the matching `sqlite3` exception, such as `sqlite3.IntegrityError`.
     """
 
@@ -39,7 +39,7 @@ class Database:
         self._calls = calls_of(self._caller)
 
     async def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
-        """Runs a statement on every node, in its own transaction. Returns its rows, `rowcount` and `lastrowid`.
+        """Runs a statement in its own transaction. Returns its rows, `rowcount` and `lastrowid`.
 
         If the leader is lost, the statement is retried, and still applied at most once.
         """
@@ -164,7 +164,7 @@ class BlockingDatabase:
     # ---- generated from `Database` by tools/generate_blocking.py; do not edit ----------------------------------------
 
     def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
-        """Runs a statement on every node, in its own transaction. Returns its rows, `rowcount` and `lastrowid`.
+        """Runs a statement in its own transaction. Returns its rows, `rowcount` and `lastrowid`.
 
         See `Database.execute` for details.
         """

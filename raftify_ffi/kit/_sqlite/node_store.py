@@ -23,7 +23,7 @@ from ..._model.prepare import PrepareBatch, Verdict
 from ..._model.store import Answer
 from ..._model.store_interface import Apply, Batch, Digests, Prepare, Quota, Store
 from ..._model.store_kind import SQL_PAGES_NAME, SQL_PAGES_VERSION, SQL_STORE, sqlite_version_hash
-from ..._replicated.formats import NEWEST_FORMAT, SQL_FORMAT
+from ..._replicated.formats import NEWEST_FORMAT, PREPARED_SQL_FORMAT, SQL_FORMAT
 from ..._util.threads import in_thread
 from .format import read_entry
 from .limits import WriteLimits
@@ -35,8 +35,6 @@ from .watches import Watches
 
 #: Nodes compare their states only while they all have the same number.
 _DIGEST_VERSION: Final = 1
-#: The first library format that has fragments and the switch.
-_PAGES_FORMAT: Final = 3
 
 
 class SqlNodeStore(Store, Digests, Quota, Prepare):
@@ -67,9 +65,10 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         self._readable: asyncio.Event | None = None
         #: The queries that began before the file changed its mode. They may finish.
         self._earlier_queries: list[Queries] = []
-        self.format, self.requested_format = NEWEST_FORMAT, SQL_FORMAT
-        if os.environ.get("RAFTIFY_TEST_SQL_PAGES"):
-            self.switch_version, self.requested_format = SQL_PAGES_VERSION, _PAGES_FORMAT
+        self.format, self.requested_format = NEWEST_FORMAT, PREPARED_SQL_FORMAT
+        # Tests of the statement-based code keep their nodes from switching.
+        if not os.environ.get("RAFTIFY_TEST_SQL_STATEMENTS"):
+            self.switch_version, self.requested_format = SQL_PAGES_VERSION, SQL_FORMAT
             versions = {**versions, SQL_PAGES_VERSION: SQL_PAGES_NAME}
         # Each SQLite version is a separate state machine version (S22 versions).
         self.supported_versions = tuple((number, sqlite_version_hash(name)) for number, name in versions.items())

@@ -189,6 +189,8 @@ class Session:
                 if error.code == "sqlite3.OperationalError" and len(rows) == 1:
                     await self._rollback()
                 raise
+        if classify(sql).verb == "VACUUM":  # it cannot run in a transaction
+            return await self.db.executemany(sql, rows, timeout=self.settings.statement_timeout)
         return await self._autocommit(sql, rows)
 
     async def _autocommit(self, sql: str, rows: Sequence[Parameters]) -> Rows:

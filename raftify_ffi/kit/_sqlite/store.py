@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, overload
 
@@ -32,19 +32,21 @@ class SqliteStore:
     """A replicated SQLite database, for use as a node's store.
 
     Each node has its own copy of the file. Other processes can read it at any time, but only the node may write to
-    it. All nodes need the same version of SQLite.
+    it.
 
     Args:
         path: This node's database file.
-        versions: For upgrading SQLite: every version that has applied the cluster's commands, oldest first, followed
-            by the new one, as in `["3.40.1", "3.46.1"]`. The new version is activated once every member has it.
+        on_connect: Called with each connection that the node opens, to define functions, aggregates and collations
+            with the `create_*` methods of `sqlite3`. Use the same one on every node. They cannot be interrupted.
+        versions: Only for a cluster that still replicates statements: every version of Python's SQLite that has applied
+            its commands, oldest first, as in `["3.40.1", "3.46.1"]`.
         write_timeout: How long the statements of one transaction may run.
         idle_timeout: How long an interactive transaction may wait for its next statement.
-        max_write_memory: How many bytes the leader's memory may grow during a write. A value or row may have a quarter
+        max_write_memory: How many bytes of memory SQLite may use for a write. A value or row may have a quarter
             of that.
         max_write_bytes: How many bytes one transaction may write to disk.
-        max_transaction_size: How many bytes of SQL and parameters an interactive transaction may have. Keep it below
-            `max_proposal_size`.
+        max_transaction_size: Only for a cluster that still replicates statements: how many bytes of SQL and
+            parameters an interactive transaction may have.
         max_wal_bytes: How large the write-ahead log may grow before the node ends the read transactions and queries
             that keep it from being reset.
 
@@ -61,6 +63,7 @@ class SqliteStore:
         self,
         path: str | os.PathLike[str],
         *,
+        on_connect: Callable[[Any], object] | None = None,
         versions: Sequence[str] | None = None,
         write_timeout: Duration = 60.0,
         idle_timeout: Duration = 10.0,
@@ -87,10 +90,18 @@ class SqliteStore:
             raise InvalidConfig(
                 f'versions={versions!r}: it must be a list, such as ["{sqlite}"]', field="versions", value=versions
             )
-        known = (sqlite,) if versions is None else tuple(versions)
-        if sqlite not in known or len(set(known)) < len(known):
+        if on_connect is not None and not callable(on_connect):
             raise InvalidConfig(
-                f"versions={versions!r}: this Python has SQLite {sqlite}; list it once, after the older versions",
+                f"on_connect must be a function that takes a connection, not {on_connect!r}",
+                field="on_connect",
+                value=on_connect,
+            )
+        self._on_connect = on_connect
+        # After the switch to pages, the list has no effect, so it need not name a later SQLite.
+        known = (*(versions or ()), *(() if sqlite in (versions or ()) else (sqlite,)))
+        if len(set(known)) < len(known):
+            raise InvalidConfig(
+                f"versions={versions!r}: list each version of SQLite once, oldest first",
                 field="versions",
                 value=versions,
             )
@@ -147,7 +158,9 @@ class SqliteStore:
 
     def __raftify_store__(self) -> SqlNodeStore:
         """Returns the interface through which a node calls this store."""
-        return SqlNodeStore(self._path, self._sqlite, self._versions, self._limits, self.query, self._set_node)
+        return SqlNodeStore(
+            self._path, self._sqlite, self._versions, self._limits, self.query, self._set_node, self._on_connect
+        )
 
     def _set_node(self, node: SqlNodeStore | None) -> None:
         self._node = node
