@@ -139,20 +139,20 @@ def hand_over(record: bytes, loggers: Loggers = _LOGGER_BY_TARGET) -> None:
 
 
 @contextmanager
-def shown_on_stderr() -> Iterator[None]:
-    """Prints node logs at INFO and above to stderr, unless the application has configured logging itself."""
+def shown_on_stderr(lowest: str = "INFO", formatter: logging.Formatter | None = None) -> Iterator[None]:
+    """Prints node logs from the level `lowest` up to stderr, unless the application has configured logging itself."""
     logger = logging.getLogger("raftify")
     if any(target.hasHandlers() for target in _LOGGER_BY_TARGET.values()):
         yield
         return
     handler = logging.StreamHandler()
-    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%Y-%m-%d %H:%M:%S"))
+    handler.setFormatter(formatter or logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%Y-%m-%d %H:%M:%S"))
     level, propagate = logger.level, logger.propagate
     logger.addHandler(handler)
     # Otherwise each record would appear twice if the application configures logging later.
     logger.propagate = False
     if level == logging.NOTSET:
-        logger.setLevel(logging.INFO)
+        logger.setLevel(lowest)
     try:
         yield
     finally:

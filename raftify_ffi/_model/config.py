@@ -328,17 +328,22 @@ class Config:
             InvalidConfig: The file is not valid TOML, or a setting is invalid.
             OSError: The file cannot be read.
         """
-        toml = _toml_reader(path)
-        try:
-            with open(path, "rb") as file:
-                # Some editors add a byte order mark.
-                text = file.read().decode("utf-8-sig")
-            settings = toml.loads(text.replace("\r\n", "\n"))
-        except UnicodeDecodeError as error:
-            raise InvalidConfig(f"{os.fspath(path)}: the file must be saved as UTF-8: {error}") from error
-        except toml.TOMLDecodeError as error:
-            raise InvalidConfig(f"{os.fspath(path)}: invalid TOML: {error}{_lookalike_hint(text, error)}") from error
-        return cls.from_dict(settings)
+        return cls.from_dict(read_toml(path))
+
+
+def read_toml(path: str | os.PathLike[str]) -> dict[str, Any]:
+    """Returns the contents of a TOML file. Raises `InvalidConfig` if it is not valid TOML."""
+    toml = _toml_reader(path)
+    try:
+        with open(path, "rb") as file:
+            # Some editors add a byte order mark.
+            text = file.read().decode("utf-8-sig")
+        settings: dict[str, Any] = toml.loads(text.replace("\r\n", "\n"))
+    except UnicodeDecodeError as error:
+        raise InvalidConfig(f"{os.fspath(path)}: the file must be saved as UTF-8: {error}") from error
+    except toml.TOMLDecodeError as error:
+        raise InvalidConfig(f"{os.fspath(path)}: invalid TOML: {error}{_lookalike_hint(text, error)}") from error
+    return settings
 
 
 #: The settings that are passed to the engine unchanged, with the kind of value that each takes. A setting that is None
@@ -388,6 +393,8 @@ def _remedy(table: str, name: str, names: list[str]) -> str:
     """Returns advice for a setting name that is unknown in its table."""
     if name in ("peers", "nodes", "members"):
         return "the addresses of the initial members belong in the table [initial_peers]"
+    if name == "serve":
+        return "only raftify_cli serve reads the table [serve]; remove it, or use a separate file"
     if name in ("id", "node_id"):
         return "pass the node's id to serve with --id, or to run with node_id; serve also reads id in the table [raft]"
     others = {

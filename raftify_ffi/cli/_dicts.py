@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import math
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from .._errors import Refused
+from .._util.escape import escape_json
 from . import _calls, _options, _paging, _render, _service, _values
 from ._exit import CliError
 
@@ -95,7 +97,7 @@ async def _all_names(shared: Shared) -> list[str]:
 
 @click.group("dict")
 def _dict() -> None:
-    """List, inspect and delete shared dicts and their keys."""
+    """List, inspect, watch and delete shared dicts and their keys."""
 
 
 @_dict.command("list", short_help="List the dicts with their numbers of keys.")
@@ -150,6 +152,35 @@ def _show(addr: str, name: str, key: str) -> None:
         return {"key": key, "value": _calls.plain(entry.value), "version": entry.version, "ttl": seconds}
 
     _render.print_json(_service.ask(addr, read))
+
+
+@_dict.command("watch", short_help="Print a key, or the keys with a prefix, whenever they change.")
+@_options.json_option
+@_options.any_node
+@click.argument("name", metavar="DICT")
+@click.argument("key", required=False, type=click.UNPROCESSED)
+@click.option("--prefix", metavar="TEXT", default="", help="Only watch the keys that start with this text.")
+@click.option("--count", type=click.IntRange(1), help="Exit after this many lines.")
+def _watch(addr: str, name: str, key: str | None, prefix: str, count: int | None) -> None:
+    """Print the value of KEY in DICT, and then each new value, as one line of JSON until Ctrl-C:
+
+        raftify_cli dict watch config colour
+
+    A missing key is null. Without KEY, each line is an object with the whole dict, or the keys with --prefix. Values
+    that follow each other quickly may be skipped, but the latest is always printed.
+    """
+    if key is not None and prefix:
+        raise click.UsageError("pass either KEY or --prefix, not both")
+
+    async def work(shared: Shared) -> None:
+        values = shared.dict(name).watch(prefix=prefix) if key is None else shared.dict(name).watch(key)
+        printed = 0
+        while printed != count:
+            click.echo(escape_json(json.dumps(_calls.plain(await anext(values)), ensure_ascii=False)))
+            printed += 1
+
+    with suppress(KeyboardInterrupt):
+        _service.ask(addr, work)
 
 
 @_dict.command("delete", short_help="Delete a whole dict, or all keys with a prefix.")

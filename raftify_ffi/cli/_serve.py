@@ -19,6 +19,8 @@ from ._endpoints import DEFAULT_ADDR
 from ._exit import CliError, ExitCode
 from ._import import parse_peers
 from ._quota import Size
+from ._serve_logs import logging_to_stderr
+from ._serve_options import IdOrHostname, ServeCommand, id_from_hostname, read_config
 
 _DEFAULT_PEERS: Final = f"1={DEFAULT_ADDR}"
 _SQL_DURATIONS: Final = ("write_timeout", "idle_timeout")
@@ -42,13 +44,14 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     return settings
 
 
-@click.command("serve", short_help="Run a node of a coordination service, or of an SQL database.")
+@click.command("serve", cls=ServeCommand, short_help="Run a node of a coordination service, or of an SQL database.")
 @click.option(
     "--id",
     "node_id",
-    type=click.IntRange(1, 2**64 - 1),
+    type=IdOrHostname(1, 2**64 - 1),
+    metavar="ID",
     default=1,
-    help="Id of this node.  [default: id in the table [raft] of --config, or 1]",
+    help="Id of this node, or `hostname` to derive it from a host name such as raftify-0.  [default: id in the table [raft] of --config, or 1]",
 )
 @click.option(
     "--peers",
@@ -66,8 +69,9 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     "--config",
     "file",
     type=click.Path(),
-    callback=_arguments.path,
-    help="TOML file with settings, and the nodes in [initial_peers].",
+    is_eager=True,
+    callback=read_config,
+    help="TOML file with settings, the nodes in [initial_peers], and these options in [serve].",
 )
 @click.option(
     "--state-quota",
@@ -93,16 +97,32 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     metavar="HOST:PORT",
     help="Serve /metrics, /healthz, /readyz and a read-only status page here, without authentication or TLS.  [default: off]",
 )
+@click.option(
+    "--log-level",
+    type=click.Choice(["debug", "info", "warning", "error"], case_sensitive=False),
+    default="info",
+    show_default=True,
+    help="Lowest level to log.",
+)
+@click.option(
+    "--log-format",
+    type=click.Choice(["text", "json"], case_sensitive=False),
+    default="text",
+    show_default=True,
+    help="Format of the log on stderr. JSON has one object per line.",
+)
 def _serve(
-    node_id: int,
+    node_id: int | str,
     peers: tuple[str, ...],
     log_dir: str | None,
-    file: str | None,
+    file: dict[str, Any],
     state_quota: int | None,
     sql: bool,
     sql_settings: dict[str, Any],
     on_connect: str | None,
     http: str | None,
+    log_level: str,
+    log_format: str,
 ) -> None:
     """Run a node of a coordination service for locks, elections, queues and the rest of the kit:
 
@@ -114,6 +134,9 @@ def _serve(
 
     With --sql, the cluster is a replicated SQLite database for raftify_cli sql, raftify_ffi.dbapi and SQLAlchemy.
     The node keeps its copy in sql-ID/data.db in --log-dir.
+
+    Each option has an environment variable and a key in the table [serve] of --config: --log-dir is
+    RAFTIFY_SERVE_LOG_DIR and log_dir. The command line takes precedence, then the environment, then the file.
 
     Ctrl-C, SIGTERM and SIGHUP shut the node down gracefully. To keep it running after you log out, use nohup.
     """
@@ -128,28 +151,28 @@ def _serve(
         sql_settings["on_connect"] = _decode.imported("--on-connect", on_connect, expected)
     if http is not None:
         checked_address(http, "--http")
-    try:
-        config = Config() if file is None else Config.from_toml(file)
-    except OSError as error:
-        raise CliError(f"{file}: {error.strerror}; check the path", ExitCode.USAGE) from None
-    if click.get_current_context().get_parameter_source("node_id") is ParameterSource.DEFAULT:
-        node_id = checked_node_id(config.raft_config.id or node_id, "raft.id")
-    if log_dir is not None:
-        config.log_dir = log_dir
-    config.tls = _cluster.chosen_tls(config.tls)
-    if not peers and not config.initial_peers:
-        _check_default_peers(config.log_dir, node_id)
-        peers = (_DEFAULT_PEERS,)
-    nodes = parse_peers(peers)
-    database = _database_path(config.log_dir, node_id, sql)
-    if state_quota is not None:
-        config.state_quota = state_quota
-    elif config.state_quota is None:
-        members = _local_members(nodes or config.initial_peers or {}, node_id)
-        directories = [database.parent, database.parent.with_name(f"node-{node_id}")]
-        config.state_quota = default_disk_quota(directories, members) if sql else default_quota(members)
-    store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
-    run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
+    with logging_to_stderr(log_level, as_json=log_format == "json"):
+        config = Config.from_dict(file)
+        if click.get_current_context().get_parameter_source("node_id") is ParameterSource.DEFAULT:
+            node_id = checked_node_id(config.raft_config.id or 1, "raft.id")
+        if isinstance(node_id, str):
+            node_id = id_from_hostname(parse_peers(peers) or config.initial_peers or {})
+        if log_dir is not None:
+            config.log_dir = log_dir
+        config.tls = _cluster.chosen_tls(config.tls)
+        if not peers and not config.initial_peers:
+            _check_default_peers(config.log_dir, node_id)
+            peers = (_DEFAULT_PEERS,)
+        nodes = parse_peers(peers)
+        database = _database_path(config.log_dir, node_id, sql)
+        if state_quota is not None:
+            config.state_quota = state_quota
+        elif config.state_quota is None:
+            members = _local_members(nodes or config.initial_peers or {}, node_id)
+            directories = [database.parent, database.parent.with_name(f"node-{node_id}")]
+            config.state_quota = default_disk_quota(directories, members) if sql else default_quota(members)
+        store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
+        run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
 
 
 def _database_path(log_dir: str, node_id: int, sql: bool) -> Path:
