@@ -35,6 +35,7 @@ nav:
       - integrations/limits.md
   - Operations:
       - operations/deploy.md
+      - operations/containers.md
       - operations/operating.md
       - operations/monitoring.md
       - operations/quota.md

@@ -1,0 +1,23 @@
+# See docs/operations/containers.md.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+namespace: raftify-sql
+resources: [../base]
+# components: [../restore]
+images:
+  - name: localhost/raftify
+    newName: localhost/raftify # your registry and repository
+    newTag: local
+generatorOptions:
+  disableNameSuffixHash: true # a new node id or certificate must not restart the healthy pods
+configMapGenerator:
+  - name: raftify
+    literals:
+      - RAFTIFY_SERVE_SQL=true
+      - RAFTIFY_SERVE_PEERS=1=raftify-0.raftify.raftify-sql.svc:7001,2=raftify-1.raftify.raftify-sql.svc:7001,3=raftify-2.raftify.raftify-sql.svc:7001
+      - RAFTIFY_ENDPOINTS=raftify-0.raftify.raftify-sql.svc:7001,raftify-1.raftify.raftify-sql.svc:7001,raftify-2.raftify.raftify-sql.svc:7001
+secretGenerator:
+  - name: raftify-node
+    files: [cert.pem=tls/node.pem, key.pem=tls/node-key.pem, tls/ca.pem]
+  - name: raftify-backup
+    files: [cert.pem=tls/backup.pem, key.pem=tls/backup-key.pem, tls/ca.pem]
