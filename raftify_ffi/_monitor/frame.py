@@ -17,6 +17,7 @@ from .overview import MAX_NAMED_ROWS, Overview, shown_name
 
 def frame(status: Status, disk: Disk | None, overview: Overview | None, is_ready: bool, now: float) -> dict[str, Any]:
     """Returns the page's data. `overview` is None if the state could not be read in time."""
+    notices = _notices(status, overview, now)
     return {
         "now": now,
         "node": status.node_id,
@@ -28,26 +29,33 @@ def frame(status: Status, disk: Disk | None, overview: Overview | None, is_ready
         "quota": status.quota and status.quota.limit,
         "diskFree": disk and disk.free,
         "certificateExpires": status.certificate_expires,
-        "warnings": [text for text in _warnings(status, now) if text],
+        "voters": list(status.voters),
+        "alarms": [text for text, is_alarm in notices if text and is_alarm],
+        "warnings": [text for text, is_alarm in notices if text and not is_alarm],
         "members": _members(status),
         "kit": None if overview is None else _kit(overview),
     }
 
 
-def _warnings(status: Status, now: float) -> list[str]:
-    quota, expires = status.quota, status.certificate_expires
-    differs = status.verification is not None and status.verification.differences
-    replaced = status.verification is not None and status.verification.replaced_states
-    return [
-        "this node reports an error; for details, run raftify_cli status" if status.error else "",
-        "the members' states differ; for details, run raftify_cli status" if differs else "",
-        "a snapshot replaced a state that differed; for details, run raftify_cli status" if replaced else "",
-        status.store_notice or "",
-        quota_warning(quota.size, quota.limit, quota.enforced, status.addr) if quota else "",
-        certificate_warning(status.node_id, expires, status.certificate_renewal_due, now)
-        if expires is not None
-        else "",
-    ]
+def _notices(status: Status, overview: Overview | None, now: float) -> list[tuple[str, bool]]:
+    """Returns texts, some of them empty, each with whether it makes `raftify_cli health` fail."""
+    quota, expires, verification = status.quota, status.certificate_expires, status.verification
+    problems = {
+        "this node reports an error": status.error,
+        "the members' states differ": verification and verification.differences,
+        "a snapshot replaced a state that differed": verification and verification.replaced_states,
+    }
+    notices = [(f"{text}; for details, run raftify_cli status", True) for text, found in problems.items() if found]
+    notices.append((status.store_notice or "", False))
+    if quota and quota.limit is not None:
+        is_full = quota.enforced and quota.size >= quota.limit
+        notices.append((quota_warning(quota.size, quota.limit, quota.enforced, status.addr), is_full))
+    if expires is not None:
+        text = certificate_warning(status.node_id, expires, status.certificate_renewal_due, now)
+        notices.append((text, expires <= now))
+    if overview and "queues" in overview and (dead := overview["queues"].totals["dead"]):
+        notices.append((f"dead letters: {dead:,}; to list them, run raftify_cli queue dead QUEUE", False))
+    return notices
 
 
 def _members(status: Status) -> list[dict[str, Any]]:

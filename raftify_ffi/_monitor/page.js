@@ -43,10 +43,14 @@ function showFacts(frame) {
   });
 }
 
+function isDown(frame, member) {
+  const silent = [frame.node, member.id].includes(frame.leader) && member.lastSeen > SILENT_AFTER_S;
+  return !member.connected || silent;
+}
+
 function showMember(frame, card, member) {
   const part = name => card.querySelector(`[data-is=${name}]`);
-  const silent = [frame.node, member.id].includes(frame.leader) && member.lastSeen > SILENT_AFTER_S;
-  const down = !member.connected || silent;
+  const down = isDown(frame, member);
   card.className = down ? "down" : member.role === "leader" ? "leads" : "";
   card.style.setProperty("--term", `var(--term-${frame.term % 4})`);
   write(part("name"), `Node ${member.id}`);
@@ -68,14 +72,34 @@ const COLUMNS = {
   timers: (row, now) => [row.name, row.queue, row.schedule, row.next_at === null ? "–" : `in ${duration(row.next_at - now)}`],
 };
 
+const LIST_COMMANDS = { queues: "queue list", locks: "lease list", timers: "timer list" };
+
 function showSection(frame, kind) {
   const section = frame.kit?.[kind];
   $(kind).hidden = !section;
   if (!section) return;
   const { rows, count } = section, all = number(count);
   write($(kind).querySelector("h2 span"), !count ? "none" : rows.length < count ? `${rows.length} of ${all}` : all);
-  $(kind).querySelector(".scroll").hidden = !count;
-  fill($(kind).querySelector("tbody"), rows, tag("tr"), (line, row) => fill(line, COLUMNS[kind](row, frame.now), tag("td"), write));
+  const scroll = $(kind).querySelector(".scroll");
+  scroll.hidden = !count;
+  fill($(kind).querySelector("tbody"), rows, tag("tr"), (line, row) => {
+    fill(line, COLUMNS[kind](row, frame.now), tag("td"), write);
+    line.classList.toggle("dead", row.dead > 0);
+  });
+  write($(kind).querySelector(".more"), [
+    scroll.scrollHeight > scroll.clientHeight && `Scroll to see all ${rows.length} rows.`,
+    scroll.scrollWidth > scroll.clientWidth && "Scroll sideways for more columns.",
+    rows.length < count && `For the other ${number(count - rows.length)}, run raftify_cli ${LIST_COMMANDS[kind]}.`,
+  ].filter(Boolean).join(" "));
+}
+
+// The rules of `raftify_cli health`, as far as one node can apply them without asking the others.
+function showVerdict(frame) {
+  const down = frame.members.filter(member => isDown(frame, member)).map(member => member.id);
+  const up = frame.voters.filter(id => !down.includes(id)).length;
+  const healthy = frame.ready && !down.length && !frame.alarms.length;
+  write($("verdict"), `${healthy ? "Healthy" : "Unhealthy"}: ${up}/${frame.voters.length} voters up`);
+  $("verdict").className = healthy ? "" : "bad";
 }
 
 function leadership(frame) {
@@ -88,6 +112,8 @@ function show(frame) {
   write($("title"), `Node ${frame.node}`);
   write($("state"), leadership(frame));
   $("state").className = frame.leader === null ? "bad" : "";
+  showVerdict(frame);
+  fill($("alarms"), frame.alarms.map(capitalized), tag("li"), write);
   fill($("warnings"), frame.warnings.map(capitalized), tag("li"), write);
   showFacts(frame);
   fill($("members"), frame.members, () => $("member").content.firstElementChild.cloneNode(true), (card, member) => showMember(frame, card, member));
@@ -103,6 +129,7 @@ async function poll() {
     document.body.classList.remove("ended");
   } catch {
     document.body.classList.add("ended");
+    write($("verdict"), "");
     write($("state"), "This node does not answer. Retrying…");
     $("state").className = "bad";
   } finally {

@@ -240,6 +240,7 @@ async def test_the_page_shows_members_queues_locks_and_timers_as_text(
             await browser.call("Page.navigate", url=f"http://{addr}/")
             await browser.wait_for("document.querySelector('#queues h2')?.textContent === 'Queues none'")
             await browser.wait_for("document.querySelectorAll('article').length === 3")
+            await browser.wait_for("document.querySelector('#verdict').textContent === 'Healthy: 3/3 voters up'")
             await shared.dict(SECRET).set(SECRET, SECRET)
             await shared.queue(HOSTILE).put(SECRET)
             await shared.timers.cron(HOSTILE, "0 3 1 1 *", queue="reports", value=SECRET)
@@ -256,5 +257,31 @@ async def test_the_page_shows_members_queues_locks_and_timers_as_text(
                 await browser.wait_for(f"innerWidth === {width} && document.documentElement.scrollWidth <= {width}")
             await cluster[3].kill()
             await browser.wait_for("document.querySelector('article.down h2')?.textContent === 'Node 3 Unreachable'")
+            await browser.wait_for("document.querySelector('#verdict').textContent === 'Unhealthy: 2/3 voters up'")
             await browser.wait_for("document.querySelector('article.leads .badge')?.textContent === 'Leader'")
         await browser.wait_for("document.querySelector('#state').textContent.includes('does not answer')")
+
+
+async def test_the_page_highlights_dead_letters_alarms_and_hidden_rows(
+    raft_cluster: RaftClusters, tmp_path: Path
+) -> None:
+    raft = (await raft_cluster(kit.SharedState, nodes=1))[1].raft
+    shared = kit.on(raft).within(TIMEOUT)
+    await asyncio.gather(*(shared.queue(f"mail-{number:03}").put("hello") for number in range(102)))
+    await shared.queue("mail-001a").put("hello", attempts=1)
+    await (await shared.queue("mail-001a").take()).fail("no such user")
+
+    async with open_browser(tmp_path) as browser, monitored(raft) as addr:
+
+        async def shows(selector: str, text: str) -> None:
+            await browser.wait_for(f"document.querySelector('{selector}')?.textContent.includes('{text}')")
+
+        await browser.call("Page.navigate", url=f"http://{addr}/")
+        await shows("#warnings", "Dead letters: 1;")
+        await shows("tr.dead", "mail-001a")
+        await shows("#queues .more", "Scroll to see all 100 rows.")
+        await shows("#queues .more", "For the other 3,")
+        await shows("#verdict", "Healthy")
+        await raft.set_state_quota(1, timeout=TIMEOUT)
+        await shows("#alarms", "commands that add data are rejected")
+        await shows("#verdict.bad", "Unhealthy")
