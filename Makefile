@@ -143,7 +143,8 @@ $(TOOLS): tests/requirements.txt
 
 $(INSTALLED): $(TOOLS) $(SOURCES)
 	@echo "building the library and the wheel (some minutes the first time)"
-	@rm -rf dist
+	@: 'setuptools would package the modules that an earlier build left in build/, even if they have since been moved'
+	@rm -rf dist build
 	@$(BIN)/pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist .
 	@echo "installing dist/$$(cd dist && ls *.whl) in $(VENV)"
 	@$(BIN)/pip install --quiet --disable-pip-version-check --force-reinstall --no-deps dist/raftify_ffi-*.whl
@@ -386,7 +387,14 @@ LANGUAGES := tests/examples/test_examples.py
 PACKAGING := tests/release
 UPGRADES := $(wildcard tests/compat/test_older_release*.py) tests/compat/test_raftify_py_clients.py
 
-deep-slow: $(INSTALLED) ## the tests that take too long for `make test`
+# The tests of deploy/ use these programs. Without micromamba, put them on the PATH yourself.
+DEPLOY_TOOLS := $(CARGO_TARGET_DIR)/deploy-tools
+$(DEPLOY_TOOLS):
+	! command -v micromamba >/dev/null || micromamba create --quiet --yes --prefix $@ --override-channels --channel conda-forge \
+		docker-compose kubernetes-client
+
+deep-slow: export PATH := $(BIN):$(PATH):$(DEPLOY_TOOLS)/bin
+deep-slow: $(INSTALLED) $(DEPLOY_TOOLS) ## the tests that take too long for `make test`
 	cargo test $(RUST) --lib $(PLAIN) -- --ignored storage::
 	$(PYTEST) -m deep $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES))
 
