@@ -267,6 +267,21 @@ def test_an_expected_size_just_above_the_quota_does_not_reject_commands(monkeypa
     assert size.estimate() > 1_000_000
 
 
+@pytest.mark.parametrize("is_enforced", [True, False])
+def test_growth_during_a_walk_is_not_counted_twice_near_the_quota(
+    is_enforced: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(estimate, "monotonic", lambda: 0.0)
+    state = Cache()
+    size = StateSize(lambda: state, lambda: 0)
+    size.advance(60)
+    size.set_limit(1_000_000, is_enforced)
+    size._walk, size._started_at = SizeWalk(state), size.written  # it has begun, and has not reached the items
+    state.items["large"] = bytes(600_000)
+    size.written += 600_000
+    assert 600_000 < size.estimate() < 610_000
+
+
 def test_marks_do_not_change_the_version_hash() -> None:
     def digest(frees_space: bool) -> bytes:
         class Marked(Replicated):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from time import monotonic
 from typing import Final
 
@@ -24,6 +25,9 @@ TIME_SHARE: Final = 0.01
 #: How long a walk runs at a time: normally, and when commands are about to outrun it.
 _SLICE_S: Final = 0.001
 _MAX_SLICE_S: Final = 0.01
+#: How far a walk advances before an extrapolation may reject a command. It is not a time, so that a small state is
+#: measured exactly on a busy machine too.
+_DECIDING_STEPS: Final = 25
 #: The most growth that the estimate extrapolates for each written byte.
 _MAX_EXPECTED_GROWTH: Final = 16.0
 #: Close to the quota, a walk ends before the written bytes reach this fraction of the quota.
@@ -84,23 +88,31 @@ class StateSize:
         if written == self._measured_at:
             return self._measured
         self.changed.set()
-        measured_at, expected = self._measured_at, self._expected_growth()
-        weight = 1 if self.is_enforced else min(1, expected / (written - measured_at))
+        last_walk, expected = self._last_walk, self._expected_growth()
+        weight = 1 if self.is_enforced else min(1, expected / (written - self._measured_at))
         self._debt += (written - self._paced_at) * weight * self._steps_per_byte
         self._paced_at = written
-        if self.is_enforced and self._measured < (self.limit or 0) <= self._measured + expected:
-            self.advance(_MAX_SLICE_S)
+        if self._may_reach_limit(expected):
+            self.advance(inf, _DECIDING_STEPS)
         elif self._debt >= 1:
             self.advance(_MAX_SLICE_S, self._debt)
         elif (now := monotonic()) >= self._next_slice_at:
             self._time_share = TIME_SHARE / (1 if self.is_enforced else self._load.slowdown(self._index(), now))
             self._next_slice_at = now + self.advance(_SLICE_S) / self._time_share
-        if measured_at != self._measured_at:
+        if last_walk is not self._last_walk:
+            if self._may_reach_limit(self._expected_growth()):
+                # That walk has seen some of the commands since its start, and the extrapolation counts them again.
+                self.advance(inf, _DECIDING_STEPS)
             expected = self._expected_growth()
         estimate, limit = self._measured + expected - expected % self._resolution, self.limit
         if limit is not None and self._measured < limit <= estimate < limit * (1 + _BENEFIT_OF_DOUBT):
             return limit - 1  # the leader then admits one command at a time, until the walk has decided
         return estimate
+
+    def _may_reach_limit(self, growth: int) -> bool:
+        """A cheap walk is worthwhile even without enforcement, because the engine may begin that before we learn of it."""
+        is_worthwhile = self.is_enforced or self._steps <= _DECIDING_STEPS
+        return is_worthwhile and self._measured < (self.limit or 0) <= self._measured + growth
 
     def _expected_growth(self) -> int:
         """Extrapolates the observed growth, unless the workload shows signs of growing faster than it did.
@@ -134,7 +146,7 @@ class StateSize:
                 self._next_slice_at += self.advance(0) / self._time_share
                 await asyncio.sleep(0)
 
-    def advance(self, seconds: float, steps: float = float("inf")) -> float:
+    def advance(self, seconds: float, steps: float = inf) -> float:
         """Continues the walk until either limit is reached or it is complete. Returns the seconds that it took."""
         begun = monotonic()
         # If a step raises, the next call starts a new walk.
