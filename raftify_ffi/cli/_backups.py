@@ -153,7 +153,8 @@ def _inspect(file: str, output: str | None) -> None:
 @snapshot.command("export", short_help="Write the database of an SQL backup to an SQLite file.")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @click.argument("database", type=click.Path(), callback=_arguments.path)
-def _export(file: str, database: str) -> None:
+@_output
+def _export(file: str, database: str, output: str | None) -> None:
     """Verify the backup FILE of an SQL cluster, and write its database to a new file that sqlite3 can open.
 
     It needs room for a temporary copy of the database in TMPDIR. If FILE is -, the backup is read from stdin.
@@ -169,7 +170,10 @@ def _export(file: str, database: str) -> None:
             if not stream.peek().startswith(b"SQLite format 3\0"):
                 raise CliError(f"{file} is not the backup of an SQL cluster; name one that is", ExitCode.USAGE)
             native.export(iter(lambda: stream.read(_EXPORT_CHUNK_BYTES), b""), Path(database))
-    _render.paragraph(f"{database}: the database of {file}")
+    if _render.wants_json(output):
+        _render.print_json({"path": database, "size": os.path.getsize(database)})
+    else:
+        _render.paragraph(f"{database}: the database of {file}")
 
 
 def _damaged(found: Mapping[str, Any]) -> str:
