@@ -270,6 +270,11 @@ def test_the_backup_of_a_repair_restores_intact(tmp_path: Path) -> None:
 # ---- SQL, under `raftify_cli serve --sql`
 
 
+def without_own_table(rows: list[Any]) -> list[Any]:
+    """Omits the library's own table from a listing of the schema, because the switch to pages drops it."""
+    return [row for row in rows if row[1] != "'_raftify'"]
+
+
 def check_database(log_dir: Path, peers: dict[int, str], answers: Path, next_id: int) -> None:
     sqlite_version, expected = load(answers)
     assert len(expected) == 8
@@ -279,7 +284,7 @@ def check_database(log_dir: Path, peers: dict[int, str], answers: Path, next_id:
             with connected(addr) as client:
                 for statement, rows in expected.items():
                     found = kit.SqliteStore.on(client).query(statement, timeout=TIMEOUT_S)
-                    assert typed(list(found)) == rows, (node_id, statement)
+                    assert without_own_table(typed(list(found))) == without_own_table(rows), (node_id, statement)
         with connected(*peers.values()) as client:
             with kit.SqliteStore.on(client).begin(timeout=TIMEOUT_S) as transaction:
                 assert transaction.execute("INSERT INTO users (name) VALUES ('new')").lastrowid == next_id

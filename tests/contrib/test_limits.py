@@ -20,7 +20,7 @@ from polling import eventually
 from sql_nodes import serve
 
 import raftify_ffi.contrib.limits
-from raftify_ffi import RaftError
+from raftify_ffi import RaftError, connect_blocking
 from raftify_ffi.contrib import _outages, _upgrades
 
 pytestmark = [pytest.mark.xdist_group("limits"), pytest.mark.hangs_after(600)]
@@ -222,7 +222,8 @@ def test_hits_in_library_format_2_still_count_after_the_upgrade(tmp_path, monkey
         nodes.nodes[1].kill()
         nodes.format = None
         nodes.start(1)
-        eventually("the format is raised", lambda: "library format 3 is active" in nodes.nodes[1].text())
+        with connect_blocking(nodes.url()) as client:
+            eventually("the format is raised", lambda: client.status().format.active == 3)
         # The first clients keep to the older commands, as those of 0.2.0 do.
         upgraded = [limiter_at(nodes.url(name), name) for name in ("moving-window", "sliding-window-counter")]
         for old, new in zip(limiters[::2], upgraded):

@@ -20,7 +20,7 @@ from raftify_ffi._ffi.library import ffi, lib
 
 INVALID, CLOSED = lib.RAFTIFY_ERR_INVALID_ARGUMENT, lib.RAFTIFY_ERR_CLOSED
 TOO_LONG = 2**64 - 1
-HANDLES = ("runtime", "queue", "config", "node", "client")
+HANDLES = ("runtime", "queue", "config", "node", "client", "repeat")
 #: These exist only while a function of the state machine runs.
 BORROWED = {"results": "apply", "snapshot_writer": "snapshot", "snapshot_reader": "restore", "digest_writer": "digest"}
 #: Pointers for which NULL has a meaning, wherever they are.
@@ -207,7 +207,11 @@ def main(header: str, directory: str, address: str) -> None:
             ok(lib.raftify_node_free(node[0]))
     ok(lib.raftify_client_new(runtime[0], queue[0], addr, len(addr), client, ffi.NULL))
     caller.live |= {"runtime": runtime[0], "queue": queue[0], "config": config, "node": node[0], "client": client[0]}
+    repeat = ffi.new("raftify_repeat **")
+    ok(lib.raftify_repeat_new(client[0], b"x", 1, 60_000, 60_000, 1, repeat, ffi.NULL))
+    caller.live["repeat"] = repeat[0]
     caller.try_all()
+    ok(lib.raftify_repeat_free(repeat[0]))
     ok(lib.raftify_client_free(client[0]))
     ok(lib.raftify_node_free(node[0]))
     ok(lib.raftify_queue_free(queue[0]))
