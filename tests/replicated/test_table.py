@@ -414,3 +414,11 @@ def test_a_page_of_a_listing_reads_only_its_own_entries(monkeypatch: pytest.Monk
     ):
         read.clear()
         assert len(page()) == len(read) == 3
+
+
+def test_a_large_value_is_not_charged_the_overhead_of_pages():
+    table = ByteTable()
+    table.put(b"key", bytes(850_000))
+    assert 850_000 < table.size < 851_000
+    table.pop(b"key")
+    assert table.size == 0

@@ -61,7 +61,7 @@ class Packed:
 
 
 class ByteTable(Packed):
-    __slots__ = ("_bounds", "_bytes", "_changes", "_large", "_length", "_pages")
+    __slots__ = ("_bounds", "_bytes", "_changes", "_large", "_large_bytes", "_length", "_pages")
 
     def __init__(self) -> None:
         #: Only a single page can be empty.
@@ -70,7 +70,7 @@ class ByteTable(Packed):
         self._large = [_NO_LARGE_VALUES]
         #: For each page but the first, a string above all keys of the previous page and not above any of its own.
         self._bounds: list[bytes] = []
-        self._length = self._bytes = 0
+        self._length = self._bytes = self._large_bytes = 0
         #: Tells a scan that its page may be out of date.
         self._changes = 0
 
@@ -79,17 +79,17 @@ class ByteTable(Packed):
 
     @property
     def size(self) -> int:
-        return self._bytes + self._bytes // 8  # the objects of pages and bounds
+        return self._bytes + self._bytes // 8 + self._large_bytes  # an eighth for the objects of pages and bounds
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self.scan(start)
 
     def __getstate__(self) -> tuple[Any, ...]:
         """Makes `copy.copy` return an independent table, which shares the pages."""
-        return self._pages.copy(), self._large.copy(), self._bounds.copy(), self._length, self._bytes
+        return self._pages.copy(), self._large.copy(), self._bounds.copy(), self._length, self._bytes, self._large_bytes
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
-        self._pages, self._large, self._bounds, self._length, self._bytes = state
+        self._pages, self._large, self._bounds, self._length, self._bytes, self._large_bytes = state
         self._changes = 0
 
     # ---- reading -----------------------------------------------------------------------------------------------------
@@ -198,25 +198,27 @@ class ByteTable(Packed):
             parts.append(_HEAD % key.replace(b"\0", _ZERO) + stored)
         page = b"".join(parts) + _START
         self._length += len(parts) - 1
-        self._bytes += len(page) - len(self._pages[-1]) + sum(map(_large_size, large, large.values()))
+        self._bytes += len(page) - len(self._pages[-1])
+        self._large_bytes += sum(map(_large_size, large, large.values()))
         self._changes += 1
         self._pages[-1], self._large[-1] = page, (self._large[-1] | large) or _NO_LARGE_VALUES
         self._split(len(self._bounds))
 
     def clear(self) -> None:
         self._pages, self._large, self._bounds, self._length, self._bytes = [_START], [_NO_LARGE_VALUES], [], 0, 0
+        self._large_bytes = 0
         self._changes += 1
 
     def _add_large(self, number: int, key: bytes, value: bytes) -> bytes:
         self._large[number] = self._large[number] | {key: value}
-        self._bytes += _large_size(key, value)
+        self._large_bytes += _large_size(key, value)
         return _LARGE
 
     def _pop_large(self, number: int, key: bytes) -> bytes:
         large = self._large[number].copy()
         value = large.pop(key)
         self._large[number] = large or _NO_LARGE_VALUES
-        self._bytes -= _large_size(key, value)
+        self._large_bytes -= _large_size(key, value)
         return value
 
     def _split(self, number: int, at: int = 0) -> None:

@@ -56,7 +56,7 @@ class TableType:
             raise TypeError(f"a value of {self.where} must be a valid {self._value.text}: {error}") from None
         if self._value.additions and (drafts := RUNNING.drafts) is not None:
             return strip(data, [one for one in self._value.additions if one.version > drafts.version])
-        return data
+        return bytes(memoryview(data))  # the encoder leaves up to half as much spare capacity in its result
 
     def reads_values_of(self, other: TableType) -> bool:
         """Returns whether a table of the other type can be copied without converting its entries."""
