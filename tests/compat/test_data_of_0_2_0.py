@@ -56,7 +56,7 @@ def connected(*addrs: str) -> Iterator[BlockingClient]:
 
 def assert_three_equal_states(client: BlockingClient) -> None:
     result = client.verify(timeout=TIMEOUT_S)
-    assert (result.differences, len(result.last.compared)) == ((), 3)
+    assert (result.differences, len(result.last.compared)) == ((), 3), result.last.skipped
 
 
 # ---- the kit, under `raftify_cli serve`
@@ -275,6 +275,18 @@ def without_own_table(rows: list[Any]) -> list[Any]:
     return [row for row in rows if row[1] != "'_raftify'"]
 
 
+def wait_for_the_switch(peers: dict[int, str]) -> None:
+    """Waits until every member knows that all have the copy. Until then, a comparison leaves some out."""
+    for addr in peers.values():
+        with connected(addr) as client:
+
+            def has_switched() -> bool:
+                status = client.status()
+                return status.repair is not None and not status.repair.waiting_for
+
+            eventually(f"{addr} has switched to pages", has_switched)
+
+
 def check_database(log_dir: Path, peers: dict[int, str], answers: Path, next_id: int) -> None:
     sqlite_version, expected = load(answers)
     assert len(expected) == 8
@@ -291,6 +303,7 @@ def check_database(log_dir: Path, peers: dict[int, str], answers: Path, next_id:
                 transaction.execute("INSERT INTO search (search) VALUES ('integrity-check')")
             if len(peers) > 1:
                 assert client.status().quota.limit == QUOTA_BYTES
+                wait_for_the_switch(peers)
                 assert_three_equal_states(client)
     with closing(sqlite3.connect(log_dir / f"sql-{max(peers)}" / "data.db")) as file:
         assert file.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
