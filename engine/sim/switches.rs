@@ -103,6 +103,21 @@ fn s35_the_log_keeps_no_command_from_before_the_switch_for_new_members() {
     finish(&mut world);
 }
 
+/// Its bytes differ from those that the commands since the switch were prepared on.
+#[test]
+fn s35_a_member_without_the_copy_cannot_be_the_source_of_a_repair() {
+    let mut world = old_cluster(true);
+    let leader = begin_switch(&mut world);
+    let late = world.others(leader)[0];
+    world.cut_off(late);
+    world.done(leader, 3);
+    let token = world.ask_repair(leader, late).unwrap();
+    let error = world.outcome(token).unwrap_err();
+    assert!(error.message.contains("has not yet received"), "{error}");
+    world.calm();
+    finish(&mut world);
+}
+
 /// This is how a backup is restored by a program that cannot apply the commands of the backup's version.
 #[test]
 fn s35_members_that_cannot_apply_the_old_version_switch_if_no_such_command_is_left() {

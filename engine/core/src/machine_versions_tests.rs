@@ -111,6 +111,18 @@ fn s22_a_version_comes_into_force_only_where_every_member_is_there_and_knows_it(
 }
 
 #[test]
+fn s22_a_version_waits_for_a_library_format_that_every_member_requests() {
+    let mut core = lone_leader();
+    core.local.config.versions = parse("versions", "1,2").unwrap();
+    let plan = |core: &Core| core.program.plan_version(&core.local, &core.consensus, &core.peers, 2).unwrap();
+    core.local.config.format = 2;
+    assert!(matches!(plan(&core), Planned::Later));
+    run(&mut core);
+    assert_eq!(core.cluster().format().number, 2);
+    assert!(matches!(plan(&core), Planned::Entry(_)));
+}
+
+#[test]
 fn s22_a_learner_holds_a_version_up_like_a_voter() {
     let mut core = with_program(leader(3, true), "1,2");
     let mut cluster = core.cluster().clone();
