@@ -57,7 +57,7 @@ def sqlite_errors(registered: Container[str] = ()) -> Iterator[None]:
             if (missing := _MISSING_FUNCTION.search(message)) and missing[1].lower() in registered:
                 message += (
                     "; you have registered it on this connection, but SQL runs on the nodes, which do not have it. "
-                    "Use SQLite's built-in ones, or process the rows in your application"
+                    "Define it on every node, with `serve --sql --on-connect` or `SqliteStore(on_connect=…)`"
                 )
         converted = kind(message)
         vars(converted).update({name: details.get(name) for name in ("sqlite_errorcode", "sqlite_errorname")})

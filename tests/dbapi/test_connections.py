@@ -271,7 +271,7 @@ def test_only_a_statement_that_needs_a_registered_function_fails(db: dbapi.Conne
         *("SELECT SLUG(v) FROM t", "SELECT product(v) FROM t", "SELECT v FROM t ORDER BY v COLLATE german"),
         *("UPDATE t SET v = slug(v)", "CREATE INDEX by_slug ON t (slug(v))"),
     ):
-        with pytest.raises(sqlite3.OperationalError, match=r"no such .* SQL runs on the nodes"):
+        with pytest.raises(sqlite3.OperationalError, match=r"no such .* SQL runs on the nodes.*--on-connect"):
             db.execute(sql)
     with pytest.raises(sqlite3.OperationalError, match=r"^no such function: misspelt$"):
         db.execute("SELECT misspelt(1)")
