@@ -38,7 +38,7 @@ class _MigrationLock:
         event.listen(connection, "before_cursor_execute", self._before_statement)
 
     def take(self) -> None:
-        """Takes the lock, unless nobody would commit, or the application manages transactions itself."""
+        """Takes the lock, unless no commit would follow, or the application manages transactions itself."""
         connection, driver = self._connection, self._driver
         is_autocommit = driver.isolation_level is None or driver.autocommit != LEGACY_TRANSACTION_CONTROL
         if is_autocommit or driver.in_transaction or not connection.in_transaction():

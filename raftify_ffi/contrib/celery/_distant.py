@@ -72,7 +72,7 @@ async def store_revoked(shared: kit.Shared, ids: list[str]) -> None:
 
 
 async def find_revoked(shared: kit.Shared, jobs: list[kit.Job[Any]]) -> list[str]:
-    """Returns the ids of the revoked tasks among those that have waited in the cluster."""
+    """Returns the ids of the tasks that were revoked while they waited in the cluster."""
     waited = (task_headers(job) for job in jobs if isinstance(job.value, str) and WAITS in job.value)
     ids = [str(headers.get("id")) for headers in waited if headers is not None]
     return list(await shared.dict(_REVOKED).get_many(ids)) if ids else []

@@ -65,7 +65,7 @@ class Lock:
         blocking_timeout: float | None = None,
         token: str | bytes | None = None,
     ) -> bool:
-        """Returns whether the lock was acquired. The first three arguments override those of `cache.lock`."""
+        """Returns whether the lock was acquired. The first three arguments override the values given to `cache.lock`."""
         sleep = self.sleep if sleep is None else sleep
         blocking = self.blocking if blocking is None else blocking
         blocking_timeout = self.blocking_timeout if blocking_timeout is None else blocking_timeout

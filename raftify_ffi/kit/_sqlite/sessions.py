@@ -48,7 +48,7 @@ from .transactions import SqlTransaction
 
 #: Taking even a free lock needs a round trip to the leader.
 _MIN_LOCK_TIMEOUT_S: Final = 1.0
-#: A larger statement does not travel with `BEGIN`, because it may have to be sent again.
+#: A larger statement does not travel with `BEGIN`, because it may have to be retried.
 _MAX_FIRST_STATEMENT_BYTES: Final = 64 << 10
 _MAX_BUSY_TIMEOUT_MS: Final = (1 << 31) - 1
 _QUOTES: Final = "'\"`[]"
