@@ -9,23 +9,44 @@ nav:
       - index.md
       - tutorial.md
   - Guides:
-      - guides/objects.md
-      - guides/tables.md
-      - guides/stores.md
-      - guides/clients.md
-      - guides/sqlite.md
-      - guides/sql-shell.md
-      - guides/sqlalchemy.md
-      - guides/testing-your-store.md
-      - guides/coming-from.md
-      - guides/raftify-py.md
+      - Replicated classes:
+          - guides/objects.md
+          - guides/types.md
+          - guides/parts.md
+          - guides/alarms.md
+          - guides/tables.md
+          - guides/snapshots.md
+          - guides/versions.md
+          - guides/changing-commands.md
+      - Byte-level stores:
+          - guides/stores.md
+          - guides/store-examples.md
+          - guides/stores-on-disk.md
+          - guides/store-versions.md
+      - SQL:
+          - guides/sqlite.md
+          - guides/sql-transactions.md
+          - guides/sql-shell.md
+          - guides/sqlalchemy.md
+          - guides/sql-functions.md
+          - guides/sql-limits.md
+      - Clients, tests and migration:
+          - guides/clients.md
+          - guides/testing-your-store.md
+          - guides/coming-from.md
+          - guides/raftify-py.md
   - Kit:
       - kit/kit.md
       - kit/locks.md
       - kit/queues.md
+      - kit/queue-options.md
+      - kit/queue-admin.md
+      - kit/timers.md
       - kit/dicts.md
+      - kit/watches.md
       - kit/rate-limits.md
       - kit/channels.md
+      - kit/embedding.md
   - Integrations:
       - integrations/celery.md
       - integrations/celery-tasks.md
@@ -34,15 +55,24 @@ nav:
       - integrations/django.md
       - integrations/limits.md
   - Operations:
-      - operations/deploy.md
-      - operations/containers.md
-      - operations/operating.md
-      - operations/monitoring.md
-      - operations/quota.md
-      - operations/recovery.md
-      - operations/verify.md
-      - operations/tls.md
-      - operations/troubleshooting.md
+      - Deploy:
+          - operations/deploy.md
+          - operations/web-servers.md
+          - operations/containers.md
+          - operations/custom-image.md
+          - operations/tls.md
+      - Monitor:
+          - operations/operating.md
+          - operations/monitoring.md
+          - operations/metrics.md
+          - operations/troubleshooting.md
+      - Maintain:
+          - operations/upgrading.md
+          - operations/membership.md
+          - operations/failover.md
+          - operations/quota.md
+          - operations/recovery.md
+          - operations/verify.md
   - Reference:
       - Python API:
           - reference/api/node.md

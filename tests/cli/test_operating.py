@@ -1,5 +1,5 @@
 """What an operator is promised: the log in an outage, the status, the replacement of a machine,
-probes, and the commands of docs/operations/operating.md."""
+probes, and the commands of the operations guides."""
 
 from __future__ import annotations
 
@@ -21,8 +21,7 @@ from typing import Any
 import pytest
 from cli_runner import status_of, unreachable
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
-from doc_examples import START_TIMEOUT, Place, blocks, place_in, three_in
-from locations import ROOT
+from doc_examples import START_TIMEOUT, Place, blocks_of, place_in, three_in
 from polling import eventually, until
 from processes import Process, free_ports, run_command
 from stores import KeyValue
@@ -33,7 +32,10 @@ from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.cli._status import View, look
 from raftify_ffi.cli._watch import History, look_later
 
-PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "operating.md")}
+PAGE = {
+    block.directive: block.text
+    for block in blocks_of("operations", "operating.md", "metrics.md", "membership.md", "upgrading.md")
+}
 PATIENCE = 60.0
 
 

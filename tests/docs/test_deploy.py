@@ -1,4 +1,4 @@
-"""The recipes of docs/operations/deploy.md. What a machine can run alone is run as written, but with free ports;
+"""The deployment recipes in docs/operations/. What a machine can run alone is run as written, but with free ports;
 the rest is checked for its form, and against the other recipes."""
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from doc_examples import Place, blocks, place_in, three_in
+from doc_examples import Place, blocks_of, place_in, three_in
 from locations import ROOT
 from modules import module_of
 from monitoring import wait_for_status
@@ -28,7 +28,7 @@ from skips import need
 
 from raftify_ffi import RaftServiceClient
 
-PAGE = blocks(ROOT / "docs" / "operations" / "deploy.md")
+PAGE = blocks_of("operations", "deploy.md", "web-servers.md", "custom-image.md")
 SAVED = {block.directive.removeprefix("save "): block.text for block in PAGE if block.directive.startswith("save ")}
 PATIENCE = 60.0
 
@@ -248,7 +248,7 @@ def test_pods_keep_their_data_at_new_addresses_and_after_one_has_lost_its_volume
     shutil.rmtree(place.directory / "kv-2")
     with start_pod(place, pods, addrs, 2) as rejected:
         rejected.wait_for_line("different directory", PATIENCE)
-    (ids,) = re.findall(r'`NODE_IDS: "(.+?)"`', (ROOT / "docs" / "operations" / "deploy.md").read_text())
+    (ids,) = re.findall(r'`NODE_IDS: "(.+?)"`', (ROOT / "docs" / "operations" / "custom-image.md").read_text())
     start_pod(place, pods, addrs, 2, ids)
     (command,) = [block.text.partition(" -- ")[2] for block in PAGE if block.directive == "replace a pod"]
     command = re.sub(r"kv-(\d)\.kv:7001", lambda found: addrs[int(found[1])], command)

@@ -1,5 +1,4 @@
-"""Runs the blocks of the guides to what programs share (docs/kit/kit.md, locks.md, queues.md and dicts.md) beside a node
-of `raftify_cli serve`, and the commands of `raftify_cli` for dicts and queues."""
+"""Runs the examples in docs/kit/ against `raftify_cli serve`, and the commands of `raftify_cli` for dicts and queues."""
 
 from __future__ import annotations
 
@@ -16,8 +15,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
-from doc_examples import Block, blocks
-from locations import ROOT
+from doc_examples import Block, blocks_of
 from processes import Process, free_ports
 
 from raftify_ffi import kit
@@ -65,11 +63,11 @@ def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
         yield Service(addr, directory)
 
 
-def of(page: str) -> dict[str, list[Block]]:
+def of(*pages: str) -> dict[str, list[Block]]:
     """Returns the blocks of a guide by what the comments before them say."""
     found: dict[str, list[Block]] = {}
-    for block in blocks(ROOT / "docs" / "kit" / page):
-        assert block.directive, f"{page}:{block.line}: say in a comment before it how to run this block"
+    for block in blocks_of("kit", *pages):
+        assert block.directive, f"{pages}, line {block.line}: say in a comment before it how to run this block"
         found.setdefault(re.sub("save .*", "save", block.directive), []).append(block)
     return found
 
@@ -84,7 +82,7 @@ def inside(program: str, parts: list[Block]) -> str:
 
 
 def test_three_commands_start_what_the_overview_says(tmp_path: Path) -> None:
-    guide = of("kit.md")
+    guide = of("kit.md", "embedding.md")
     assert guide.keys() == {"three nodes", "save"}
     ports = dict(zip(("7001", "7002", "7003"), map(str, free_ports(3))))
 
@@ -156,7 +154,7 @@ except Refused as error:
 
 
 def test_the_guide_to_queues_does_what_it_says(service: Service) -> None:
-    guide = of("queues.md")
+    guide = of("queues.md", "queue-options.md", "queue-admin.md", "timers.md")
     assert guide.keys() == {"save", "in a program", "beside totals.py", "run beside the service"}
     program, totals = guide["save"]
     with service.start("mail.py", program.text) as worker:
@@ -185,7 +183,7 @@ def test_the_guide_to_queues_does_what_it_says(service: Service) -> None:
 
 
 def test_the_guide_to_dicts_does_what_it_says(service: Service) -> None:
-    guide = of("dicts.md")
+    guide = of("dicts.md", "watches.md")
     assert guide.keys() == {"save", "in a program", "follow", "run beside the service"}
     (program,) = guide["save"]
     with service.start("theme.py", program.text) as first:

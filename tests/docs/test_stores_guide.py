@@ -1,4 +1,4 @@
-"""The state machines of docs/guides/stores.md, as written: each alone with a clock of the test, and in a
+"""The state machines of docs/guides/store*.md, as written: each alone with a clock of the test, and in a
 node that is killed and comes back."""
 
 from __future__ import annotations
@@ -11,8 +11,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, one_node, quick_config
-from doc_examples import blocks
-from locations import ROOT
+from doc_examples import blocks_of
 from modules import module_of
 
 from raftify_ffi import Applied, ApplyError, Raft
@@ -21,7 +20,7 @@ from raftify_ffi.testing import RaftClusters
 # The guide's store keeps its connection for the life of the process, which Python 3.13 and later warn about.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 
-GUIDE = blocks(ROOT / "docs" / "guides" / "stores.md")
+GUIDE = blocks_of("guides", "stores.md", "store-examples.md", "stores-on-disk.md", "store-versions.md")
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Timers, without a cluster: when they fire, and how often (docs/kit/queues.md)."""
+"""Timers, without a cluster: when they fire, and how often (docs/kit/timers.md)."""
 
 from datetime import datetime, timezone
 

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from child_environment import environment
 from cluster import free_addrs, one_node, quick_config
-from doc_examples import blocks
-from locations import PROGRAMS, ROOT
+from doc_examples import blocks_of
+from locations import PROGRAMS
 from polling import until
 from processes import Process, free_ports, run_command
 from sqlite_clusters import rows_of, stores
@@ -213,7 +213,7 @@ async def run_block(text: str, db: Any, names: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("action", ["CASCADE", "SET NULL", "RESTRICT", "NO ACTION"])
 async def test_the_table_rebuild_of_the_page_keeps_child_rows(tmp_path: Path, action: str) -> None:
-    (rebuild,) = (block for block in blocks(ROOT / "docs" / "guides" / "sqlite.md") if "DROP TABLE" in block.text)
+    (rebuild,) = (block for block in blocks_of("guides", "sqlite.md") if "DROP TABLE" in block.text)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
         db = SqliteStore.on(raft)
         await db.executescript(f"""
@@ -233,7 +233,9 @@ async def test_the_table_rebuild_of_the_page_keeps_child_rows(tmp_path: Path, ac
 async def test_the_blocks_of_the_page_work(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    program, *in_a_node = (block for block in blocks(ROOT / "docs" / "guides" / "sqlite.md") if block.directive)
+    program, *in_a_node = (
+        block for block in blocks_of("guides", "sqlite.md", "sql-transactions.md") if block.directive
+    )
     assert [program.directive, *(one.directive for one in in_a_node)] == ["save stock.py", *["in a node"] * 3]
     (tmp_path / "stock.py").write_text(program.text.replace(":7001", f":{free_ports(1)[0]}"))
     for _ in range(2):
@@ -250,7 +252,7 @@ async def test_the_blocks_of_the_page_work(
     async with one_node(tmp_path / "other", SqliteStore(tmp_path / "other.db")) as raft:
         db = SqliteStore.on(raft)
         await db.executescript(schema)
-        insert, transaction, _ = in_a_node
+        insert, _, transaction = in_a_node
         for block in (insert, transaction):
             await run_block(block.text, db, names)
         assert await db.query("SELECT id, name FROM orders") == [(5, "ann"), (7, "ann"), (8, None), (9, "ann")]

@@ -28,7 +28,7 @@ from raftify_ffi import NoLeader, PeerStatus, Raft, Role, Status
 from raftify_ffi._telemetry.histograms import Durations
 from raftify_ffi._telemetry.metrics import metrics_of
 
-PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "operating.md")}
+PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "metrics.md")}
 DASHBOARD = json.loads((ROOT / "docs" / "operations" / "grafana.json").read_text())
 PATIENCE = 60.0
 

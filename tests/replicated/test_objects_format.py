@@ -74,7 +74,7 @@ async def test_a_call_and_a_state_are_the_bytes_of_the_page(tmp_path: Path, acco
 
 
 async def test_a_call_of_a_part_and_its_fields_are_the_bytes_of_the_page(tmp_path: Path) -> None:
-    (program,) = [block.text for block in blocks(GUIDE) if block.directive == "save shop.py"]
+    (program,) = [block.text for block in blocks(GUIDE.with_name("parts.md")) if block.directive == "save shop.py"]
     shop = module_of(tmp_path / "shop.py", program)
     (vectors,) = [block.text for block in blocks(PAGE) if block.directive == "vectors of parts"]
     call, piece = (bytes.fromhex(part) for part in vectors.split("\n\n"))

@@ -48,6 +48,11 @@ def blocks(path: Path) -> list[Block]:
     return found
 
 
+def blocks_of(folder: str, *pages: str) -> list[Block]:
+    """Returns the blocks of several pages in one folder of docs/, in order."""
+    return [block for page in pages for block in blocks(ROOT / "docs" / folder / page)]
+
+
 def directed(directive: str) -> list[Block]:
     found = [block for page in (README, TUTORIAL) for block in blocks(page) if block.directive == directive]
     assert found, f"neither the README nor the tutorial has a block for: {directive}"
