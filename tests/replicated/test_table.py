@@ -28,7 +28,7 @@ from raftify_ffi._replicated.table.keys import decode_float, encode_float, key_c
 
 EXAMPLES = settings(max_examples=25, derandomize=True, database=None, deadline=None)
 #: Includes every byte that a page gives a meaning to.
-BYTES = st.lists(st.sampled_from(b"\0\1\2a\xf5\xf6\xf7\xf8\xff"), max_size=4).map(bytes)
+BYTES = st.lists(st.sampled_from(b"\0\1\2a\xc1\xf5\xf6\xff"), max_size=4).map(bytes)
 TEXT = st.text("\0\1aé\uffff\U0010ffff", max_size=3)
 
 
@@ -47,7 +47,7 @@ def test_a_byte_table_matches_a_dict(seed: int) -> None:
     draw, table, model = random.Random(seed), ByteTable(), {}
 
     def some(length: int) -> bytes:
-        return bytes(draw.choices(b"\0\0\xf5\xf6\xf7\xf8\xff", k=draw.randrange(length)))
+        return bytes(draw.choices(b"\0\0\xc1\xc1\xf5\xf6\xff", k=draw.randrange(length)))
 
     for step in range(2000):
         key, value = some(4), some(draw.choice([3, 40]))
@@ -66,6 +66,10 @@ def test_a_byte_table_matches_a_dict(seed: int) -> None:
             min(model, default=None),
             len(model),
         )
+        if step % 10 == 0:
+            alone = ByteTable()
+            alone.extend(sorted(item for item in model.items() if item[0].startswith(start)))
+            assert table.size_with_prefix(start) == alone.size
         if step % 100 == 99:
             rebuilt = ByteTable()
             rebuilt.extend(expected[:5])
@@ -422,3 +426,17 @@ def test_a_large_value_is_not_charged_the_overhead_of_pages():
     assert 850_000 < table.size < 851_000
     table.pop(b"key")
     assert table.size == 0
+
+
+@pytest.mark.parametrize("length", [10, 1000])
+def test_groups_know_their_size_by_name_and_by_prefix(length: int) -> None:
+    names = ["", "a", "ab", "b", "n" * 24, "n" * 30, "n" * 30 + "é" * 20, "n" * 30 + "é" * 21, "n" * 24 + "m" * 30]
+    table, alone = ordered.GroupedTable(), {name: ordered.GroupedTable() for name in names}
+    for name in names:
+        for one in (table, alone[name]):
+            one.update(name, ((b"%02d" % number, b"v" * length) for number in range(8)))
+        assert table.size_of(name) == pytest.approx(8 * ordered.grouped_entry_size(name, 2, length), rel=0.05)
+        assert alone[name].label(next(alone[name].entries())[0]) in (f"[{name!r}]['00']", f"[{name[:24]!r}]['00']")
+    for prefix in [*names, "c", "n" * 25]:
+        sizes = [one.size for name, one in alone.items() if name.startswith(prefix)]
+        assert table.size_with_prefix(prefix) == pytest.approx(sum(sizes), abs=len(sizes))

@@ -5,8 +5,8 @@ one reference for dozens of entries. A page is searched without being decoded:
 
     START key VALUE value START key VALUE value ... START
 
-Each marker is a zero byte and a code, and zero bytes in keys and values are escaped. `VALUE` sorts below the escape, so
-encoded entries are in the order of their keys.
+Keys and values are escaped, so that they contain no `START`. Encoded entries sort like their keys. A new entry is appended
+to its page, because finding its place would take most of the time of a write. Scans and splits sort the page instead.
 
 Where pages begin and end differs between nodes. Nothing that a caller can observe may depend on it.
 """
@@ -14,15 +14,20 @@ Where pages begin and end differs between nodes. Nothing that a caller can obser
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, pairwise
 from os.path import commonprefix
 from typing import Any, Final
 
+_START: Final = b"\0\xc1"
 _VALUE: Final = b"\0\xf5"
+#: A zero byte in a key. It sorts above `_VALUE`.
 _ZERO: Final = b"\0\xf6"
-_START: Final = b"\0\xf7"
+#: The only byte that is escaped in values. Neither UTF-8 nor the headers of MessagePack use it.
+ESCAPED_BYTE: Final = b"\xc1"
+_ESCAPE: Final = b"\xf6\xc1"
 #: Stands for a value that is stored beside its page, so that it is not copied when its neighbours change.
-_LARGE: Final = b"\0\xf8"
+_LARGE: Final = ESCAPED_BYTE
 _HEAD: Final = _START + b"%b" + _VALUE
 
 #: A longer page is split, unless it has only one entry. One below a quarter of this is joined to its neighbour.
@@ -31,6 +36,14 @@ _MAX_INLINE_BYTES: Final = 200
 #: The memory for a large value, apart from its bytes and those of its key.
 _LARGE_OVERHEAD_BYTES: Final = 128
 _NO_LARGE_VALUES: Final[dict[bytes, bytes]] = {}
+
+
+def entry_size(key_length: int, value_length: int) -> int:
+    """Returns what a new entry adds to the size of a table, apart from rounding and escapes."""
+    inline = len(_START) + key_length + len(_VALUE)
+    if value_length <= _MAX_INLINE_BYTES:
+        return _with_overhead(inline + value_length)
+    return _with_overhead(inline + len(_LARGE)) + key_length + value_length + _LARGE_OVERHEAD_BYTES
 
 
 class Packed:
@@ -79,7 +92,19 @@ class ByteTable(Packed):
 
     @property
     def size(self) -> int:
-        return self._bytes + self._bytes // 8 + self._large_bytes  # an eighth for the objects of pages and bounds
+        return _with_overhead(self._bytes) + self._large_bytes
+
+    def size_with_prefix(self, prefix: bytes) -> int:
+        """Returns the size of the entries whose keys start with `prefix`. It decodes at most two pages."""
+        stop = end_of_prefix(prefix)
+        first = bisect_right(self._bounds, prefix)
+        last = len(self._bounds) if stop is None else bisect_left(self._bounds, stop)
+        inner, large = self._pages[first + 1 : last], list(filter(None, self._large[first + 1 : last]))
+        inline = sum(map(len, inner)) - len(_START) * len(inner)
+        for number in {first, last}:
+            inline += sum(len(_START) + len(entry) for entry in _sorted_entries(self._pages[number], prefix, stop))
+            large.append({key: value for key, value in self._large[number].items() if key.startswith(prefix)})
+        return _with_overhead(inline) + _large_size(large)
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self.scan(start)
@@ -101,10 +126,10 @@ class ByteTable(Packed):
             return None
         at += len(head)
         stored = page[at : page.find(_START, at)]
-        return self._large[number][key] if stored == _LARGE else stored.replace(_ZERO, b"\0")
+        return self._large[number][key] if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
 
     def first_key(self) -> bytes | None:
-        return _key_at(self._pages[0], 0) if self._length else None
+        return _key_of(min(self._pages[0][2:-2].split(_START))) if self._length else None
 
     def scan(
         self, start: bytes = b"", stop: bytes | None = None, reverse: bool = False
@@ -118,17 +143,11 @@ class ByteTable(Packed):
                 number = len(bounds) if stop is None else bisect_left(bounds, stop)
             else:
                 number = bisect_right(bounds, start)
-            page, large = self._pages[number], self._large[number]
-            # Whether the range ends in this page, on each side.
-            has_start = not number or bounds[number - 1] < start
-            has_stop = stop is not None and (number == len(bounds) or stop < bounds[number])
-            low = _position(page, _HEAD % start.replace(b"\0", _ZERO)) if has_start else 0
-            high = _position(page, _HEAD % stop.replace(b"\0", _ZERO)) if stop and has_stop else len(page) - 2
-            entries = page[low:high].split(_START)
-            for entry in entries[:0:-1] if reverse else entries[1:]:
+            large, entries = self._large[number], _sorted_entries(self._pages[number], start, stop)
+            for entry in reversed(entries) if reverse else entries:
                 key, _, stored = entry.partition(_VALUE)
                 key = key.replace(_ZERO, b"\0")
-                yield key, large[key] if stored == _LARGE else stored.replace(_ZERO, b"\0")
+                yield key, large[key] if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
                 if self._changes != changes:
                     start, stop = (start, key) if reverse else (key + b"\0", stop)
                     break
@@ -143,27 +162,29 @@ class ByteTable(Packed):
 
     # ---- writing -----------------------------------------------------------------------------------------------------
 
-    def put(self, key: bytes, value: bytes = b"", keep: int = 0) -> bytes | None:
-        """Sets a key, and returns its previous value. That value's first `keep` bytes replace those of the new one."""
+    def put(self, key: bytes, value: bytes = b"", merge: Callable[[bytes, bytes], bytes] | None = None) -> bytes | None:
+        """Sets a key, and returns its previous value. If there is one, the key gets `merge(previous, value)`."""
         number = bisect_right(self._bounds, key)
         page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
         if (start := page.find(head)) < 0:
             old = None
-            start = end = _position(page, head)
+            start = end = -2
             self._length += 1
         else:
             end = page.find(_START, start + 2)
             stored = page[start + len(head) : end]
-            old = self._pop_large(number, key) if stored == _LARGE else stored.replace(_ZERO, b"\0")
-            if keep:
-                value = old[:keep] + value[keep:]
-        stored = value.replace(b"\0", _ZERO) if len(value) <= _MAX_INLINE_BYTES else self._add_large(number, key, value)
+            old = self._pop_large(number, key) if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
+            if merge:
+                value = merge(old, value)
+        if len(value) <= _MAX_INLINE_BYTES:
+            stored = value.replace(ESCAPED_BYTE, _ESCAPE)
+        else:
+            stored = self._add_large(number, key, value)
         self._pages[number] = new = b"".join((page[:start], head, stored, page[end:]))
         self._bytes += len(new) - len(page)
         self._changes += 1
         if len(new) > _MAX_PAGE_BYTES:
-            # Ascending keys leave full pages behind. Half pages would also waste a third of the allocator's memory.
-            self._split(number, start if old is None and start > len(new) * 7 // 8 else 0)
+            self._split(number, head[2:] if old is None else b"")
         return old
 
     def pop(self, key: bytes) -> bytes | None:
@@ -174,7 +195,7 @@ class ByteTable(Packed):
             return None
         end = page.find(_START, start + 2)
         stored = page[start + len(head) : end]
-        old = self._pop_large(number, key) if stored == _LARGE else stored.replace(_ZERO, b"\0")
+        old = self._pop_large(number, key) if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
         self._pages[number] = page = page[:start] + page[end:]
         self._length -= 1
         self._bytes -= end - start
@@ -194,12 +215,12 @@ class ByteTable(Packed):
                 raise ValueError(f"the key {key[:100]!r} of a table is out of order")
             if len(value) > _MAX_INLINE_BYTES:
                 large[key] = value
-            last, stored = key, _LARGE if len(value) > _MAX_INLINE_BYTES else value.replace(b"\0", _ZERO)
+            last, stored = key, _LARGE if len(value) > _MAX_INLINE_BYTES else value.replace(ESCAPED_BYTE, _ESCAPE)
             parts.append(_HEAD % key.replace(b"\0", _ZERO) + stored)
         page = b"".join(parts) + _START
         self._length += len(parts) - 1
         self._bytes += len(page) - len(self._pages[-1])
-        self._large_bytes += sum(map(_large_size, large, large.values()))
+        self._large_bytes += _large_size([large])
         self._changes += 1
         self._pages[-1], self._large[-1] = page, (self._large[-1] | large) or _NO_LARGE_VALUES
         self._split(len(self._bounds))
@@ -211,34 +232,35 @@ class ByteTable(Packed):
 
     def _add_large(self, number: int, key: bytes, value: bytes) -> bytes:
         self._large[number] = self._large[number] | {key: value}
-        self._large_bytes += _large_size(key, value)
+        self._large_bytes += len(key) + len(value) + _LARGE_OVERHEAD_BYTES
         return _LARGE
 
     def _pop_large(self, number: int, key: bytes) -> bytes:
         large = self._large[number].copy()
         value = large.pop(key)
         self._large[number] = large or _NO_LARGE_VALUES
-        self._large_bytes -= _large_size(key, value)
+        self._large_bytes -= len(key) + len(value) + _LARGE_OVERHEAD_BYTES
         return value
 
-    def _split(self, number: int, at: int = 0) -> None:
-        """Splits a page before the entry at that offset, or else in the middle, until no part is too long."""
-        page, large = self._pages[number], self._large[number]
-        if len(page) <= _MAX_PAGE_BYTES:
+    def _split(self, number: int, added: bytes = b"") -> None:
+        """Splits a page if it is too long. `added` is the start of the entry that has made it so, if that is new."""
+        if (length := len(self._pages[number])) <= _MAX_PAGE_BYTES:
             return
-        middle = at or page.rfind(_START, 0, len(page) // 2 + 2) or page.find(_START, 2)
-        if middle == len(page) - 2:
-            return
-        below, above = _key_at(page, page.rfind(_START, 0, middle)), _key_at(page, middle)
-        bound = above[: len(commonprefix([below, above])) + 1]  # noqa: RUF071  (these are not paths)
-        self._bounds.insert(number, bound)
-        self._pages[number : number + 1] = page[: middle + 2], page[middle:]
-        self._large[number : number + 1] = (
-            {key: value for key, value in large.items() if key < bound} or _NO_LARGE_VALUES,
-            {key: value for key, value in large.items() if key >= bound} or _NO_LARGE_VALUES,
-        )
-        self._split(number + 1)
-        self._split(number)
+        entries = _sorted_entries(self._pages[number])
+        if (at := bisect_left(entries, added)) > len(entries) * 7 // 8:
+            # Ascending keys leave full pages behind. Half pages would also waste a third of the allocator's memory.
+            cuts = [at]
+        else:
+            count = min(length // _MAX_PAGE_BYTES + 1, len(entries))
+            cuts = [len(entries) * part // count for part in range(1, count)]
+        bounds = [_bound_between(_key_of(entries[cut - 1]), _key_of(entries[cut])) for cut in cuts]
+        pages = [_START.join((b"", *entries[start:stop], b"")) for start, stop in pairwise((0, *cuts, None))]
+        large: list[dict[bytes, bytes]] = [{} for _ in pages]
+        for key, value in self._large[number].items():
+            large[bisect_right(bounds, key)][key] = value
+        self._bounds[number:number] = bounds
+        self._pages[number : number + 1] = pages
+        self._large[number : number + 1] = [one or _NO_LARGE_VALUES for one in large]
 
     def _join(self, number: int) -> None:
         """Joins a page and the next one."""
@@ -254,23 +276,25 @@ def end_of_prefix(prefix: bytes) -> bytes | None:
     return prefix[:-1] + bytes((prefix[-1] + 1,)) if prefix else None
 
 
-def _position(page: bytes, head: bytes) -> int:
-    """Returns the offset of the first entry that is not below `head`, or of the page's final marker."""
-    low, high, length = 0, len(page) - 2, len(head)
-    probe = high - 1  # keys often arrive in ascending order
-    while low < high:
-        at = page.rfind(_START, low, probe + 2)
-        if page[at : at + length] < head:
-            low = page.find(_START, probe + 1)
-        else:
-            high = at
-        probe = (low + high) >> 1
-    return low
+def _sorted_entries(page: bytes, start: bytes = b"", stop: bytes | None = None) -> list[bytes]:
+    """Returns the encoded entries of a page with `start <= key < stop`."""
+    entries = sorted(page.split(_START)[1:-1])
+    high = None if stop is None else bisect_left(entries, stop.replace(b"\0", _ZERO) + _VALUE)
+    return entries[bisect_left(entries, start.replace(b"\0", _ZERO) + _VALUE) : high]
 
 
-def _key_at(page: bytes, at: int) -> bytes:
-    return page[at + 2 : page.find(_VALUE, at)].replace(_ZERO, b"\0")
+def _key_of(entry: bytes) -> bytes:
+    return entry.partition(_VALUE)[0].replace(_ZERO, b"\0")
 
 
-def _large_size(key: bytes, value: bytes) -> int:
-    return len(key) + len(value) + _LARGE_OVERHEAD_BYTES
+def _bound_between(below: bytes, above: bytes) -> bytes:
+    return above[: len(commonprefix([below, above])) + 1]  # noqa: RUF071  (these are not paths)
+
+
+def _with_overhead(page_bytes: int) -> int:
+    return page_bytes + page_bytes // 8  # for the objects of pages and bounds
+
+
+def _large_size(large: list[dict[bytes, bytes]]) -> int:
+    keys_and_values = chain.from_iterable(chain(large, map(dict.values, large)))
+    return sum(map(len, keys_and_values)) + _LARGE_OVERHEAD_BYTES * sum(map(len, large))

@@ -4,14 +4,15 @@ They replace dicts that earlier releases store in snapshots. Queries show that o
 include it, so a node that is rolled back must find it intact.
 
 Each value starts with a *position*, which rises with every insertion. Restoring such a dict assigns new positions in the
-same order, so they differ between nodes and are not hashed. They have a fixed length and no zero byte, which keeps sizes equal.
+same order, so they differ between nodes and are not hashed. They have a fixed length and need no escapes, which keeps sizes
+equal.
 """
 
 from __future__ import annotations
 
 import copy
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from itertools import chain, islice
 from operator import itemgetter
@@ -20,18 +21,21 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from msgspec import msgpack
 
 from . import field
-from .byte_table import ByteTable, Packed, end_of_prefix
+from .byte_table import ESCAPED_BYTE, ByteTable, Packed, end_of_prefix, entry_size
 from .field import PackedMapping, Step
 from .keys import decode_text, encode_text
 
 K = TypeVar("K", bound=str)
 V = TypeVar("V")
+_Merge = Callable[[bytes, bytes], bytes]
 
-_POSITION_BYTES: Final = 7
+_POSITION_BYTES: Final = 6
 #: A bucket of the sort holds 2**_BUCKET_BITS consecutive positions.
 _BUCKET_BITS: Final = 10
-#: A longer name is shortened with a hash where it is repeated for each key.
-_MAX_PREFIX_BYTES: Final = 32
+#: Where a longer name is repeated for each key, it is shortened to its start and a hash.
+_MAX_PREFIX_BYTES: Final = 40
+_HASH_BYTES: Final = 16
+_KEPT_NAME_BYTES: Final = _MAX_PREFIX_BYTES - _HASH_BYTES
 #: Precedes the names of the groups in a snapshot. It sorts above every prefix.
 _COUNT_PREFIX: Final = b"\xff"
 
@@ -40,7 +44,15 @@ _decode_bucket: Final = msgpack.Decoder(list[tuple[Any, ...]]).decode
 
 
 def _position_after(position: bytes) -> bytes:
-    return (int.from_bytes(position, "big") + 1).to_bytes(_POSITION_BYTES, "big").replace(b"\0", b"\1")
+    return (int.from_bytes(position, "big") + 1).to_bytes(_POSITION_BYTES, "big").replace(ESCAPED_BYTE, b"\xc2")
+
+
+def _at_old_position(old: bytes, new: bytes) -> bytes:
+    return old[:_POSITION_BYTES] + new[_POSITION_BYTES:]
+
+
+def _with_sum(old: bytes, new: bytes) -> bytes:
+    return b"%b%x" % (old[:_POSITION_BYTES], int(old[_POSITION_BYTES:], 16) + int(new[_POSITION_BYTES:], 16))
 
 
 class _Positioned(ByteTable):
@@ -50,7 +62,7 @@ class _Positioned(ByteTable):
 
     def __init__(self) -> None:
         super().__init__()
-        self._next_position = b"\1" * _POSITION_BYTES
+        self._next_position = bytes(_POSITION_BYTES)
 
     def __getstate__(self) -> tuple[Any, ...]:
         return super().__getstate__(), self._next_position
@@ -59,10 +71,10 @@ class _Positioned(ByteTable):
         super().__setstate__(state[0])
         self._next_position = state[1]
 
-    def set(self, key: bytes, value: bytes, is_last: bool = False) -> bytes | None:
-        """Sets a key, which keeps its position unless `is_last` is set. Returns the previous value without it."""
-        old = self.put(key, self._next_position + value, 0 if is_last else _POSITION_BYTES)
-        if old is None or is_last:
+    def set(self, key: bytes, value: bytes, merge: _Merge | None = _at_old_position) -> bytes | None:
+        """Sets a key, and returns its previous value. Without `merge`, the key moves to the end."""
+        old = self.put(key, self._next_position + value, merge)
+        if old is None or merge is None:
             self._next_position = _position_after(self._next_position)
         return old and old[_POSITION_BYTES:]
 
@@ -134,6 +146,9 @@ class OrderedTable(PackedMapping[K, V]):
         for key, value in self._data.scan_prefix(encode_text(prefix), None if after is None else encode_text(after)):
             yield decode_text(key), self._type.decode(value[_POSITION_BYTES:])
 
+    def size_with_prefix(self, prefix: str) -> int:
+        return self._data.size_with_prefix(encode_text(prefix))
+
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._data.entries(start)
 
@@ -149,9 +164,14 @@ class OrderedTable(PackedMapping[K, V]):
 def _prefix(name: str) -> bytes:
     """Returns what the keys of a group start with. No prefix starts with another."""
     data = name.encode("utf-8", "surrogatepass")
-    if len(data) > _MAX_PREFIX_BYTES:
-        data = data[: _MAX_PREFIX_BYTES - 16] + b"\xff" + blake2b(data, digest_size=16).digest()
-    return b"%c%b" % (len(data), data)
+    if len(data) <= _MAX_PREFIX_BYTES:
+        return data + b"\xfe"  # UTF-8 has no byte above F4
+    return data[:_KEPT_NAME_BYTES] + b"\xfd" + blake2b(data, digest_size=_HASH_BYTES).digest()
+
+
+def grouped_entry_size(name: str, key_length: int, value_length: int) -> int:
+    """Like `entry_size`, for a new key in an existing group."""
+    return entry_size(len(_prefix(name)) + key_length, _POSITION_BYTES + value_length)
 
 
 class GroupedTable(Packed):
@@ -180,11 +200,23 @@ class GroupedTable(Packed):
     def size(self) -> int:
         return self._counts.size + self._items.size
 
+    def size_of(self, name: str) -> int:
+        """Returns the size of a group's entries."""
+        return self._items.size_with_prefix(_prefix(name))
+
+    def size_with_prefix(self, prefix: str) -> int:
+        """Returns the size of the groups whose names start with `prefix`."""
+        names = self._counts.size_with_prefix(data := encode_text(prefix))
+        if len(data) <= _KEPT_NAME_BYTES:
+            return names + self._items.size_with_prefix(data)
+        return names + sum(self.size_of(name) for name, _ in self.scan_names(prefix))
+
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._items.entries(start)
 
     def label(self, key: bytes) -> str:
-        name, key = key[1 : 1 + key[0]].partition(b"\xff")[0], key[1 + key[0] :]
+        is_shortened = key[_KEPT_NAME_BYTES:].startswith(b"\xfd") and b"\xfe" not in key[:_KEPT_NAME_BYTES]
+        name, key = (key[:_KEPT_NAME_BYTES], key[_MAX_PREFIX_BYTES + 1 :]) if is_shortened else key.split(b"\xfe", 1)
         return "".join(f"[{one.decode('utf-8', 'backslashreplace')!r}]" for one in (name, key))
 
     # ---- reading -----------------------------------------------------------------------------------------------------
@@ -218,7 +250,7 @@ class GroupedTable(Packed):
     def put(self, name: str, key: bytes, value: bytes) -> bytes | None:
         """Sets a key, and returns its previous value."""
         if (old := self._items.set(_prefix(name) + key, value)) is None:
-            self._add_to_count(name, 1)
+            self._counts.set(encode_text(name), b"1", _with_sum)
         return old
 
     def update(self, name: str, items: Iterable[tuple[bytes, bytes]]) -> list[bytes | None]:
@@ -228,22 +260,19 @@ class GroupedTable(Packed):
             return [store(own + key, value) for key, value in items]
         finally:
             if added := len(self._items) - before:
-                self._add_to_count(name, added)
+                self._counts.set(encode_text(name), b"%x" % added, _with_sum)
 
     def pop(self, name: str, key: bytes) -> bytes | None:
         """Removes a key if it exists, and returns its value."""
         if (value := self._items.pop(_prefix(name) + key)) is None:
             return None
-        self._add_to_count(name, -1)
+        self.move_to_end(name, removed=1)
         return value[_POSITION_BYTES:]
 
-    def move_to_end(self, name: str) -> None:
-        self._add_to_count(name, 0)
-
-    def _add_to_count(self, name: str, number: int) -> None:
+    def move_to_end(self, name: str, removed: int = 0) -> None:
         key = encode_text(name)
-        if count := _count_in(self._counts.get(key)) + number:
-            self._counts.set(key, b"%x" % count, number <= 0)
+        if count := _count_in(self._counts.get(key)) - removed:
+            self._counts.set(key, b"%x" % count, None)
         else:
             self._counts.pop(key)
 
