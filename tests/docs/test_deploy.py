@@ -44,8 +44,8 @@ def save(place: Place, *names: str) -> None:
 
 
 def test_every_recipe_is_one_that_these_tests_check() -> None:
-    served = {"serve web.py", "serve wsgi.py"}
-    saved = {"web.py", "wsgi.py", "server.py", "kv@.service", "Dockerfile", "pod.py", "kv.yaml"}
+    served = {"serve web.py", "serve wsgi.py", "serve live.py"}  # test_live_page.py runs live.py
+    saved = {"web.py", "wsgi.py", "live.py", "server.py", "kv@.service", "Dockerfile", "pod.py", "kv.yaml"}
     others = {"replace a pod", "probe with systemd", "probe with Docker"}
     assert {block.directive for block in PAGE} == served | others | {f"save {name}" for name in saved}
 

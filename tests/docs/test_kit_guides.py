@@ -144,7 +144,7 @@ except Refused as error:
     with service.start("blocking.py", blocking.text) as program:
         program.wait_for_line("page 2", PATIENCE)
         assert program.wait(PATIENCE) == 0
-    answers = ("nobody else runs this", "elected", "[]")
+    answers = ("holding the lock", "elected", "[]")
     for line, said in zip(guide["run beside the service"][0].text.splitlines(), answers, strict=True):
         with Process(
             [*CLI, *shlex.split(line.replace("127.0.0.1:7001", service.addr))[1:]], service.directory, ENVIRONMENT

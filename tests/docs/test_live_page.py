@@ -1,4 +1,4 @@
-"""The web page of docs/guides/clients.md that follows the state."""
+"""The web page of docs/operations/web-servers.md that follows the state."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PATIENCE = 60.0
 def test_a_page_gets_each_change_and_holds_up_no_end(tmp_path: Path) -> None:
     for package in ("fastapi", "uvicorn"):
         pytest.importorskip(package, reason=f"make setup installs {package}")
-    page = {block.directive: block.text for block in blocks(ROOT / "docs" / "guides" / "clients.md")}
+    page = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "web-servers.md")}
     place = place_in(tmp_path)
     (tmp_path / "live.py").write_text(page["save live.py"])
     with three_in(place), place.start(page["serve live.py"]) as server:

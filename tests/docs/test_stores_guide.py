@@ -31,7 +31,7 @@ def saved(tmp_path: Path) -> dict[str, ModuleType]:
         word, _, name = block.directive.partition(" ")
         if word == "save":
             modules[name] = module_of(tmp_path / name, block.text)
-    assert list(modules) == ["dictionary.py", "locks.py", "jobs.py", "table.py", "stock.py"]
+    assert list(modules) == ["dictionary.py", "locks.py", "jobs.py", "disk_store.py", "stock.py"]
     return modules
 
 
@@ -131,7 +131,7 @@ def rows(table: Any) -> dict[str, Any]:
 async def test_a_state_on_disk_hears_each_command_once_and_joins_by_snapshot(
     tmp_path: Path, saved: dict[str, ModuleType]
 ) -> None:
-    new_table = saved["table.py"].Table
+    new_table = saved["disk_store.py"].DiskStore
     table = new_table(str(tmp_path / "1.sqlite"))
     async with one_node(tmp_path, table, snapshot_entries=0, trailing_entries=0) as raft:
         await raft.propose_many([told([f"k{number}", number]) for number in range(100)])
@@ -168,11 +168,11 @@ async def test_a_state_on_disk_hears_each_command_once_and_joins_by_snapshot(
 
 
 async def test_a_snapshot_of_a_state_on_disk_is_of_one_moment(tmp_path: Path, saved: dict[str, ModuleType]) -> None:
-    table = saved["table.py"].Table(str(tmp_path / "t.sqlite"))
+    table = saved["disk_store.py"].DiskStore(str(tmp_path / "t.sqlite"))
     table.apply(told(["a", 1]), Applied(5, 1, 0.0))
     chunks = table.snapshot()
     table.apply(told(["a", 2]), Applied(6, 1, 0.0))
-    other = saved["table.py"].Table(str(tmp_path / "other.sqlite"))
+    other = saved["disk_store.py"].DiskStore(str(tmp_path / "other.sqlite"))
     other.restore(b"".join(chunks))
     assert (rows(other), other.applied_index()) == ({"a": 1}, 5)
 
@@ -180,7 +180,7 @@ async def test_a_snapshot_of_a_state_on_disk_is_of_one_moment(tmp_path: Path, sa
 async def test_a_full_or_broken_database_stops_its_node_alone(
     tmp_path: Path, saved: dict[str, ModuleType], raft_cluster: RaftClusters
 ) -> None:
-    cluster = await raft_cluster(lambda node_id: saved["table.py"].Table(str(tmp_path / f"{node_id}.sqlite")))
+    cluster = await raft_cluster(lambda node_id: saved["disk_store.py"].DiskStore(str(tmp_path / f"{node_id}.sqlite")))
     await cluster.propose(told(["a", 1]))
     broken = cluster.followers[0]
     broken.store.db.execute("PRAGMA query_only = ON")
