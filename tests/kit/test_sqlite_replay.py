@@ -9,7 +9,7 @@ import math
 import os
 import random
 import sqlite3
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -18,17 +18,15 @@ from typing import Any
 import pytest
 from cluster import one_node
 from polling import until
-from sqlite_clusters import rows_of
+from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, rows_of, session_of
 
 from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._client.caller import caller_of
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._sqlite import attempts, replay, write_lock
-from raftify_ffi.kit._sqlite.format import Action, Request, read_request, write_request
-from raftify_ffi.kit._sqlite.sessions import Session, Settings
+from raftify_ffi.kit._sqlite.format import Action, Request, write_request
 from raftify_ffi.testing import RaftClusters
 
-TIMEOUT_S = 120.0
 NEVER_S = 3600.0
 SCHEMA = """
 CREATE TABLE t (id INTEGER PRIMARY KEY, v);
@@ -37,28 +35,6 @@ CREATE TABLE commits (names);
 INSERT INTO commits VALUES ('');
 INSERT INTO t VALUES (1, 0);
 """
-Send = Callable[[], Awaitable[bytes]]
-
-
-def connect(*addrs: str, **options: str) -> RaftServiceClient:
-    nodes = "".join(f"&node={addr}" for addr in addrs[1:])
-    return RaftServiceClient.connect(f"raftify://{addrs[0]}?timeout={TIMEOUT_S}{nodes}", **options)
-
-
-def session_of(client: RaftServiceClient) -> Session:
-    return Session(Settings([], lock_timeout=TIMEOUT_S, statement_timeout=TIMEOUT_S), caller_of(client))
-
-
-def intercept(client: RaftServiceClient, network: Callable[[Request, Send], Awaitable[bytes]]) -> None:
-    """Passes the requests of the client's transactions through `network`."""
-    caller = caller_of(client)
-    propose = type(caller).propose
-
-    async def intercepted(data: bytes, *arguments: Any, **named: Any) -> bytes:
-        send, request = partial(propose, caller, data, *arguments, **named), read_request(data)
-        return await (send() if request is None else network(request, send))
-
-    caller.propose = intercepted
 
 
 class Site:
@@ -155,12 +131,13 @@ async def test_a_statement_that_commits_by_itself_runs_again_whatever_its_result
     writes = ["INSERT INTO t VALUES (2, 'other')"]
 
     async def network(request: Request, send: Send) -> bytes:
-        if request.action is Action.COMMIT and writes:
+        if request.action is Action.COMMIT and request.id and writes:
             await site.lose(writes.pop())
         return await send()
 
     intercept(site.client, network)
-    assert (await session_of(site.client).execute("INSERT INTO t (v) VALUES (last_insert_rowid())")).lastrowid == 3
+    insert = "INSERT INTO t (v) VALUES (last_insert_rowid()) RETURNING zeroblob(100000)"  # too large for one request
+    assert (await session_of(site.client).execute(insert)).lastrowid == 3
     assert await site.db.query("SELECT * FROM t") == [(1, 0), (2, "other"), (3, 0)]
 
 

@@ -4,11 +4,41 @@ from __future__ import annotations
 
 import hashlib
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import closing
+from functools import partial
 from pathlib import Path
+from typing import Any
 
+from raftify_ffi import RaftServiceClient
+from raftify_ffi._client.caller import caller_of
 from raftify_ffi.kit import SqliteStore
+from raftify_ffi.kit._sqlite.format import Request, read_request
+from raftify_ffi.kit._sqlite.sessions import Session, Settings
+
+TIMEOUT_S = 120.0
+Send = Callable[[], Awaitable[bytes]]
+
+
+def connect(*addrs: str, **options: str) -> RaftServiceClient:
+    nodes = "".join(f"&node={addr}" for addr in addrs[1:])
+    return RaftServiceClient.connect(f"raftify://{addrs[0]}?timeout={TIMEOUT_S}{nodes}", **options)
+
+
+def session_of(client: RaftServiceClient) -> Session:
+    return Session(Settings([], lock_timeout=TIMEOUT_S, statement_timeout=TIMEOUT_S), caller_of(client))
+
+
+def intercept(client: RaftServiceClient, network: Callable[[Request, Send], Awaitable[bytes]]) -> None:
+    """Passes the requests of the client's transactions through `network`."""
+    caller = caller_of(client)
+    propose = type(caller).propose
+
+    async def intercepted(data: bytes, *arguments: Any, **named: Any) -> bytes:
+        send, request = partial(propose, caller, data, *arguments, **named), read_request(data)
+        return await (send() if request is None else network(request, send))
+
+    caller.propose = intercepted
 
 
 def rows_of(path: Path) -> list[str]:

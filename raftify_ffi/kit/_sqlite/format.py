@@ -143,6 +143,12 @@ class Request(msgspec.Struct, array_like=True):
     command: bytes
     begin: Begin | None = None
 
+    @property
+    def is_autocommit(self) -> bool:
+        """Whether it begins, runs and commits a transaction. A leader rejects that rather than wait for the lock or for
+        slow SQL. Release 0.2.0 rejects it as the commit of an unknown transaction."""
+        return self.action is Action.COMMIT and self.begin is not None
+
 
 class SessionQuery(msgspec.Struct, array_like=True):
     """A query that can be cancelled. In a read transaction, its answer has a log index as a third item."""

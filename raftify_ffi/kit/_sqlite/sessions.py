@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ..._client.caller import Caller
-from ..._errors import Closed, Refused
+from ..._errors import Closed, RaftError, Refused
 from ..._model.tls import TlsConfig
 from ..._util.cancel_scope import CancelScope
 from .attempts import cancel_sql, mark_retryable, was_lost
@@ -32,12 +32,15 @@ from .dumps import quoted
 from .format import (
     ID_BYTES,
     NO_QUERY,
+    Action,
     Begin,
     Parameters,
     Rows,
+    read_answers,
     read_indexed_rows,
     read_rows,
     write_query,
+    write_request,
     write_session_query,
     write_statement,
 )
@@ -196,6 +199,8 @@ class Session:
     async def _autocommit(self, sql: str, rows: Sequence[Parameters]) -> Rows:
         """Runs a statement as its own transaction. Its caller has seen nothing yet, so a failed replay is harmless."""
         row_id, deadline = self.last_row_id, time.monotonic() + self.settings.statement_timeout
+        if (result := await self._write_and_commit(sql, rows)) is not None:
+            return result
         while True:
             try:
                 result = await self._run(sql, rows)
@@ -207,6 +212,24 @@ class Session:
                 self.last_row_id = row_id
             finally:
                 await self._rollback()
+
+    async def _write_and_commit(self, sql: str, rows: Sequence[Parameters]) -> Rows | None:
+        """Tries to run and commit a quick write with one request. Returns None if the leader has not run it."""
+        if not (command := _first_command(sql, rows)) or self._pending_statements():
+            return None
+        request = write_request(b"", 1, Action.COMMIT, command, self._options())
+        try:
+            reply = await self._caller.propose(request, self.settings.statement_timeout, after_abandoned=False)
+        except RaftError as error:
+            if isinstance(error, Refused) and error.committed is not None:
+                return None
+            mark_retryable(error)
+            raise
+        result = read_answers(reply)[0]
+        self._changes = result.rowcount
+        if result.lastrowid is not None:
+            self.last_row_id = result.lastrowid
+        return result
 
     async def end_and_begin(self, sql: str) -> None:
         """Runs `COMMIT` or `ROLLBACK`, and begins the next transaction. It does so after a failed commit too, so that
@@ -269,13 +292,19 @@ class Session:
         if snapshot is not None:
             await cancel_sql(self._caller, snapshot[0])
 
+    def _options(self) -> Begin:
+        foreign_keys = bool(self.settings.pragmas.get("foreign_keys"))
+        return Begin(foreign_keys, self.last_row_id, self._snapshot and self._snapshot[1])
+
+    def _pending_statements(self) -> list[str]:
+        """Returns what must run on the leader before the first write of a transaction."""
+        pragmas = [f"PRAGMA {name} = ON" for name in SETTING_PRAGMAS if self.settings.pragmas.get(name)]
+        return pragmas + [f"SAVEPOINT {quoted(name)}" for name in self._savepoints]
+
     async def _lock(self, first: bytes = b"") -> tuple[SqlTransaction, Rows | None]:
         """Takes the write lock. Also returns the result of the command `first`, if that has run with `BEGIN`."""
-        pragmas, timeout = self.settings.pragmas, max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
-        options = Begin(bool(pragmas.get("foreign_keys")), self.last_row_id, self._snapshot and self._snapshot[1])
-        pending = [f"PRAGMA {name} = ON" for name in SETTING_PRAGMAS if pragmas.get(name)]
-        pending += [f"SAVEPOINT {quoted(name)}" for name in self._savepoints]
-        tx = SqlTransaction(self._caller, calls_of(self._caller).gate, options, timeout)
+        pending, timeout = self._pending_statements(), max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
+        tx = SqlTransaction(self._caller, calls_of(self._caller).gate, self._options(), timeout)
         result = await tx._begin(b"" if pending else first)
         self._tx, self.in_transaction = tx, True
         if pending:

@@ -89,6 +89,10 @@ class WriteLock(ABC, Generic[T]):
     def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
         """Runs a command as its own transaction. Returns the verdict, and whether later writes must wait."""
 
+    def _autocommit(self, request: Request, batch: PrepareBatch) -> Verdict:
+        """Runs a whole transaction. After any rejection, the client repeats it as an interactive one."""
+        return Refused("this command needs an interactive transaction", code="sqlite3.NotSupportedError")
+
     @abstractmethod
     def _begin(self, id: bytes, options: Begin) -> T | Refused:
         """Begins an interactive transaction."""
@@ -162,7 +166,13 @@ class WriteLock(ABC, Generic[T]):
                 if has_turn := self._open is not None and self._open.id == request.id:
                     self._abort("it has ended")
                 proposal, request = Proposal(request.command, proposal.deadline), None
-            if request is not None and not self._needs_lock(request):
+            if request is not None and request.is_autocommit:
+                if self._open is not None:
+                    verdict = database_locked()
+                else:
+                    verdict = WAIT if must_wait else self._autocommit(request, batch)
+                    must_wait |= time.monotonic() - started > BATCH_TIME_LIMIT_S
+            elif request is not None and not self._needs_lock(request):
                 verdict = self._continue(request, proposal, batch)
                 must_wait |= type(verdict) is bytes
             elif self._open is not None:

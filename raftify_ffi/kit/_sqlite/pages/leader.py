@@ -26,6 +26,8 @@ T = TypeVar("T")
 #: A batch moves to a thread after this long, and at a command of this size.
 _LOOP_TIME_LIMIT_S: Final = 0.01
 _MAX_LOOP_COMMAND_BYTES: Final = 256 << 10
+#: A session may have to keep the answer to an autocommit request for a retry.
+_MAX_AUTOCOMMIT_ANSWER_BYTES: Final = 64 << 10
 _FAILURES: Final = (Refused, Stopped, StorageError)
 
 
@@ -149,6 +151,20 @@ class PageLeader(WriteLock[OpenTransaction]):
             if is_crowded and isinstance(error, Stopped) and error.reason == "deadline":
                 return WAIT, True
             return self._rejection(error), False
+
+    def _autocommit(self, request: Request, batch: PrepareBatch) -> Verdict:
+        writer, options = self._writer, request.begin or Begin()
+        try:
+            check_in_transaction(read_texts(request.command), options.foreign_keys)
+            if not batch.full:
+                writer.begin(options.foreign_keys, options.last_row_id)
+                answers = self._watched(writer.run, request.command, deadline=time.monotonic() + BATCH_TIME_LIMIT_S)
+                if len(answers) <= _MAX_AUTOCOMMIT_ANSWER_BYTES:
+                    return self._accept(self._watched(writer.commit, answers, deadline=None))
+        except _FAILURES:
+            pass  # the interactive transaction reports it, and keeps what `OR FAIL` keeps
+        writer.rollback()
+        return super()._autocommit(request, batch)
 
     # ---- interactive transactions ------------------------------------------------------------------------------------
 
