@@ -1,7 +1,8 @@
 """`make bench-kit`: measures coordination primitives on `raftify_ffi.kit`, etcd and Redis, from one Python process
 each, in alternating windows.
 
-    make bench-kit BENCH="[--only lock,get] [--inflight 1,64,256] [--windows 4] [--secs 1] [--items 1000000] [SERVICE...]"
+    make bench-kit BENCH="[--only lock,get] [--inflight 1,64,256] [--windows 4] [--secs 1] [--items 1000000] [--rtt 20]
+                          [SERVICE...]"
 
 A service is raftify, etcd or redis. Ours and etcd have three nodes, Redis has one. Each syncs a write
 before it answers. The figures are those of `make bench`, for each use of the service.
@@ -12,6 +13,7 @@ If BENCH_OLDER_PYTHON names a Python that has another release of raftify_ffi, th
 from __future__ import annotations
 
 import argparse
+import asyncio
 import os
 import shutil
 import signal
@@ -22,7 +24,7 @@ from functools import partial
 from cluster import DATA, HERE, START_TIMEOUT, Node, make, syncs_per_second
 from turns import OLDER, OLDER_PYTHON, Row, Side, free_pairs, positive, python_of, table, take_turns
 
-from . import memory
+from . import memory, round_trips
 
 #: The bytes of a command: a key and the value.
 PAYLOAD = 128
@@ -35,6 +37,7 @@ WORKS = {
     "propose": "a command of bytes is proposed, or a value is set",
     "blocking": "blocking calls, compared with an async proposal",
     "memory": "the memory that an item takes",
+    "round-trips": "the round trips of each call, on delayed links",
     "celery": "Celery runs empty tasks",
 }
 #: The rows of the `blocking` table: their names, clusters and workloads.
@@ -127,11 +130,13 @@ def main() -> int:
     parser.add_argument("--windows", type=positive, default=4, help="of each service")
     parser.add_argument("--secs", type=positive, default=1, help="of a window")
     parser.add_argument("--items", type=positive, default=1_000_000, help="of each kind, for the memory table")
+    parser.add_argument("--rtt", type=positive, default=20, help="the milliseconds of a round trip on a delayed link")
     parser.add_argument("services", nargs="*", metavar="SERVICE", help="by default: raftify etcd redis")
     args = parser.parse_args()
     if unknown := set(args.services) - {"raftify", *PROGRAMS}:
         parser.error(f"{', '.join(sorted(unknown))}: a service is raftify, {' or '.join(PROGRAMS)}")
-    has_memory, args.only = "memory" in args.only, [work for work in args.only if work != "memory"]
+    has_memory, has_round_trips = "memory" in args.only, "round-trips" in args.only
+    args.only = [work for work in args.only if work not in ("memory", "round-trips")]
     services = [one for one in args.services or ["raftify", *PROGRAMS] if args.only and is_there(one)]
     brokers = [one for one in ("raftify", "redis") if one in services and "celery" in args.only]
     args.only = [work for work in args.only if work != "celery"]
@@ -152,6 +157,8 @@ def main() -> int:
     try:
         if has_memory:
             memory.measure(args.items)
+        if has_round_trips:
+            asyncio.run(round_trips.measure(args.rtt / 1000, args.windows, args.windows * args.secs))
         if args.only:
             print(f"this disk: {syncs_per_second(DATA, 2.0):.0f} appends of 4 KiB made durable a second", flush=True)
         for service in services:

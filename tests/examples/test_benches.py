@@ -114,6 +114,13 @@ def test_blocking_calls_are_measured(tmp_path: Path) -> None:
     assert len(rows) == 4 and all(float(row[2].split()[0]) > 0 for row in rows), done.stdout
 
 
+def test_round_trips_are_measured_on_delayed_links(tmp_path: Path) -> None:
+    done = run(["-m", "kit", "--only", "round-trips", "--windows", "1", "--rtt", "5"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "| DB-API: an autocommit write |" in done.stdout and "ORM transactions a second" in done.stdout
+    assert not any(tmp_path.iterdir())
+
+
 #: A driver that speaks the protocol and does nothing. It claims that a window of .2 s took `secs`
 #: seconds.
 PRETENDER = """#!{python}
