@@ -18,7 +18,8 @@ pub const RAFTIFY_VERDICT_REWRITE: u32 = 1;
 pub const RAFTIFY_VERDICT_REPLY: u32 = 2;
 /// Fail the command with RAFTIFY_ERR_APPLY_FAILED, as not committed. `data` is the UTF-8 error message.
 pub const RAFTIFY_VERDICT_REJECT: u32 = 3;
-/// Fail the command with RAFTIFY_ERR_QUOTA_EXCEEDED. Use it if `full` is set and the command frees no space.
+/// Fail the command with RAFTIFY_ERR_QUOTA_EXCEEDED. Use it if `full` is set and the command frees no space,
+/// or if the command would exceed a quota. `data` is the UTF-8 error message, or empty for the library's.
 pub const RAFTIFY_VERDICT_FULL: u32 = 4;
 /// Keep the command on the leader until raftify_prepare_wake, or until its deadline.
 pub const RAFTIFY_VERDICT_WAIT: u32 = 5;
@@ -47,7 +48,8 @@ fn unpack(mut rest: &[u8]) -> Result<Vec<PrepareVerdict>> {
             RAFTIFY_VERDICT_FRAGMENT => PrepareVerdict::Fragment(data.to_vec().into()),
             RAFTIFY_VERDICT_REPLY => PrepareVerdict::Reply(data.to_vec().into()),
             RAFTIFY_VERDICT_REJECT => PrepareVerdict::Reject(String::from_utf8_lossy(data).into_owned()),
-            RAFTIFY_VERDICT_FULL => PrepareVerdict::Full,
+            RAFTIFY_VERDICT_FULL if data.is_empty() => PrepareVerdict::Full,
+            RAFTIFY_VERDICT_FULL => PrepareVerdict::OverQuota(String::from_utf8_lossy(data).into_owned()),
             RAFTIFY_VERDICT_WAIT => PrepareVerdict::Wait,
             other => return Err(invalid(format!("verdict {other} is unknown; use one of RAFTIFY_VERDICT_*"))),
         });

@@ -169,6 +169,7 @@ impl World {
         self.lives += 1;
         let number = self.lives;
         let mut config = self.profile.config.clone();
+        config.log_cache_size = config.tail_bytes;
         config.versions = host.known();
         config.switch_version = if host.program.contains(&SWITCH_VERSION) { SWITCH_VERSION } else { 0 };
         config.format = host.format;

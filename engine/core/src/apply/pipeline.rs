@@ -615,7 +615,7 @@ impl Core {
         // followers and the state machine. A slow or hung state machine gets the rest from disk (S14 two
         // applied cursors).
         let free = self.consensus.persisted_index().min(self.local.core_applied);
-        self.consensus.log_mut().evict(free, self.local.config.tail_bytes);
+        self.consensus.log_mut().evict(free, self.local.config.log_cache_size);
     }
 
     /// Returns the snapshot for this restore request, while the request is outstanding. Its file is kept

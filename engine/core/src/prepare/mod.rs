@@ -168,7 +168,23 @@ impl PrepareStep {
         !has_prepare_format(local) && local.core_applied < self.format_index
     }
 
-    /// Whether this leader must hold the next `count` commands, of this total size, instead of appending them.
+    /// Whether the state machine wants to judge these commands, even if the state has not reached its quota.
+    fn needs_verdicts(
+        &self,
+        local: &Local,
+        pipeline: &ApplyPipeline,
+        count: u64,
+        bytes: u64,
+        mut sizes: impl Iterator<Item = u64>,
+    ) -> bool {
+        let config = &local.config;
+        config.prepare == PrepareMode::Always
+            || config.prepare_room.is_some_and(|room| self.may_fill(pipeline, room, count, bytes))
+            || config.prepare_command_size.is_some_and(|large| bytes >= large && sizes.any(|size| size >= large))
+    }
+
+    /// Whether this leader must hold the next `count` commands instead of appending them. `bytes` is at least the sum
+    /// of their `sizes`.
     pub(crate) fn holds_commands(
         &self,
         local: &Local,
@@ -176,13 +192,13 @@ impl PrepareStep {
         pipeline: &ApplyPipeline,
         count: u64,
         bytes: u64,
+        sizes: impl Iterator<Item = u64>,
     ) -> bool {
         if local.config.prepare == PrepareMode::Never {
             return false;
         }
-        let always =
-            local.config.prepare == PrepareMode::Always && (has_prepare_format(local) || self.awaits_format(local));
-        always
+        let can_ask = has_prepare_format(local) || self.awaits_format(local);
+        (can_ask && self.needs_verdicts(local, pipeline, count, bytes, sizes))
             || needs_switch(local)
             || self.held.len() > 0
             || !self.extra.is_empty()
@@ -223,7 +239,7 @@ impl Core {
         if self.prepare.term == 0 {
             return;
         }
-        let quota = enforced_quota(&self.local, &self.peers);
+        let quota = enforced_quota(&self.local, &self.peers).or(self.local.config.prepare_room);
         self.prepare.growth.applied(self.pipeline.applied_index(), quota);
         self.prepare.release_confirmed(&self.pipeline, &self.requests);
         self.prepare.expire_held(&self.local);

@@ -120,6 +120,11 @@ impl PrepareStep {
             // The quota takes effect with the format.
             return self.awaits_format(local) && quota(local, peers).is_some_and(|quota| quota.enforced);
         };
+        self.may_fill(pipeline, room, count, bytes)
+    }
+
+    /// Whether the unapplied commands and these further ones might add `room` bytes to the state.
+    pub(super) fn may_fill(&self, pipeline: &ApplyPipeline, room: u64, count: u64, bytes: u64) -> bool {
         let growth = &self.growth;
         pipeline.applied_index() < self.inherited
             || growth.estimate(count.saturating_add(growth.count), bytes.saturating_add(growth.bytes)) >= room
@@ -149,5 +154,64 @@ impl Core {
         let size = self.pipeline.state_size?;
         let limit = quota(&self.local, &self.peers).map(|quota| quota.bytes);
         Some(QuotaStatus { size, limit, enforced: enforced_quota(&self.local, &self.peers).is_some() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_cores::lone_leader;
+    use crate::types::machine::{MachineAnswer, MachineRequest};
+    use crate::types::prepare::PrepareVerdict;
+    use crate::types::request::Request;
+    use crate::PREPARE_FORMAT;
+
+    /// Proposes commands of these sizes, one at a time, to a state machine that rejects whatever it is asked about.
+    /// Returns the sizes of the applied ones.
+    fn applied_sizes(setting: &str, value: &str, sizes: &[usize]) -> Vec<usize> {
+        let mut core = lone_leader();
+        (core.local.config.prepare, core.local.config.format) = (PrepareMode::Quota, PREPARE_FORMAT);
+        core.local.config.activate_format = true;
+        core.local.config.change(setting, value).unwrap();
+        let (mut applied, mut errors) = (Vec::new(), Vec::new());
+        for (token, size) in (1..).zip([None].into_iter().chain(sizes.iter().map(Some))) {
+            if let Some(size) = size {
+                core.submit(token, Request::Propose(vec![1; *size].into()), None);
+            }
+            for _ in 0..20 {
+                let actions = core.poll();
+                errors.extend(actions.completions.into_iter().filter_map(|completion| completion.result.err()));
+                actions.writes.iter().for_each(|write| core.written(write.number));
+                for request in actions.machine {
+                    core.machine_answer(match request {
+                        MachineRequest::Prepare(batch) => {
+                            let verdicts = vec![PrepareVerdict::OverQuota("no room".into()); batch.proposals.len()];
+                            MachineAnswer::Prepared { id: batch.id, verdicts }
+                        }
+                        MachineRequest::Apply(batch) => {
+                            applied.extend(batch.commands().map(|(_, data)| data.len()));
+                            MachineAnswer::Applied { id: batch.id, outcomes: Vec::new() }
+                        }
+                        _ => continue,
+                    });
+                }
+            }
+        }
+        assert_eq!(errors.len() + applied.len(), sizes.len());
+        assert!(errors.iter().all(|error| error.code == ErrorCode::QuotaExceeded && error.message == "no room"));
+        applied
+    }
+
+    #[test]
+    fn s28_large_commands_are_judged_without_a_quota() {
+        assert_eq!(applied_sizes("prepare_command_size", "100", &[99, 100, 5, 5000]), [99, 5]);
+        assert_eq!(applied_sizes("prepare_command_size", "0", &[99, 5000]), [99, 5000]);
+    }
+
+    #[test]
+    fn s28_commands_are_judged_if_they_might_fill_the_state_machines_room() {
+        assert_eq!(applied_sizes("prepare_room", "100000", &[10, 20_000, 11]), [10, 11]);
+        assert_eq!(applied_sizes("prepare_room", "0", &[10]), [0; 0]);
+        assert_eq!(applied_sizes("prepare_room", "", &[20_000]), [20_000]);
     }
 }

@@ -122,7 +122,9 @@ impl PrepareStep {
         let continued = self.spanning.and_then(|spanning| spanning.ticket);
         let room = quota_room(local, peers, pipeline).filter(|_| continued.is_none());
         let full = room == Some(0);
-        let asks = has_prepare_format(local) && (local.config.prepare == PrepareMode::Always || full);
+        let sizes = self.held.iter().map(|command| command.data.len() as u64);
+        let is_wanted = self.needs_verdicts(local, pipeline, self.held.len(), self.held.bytes(), sizes);
+        let asks = has_prepare_format(local) && (full || is_wanted);
         let (tickets, proposals) = match continued {
             Some(ticket) => {
                 self.held.take(ticket);
@@ -319,6 +321,7 @@ impl PrepareStep {
             PrepareVerdict::Reply(data) => Ok(data),
             PrepareVerdict::Reject(text) => Err(Rejection::new(ErrorCode::ApplyFailed, &text)),
             PrepareVerdict::Full if !exempt => Err(quota_exceeded(local, peers, pipeline)),
+            PrepareVerdict::OverQuota(text) if !exempt => Err(Rejection::new(ErrorCode::QuotaExceeded, &text)),
             accepted => {
                 // Earlier copies get an entry without the command, which their session table answers.
                 let copies: Vec<Waiter> = command.waiters.drain(..command.waiters.len().saturating_sub(1)).collect();

@@ -92,8 +92,8 @@ impl PrepareStep {
         pipeline: &ApplyPipeline,
         forward: &Forward,
     ) -> bool {
-        let bytes = forward.proposals.iter().map(|proposal| proposal.data.len() as u64).sum();
-        self.holds_commands(local, peers, pipeline, forward.proposals.len() as u64, bytes)
+        let sizes = forward.proposals.iter().map(|proposal| proposal.data.len() as u64);
+        self.holds_commands(local, peers, pipeline, forward.proposals.len() as u64, sizes.clone().sum(), sizes)
             && forward
                 .proposals
                 .iter()

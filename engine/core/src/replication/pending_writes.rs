@@ -58,7 +58,7 @@ pub(crate) struct PendingWrites {
 /// into memory at startup.
 const CLUSTER_INDEX_LAG: u64 = 1024;
 /// The same limit in bytes of entries. A single entry may be larger.
-const CLUSTER_INDEX_BYTES: u64 = 64 << 20;
+const CLUSTER_INDEX_BYTES: u64 = 16 << 20;
 
 impl PendingWrites {
     pub fn new(durable_term: u64, saved: HardState, saved_cluster_index: u64) -> Self {

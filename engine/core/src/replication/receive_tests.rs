@@ -39,7 +39,7 @@ fn a_priority_decides_between_equal_logs_and_never_leaves_a_majority_without_a_l
 #[test]
 fn memory_holds_no_more_of_the_log_because_the_machine_is_slow() {
     let mut core = follower();
-    core.local.config.tail_bytes = 0;
+    core.local.config.log_cache_size = 0;
     for first in (10..1010).step_by(100) {
         let entries: Vec<Entry> = (first..first + 100).map(|index| Entry { term: 3, ..command(index) }).collect();
         let log_term = if first == 10 { 2 } else { 3 };

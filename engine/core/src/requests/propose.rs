@@ -231,12 +231,14 @@ impl Core {
 
     fn append_unsent(&mut self) {
         self.follow_leadership();
+        let unsent = self.requests.unsent.iter().filter_map(|request| self.requests.pending.get(*request));
         if self.prepare.holds_commands(
             &self.local,
             &self.peers,
             &self.pipeline,
             self.requests.unsent.len() as u64,
             self.requests.bytes,
+            unsent.map(|pending| pending.operation.command_len()),
         ) {
             self.prepare.hold_unsent(&self.local, &mut self.requests);
         }

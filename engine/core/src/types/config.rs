@@ -18,7 +18,15 @@ const MAX_LANGUAGE: usize = 64;
 /// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
 pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
 /// The settings that the state machine changes at run time. They are not offered to operators.
-const SET_BY_MACHINE: [&str; 5] = ["activate_format", "machine_paused", "code_error", "code_notice", "store_notice"];
+const SET_BY_MACHINE: [&str; 7] = [
+    "activate_format",
+    "machine_paused",
+    "prepare_command_size",
+    "prepare_room",
+    "code_error",
+    "code_notice",
+    "store_notice",
+];
 
 /// The storage engine for the log of a new directory. An existing directory keeps the engine that it was
 /// created with.
@@ -148,6 +156,8 @@ settings! {
     /// `snapshot_bytes` or 64 MiB, whichever is larger. If they reach back to the previous snapshot, its file
     /// is kept too, as a fallback in case the newest one is corrupt (S6, snapshot before log).
     trailing_entries: u64 = 10_000, number;
+    /// The bytes of applied entries that stay in memory. A follower that lags further gets its entries from disk.
+    log_cache_size: u64 = 64 << 20, number;
     log_engine: LogEngine = LogEngine::default(), log_engine;
     /// The maximum size of the log on disk, in bytes. `None` means no limit.
     disk_quota: Option<u64> = None, optional_number;
@@ -183,6 +193,11 @@ settings! {
     reserved_prefix: Vec<u8> = Vec::new(), hex;
     /// When the leader's state machine judges commands before they are logged (S27, prepare step).
     prepare: PrepareMode = PrepareMode::Never, prepare_mode;
+    /// With [`PrepareMode::Quota`], commands of at least this many bytes are judged below the quota too.
+    prepare_command_size: Option<u64> = None, optional_number;
+    /// The bytes left below a limit that the state machine enforces itself. With [`PrepareMode::Quota`], commands are
+    /// judged whenever they might not fit.
+    prepare_room: Option<u64> = None, number_or_empty;
     /// The size of state, in bytes, that this member can hold; 0 means no limit (S28, state quota).
     state_quota: u64 = 0, number;
     /// Whether commands are rejected at `state_quota`. Otherwise it is only reported.
@@ -212,8 +227,7 @@ settings! {
     machine_batch_entries: u64 = 4096;
     #[doc(hidden)]
     machine_batch_bytes: u64 = 1 << 20;
-    /// The bytes of log that are cached in memory, and that are kept on disk before a snapshot for lagging
-    /// followers. Not a public setting.
+    /// The bytes of log that are kept on disk before a snapshot for lagging followers. Not a public setting.
     #[doc(hidden)]
     tail_bytes: u64 = 64 << 20;
     /// Whether nodes also compare the bytes that `apply` returned, not only whether it raised (S17,
@@ -268,6 +282,10 @@ fn text<T: From<String>>(_name: &str, value: &str) -> Result<T> {
 
 fn integer(name: &str, value: &str) -> Result<i64> {
     value.parse().map_err(|_| Error::config(name, format!("{value:?} is not an integer")))
+}
+
+fn number_or_empty(name: &str, value: &str) -> Result<Option<u64>> {
+    (!value.is_empty()).then(|| number(name, value)).transpose()
 }
 
 /// Parses a number, where 0 means no limit.

@@ -9,7 +9,7 @@ use crate::clock::Micros;
 pub enum PrepareMode {
     #[default]
     Never,
-    /// Only while the state has reached its quota (S28, state quota).
+    /// While the state has reached its quota, and as `prepare_command_size` and `prepare_room` demand (S28, state quota).
     Quota,
     Always,
 }
@@ -56,6 +56,8 @@ pub enum PrepareVerdict {
     Reject(String),
     /// Rejects the command because the state has reached its quota.
     Full,
+    /// The same, with this text, for a command that would exceed a quota.
+    OverQuota(String),
     /// Holds the command until [`MachineAnswer::Wake`](super::machine::MachineAnswer::Wake).
     Wait,
 }

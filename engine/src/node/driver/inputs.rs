@@ -98,7 +98,8 @@ impl Driver {
 
     fn change_setting(&mut self, name: &str, value: &str) {
         let changed = self.options.config.change(name, value);
-        let level = if name == "machine_paused" { slog::Level::Debug } else { slog::Level::Info };
+        let is_routine = matches!(name, "machine_paused" | "prepare_command_size" | "prepare_room");
+        let level = if is_routine { slog::Level::Debug } else { slog::Level::Info };
         self.log(level, "raft", || match &changed {
             Ok(()) => format!("the setting {name} is now {value}"),
             Err(error) => format!("the setting {name} was not changed: {}", error.message),
