@@ -136,6 +136,8 @@ class Applier:
         self.told_index = 0
         self._size_failed = False
 
+        if store.quota is not None and store.quota.judged_command_size:
+            self._replies.set("prepare_command_size", str(store.quota.judged_command_size))
         self._preparer = Preparer(node_id, store, self._replies.wake_waiting, log)
         self.scheduler = Scheduler()
         self.snapshots = Snapshotter(node, node_id, store, self.scheduler, self._replies, log)
@@ -301,6 +303,7 @@ class Applier:
             self._size_failed = True
         else:
             self._replies.state_size = size
+            self._replies.send_room(self._store.quota.room())
 
     # ---- applying a batch --------------------------------------------------------------------------------------------
 

@@ -8,7 +8,7 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from .._errors import Refused
+from .._errors import QuotaExceeded, Refused
 from .._ffi.library import lib
 from .._model.prepare import FULL, WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
 from .._model.store_interface import Store
@@ -44,13 +44,13 @@ class Preparer:
             return b""
         time_us, waiting, format, full = _HEADER.unpack_from(request.data)
         proposals = _proposals_of(request)
+        batch = PrepareBatch(proposals, time_us / 1e6, request.version or 1, format, bool(full), waiting, self._wake)
         verdicts: Sequence[Verdict]
         if (step := self._store.prepare_step) is None:
-            verdicts = [command if not full or self._frees_space(command) else FULL for command, _ in proposals]
+            assert self._store.quota is not None
+            verdicts = self._store.quota.judge(batch, self._frees_space)
         else:
             self._dirty = True
-            version = request.version or 1
-            batch = PrepareBatch(proposals, time_us / 1e6, version, format, bool(full), waiting, self._wake)
             result = step.prepare(batch)
             verdicts = result if isinstance(result, (list, Sequence)) else await result  # `list` is the fast check
         return b"".join([_pack(verdict, command) for verdict, (command, _) in zip(verdicts, proposals, strict=True)])
@@ -98,6 +98,9 @@ def _pack(verdict: Verdict, command: bytes) -> bytes:
         return _VERDICT.pack(lib.RAFTIFY_VERDICT_REPLY, len(verdict.result)) + verdict.result
     if isinstance(verdict, Fragment):
         return _VERDICT.pack(lib.RAFTIFY_VERDICT_FRAGMENT, len(verdict.data)) + verdict.data
+    if isinstance(verdict, QuotaExceeded):
+        text = str(verdict).encode("utf-8", "replace")
+        return _VERDICT.pack(lib.RAFTIFY_VERDICT_FULL, len(text)) + text
     if isinstance(verdict, Exception):
         text = (verdict.to_text() if isinstance(verdict, Refused) else text_of(verdict)).encode("utf-8", "replace")
         return _VERDICT.pack(lib.RAFTIFY_VERDICT_REJECT, len(text)) + text

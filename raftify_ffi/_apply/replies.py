@@ -45,6 +45,18 @@ class Replies:
         #: The size of the state, or None if the store reports none. A change is sent ahead of the next reply.
         self.state_size: int | None = None
         self._sent_state_size: int | None = None
+        self._sent_room: int | None = None
+
+    def send_room(self, room: int | None) -> None:
+        """Reports the room below the store's own limits. It is rounded down to a power of two, so it rarely changes."""
+        if room is not None:
+            room = 1 << max(room, 0).bit_length() >> 1
+        if room != self._sent_room:
+            self._sent_room = room
+            self.set("prepare_room", "" if room is None else str(room))
+
+    def set(self, setting: str, value: str) -> None:
+        self._call_library(lib.raftify_node_set, setting.encode(), len(setting), value.encode(), len(value))
 
     def send_state_size(self) -> None:
         if self.state_size != self._sent_state_size:

@@ -22,11 +22,16 @@ _MIN_STATE_FRACTION: Final = 1 / 16
 _DISK_PER_STATE_BYTE: Final = 5
 
 
-def default_quota(local_members: int = 1) -> int:
-    """Returns the size of state that this process can hold, if that many members share its machine."""
+def node_memory(local_members: int = 1) -> int:
+    """Returns the memory that this process may use, if that many members share its machine."""
     shared = min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *cgroup_limits()])
     rlimits = (resource.getrlimit(which)[0] for which in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
-    memory = min([shared // local_members, *(limit for limit in rlimits if limit > 0)])
+    return min([shared // local_members, *(limit for limit in rlimits if limit > 0)])
+
+
+def default_quota(local_members: int = 1) -> int:
+    """Returns the size of state that this process can hold, if that many members share its machine."""
+    memory = node_memory(local_members)
     return max((memory - _NODE_OVERHEAD_BYTES) // _MEMORY_PER_STATE_BYTE, int(memory * _MIN_STATE_FRACTION))
 
 

@@ -13,7 +13,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
 
 from .digests import StateDigest
-from .prepare import PrepareBatch, Verdict
+from .prepare import FULL, PrepareBatch, Verdict
 from .store import Answer, Applied, Buffer, SnapshotData, placed
 from .store_kind import BYTE_STORE
 from .store_requests import ENTRY, ENTRY_POSITION, table_of
@@ -76,6 +76,8 @@ class Quota(ABC):
 
     #: Whether `state_size` counts memory. Without a `state_quota`, the node then warns before memory runs out.
     in_memory = False
+    #: If this is not 0, the leader asks `judge` about commands of at least that many bytes below the quota too.
+    judged_command_size = 0
 
     @abstractmethod
     def state_size(self) -> int:
@@ -84,6 +86,18 @@ class Quota(ABC):
     def frees_space(self, command: bytes) -> bool:
         """Returns whether a command is accepted above the quota. A store with `Prepare` decides that there instead."""
         return False
+
+    def room(self) -> int | None:
+        """Returns the bytes left below the tightest limit that `judge` enforces besides the quota, if there is one. It is
+        called after every batch, so it must be cheap.
+        """
+        return None
+
+    def judge(self, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> Sequence[Verdict]:
+        """Decides which commands the leader logs. It is asked while the state is full, about large commands, and whenever
+        the commands in flight might not fit into `room`. `is_exempt` calls `frees_space`, and logs its exceptions.
+        """
+        return [command if not batch.full or is_exempt(command) else FULL for command, _ in batch.proposals]
 
 
 class Prepare(ABC):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from .._ffi.logs import raft_log
@@ -35,7 +36,8 @@ async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> N
     read_at = warned_at = -_WARNING_INTERVAL_S
     is_fast = is_full = False
     written, written_at = size.written, saved_at
-    _read_quota(raft, size)
+    size.refresh_limit = partial(_read_quota, raft, size)
+    size.refresh_limit()
     while True:
         await size.changed.wait()
         await asyncio.sleep(_FAST_PAUSE_S if is_fast else _SLOW_PAUSE_S)
@@ -57,7 +59,7 @@ async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> N
             is_fast = False
         if now - read_at >= _QUOTA_INTERVAL_S:
             read_at = now
-            _read_quota(raft, size)
+            size.refresh_limit()
         if (limit := size.limit) is None:
             continue
         estimate = size.estimate()

@@ -24,6 +24,7 @@ from .._errors import ApplyError, InvalidConfig, Refused, WrongDirectory, apply_
 from .._ffi.logs import raft_log
 from .._model.call_format import EncodedCall, is_call, read_call
 from .._model.digests import StateDigest
+from .._model.prepare import PrepareBatch, Verdict
 from .._model.store import Applied, placed
 from .._model.store_interface import Apply, Batch, Digests, Quota, Store
 from .._model.store_kind import CLASS_PREFIX
@@ -46,6 +47,7 @@ from .queries import answer_query, run_query
 from .replicated import Interface, Replicated, check_fields, in_format, versions_of
 from .requested_format import activation_formats, requested_format
 from .signature import Signature
+from .size.admission import LARGE_CALL_BYTES, judge
 from .size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from .size.frees_space import frees_space
 from .snapshot.chunks import ROW
@@ -77,6 +79,7 @@ class Machine(Store, Digests, Quota):
     queries_on_thread = True
     digest_version = DIGEST_VERSION
     in_memory = True
+    judged_command_size = LARGE_CALL_BYTES
     watched: Watched
 
     def __init__(self, state: Replicated) -> None:
@@ -176,6 +179,9 @@ class Machine(Store, Digests, Quota):
 
     def state_size(self) -> int:
         return self.size.estimate()
+
+    def judge(self, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
+        return judge(self, batch, is_exempt)
 
     def frees_space(self, command: bytes) -> bool:
         return frees_space(self, command)

@@ -13,9 +13,10 @@ from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
 from .._replicated.formats import Added, Removed
 from .._replicated.replicated import declared_fields_only
+from .._replicated.size.command_cost import MAX_COMMAND_ITEMS
 from .._replicated.table.field import pieces
 from .._replicated.table.ordered import GroupedTable, StoredGroups, in_order
-from ._common.lengths import MAX_COMMAND_ITEMS, MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
+from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
 from ._common.paging import MAX_PAGE_ITEMS, PageSize, page_of
 from ._common.part import Place, Values
 from ._common.runner import BlockingHandle

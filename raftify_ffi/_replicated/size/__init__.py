@@ -1,5 +1,6 @@
 """The state quota of a `Replicated` class.
 
 - `estimate.py`: the size estimate. `walk.py`: the measurement that corrects it.
-- `frees_space.py`: the calls that are accepted at the quota.
+- `admission.py`: the leader's verdicts. `command_cost.py`: what a large call costs. `frees_space.py`: the calls that are
+  accepted at the quota.
 """

@@ -51,6 +51,8 @@ class StateSize:
         #: The quota, or None while it is not known.
         self.limit: int | None = None
         self.is_enforced = False
+        #: Brings those two up to date. The node sets it.
+        self.refresh_limit: Callable[[], None] = lambda: None
         self._load = LoadMeter()
         #: Set when the state has changed.
         self.changed = asyncio.Event()

@@ -10,8 +10,6 @@ from ..._replicated.formats import LENGTH_LIMIT_FORMAT
 
 MAX_NAME_CHARS: Final = 1024
 MAX_KEY_CHARS: Final = 16_384
-#: The most keys or members that a handle sends in one command, during which all other commands wait.
-MAX_COMMAND_ITEMS: Final = 100_000
 #: Each alarm holds a copy of a name. This limits the copies that one command makes of an existing, longer name.
 _MAX_COPIED_CHARS: Final = 1 << 22
 _QUOTED_CHARS: Final = 40

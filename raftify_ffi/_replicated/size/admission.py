@@ -1,0 +1,104 @@
+"""Decides on the leader which calls may enter the log (S28, state quota).
+
+A logged command that a node cannot afford would stop every node at the same entry, and again at each restart. So a large
+call is priced from its encoding first, and decoded only if that is affordable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from ..._errors import QuotaExceeded, Refused
+from ..._model.call_format import read_call
+from ..._model.prepare import FULL, PrepareBatch, Verdict
+from ..._model.quota import node_memory
+from ..part_paths import Place
+from .command_cost import MAX_COMMAND_ITEMS, MAX_EXPANSION, cost_of, kit_growth
+
+if TYPE_CHECKING:
+    from ..machine import Machine
+
+#: A shorter call is not priced. It is accepted until the state has reached its quota.
+LARGE_CALL_BYTES: Final = 64 << 10
+#: Every node can decode a call that needs this much memory, however small its quota is.
+_AFFORDABLE_BYTES: Final = 32 << 20
+_KIT_PACKAGE: Final = "raftify_ffi.kit."
+
+
+def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
+    size = machine.size
+    if batch.full or any(len(command) >= LARGE_CALL_BYTES for command, _ in batch.proposals):
+        size.refresh_limit()
+    room = size.limit - size.estimate() if size.limit is not None and size.is_enforced else inf
+    verdicts: list[Verdict] = []
+    for command, _ in batch.proposals:
+        try:
+            growth = 0 if command.startswith(machine.reserved_prefix) else checked_growth(machine, command, room)
+        except (Refused, QuotaExceeded) as error:
+            verdicts.append(error)
+            continue
+        if not batch.full and growth <= max(room, 0):
+            room -= growth
+            verdicts.append(command)
+        elif is_exempt(command):
+            verdicts.append(command)
+        else:
+            verdicts.append(FULL if batch.full else _does_not_fit(growth, int(room), size.limit or 0))
+    return verdicts
+
+
+def _does_not_fit(growth: int, room: int, quota: int) -> QuotaExceeded:
+    return QuotaExceeded(
+        f"the command would add about {growth:,} bytes to the state, but only {max(room, 0):,} bytes of its quota of "
+        f"{quota:,} bytes are free; split the command, delete data or raise the state quota"
+    )
+
+
+def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
+    """Returns the bytes that a large command or query may add to the state, and 0 for a small one. Raises if a node
+    cannot afford to decode and run it. A call that certainly fits into `room` is not read in full.
+    """
+    if len(entry) < LARGE_CALL_BYTES or not machine.has_begun:
+        return 0
+    try:
+        call = read_call(entry)
+        # A path has a few names and keys, but `Place` would decode any number of them.
+        path = bytes(call.path)
+        if cost_of(path, MAX_COMMAND_ITEMS).items > MAX_COMMAND_ITEMS:
+            raise Refused("the path of the call is too long; check its encoding", code="raftify.wrong_call")
+        target = Place(machine.interface, path).part if path else machine.interface
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return 0  # running it gives the caller the right error, before any argument is decoded
+    size, where = machine.size, f"{call.cls[:100]}.{call.name[:100]}"
+    quota = size.limit if size.is_enforced else None
+    max_memory = max(_AFFORDABLE_BYTES, node_memory() // 2 if quota is None else quota)
+    is_of_kit = any(call.name in vars(base) and base.__module__.startswith(_KIT_PACKAGE) for base in target.cls.__mro__)
+    if not is_of_kit and len(entry) * MAX_EXPANSION <= min(room, max_memory):
+        return len(entry)
+    signature = target.layout.commands.get(call.name)
+    has_sets = signature is not None and any("set[" in kind.text for kind in signature.kinds.values())
+    cost = cost_of(entry, MAX_COMMAND_ITEMS if is_of_kit else inf, max_memory, has_sets)
+    if is_of_kit and cost.items > MAX_COMMAND_ITEMS:
+        raise Refused(
+            f"one call to {where} has {cost.items:,} items, but the limit is {MAX_COMMAND_ITEMS:,}; split it into "
+            "several calls",
+            code="too_many",
+            data={"limit": MAX_COMMAND_ITEMS},
+        )
+    growth = kit_growth(call.arguments, cost) if is_of_kit else cost.memory
+    if max(cost.memory, growth) <= max_memory:
+        return growth
+    problem = f"one call to {where} needs more than {max_memory:,} bytes of memory"
+    if quota is None:
+        raise Refused(
+            f"{problem}, which is too much for this node; split it into several calls, or give the nodes more memory",
+            code="raftify.too_large",
+            data={"limit": max_memory},
+        )
+    raise QuotaExceeded(
+        f"{problem}, but the state quota is {quota:,} bytes; split it into several calls, or raise the state quota"
+    )

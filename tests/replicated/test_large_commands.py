@@ -1,0 +1,215 @@
+"""The leader rejects a command that a node cannot afford, before it is logged or decoded."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import tracemalloc
+from typing import Any
+
+import pytest
+from msgspec import msgpack
+
+from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, Replicated, command, kit
+from raftify_ffi._model.prepare import FULL, PrepareBatch, Proposal, Verdict
+from raftify_ffi._model.store import placed
+from raftify_ffi._replicated.formats import NEWEST_FORMAT
+from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.size import admission
+from raftify_ffi._replicated.size.command_cost import MAX_COMMAND_ITEMS, cost_of
+from raftify_ffi.kit import Dicts, SharedState
+from raftify_ffi.testing import RaftClusters
+
+MIB = 1 << 20
+
+
+class AuditedDicts(Dicts):
+    @command
+    def write(
+        self, name: str, values: dict[str, bytes | None], versions: dict[str, int], ttls: dict[str, float]
+    ) -> int:
+        return super().write(name, values, versions, ttls)
+
+    @command
+    def note(self, numbers: list[int]) -> None:
+        pass
+
+
+class Samples(Replicated):
+    rows: list[list[int]]
+    dicts: AuditedDicts
+
+    def __init__(self) -> None:
+        self.rows, self.dicts = [], AuditedDicts()
+
+    @command
+    def add(self, rows: list[list[int]]) -> None:
+        self.rows += rows
+
+    @command(frees_space=True)
+    def remove(self, groups: list[set[int]]) -> None:
+        pass
+
+
+def machine_of(state: Replicated, quota: int | None) -> Machine:
+    machine = Machine(state)
+    machine.apply(machine.first, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
+    machine.size.set_limit(quota, quota is not None)
+    return machine
+
+
+def call(cls: str, method: str, /, *path: str, **arguments: Any) -> bytes:
+    return msgpack.encode([cls, 1, method, arguments, *([path] if path else [])])
+
+
+def write(values: dict[str, bytes | None], name: str = "d", ttl: float = 0) -> bytes:
+    ttls = dict.fromkeys(values, ttl) if ttl else {}
+    return call("Dicts", "write", "dicts", name=name, values=values, versions={}, ttls=ttls)
+
+
+def verdicts(machine: Machine, *commands: bytes, full: bool = False) -> list[Verdict]:
+    batch = PrepareBatch([Proposal(one, None) for one in commands], 0.0, 1, NEWEST_FORMAT, full, 0, lambda: None)
+    return machine.judge(batch, machine.frees_space)
+
+
+def outcomes(machine: Machine, *commands: bytes, full: bool = False) -> list[object]:
+    return [
+        "logged"
+        if isinstance(one, bytes)
+        else one.code
+        if isinstance(one, Refused)
+        else one
+        if one is FULL
+        else "quota"
+        for one in verdicts(machine, *commands, full=full)
+    ]
+
+
+def random_value(rng: random.Random, depth: int = 0) -> tuple[Any, int, int]:
+    """Returns a value, the number of values in it, and the length of its longest collection."""
+    if depth == 3 or rng.random() < 0.6:
+        length = rng.choice([0, 31, 32, 255, 256, 70_000])
+        number = rng.choice([-1, 1]) * rng.getrandbits(rng.choice([4, 7, 8, 15, 16, 31, 32, 63]))
+        extension = msgpack.Ext(5, bytes(rng.choice([1, 2, 3, 4, 8, 16, 300])))
+        return rng.choice([None, True, 0.5, number, number, "\xdd" * length, b"\xdd" * length, extension]), 1, 0
+    items = [random_value(rng, depth + 1) for _ in range(rng.choice([0, 1, 15, 16]))]
+    values, longest = 1 + sum(one[1] for one in items), max([len(items), *(one[2] for one in items)])
+    if rng.random() < 0.5:
+        return [one[0] for one in items], values, longest
+    return {str(key): one[0] for key, one in enumerate(items)}, values + len(items), longest
+
+
+def test_values_are_counted_without_decoding_them() -> None:
+    rng = random.Random(1)
+    for _ in range(60):
+        value, values, longest = random_value(rng)
+        cost = cost_of(data := msgpack.encode(value))
+        assert (cost.values, cost.items) == (values, longest)
+        cost_of(data[: rng.randrange(len(data))])
+
+
+@pytest.mark.parametrize(
+    ("value", "kind"),
+    [
+        ([[]] * 5000, list[list[int]]),
+        ([[]] * 5000, list[set[int]]),
+        ([{"a": 1000}] * 5000, list[dict[str, int]]),
+        ([*range(1000, 6000)], list[int]),
+        ({f"{number:06}": b"xy" for number in range(5000)}, dict[str, bytes]),
+    ],
+    ids=["lists", "sets", "dicts", "numbers", "keys"],
+)
+def test_the_estimate_is_close_to_the_memory_of_the_decoded_value(value: Any, kind: Any) -> None:
+    data = msgpack.encode(value)
+    tracemalloc.start()
+    try:
+        _decoded = msgpack.decode(data, type=kind)
+        used = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert 0.7 * used < cost_of(data, has_sets="set" in str(kind)).memory < 2 * used
+
+
+def test_every_collection_of_the_kit_has_the_item_limit() -> None:
+    machine, many = machine_of(SharedState(), None), [0] * (MAX_COMMAND_ITEMS + 1)
+    commands = [
+        call(part.kind, method, name, **{argument: many})
+        for name, part in machine.declared[1].in_format(NEWEST_FORMAT).parts.items()
+        if "." not in name
+        for method, signature in part.layout.commands.items()
+        for argument, kind in signature.kinds.items()
+        if "[" in kind.text
+    ]
+    assert len(commands) > 15
+    assert set(outcomes(machine, *commands)) == set(outcomes(machine, *commands, full=True)) == {"too_many"}
+    assert outcomes(machine, call("Sets", "add", "sets", name="s", members=[b""] * MAX_COMMAND_ITEMS)) == ["logged"]
+
+
+def test_the_item_limit_covers_overridden_commands_but_not_the_applications_own() -> None:
+    many = [0] * (MAX_COMMAND_ITEMS + 1)
+    commands = [
+        call("AuditedDicts", "write", "dicts", values=many),
+        call("AuditedDicts", "note", "dicts", numbers=many),
+        call("Samples", "add", rows=[many]),
+    ]
+    assert outcomes(machine_of(Samples(), None), *commands) == ["too_many", "logged", "logged"]
+
+
+def test_a_rejected_command_is_not_decoded() -> None:
+    machine = machine_of(Samples(), 10 * MIB)
+    commands = call("Samples", "add", rows=[[]] * 3_000_000), call("Samples", "remove", groups=[[]] * 700_000)
+    tracemalloc.start()
+    try:
+        assert outcomes(machine, *commands, full=True) == ["quota", "quota"]
+        assert tracemalloc.get_traced_memory()[1] < MIB
+    finally:
+        tracemalloc.stop()
+
+
+def test_without_a_quota_only_a_command_that_exceeds_the_memory_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "node_memory", lambda: 64 * MIB)
+    machine = machine_of(Samples(), None)
+    machine.size.set_limit(MIB, is_enforced=False)
+    commands = call("Samples", "add", rows=[[]] * 100_000), call("Samples", "remove", groups=[[]] * 200_000)
+    assert outcomes(machine, *commands) == ["logged", "raftify.too_large"]
+
+
+def test_the_quota_counts_what_the_commands_of_a_batch_would_add() -> None:
+    machine = machine_of(SharedState(), MIB)
+    stored = write({"stored": bytes(300_000)})
+    machine.apply(stored, placed(1, False, NEWEST_FORMAT)(2, 1, 0.0))
+    first, second, third = (write({key: bytes(300_000)}) for key in "abc")
+    assert outcomes(machine, first, second, third, stored, write({"small": b""})) == [
+        *("logged", "logged", "quota"),
+        *("logged", "logged"),
+    ]
+    assert outcomes(machine, first, stored, full=True) == [FULL, "logged"]
+    assert outcomes(machine, write({f"{number:020}": None for number in range(20_000)})) == ["logged"]
+
+
+def test_the_copies_of_a_long_name_are_counted() -> None:
+    machine, values = machine_of(SharedState(), 4 * MIB), dict.fromkeys(map(str, range(10_000)), b"1")
+    assert outcomes(machine, write(values, ttl=5), write(values, "n" * 1000, ttl=5)) == ["logged", "quota"]
+
+
+def test_a_large_command_that_is_no_call_is_logged_and_fails_there() -> None:
+    commands = bytes(100_000), call("Dicts", "write", "nowhere", data=bytes(100_000))
+    assert outcomes(machine_of(SharedState(), MIB), *commands) == ["logged", "logged"]
+
+
+async def test_the_leader_rejects_large_commands_from_every_route(raft_cluster: RaftClusters) -> None:
+    cluster = await raft_cluster(SharedState, nodes=3, state_quota=4 * MIB)
+    too_many = call("Sets", "add", "sets", name="s", members=[b""] * (MAX_COMMAND_ITEMS + 1))
+    async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
+        shared = kit.on(client).within(60)
+        await shared.dict("d").set("fits", bytes(3 * MIB))
+        for sender in (client, *(node.raft for node in cluster.nodes)):
+            with pytest.raises(Refused, match="has 250,001 items, but the limit is 250,000") as refused:
+                await sender.propose(too_many, timeout=60)
+            with pytest.raises(QuotaExceeded, match=r"would add about 2,09.* of its quota of 4,194,304 bytes") as full:
+                await sender.propose(write({"more": bytes(2 * MIB)}), timeout=60)
+            assert (refused.value.code, refused.value.committed, full.value.committed) == ("too_many", False, False)
+        writes = (shared.dict("d").set(str(number), bytes(300_000)) for number in range(8))
+        results = await asyncio.gather(*writes, return_exceptions=True)
+        assert sorted(type(one).__name__ for one in results) == ["QuotaExceeded"] * 5 + ["int"] * 3
+        assert (await shared.dict("d").size(), await shared.set("s").size()) == (4, 0)
