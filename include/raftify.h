@@ -415,6 +415,12 @@
 #define RAFTIFY_EVENT_QUERY 8
 
 /**
+ * Pull form: no caller is waiting for the QUERY with this `token` any more, so you can skip or interrupt it. It needs
+ * no answer, and may arrive after you have answered. You can ignore this record.
+ */
+#define RAFTIFY_EVENT_QUERY_CANCELLED 15
+
+/**
  * Pull form, with the setting "prepare": judge `count` commands on the leader before they are logged.
  * `token` is the request's number. Serve it in order with APPLY, SNAPSHOT and RESTORE, and answer with
  * raftify_prepare_done or raftify_machine_failed.

@@ -78,6 +78,9 @@ pub const RAFTIFY_EVENT_CLOSED: i32 = 7;
 /// before its last command was applied and whose answer it may have changed since. Once a record has been listed,
 /// the library repeats the query with a new token.
 pub const RAFTIFY_EVENT_QUERY: i32 = 8;
+/// Pull form: no caller is waiting for the QUERY with this `token` any more, so you can skip or interrupt it. It needs
+/// no answer, and may arrive after you have answered. You can ignore this record.
+pub const RAFTIFY_EVENT_QUERY_CANCELLED: i32 = 15;
 /// Pull form, with the setting "prepare": judge `count` commands on the leader before they are logged.
 /// `token` is the request's number. Serve it in order with APPLY, SNAPSHOT and RESTORE, and answer with
 /// raftify_prepare_done or raftify_machine_failed.
@@ -312,6 +315,10 @@ impl Record {
         let mut record = Self::new(RAFTIFY_EVENT_QUERY, source, Payload::Bytes(query.data.into()));
         (record.token, record.count) = (query.id, u32::from(query.is_watched));
         record
+    }
+
+    pub(crate) fn query_cancelled(source: u64, id: u64) -> Self {
+        Record { token: id, ..Self::new(RAFTIFY_EVENT_QUERY_CANCELLED, source, Payload::None) }
     }
 
     pub(crate) fn notice(source: u64, event: &StatusEvent) -> Self {

@@ -141,6 +141,13 @@ impl Sink for NodeSink {
         }
     }
 
+    fn cancel_query(&self, id: u64) {
+        match &self.machine {
+            Some(machine) => machine.cancel_query(id),
+            None => self.queue.push(Record::query_cancelled(self.number, id)),
+        }
+    }
+
     fn has_no_queries(&self) -> bool {
         self.machine.is_none() && self.queue.untaken().is_none()
     }

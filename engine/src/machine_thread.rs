@@ -11,6 +11,7 @@
 //!   [`MachineThread::stop`].
 //! - It is dropped on its own thread, exactly once, before `on_end` runs.
 
+use std::collections::HashMap;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{channel, Receiver, Sender};
@@ -337,9 +338,12 @@ fn ask(machine: &mut dyn StateMachine, node: &dyn Answers, MachineQuery { id, da
 enum Message {
     Attach(Box<dyn Answers>),
     Request(MachineRequest),
-    Query(MachineQuery),
+    Query(u64),
     Stop,
 }
+
+/// The queries that have neither started nor been cancelled, by id.
+type QueuedQueries = Mutex<HashMap<u64, MachineQuery>>;
 
 /// Set once the thread has dropped the state machine. Unlike a join, a wait for this flag can time out.
 #[derive(Default)]
@@ -351,6 +355,7 @@ struct Ended {
 /// A thread with one state machine.
 pub struct MachineThread {
     inbox: Sender<Message>,
+    queries: Arc<QueuedQueries>,
     stopping: Arc<AtomicBool>,
     own: ThreadId,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -365,11 +370,12 @@ impl MachineThread {
         let (inbox, messages) = channel();
         let stopping = Arc::new(AtomicBool::new(false));
         let ended = Arc::new(Ended::default());
-        let (stop_seen, tell) = (Arc::clone(&stopping), Arc::clone(&ended));
+        let queries = Arc::new(QueuedQueries::default());
+        let (stop_seen, tell, queued) = (Arc::clone(&stopping), Arc::clone(&ended), Arc::clone(&queries));
         let thread = std::thread::Builder::new()
             .name("raftify-machine".into())
             .spawn(move || {
-                run(machine, &messages, &stop_seen);
+                run(machine, &messages, &queued, &stop_seen);
                 // A panic in `on_end` is ignored, because the thread must still report that it has finished.
                 let _ = catch_unwind(AssertUnwindSafe(on_end));
                 *tell.flag.lock().unwrap_or_else(PoisonError::into_inner) = true;
@@ -378,7 +384,14 @@ impl MachineThread {
             .map_err(|e| {
                 Error::not_done(ErrorCode::Internal, format!("cannot start the state machine's thread: {e}"))
             })?;
-        Ok(MachineThread { inbox, stopping, own: thread.thread().id(), thread: Mutex::new(Some(thread)), ended })
+        Ok(MachineThread {
+            inbox,
+            queries,
+            stopping,
+            own: thread.thread().id(),
+            thread: Mutex::new(Some(thread)),
+            ended,
+        })
     }
 
     /// Sets the node that receives the answers. Must be called only once.
@@ -393,7 +406,16 @@ impl MachineThread {
 
     /// Queues a query after the earlier requests. It is dropped in the same cases as a request.
     pub fn query(&self, query: MachineQuery) {
-        let _ = self.inbox.send(Message::Query(query));
+        let id = query.id;
+        self.queries.lock().unwrap_or_else(PoisonError::into_inner).insert(id, query);
+        if self.inbox.send(Message::Query(id)).is_err() {
+            self.cancel_query(id);
+        }
+    }
+
+    /// Skips a query, unless it has started.
+    pub fn cancel_query(&self, id: u64) {
+        self.queries.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
     }
 
     /// Stops the state machine: no call begins after this, but a call in progress is not
@@ -439,7 +461,7 @@ impl Drop for MachineThread {
     }
 }
 
-fn run(machine: Box<dyn StateMachine>, messages: &Receiver<Message>, stopping: &AtomicBool) {
+fn run(machine: Box<dyn StateMachine>, messages: &Receiver<Message>, queries: &QueuedQueries, stopping: &AtomicBool) {
     let mut machine = Some(machine);
     let mut node: Option<Box<dyn Answers>> = None;
     // Requests that arrived before `attach`.
@@ -460,10 +482,14 @@ fn run(machine: Box<dyn StateMachine>, messages: &Receiver<Message>, stopping: &
                 None => early.push(request),
             },
             // Queries arrive only after an answer, and therefore after `attach`.
-            Message::Query(query) => {
+            Message::Query(id) => {
+                let query = queries.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
                 if let (Some(node), Some(present)) = (&node, machine.as_deref_mut()) {
-                    if !stopping.load(Ordering::SeqCst) {
-                        ask(present, &**node, query);
+                    match query {
+                        _ if stopping.load(Ordering::SeqCst) => {}
+                        Some(query) => ask(present, &**node, query),
+                        // The node counts the query until it is answered.
+                        None => drop(node.answer_query(id, Err("the query was cancelled".into()))),
                     }
                 }
             }

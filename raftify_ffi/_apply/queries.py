@@ -1,7 +1,7 @@
 """Serves queries to a node's store from clients, other processes and watches.
 
 Queries do not go through the log. The library does not block on a reply, and times a query out at its deadline
-regardless of what happens here.
+regardless of what happens here. It then cancels the query, as it does when the caller disconnects or gives up.
 
 Invariants:
 
@@ -16,7 +16,7 @@ import asyncio
 import inspect
 import logging
 import time
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
@@ -43,18 +43,24 @@ class Queries:
         self._applier = applier
         self._log = log
         self._loop = asyncio.get_running_loop()
-        #: Queries that have not started, with their tokens.
-        self._waiting: deque[tuple[int, bytes]] = deque()
+        #: Queries that have not started, by token.
+        self._waiting: OrderedDict[int, bytes] = OrderedDict()
         #: Whether a call to `_serve` is scheduled.
         self._called = False
-        #: The tasks of async queries.
-        self._tasks: set[asyncio.Task[None]] = set()
+        #: The tasks of async queries, and the futures of queries on threads, by token.
+        self._running: dict[int, asyncio.Future[Any]] = {}
 
     def put(self, token: int, data: bytes) -> None:
         """Accepts a query from the library. It is answered immediately unless a store method is in progress."""
-        self._waiting.append((token, data))
+        self._waiting[token] = data
         if not self._called:
             self._serve()
+
+    def cancel(self, token: int) -> None:
+        """Drops a query that no caller is waiting for, or cancels it if it has started."""
+        self._waiting.pop(token, None)
+        if (running := self._running.get(token)) is not None:
+            running.cancel()
 
     def _serve(self, _: object = None) -> None:
         self._called = False
@@ -74,7 +80,7 @@ class Queries:
                 self._loop.call_soon(self._serve)
                 return
             else:
-                self._begin(*self._waiting.popleft())
+                self._begin(*self._waiting.popitem(last=False))
 
     def _begin(self, token: int, data: bytes) -> None:
         threads, query = self._applier.scheduler.threads, self._query
@@ -84,11 +90,11 @@ class Queries:
             else:
                 answer = threads.run(partial(query, data), partial(name_of_call, data), ("", data))
             if threads is not None and isinstance(answer, asyncio.Future):
+                self._running[token] = answer
                 answer.add_done_callback(partial(self._ended, token))
             elif inspect.isawaitable(answer):
-                task = self._loop.create_task(self._finish(token, answer))
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
+                task = self._running[token] = self._loop.create_task(self._finish(token, answer))
+                task.add_done_callback(partial(self._task_ended, token, answer))
             else:
                 self._answered(token, answer)
         except KeyboardInterrupt as error:
@@ -99,12 +105,21 @@ class Queries:
             self._failed(token, error)
 
     def _ended(self, token: int, answer: asyncio.Future[Any]) -> None:
+        del self._running[token]
         if answer.cancelled():
             return
         try:
             self._answered(token, answer.result())
         except BaseException as error:
             self._failed(token, error)
+
+    def _task_ended(self, token: int, answer: Awaitable[Any], _: object) -> None:
+        del self._running[token]
+        # A task that is cancelled before its first step has never awaited the query.
+        if inspect.iscoroutine(answer):
+            answer.close()
+        elif isinstance(answer, asyncio.Future):
+            answer.cancel()
 
     async def _finish(self, token: int, answer: Awaitable[Any]) -> None:
         try:
@@ -142,7 +157,7 @@ class Queries:
     async def stop(self, seconds: float) -> None:
         """Cancels the running async queries and waits for them to finish."""
         self._waiting.clear()
-        for task in self._tasks:
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks, timeout=seconds)
+        for running in self._running.values():
+            running.cancel()
+        if self._running:
+            await asyncio.wait(self._running.values(), timeout=seconds)

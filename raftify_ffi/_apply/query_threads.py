@@ -181,8 +181,8 @@ class QueryThreads:
         self._quick: dict[Key, float] = {}
         self._threads = 0
         self._idle: list[_Thread] = []
-        #: The number of threads still running abandoned queries.
-        self._lost = 0
+        #: The abandoned queries that still occupy a thread, although they have had `patience` seconds to finish.
+        self._lost: set[Query] = set()
         #: Queries waiting for a thread, and whether `_flush` is scheduled.
         self._line: deque[Query] = deque()
         self._is_due = False
@@ -253,11 +253,11 @@ class QueryThreads:
             for query in queries:
                 query.run()
                 self._settle(query)
-        elif queries and self._lost == self._threads:
+        elif queries and len(self._lost) == self._threads:
             self._line.clear()
             text = (
-                f"node {self._node_id} has no free query thread, because {self._lost} abandoned queries are still "
-                "running; use another node, or restart this one"
+                f"node {self._node_id} has no free query thread, because {self._threads} abandoned queries are "
+                "still running; use another node, or restart this one"
             )
             for query in queries:
                 _fail(query.future, Refused(text, code="raftify.given_up", committed=False))
@@ -302,7 +302,7 @@ class QueryThreads:
                     thread.query = query
                     self.reading.add(query)
                     # Once its caller stops waiting for the query, commands need not wait for it either.
-                    query.future.add_done_callback(partial(self._give_up, query))
+                    query.future.add_done_callback(partial(self._caller_left, query))
 
     def _works(self, but: _Thread | None = None) -> bool:
         """Returns whether any thread other than `but` is running a query."""
@@ -332,7 +332,7 @@ class QueryThreads:
         else:
             self._idle.append(thread)
         if query is not None:
-            self._lost -= query.is_given_up
+            self._lost.discard(query)
             self.reading.discard(query)
             self._settle(query)
         if self._line:
@@ -380,18 +380,27 @@ class QueryThreads:
         if not self.reading and self._unread is not None and not self._unread.done():
             self._unread.set_result(None)
 
-    def _give_up(self, query: Query, _: object = None) -> bool:
+    def _caller_left(self, query: Query, _: object) -> None:
+        if self._give_up(query):
+            self._loop.call_later(self._patience, self._count_as_lost, query)
+
+    def _count_as_lost(self, query: Query) -> None:
+        if not query.has_ended:
+            self._lost.add(query)
+            self._flush_soon()
+
+    def _give_up(self, query: Query) -> bool:
         """Abandons the query so that commands can proceed. Returns False if it is already encoding its result."""
         if query not in self.reading or not query.give_up():
             return False
         self.reading.discard(query)
-        self._lost += 1
         self._free()
         return True
 
     def _give_up_all(self) -> None:
         for query in list(self.reading):
             if self._give_up(query):
+                self._count_as_lost(query)
                 name = query.name()
                 self._warn(
                     "node %d: commands waited %.1f s for the query %s, so it was abandoned; " + SLOW_QUERY_ADVICE,

@@ -61,6 +61,7 @@ _EVENT_NOTICE: Final[int] = lib.RAFTIFY_EVENT_NOTICE
 _EVENT_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
 _EVENT_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
 _EVENT_QUERY: Final[int] = lib.RAFTIFY_EVENT_QUERY
+_EVENT_QUERY_CANCELLED: Final[int] = lib.RAFTIFY_EVENT_QUERY_CANCELLED
 
 #: The library format of a store that declares none.
 _FIRST_FORMAT: Final = 1
@@ -373,6 +374,9 @@ class RunningNode(NodeCalls):
             if count and self._store.watched is not None:
                 self._store.watched.add(token, data)
             self._queries.put(token, data)
+        elif kind == _EVENT_QUERY_CANCELLED:
+            assert self._queries is not None
+            self._queries.cancel(token)
         elif kind == _EVENT_NOTICE:
             self.events.publish(event_from_json(data))
             self._progress.set()

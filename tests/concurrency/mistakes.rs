@@ -134,10 +134,10 @@ pub const MISTAKES: [Mistake; 25] = [
         name: "end_before_the_machine_is_dropped",
         file: "engine/src/machine_thread.rs",
         changes: &[
-            ("                run(machine, &messages, &stop_seen);\n", ""),
+            ("                run(machine, &messages, &queued, &stop_seen);\n", ""),
             (
                 "                let _ = catch_unwind(AssertUnwindSafe(on_end));\n",
-                "                let _ = catch_unwind(AssertUnwindSafe(on_end));\n                run(machine, &messages, &stop_seen);\n",
+                "                let _ = catch_unwind(AssertUnwindSafe(on_end));\n                run(machine, &messages, &queued, &stop_seen);\n",
             ),
         ],
     },

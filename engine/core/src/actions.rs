@@ -79,6 +79,8 @@ pub struct Actions {
     /// Queries for the state machine, issued after the requests above. Each must see at least everything that
     /// the state machine has reported as applied.
     pub queries: Vec<MachineQuery>,
+    /// The ids of earlier queries whose results are no longer needed.
+    pub cancelled_queries: Vec<u64>,
     pub fetches: Vec<Fetch>,
     pub snapshot_sends: Vec<SnapshotSend>,
     /// Peers whose snapshot transfer must be cancelled (S19, snapshot pace).

@@ -261,6 +261,7 @@ impl Core {
             self.consensus.tick(&self.local.config, self.program.is_held_back(), &mut self.rng);
         }
         self.tick_requests();
+        self.queries.cancel_abandoned(&mut self.requests, &mut self.out);
         for (node, answer) in self.prepare.keepalives(&self.local) {
             self.forwards.answer(&self.local, &mut self.out, node, answer);
         }

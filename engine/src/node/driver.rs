@@ -427,10 +427,11 @@ impl Driver {
         if let Some(Err(error)) = self.lock.upgrade().map(|directory| directory.keep()) {
             self.disk_failed(error);
         }
-        self.core.tick();
+        // This precedes the tick, whose cancellations the application has yet to receive.
         if self.sink.has_no_queries() {
             self.core.queries_taken();
         }
+        self.core.tick();
         if self.retiring.is_some() {
             self.core.transfer_before_close();
         }
@@ -485,6 +486,9 @@ impl Driver {
         }
         for query in actions.queries {
             self.sink.query(query);
+        }
+        for id in actions.cancelled_queries {
+            self.sink.cancel_query(id);
         }
         for fetch in actions.fetches {
             let _ = self.threads.work.send(Work::Fetch(fetch));

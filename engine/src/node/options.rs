@@ -30,6 +30,8 @@ pub trait Sink: Send + Sync + 'static {
     /// Receives a query for the state machine. The query must see every command that the state machine reported as
     /// applied before this call. Called only if `answers_queries` is set.
     fn query(&self, _query: MachineQuery) {}
+    /// Reports that no caller waits for the query with this id, so the state machine can skip or interrupt it.
+    fn cancel_query(&self, _id: u64) {}
     /// Whether the application has drained this sink's queue, although it may leave some queries unanswered.
     /// `false` if every query gets an answer, or if the sink cannot tell.
     fn has_no_queries(&self) -> bool {

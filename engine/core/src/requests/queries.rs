@@ -11,7 +11,7 @@
 //! commands without waiting for the result.
 //!
 //! A query ends at its request's deadline (`Core::expire`), whatever the application does. A failed query is
-//! always reported as not committed.
+//! always reported as not committed. Once no caller waits for a query, the next tick cancels it in the application.
 //!
 //! Invariant: the number and total size of the queries outstanding in the application are bounded. A result
 //! with no waiting caller only frees capacity.
@@ -47,6 +47,8 @@ pub(super) enum Asker {
     Request(u64),
     /// All watchers of this query.
     Watchers(Bytes),
+    /// Nobody: the query was cancelled.
+    Gone,
 }
 
 /// A query that is outstanding in the application.
@@ -92,7 +94,7 @@ impl Queries {
         if self.ready.len() > limit {
             self.ready.retain(|asker| match asker {
                 Asker::Request(request) => pending(request),
-                Asker::Watchers(_) => true,
+                Asker::Watchers(_) | Asker::Gone => true,
             });
         }
     }
@@ -212,6 +214,7 @@ impl Queries {
                     continue;
                 }
                 Asker::Watchers(query) => query.clone(),
+                Asker::Gone => continue,
             };
             let (bytes, at) = (data.len() as u64, local.now);
             let (applied, changes) = (pipeline.applied_index(), requests.watches.changes);
@@ -240,14 +243,29 @@ impl Queries {
         match &asked.asker {
             Asker::Request(request) => requests.complete(*request, answer),
             Asker::Watchers(query) => requests.tell_watchers(local, pipeline, query, id, &asked, answer),
+            Asker::Gone => {}
+        }
+    }
+
+    /// Cancels the outstanding queries that no caller waits for. They count against the limits until the
+    /// application has answered them or seen the cancellation.
+    pub(crate) fn cancel_abandoned(&mut self, requests: &mut Requests, out: &mut Actions) {
+        for (id, asked) in &mut self.asked {
+            match &asked.asker {
+                Asker::Request(request) if !requests.pending.contains(*request) => {}
+                Asker::Watchers(query) if !requests.watches.is_watched(query) => requests.watches.ask_again(query),
+                _ => continue,
+            }
+            asked.asker = Asker::Gone;
+            out.cancelled_queries.push(*id);
         }
     }
 
     pub(crate) fn queries_taken(&mut self, local: &Local, requests: &mut Requests) {
-        let (pending, now) = (&requests.pending, local.now);
         let over = |asked: &Asked| match &asked.asker {
-            Asker::Request(request) => !pending.contains(*request),
-            Asker::Watchers(_) => now.saturating_sub(asked.at) > LOST,
+            Asker::Request(_) => false,
+            Asker::Watchers(_) => local.now.saturating_sub(asked.at) > LOST,
+            Asker::Gone => true,
         };
         let over: Vec<u64> = self.asked.iter().filter(|(_, asked)| over(asked)).map(|(id, _)| *id).collect();
         for id in over {
@@ -264,7 +282,7 @@ impl Core {
         self.queries.query_answered(&self.local, &self.pipeline, &mut self.requests, id, outcome);
     }
 
-    /// Records that the application has received everything sent to it. Abandoned queries no longer use
+    /// Records that the application has received everything sent to it. Cancelled queries no longer use
     /// memory in transit, and watched queries that have been outstanding for too long are treated as lost.
     pub fn queries_taken(&mut self) {
         self.queries.queries_taken(&self.local, &mut self.requests);

@@ -107,6 +107,7 @@ fn a_program_that_never_answers_gets_no_more_queries_than_it_may_hold() {
         asked
     };
     assert_eq!((1..=10).map(|turn| ask(&mut core, turn)).last(), Some(1024));
+    core.tick();
     core.queries_taken();
     assert_eq!(
         (ask(&mut core, 11), core.queries.asked()),
@@ -114,6 +115,46 @@ fn a_program_that_never_answers_gets_no_more_queries_than_it_may_hold() {
         "its program has taken them, and forgotten them"
     );
     assert_eq!(core.requests.query_count, 0);
+}
+
+fn cancelled_at_next_tick(core: &mut Core) -> Vec<u64> {
+    core.tick();
+    core.poll().cancelled_queries
+}
+
+#[test]
+fn a_query_is_cancelled_once_when_its_caller_leaves_withdraws_or_times_out() {
+    let mut core = asked_leader();
+    for (token, timeout) in [(1, None), (2, None), (3, Some(1000)), (4, None), (5, None)] {
+        core.submit(token, question("slow"), timeout);
+    }
+    assert_eq!(serve(&mut core).queries.len(), 5);
+    core.query_answered(5, Ok(Vec::new()));
+    assert_eq!(cancelled_at_next_tick(&mut core), [0; 0]);
+    core.forget_calls(&HashSet::from([1]));
+    core.withdraw(&HashSet::from([2]));
+    core.begin_turn(1_001_000, 1);
+    core.expire();
+    assert_eq!(cancelled_at_next_tick(&mut core), [1, 2, 3]);
+    assert_eq!(cancelled_at_next_tick(&mut core), [0; 0]);
+}
+
+#[test]
+fn a_watched_query_is_cancelled_with_its_last_watcher_and_runs_again_for_the_next() {
+    let watch = || Request::Query(Query { data: "slow".into(), not_before: 0, seen: Some(0) });
+    let mut core = asked_leader();
+    core.submit(1, watch(), None);
+    core.submit(2, watch(), None);
+    assert_eq!(serve(&mut core).queries.len(), 1);
+    core.forget_calls(&HashSet::from([1]));
+    assert_eq!(cancelled_at_next_tick(&mut core), [0; 0]);
+    core.forget_calls(&HashSet::from([2]));
+    assert_eq!(cancelled_at_next_tick(&mut core), [1]);
+    core.submit(3, watch(), None);
+    core.query_answered(1, Err("interrupted".into()));
+    core.begin_turn(2_000_000, 1);
+    let said = serve(&mut core);
+    assert_eq!((said.told.len(), said.queries.len()), (0, 1), "the new watcher gets a run of its own");
 }
 
 #[test]
