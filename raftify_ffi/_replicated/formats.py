@@ -11,7 +11,7 @@ library format instead, which rises once every member requests the next one. One
   For a `dict[str, V]`, the annotation `OrderedTable[str, V]` is enough.
 - An index over other fields is marked `Derived(factory)`. It is neither stored nor hashed, and
   `Replicated._finish_loading` rebuilds it.
-- A command is added with `@added_in(2)`, or hidden from callers with `@internal_from(2)`.
+- A command is added with `@added_in(2)`, or hidden from callers with `@internal_from(2)`. `@internal_in(3)` does both.
 - A command that changes its behaviour compares `self.raft._format` with a constant that names the change, and its
   class is marked `@changed_in(2)`.
 
@@ -55,6 +55,8 @@ EXACT_VALUE_FORMAT: Final = 2
 REFUSED_SUBCLASS_FORMAT: Final = 2
 #: A call may start with `INTERNAL_PREFIX`.
 INTERNAL_CALL_FORMAT: Final = 2
+#: A call may ask for the headroom above a quota (`call_format.split_headroom`).
+HEADROOM_FORMAT: Final = 3
 #: A class version is activated only if it passes the strict checks.
 STRICT_UPGRADE_FORMAT: Final = 2
 #: Those checks accept time zones and pydantic dataclasses.
@@ -172,6 +174,11 @@ def added_in(format: int) -> Callable[[C], C]:
 def internal_from(format: int) -> Callable[[C], C]:
     """Marks a command that needs `INTERNAL_PREFIX` from this library format on."""
     return _callable_in(range(1, format))
+
+
+def internal_in(format: int) -> Callable[[C], C]:
+    """Marks a command that is new in this library format, and always needs `INTERNAL_PREFIX`."""
+    return _callable_in(range(format, format))
 
 
 def _callable_in(formats: range) -> Callable[[C], C]:
