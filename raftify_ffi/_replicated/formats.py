@@ -87,6 +87,10 @@ INLINE_TTL_FORMAT: Final = 2
 CHECKPOINT_FORMAT: Final = 2
 #: A rate limiter carries used permits over to a changed rate or burst.
 RATE_CHANGE_FORMAT: Final = 2
+#: Idle rate limiters are pruned a page at a time instead of all in one command.
+GRADUAL_PRUNING_FORMAT: Final = 3
+#: Snapshots store the encoded entries of an `OrderedTable`, which need no sorting.
+PACKED_KIT_FORMAT: Final = 3
 #: Jobs are stored in the job table instead of in linked lists.
 JOB_TABLE_FORMAT: Final = 2
 #: A job may have a TTL.

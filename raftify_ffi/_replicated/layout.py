@@ -264,7 +264,19 @@ class Field:
     value for every part, by key.
     """
 
-    __slots__ = ("above", "attribute", "codec", "converted", "depth", "kind", "name", "own", "shape", "table")
+    __slots__ = (
+        "above",
+        "attribute",
+        "codec",
+        "converted",
+        "depth",
+        "is_packed",
+        "kind",
+        "name",
+        "own",
+        "shape",
+        "table",
+    )
 
     def __init__(
         self,
@@ -273,10 +285,13 @@ class Field:
         above: tuple[Part, ...] = (),
         converted: bool = False,
         table: TableType | None = None,
+        format: int = 1,
     ) -> None:
         self.name = name
         #: Whether the field saves and loads itself because it is a table, or else its class does (`formats.Converting`).
         self.converted, self.table = converted, table
+        #: Whether the rows have the encoded entries of that table.
+        self.is_packed = table is not None and format >= table.cls.PACKED_FORMAT
         self.attribute = name.rpartition(".")[2]
         #: The parts that lead to the field, and how many of them need a key.
         self.above = above
@@ -284,8 +299,8 @@ class Field:
         #: The type of the field itself, and the type of the row.
         self.own = kind
         self.kind = stored = self._within_parts(kind)
-        if table is not None and table.cls.STORED_AS is not None:
-            stored = self._within_parts(look(table.cls.STORED_AS))
+        if self.is_packed:
+            stored = self._within_parts(look(dict[bytes, bytes]))
             self.kind = self.kind._replace(
                 text=self.kind.text.replace(kind.text, f"Table{kind.text.removeprefix('dict')}")
             )
@@ -307,7 +322,7 @@ def rows(whole: str, layout: Layout, format: int, above: tuple[Part, ...] = ()) 
     prefix = f"{above[-1].name}." if above else ""
     for name, kind in layout.fields.items():
         if layout.stores(name, format):
-            yield Field(f"{prefix}{name}", kind, above, layout.converts(name), layout.tables.get(name))
+            yield Field(f"{prefix}{name}", kind, above, layout.converts(name), layout.tables.get(name), format)
     for name, part in layout.parts.items():
         if layout.stores(name, format):
             placed = part.within(whole, prefix)

@@ -207,6 +207,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             ):
                 tables[field] = TableType(where, annotation)
                 annotation = tables[field].as_dict
+                if field in added:
+                    added[field] = added[field]._replace(default=tables[field].new)
             fields[field] = look_at(where, annotation)
             marks |= {one.version: f"{one.name} in {where}" for one in fields[field].additions}
         if new is not None:

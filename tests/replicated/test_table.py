@@ -8,6 +8,7 @@ import pickle
 import random
 import sys
 import tracemalloc
+from itertools import pairwise
 from types import ModuleType
 from typing import Annotated, Any
 
@@ -18,13 +19,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from locations import ROOT
 from machines import Replica
-from table_history import digest_of
+from table_history import digest_of, digest_of_limits
 
 from raftify_ffi import Replicated, Since, Table, command, kit, query
 from raftify_ffi._replicated.size.walk import SizeWalk
 from raftify_ffi._replicated.table import byte_table, field, ordered
 from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi._replicated.table.keys import decode_float, encode_float, key_codec
+from raftify_ffi.kit._limiters import state as limits_state
 
 EXAMPLES = settings(max_examples=25, derandomize=True, database=None, deadline=None)
 #: Includes every byte that a page gives a meaning to.
@@ -392,10 +394,26 @@ def test_the_example_of_the_guide_works(monkeypatch: pytest.MonkeyPatch) -> None
 async def test_the_kit_has_the_results_and_snapshots_of_release_0_2_0() -> None:
     """Its digests include the order of dicts, so another order would raise an alarm after a rollback."""
     assert [await digest_of(format) for format in (1, 2)] == ["a48f0d06fc455eac", "c713863ada55e125"]
+    assert await digest_of_limits() == "6885beb070078e87"
 
 
 async def test_the_kit_has_the_same_results_with_the_snapshots_of_format_3() -> None:
     assert await digest_of(3, has_snapshots=False) == await digest_of(2, has_snapshots=False)
+
+
+def test_a_command_prunes_only_a_page_of_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits_state, "_MIN_LIMITS_TO_PRUNE", 10)
+    monkeypatch.setattr(limits_state, "_NEW_LIMITS_PER_PRUNING", 3)
+    limits, draw, lengths = kit.Limits(), random.Random(1), []
+    busy = [f"{draw.random()} busy" for _ in range(20)]
+    for name in busy:
+        limits.take(name, 1e-12, 1)
+    for number in range(500):
+        limits.raft.now += 1000 * (number >= 100)
+        limits.take(str(draw.random()), 0.01, 1)
+        lengths.append(len(limits.free))
+    assert (lengths[99], max(before - after for before, after in pairwise(lengths))) == (120, 5)
+    assert max(lengths[-100:]) < 50 and all(name in limits.free for name in busy)
 
 
 def test_a_page_of_a_listing_reads_only_its_own_entries(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -49,6 +49,22 @@ class Tenants(Replicated):
             self.dicts.write(name, values, {}, {}),
         ]
 
+    @command
+    def throttle(self, seed: int) -> str:
+        draw, limits = random.Random(seed), self.tenants.setdefault(0, Tenant()).limits
+        name, rate, burst = (
+            f"{draw.choice(NAMES)}{draw.randrange(4)}",
+            draw.choice([0.01, 0.1, 5.0]),
+            draw.choice([2, 9]),
+        )
+        if self.raft._format == 1 or draw.random() < 0.4:
+            return repr(limits.take(name, rate, burst, 2))
+        if draw.random() < 0.1:
+            return repr(limits.reset_limit(name))
+        *_, last = found = limits.reserve_permits(name, rate, burst, [(2, None), (1, 0.0), (2, None), (1, None)])
+        limits.cancel_permits(name, last.queue, [(last.ticket, 1)] * draw.randrange(2))
+        return repr((found, limits.limit_schedule(name), limits.most))
+
     @query
     def listings(self) -> str:
         found: list[Any] = [self.dicts.names(), [self.dicts.contents(name) for name in NAMES]]
@@ -90,5 +106,18 @@ async def digest_of(format: int, *, has_snapshots: bool = True) -> str:
     return digest.hexdigest()[:16]
 
 
+async def digest_of_limits() -> str:
+    """Covers the upgrade from format 1, which orders the rates differently from the limits, and pruning."""
+    replica, digest = Replica(Tenants, format=1), hashlib.sha256()
+    for step in range(300):
+        replica.format = 1 if step < 30 else 2
+        digest.update(replica.call(Tenants.throttle, step).encode())
+        if step % 60 == 59:
+            digest.update(repr(contents_of(await replica.snapshot())).encode())
+            await replica.restart()
+            replica.state.tenants[0].limits.most = len(replica.state.tenants[0].limits.free)
+    return digest.hexdigest()[:16]
+
+
 if __name__ == "__main__":
-    print([asyncio.run(digest_of(format)) for format in (1, 2)])
+    print([asyncio.run(digest_of(format)) for format in (1, 2)], asyncio.run(digest_of_limits()))

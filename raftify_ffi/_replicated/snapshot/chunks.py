@@ -99,7 +99,7 @@ def _converted_in(
     if field.table is None:
         yield from map(encoded, owner._save_field(field.attribute))
     else:
-        yield encoded(field.table.save(owner.__dict__.get(field.attribute)))
+        yield encoded(field.table.save(owner.__dict__.get(field.attribute), field.is_packed))
     yield empty_row()
 
 

@@ -86,8 +86,10 @@ class Filling:
     def _set_value(self, owner: Any, field: Field, value: Any) -> None:
         name, attributes = field.attribute, self.attributes if owner is None else owner.__dict__
         if field.converted:
-            if field.table is not None:
+            if field.is_packed:
                 attributes[name].load(value)
+            elif field.table is not None:
+                attributes[name].update(value)
             else:
                 (self._root() if owner is None else owner)._load_field(name, value)
             self._set[field.name] += self._loading.get(field.name) is not attributes

@@ -83,11 +83,12 @@ class TableType:
         table.update(value.items())
         return table
 
-    def save(self, value: Any) -> Iterator[dict[Any, Any]]:
+    def save(self, value: Any, is_packed: bool) -> Iterator[dict[Any, Any]]:
         """Captures the field's value now, and returns its pieces for a snapshot."""
         if value is None:
             raise TypeError(f"{self.where} is declared but has no value; run a command that sets it")
-        return pieces(self.convert(value).steps())
+        table = self.convert(value)
+        return pieces(table.steps() if is_packed else table.dict_steps())
 
 
 class PackedMapping(Packed, MutableMapping[K, V]):
@@ -95,8 +96,8 @@ class PackedMapping(Packed, MutableMapping[K, V]):
 
     __slots__ = ("_data", "declared")
 
-    #: The type of the pieces in a snapshot, or None for the dict with the same contents.
-    STORED_AS: ClassVar[Any] = None
+    #: The first library format whose snapshots store the encoded entries, instead of the dict with the same contents.
+    PACKED_FORMAT: ClassVar[int] = 1
 
     _data: ByteTable
 
@@ -154,12 +155,16 @@ class PackedMapping(Packed, MutableMapping[K, V]):
         return f"[{self._type.key.decode(key)!r}]"
 
     def steps(self) -> Iterator[Step]:
-        """Yields the entries as a snapshot stores them. The table must not change meanwhile."""
+        """Yields the encoded entries for a snapshot. The table must not change meanwhile."""
+        return ((key, data, len(key) + len(data)) for key, data in self._data.scan())
+
+    def dict_steps(self) -> Iterator[Step]:
+        """The same before `PACKED_FORMAT`."""
         raise NotImplementedError
 
-    def load(self, piece: dict[Any, Any]) -> None:
-        """Adds the next piece of a snapshot."""
-        raise NotImplementedError
+    def load(self, piece: dict[bytes, bytes]) -> None:
+        """Adds the next entries of `steps`."""
+        self._data.extend(piece.items())
 
 
 def pieces(steps: Iterable[Step]) -> Iterator[dict[Any, Any]]:

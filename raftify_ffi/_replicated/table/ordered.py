@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec import msgpack
 
+from ..formats import PACKED_KIT_FORMAT
 from . import field
 from .byte_table import ESCAPED_BYTE, ByteTable, Packed, end_of_prefix, entry_size
 from .field import PackedMapping, Step
@@ -29,7 +30,7 @@ K = TypeVar("K", bound=str)
 V = TypeVar("V")
 _Merge = Callable[[bytes, bytes], bytes]
 
-_POSITION_BYTES: Final = 6
+POSITION_BYTES: Final = 6
 #: A bucket of the sort holds 2**_BUCKET_BITS consecutive positions.
 _BUCKET_BITS: Final = 10
 #: Where a longer name is repeated for each key, it is shortened to its start and a hash.
@@ -44,49 +45,52 @@ _decode_bucket: Final = msgpack.Decoder(list[tuple[Any, ...]]).decode
 
 
 def _position_after(position: bytes) -> bytes:
-    return (int.from_bytes(position, "big") + 1).to_bytes(_POSITION_BYTES, "big").replace(ESCAPED_BYTE, b"\xc2")
+    return (int.from_bytes(position, "big") + 1).to_bytes(POSITION_BYTES, "big").replace(ESCAPED_BYTE, b"\xc2")
 
 
 def _at_old_position(old: bytes, new: bytes) -> bytes:
-    return old[:_POSITION_BYTES] + new[_POSITION_BYTES:]
+    return old[:POSITION_BYTES] + new[POSITION_BYTES:]
 
 
 def _with_sum(old: bytes, new: bytes) -> bytes:
-    return b"%b%x" % (old[:_POSITION_BYTES], int(old[_POSITION_BYTES:], 16) + int(new[_POSITION_BYTES:], 16))
+    return b"%b%x" % (old[:POSITION_BYTES], int(old[POSITION_BYTES:], 16) + int(new[POSITION_BYTES:], 16))
 
 
 class _Positioned(ByteTable):
     """A byte table whose values start with their positions."""
 
-    __slots__ = ("_next_position",)
+    __slots__ = ("next_position",)
 
     def __init__(self) -> None:
         super().__init__()
-        self._next_position = bytes(_POSITION_BYTES)
+        self.next_position = _position_after(bytes(POSITION_BYTES))
 
     def __getstate__(self) -> tuple[Any, ...]:
-        return super().__getstate__(), self._next_position
+        return super().__getstate__(), self.next_position
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
         super().__setstate__(state[0])
-        self._next_position = state[1]
+        self.next_position = state[1]
 
     def set(self, key: bytes, value: bytes, merge: _Merge | None = _at_old_position) -> bytes | None:
         """Sets a key, and returns its previous value. Without `merge`, the key moves to the end."""
-        old = self.put(key, self._next_position + value, merge)
+        old = self.put(key, self.next_position + value, merge)
         if old is None or merge is None:
-            self._next_position = _position_after(self._next_position)
-        return old and old[_POSITION_BYTES:]
+            self.next_position = _position_after(self.next_position)
+        return old and old[POSITION_BYTES:]
+
+    def advance(self) -> None:
+        self.next_position = _position_after(self.next_position)
 
     def load(self, entries: list[tuple[bytes, bytes]]) -> None:
         """Appends entries that have their positions."""
         if entries:
             self.extend(entries)
-            highest = max(map(itemgetter(1), entries))[:_POSITION_BYTES]
-            self._next_position = max(self._next_position, _position_after(highest))
+            highest = max(map(itemgetter(1), entries))[:POSITION_BYTES]
+            self.next_position = max(self.next_position, _position_after(highest))
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        return ((key, value[_POSITION_BYTES:]) for key, value in self.scan(start))
+        return ((key, value[POSITION_BYTES:]) for key, value in self.scan(start))
 
 
 def in_order(rows: Iterable[tuple[Any, ...] | None]) -> Iterator[tuple[Any, ...] | None]:
@@ -115,9 +119,13 @@ def in_order(rows: Iterable[tuple[Any, ...] | None]) -> Iterator[tuple[Any, ...]
 
 
 class OrderedTable(PackedMapping[K, V]):
-    """A field that behaves and is stored like a `dict[str, V]`. Iterating over it sorts all its keys first."""
+    """A field that behaves like a `dict[str, V]`, and that older library formats store as one. Iterating over it sorts
+    all its keys first.
+    """
 
     __slots__ = ()
+
+    PACKED_FORMAT = PACKED_KIT_FORMAT
 
     _data: _Positioned
 
@@ -127,7 +135,10 @@ class OrderedTable(PackedMapping[K, V]):
 
     def get(self, key: str, default: Any = None) -> Any:
         value = self._data.get(encode_text(key))
-        return default if value is None else self._type.decode(value[_POSITION_BYTES:])
+        return default if value is None else self._value_in(value)
+
+    def _value_in(self, entry: bytes) -> Any:
+        return self._type.decode(entry[POSITION_BYTES:])
 
     def __getitem__(self, key: str) -> V:
         value: V = self.get(key, self)
@@ -138,13 +149,17 @@ class OrderedTable(PackedMapping[K, V]):
     def __setitem__(self, key: str, value: V) -> None:
         self._data.set(encode_text(key), self._type.encode(value))
 
+    def discard(self, key: str) -> bool:
+        """Removes a key, and returns whether it existed."""
+        return self._data.pop(encode_text(key)) is not None
+
     def __iter__(self) -> Iterator[K]:
         return (self._type.key.decode(key) for key, _ in sorted(self._data.scan(), key=itemgetter(1)))
 
     def scan_prefix(self, prefix: str, after: str | None) -> Iterator[tuple[str, V]]:
         """Yields the entries whose keys start with `prefix` and follow `after`, in order of key."""
         for key, value in self._data.scan_prefix(encode_text(prefix), None if after is None else encode_text(after)):
-            yield decode_text(key), self._type.decode(value[_POSITION_BYTES:])
+            yield decode_text(key), self._value_in(value)
 
     def size_with_prefix(self, prefix: str) -> int:
         return self._data.size_with_prefix(encode_text(prefix))
@@ -152,13 +167,12 @@ class OrderedTable(PackedMapping[K, V]):
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._data.entries(start)
 
-    def steps(self) -> Iterator[Step]:
-        decode = self._type.decode
-        for row in in_order((value[:_POSITION_BYTES], key, value) for key, value in self._data.scan()):
-            yield row and (decode_text(row[1]), decode(row[2][_POSITION_BYTES:]), len(row[1]) + len(row[2]))
+    def dict_steps(self) -> Iterator[Step]:
+        for row in in_order((value[:POSITION_BYTES], key, value) for key, value in self._data.scan()):
+            yield row and (decode_text(row[1]), self._value_in(row[2]), len(row[1]) + len(row[2]))
 
-    def load(self, piece: dict[K, V]) -> None:
-        self.update(piece)
+    def load(self, piece: dict[bytes, bytes]) -> None:
+        self._data.load(list(piece.items()))
 
 
 def _prefix(name: str) -> bytes:
@@ -171,7 +185,7 @@ def _prefix(name: str) -> bytes:
 
 def grouped_entry_size(name: str, key_length: int, value_length: int) -> int:
     """Like `entry_size`, for a new key in an existing group."""
-    return entry_size(len(_prefix(name)) + key_length, _POSITION_BYTES + value_length)
+    return entry_size(len(_prefix(name)) + key_length, POSITION_BYTES + value_length)
 
 
 class GroupedTable(Packed):
@@ -223,7 +237,7 @@ class GroupedTable(Packed):
 
     def get(self, name: str, key: bytes) -> bytes | None:
         value = self._items.get(_prefix(name) + key)
-        return value and value[_POSITION_BYTES:]
+        return value and value[POSITION_BYTES:]
 
     def count(self, name: str) -> int:
         return _count_in(self._counts.get(encode_text(name)))
@@ -237,13 +251,13 @@ class GroupedTable(Packed):
         """The same for the keys of a group, with their values."""
         own = _prefix(name)
         for key, value in self._items.scan_prefix(own + prefix, None if after is None else own + after):
-            yield key[len(own) :], value[_POSITION_BYTES:]
+            yield key[len(own) :], value[POSITION_BYTES:]
 
     def items(self, name: str) -> list[tuple[bytes, bytes]]:
         """Returns the keys and values of a group in insertion order."""
         own = _prefix(name)
         found = sorted(self._items.scan(own, end_of_prefix(own)), key=itemgetter(1))
-        return [(key[len(own) :], value[_POSITION_BYTES:]) for key, value in found]
+        return [(key[len(own) :], value[POSITION_BYTES:]) for key, value in found]
 
     # ---- writing -----------------------------------------------------------------------------------------------------
 
@@ -267,7 +281,7 @@ class GroupedTable(Packed):
         if (value := self._items.pop(_prefix(name) + key)) is None:
             return None
         self.move_to_end(name, removed=1)
-        return value[_POSITION_BYTES:]
+        return value[POSITION_BYTES:]
 
     def move_to_end(self, name: str, removed: int = 0) -> None:
         key = encode_text(name)
@@ -291,14 +305,14 @@ class GroupedTable(Packed):
     # ---- snapshots in library formats 1 and 2, in steps that None separates ------------------------------------------
 
     def ordered_names(self) -> Iterator[str | None]:
-        rows = in_order((value[:_POSITION_BYTES], name) for name, value in self._counts.scan())
+        rows = in_order((value[:POSITION_BYTES], name) for name, value in self._counts.scan())
         return (row and decode_text(row[1]) for row in rows)  # type: ignore[misc]
 
     def ordered_keys(self, name: str) -> Iterator[tuple[Any, ...] | None]:
         """Yields the position and the key of each entry of a group."""
         own = _prefix(name)
         found = self._items.scan(own, end_of_prefix(own))
-        return in_order((value[:_POSITION_BYTES], key[len(own) :]) for key, value in found)
+        return in_order((value[:POSITION_BYTES], key[len(own) :]) for key, value in found)
 
     def linked_keys(self) -> Iterator[tuple[bytes, str, bytes, bytes | None, bytes | None] | None]:
         """Yields the position, name and key of each entry, with the previous and the next key of its group."""
@@ -325,7 +339,7 @@ class GroupedTable(Packed):
                 yield None
                 continue
             own, extremes, count = _prefix(name), list[tuple[bytes, bytes]](), 0
-            rows = ((value[:_POSITION_BYTES], key) for key, value in self._items.scan(own, end_of_prefix(own)))
+            rows = ((value[:POSITION_BYTES], key) for key, value in self._items.scan(own, end_of_prefix(own)))
             while batch := list(islice(rows, field.PIECE_ENTRIES)):
                 count += len(batch)
                 extremes = [min(batch + extremes), max(batch + extremes)]
@@ -334,7 +348,7 @@ class GroupedTable(Packed):
 
 
 def _count_in(value: bytes | None) -> int:
-    return 0 if value is None else int(value[_POSITION_BYTES:], 16)
+    return 0 if value is None else int(value[POSITION_BYTES:], 16)
 
 
 #: The annotation of a field that holds a `GroupedTable`, which snapshots store as a dict.

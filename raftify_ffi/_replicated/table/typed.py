@@ -6,7 +6,7 @@ from collections.abc import ItemsView, Iterator, ValuesView
 from typing import Any, TypeVar
 
 from .byte_table import end_of_prefix
-from .field import PackedMapping, Step
+from .field import PackedMapping
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -39,8 +39,6 @@ class Table(PackedMapping[K, V]):
     """
 
     __slots__ = ()
-
-    STORED_AS = dict[bytes, bytes]
 
     def __getitem__(self, key: K) -> V:
         if (data := self._data.get(self._key(key))) is None:
@@ -92,12 +90,6 @@ class Table(PackedMapping[K, V]):
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._data.scan(start)
-
-    def steps(self) -> Iterator[Step]:
-        return ((key, data, len(key) + len(data)) for key, data in self._data.scan())
-
-    def load(self, piece: dict[bytes, bytes]) -> None:
-        self._data.extend(piece.items())
 
 
 class _Items(ItemsView[K, V]):

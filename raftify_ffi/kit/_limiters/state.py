@@ -10,22 +10,26 @@ the rate until the other clocks catch up.
 
 from __future__ import annotations
 
+import copy
 import math
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Annotated, ClassVar, Final
+from itertools import islice
+from typing import Annotated, Any, ClassVar, Final
 
 from msgspec import Meta
 
 from ... import Refused, Replicated, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import RATE_CHANGE_FORMAT, Added, Derived, added_in
+from ..._replicated.formats import GRADUAL_PRUNING_FORMAT, RATE_CHANGE_FORMAT, Added, Removed, added_in
 from ..._replicated.replicated import declared_fields_only
+from ..._replicated.table.field import pieces
+from ..._replicated.table.ordered import OrderedTable
 from .._common.lengths import MAX_NAME_CHARS, check_length
-from .._common.name_index import NameIndex
-from .._common.paging import PageSize, names_of_page
+from .._common.paging import PageSize, page_of
 from .schedule import Gap, Reservation, Schedule, add_gap, permits_behind
+from .table import Limit, LimitTable, Setting
 
 #: The range of a rate, per second.
 MIN_RATE: Final = 1e-12
@@ -40,6 +44,10 @@ Count = Annotated[int, Meta(ge=1, le=MAX_PERMITS)]
 _NS_PER_SECOND: Final = 1_000_000_000
 #: Idle limits are not pruned until there are more than this many limits.
 _MIN_LIMITS_TO_PRUNE: Final = 1000
+#: After this many new limits, twice as many are checked for being idle.
+_NEW_LIMITS_PER_PRUNING: Final = 100
+#: How many of those are sampled to find out whether that will make room.
+_SAMPLED_LIMITS: Final = 8
 
 
 @dataclass(frozen=True)
@@ -63,32 +71,39 @@ class Limits(Replicated):
 
     #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("limit_schedule",))
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("_pruned_to",)
 
     #: By name: the time at which the limit's full burst is available again. Until then the limit is in use.
-    free: dict[str, int]
+    free: LimitTable[str, int]
     #: Idle limits are pruned when the number of limits exceeds this.
     most: int
-    #: By name: the rate and burst of the latest call.
-    _rates: Annotated[dict[str, tuple[float, int]], Added(2, dict)]
+    #: The name after which the next pruning continues, or None for the start.
+    _pruned_to: Annotated[str | None, Added(3, lambda: None)]
+    #: By name: the rate and burst of the latest call. They are part of the entries of `free`.
+    _rates: Annotated[dict[str, Setting], Removed(3, since=2)]
     #: By name: the used permits that did not fit into a lowered burst, as a time like `free` and its rate. They count
     #: again if the burst is raised, or clients that alternate between two limits could exceed both.
-    _excess: Annotated[dict[str, tuple[int, float]], Added(2, dict)]
+    _excess: Annotated[OrderedTable[str, tuple[int, float]], Added(2, OrderedTable)]
     #: By name, once a limit has had a waiter: the newest ticket, and the schedule.
-    _wait_queues: Annotated[dict[str, tuple[int, Schedule]], Added(2, dict)]
-    #: The keys of `free`.
-    _limit_names: Annotated[NameIndex, Derived(NameIndex)]
+    _wait_queues: Annotated[OrderedTable[str, tuple[int, Schedule]], Added(2, OrderedTable)]
 
     def __init__(self) -> None:
-        self.free, self.most = {}, _MIN_LIMITS_TO_PRUNE
+        self.free, self.most = LimitTable(), _MIN_LIMITS_TO_PRUNE
 
-    def _finish_loading(self) -> Iterator[None]:
-        yield from super()._finish_loading()
-        yield from self._limit_names.include_in_steps(self.free)
+    def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
+        yield pieces(copy.copy(self.free).setting_steps())
+
+    def _load_field(self, name: str, piece: Any) -> None:
+        for limit, setting in piece.items():
+            self.free.store(limit, self.free.get(limit, 0), setting)
+
+    def _usage(self, prefix: str) -> int:
+        return sum(table.size_with_prefix(prefix) for table in (self.free, self._excess, self._wait_queues))
 
     def _needs_no_room(self, name: str, *_: object) -> bool:
         """Returns whether the limit exists, or an idle one will make room for it. Only new limits cause pruning."""
-        oldest = next(iter(self.free.values()), None)
-        return name in self.free or (oldest is not None and oldest <= time.time_ns())
+        sample = islice(self.free.scan_prefix("", self._pruned_to), _SAMPLED_LIMITS)
+        return name in self.free or any(free <= time.time_ns() for _, free in sample)
 
     @command(frees_space=_needs_no_room)
     def take(self, name: str, rate: Rate, burst: Count, count: Count = 1) -> float:
@@ -103,19 +118,22 @@ class Limits(Replicated):
     ) -> list[Reservation]:
         """Reserves permits for several waiters. Each request has a count, and the most seconds that it may wait."""
         self._check_request(name, burst, max((count for count, _ in requests), default=0))
-        index, reservations = self.raft.index, []
+        index, reservations, newest, schedule = self.raft.index, [], 0, None
         for count, timeout in requests:
             longest = math.inf if timeout is None else max(0.0, timeout)
             wait = self._take_within(name, rate, burst, count, longest)
             if not 0 < wait <= longest:
                 reservations.append(Reservation(wait, 0, 0, index))
                 continue
-            if name not in self._wait_queues:
+            if schedule is None:
+                newest, schedule = self._wait_queues.get(name, (0, None))
+            if schedule is None:
                 self.raft._changes("limit_schedule", name)
-                self._wait_queues[name] = 0, Schedule(index, index, rate, 0, 0.0, ())
-            newest, schedule = self._wait_queues[name]
-            self._wait_queues[name] = newest + count, schedule
-            reservations.append(Reservation(wait, newest + count, schedule.queue, index))
+                schedule = Schedule(index, index, rate, 0, 0.0, ())
+            newest += count
+            reservations.append(Reservation(wait, newest, schedule.queue, index))
+        if schedule is not None:
+            self._wait_queues[name] = newest, schedule
         return reservations
 
     @added_in(2)
@@ -141,11 +159,15 @@ class Limits(Replicated):
     @command(frees_space=True)
     def reset_limit(self, name: str) -> bool:
         """Forgets the limit and its reservations. Returns whether it was in use."""
-        self.raft._changes("limit_schedule", name)
-        for by_name in (self._rates, self._excess, self._wait_queues):
-            by_name.pop(name, None)
-        self._limit_names.discard(name)
-        return self.free.pop(name, 0) > self._now_ns()
+        free: int = self.free.get(name, 0)
+        self._forget(name)
+        return free > self._now_ns()
+
+    def _forget(self, name: str) -> None:
+        self.free.discard(name)
+        self._excess.discard(name)
+        if self._wait_queues.discard(name):
+            self.raft._changes("limit_schedule", name)
 
     def _check_request(self, name: str, burst: int, count: int) -> None:
         if len(name) > MAX_NAME_CHARS and name not in self.free:
@@ -160,75 +182,93 @@ class Limits(Replicated):
     def _take_within(self, name: str, rate: float, burst: int, count: int, longest: float) -> float:
         """Returns the seconds until the permits are due, and takes them if that is at most `longest`."""
         now, cost, allowance = self._now_ns(), _nanoseconds(count, rate), _nanoseconds(burst, rate)
-        if self.raft._format >= RATE_CHANGE_FORMAT and self._rates.get(name) != (rate, burst):
-            self._change_rate(name, rate, burst, now)
-        after = max(now, self.free.get(name, 0)) + cost
+        limit, setting = self.free.limit(name), (rate, burst) if self.raft._format >= RATE_CHANGE_FORMAT else None
+        free = 0 if limit is None else limit[0]
+        if limit and setting and limit[1] != setting:
+            free = self._change_rate(name, limit, rate, burst, now)
+        after = max(now, free) + cost
         wait = max(0, after - now - allowance) / _NS_PER_SECOND
         if wait <= longest:
-            if name not in self.free:
-                self._limit_names.include(name)
-            self.free[name] = after
-            if len(self.free) > self.most:
+            self.free.store(name, after, setting)
+            if limit is None and len(self.free) > self.most:
                 self._prune(now)
         return wait
 
-    def _change_rate(self, name: str, rate: float, burst: int, now: int) -> None:
-        """Carries the used and reserved permits over to another rate. At most one new burst counts as used, so that a
-        lower limit delays its next caller by only one interval."""
-        if name in self._rates:
-            old_rate, reserved = self._rates[name][0], self._reserved(name)
+    def _change_rate(self, name: str, limit: Limit, rate: float, burst: int, now: int) -> int:
+        """Carries the used and reserved permits over to another rate, and returns the limit's new time. At most one new
+        burst counts as used, so that a lower limit delays its next caller by only one interval."""
+        free, old = limit
+        if old is not None:
+            old_rate, reserved = old[0], self._reserved(name)
             until, excess_rate = self._excess.get(name, (now, old_rate))
-            used = _permits(self.free[name] - now, old_rate) - reserved + _permits(until - now, excess_rate)
-            self.free[name] = now + _nanoseconds(min(used, burst) + reserved, rate)
+            used = _permits(free - now, old_rate) - reserved + _permits(until - now, excess_rate)
+            free = now + _nanoseconds(min(used, burst) + reserved, rate)
             if used > burst:
                 self._excess[name] = now + _nanoseconds(used - burst, old_rate), old_rate
             else:
-                self._excess.pop(name, None)
-        elif name in self.free:  # library format 1 did not record the rate
-            self.free[name] = min(self.free[name], now + _nanoseconds(burst, rate))
-        self._rates[name] = rate, burst
+                self._excess.discard(name)
+        else:  # library format 1 did not record the rate
+            free = min(free, now + _nanoseconds(burst, rate))
+        self.free.store(name, free, (rate, burst))
         if name in self._wait_queues:
             self._revise(name, self._wait_queues[name][1].gaps)
+        return free
+
+    def _current(self, name: str) -> tuple[int, float, int]:
+        """Returns the time, rate and burst of a limit that has been used since library format 1."""
+        limit = self.free.limit(name)
+        assert limit is not None and limit[1] is not None
+        return limit[0], *limit[1]
 
     def _reserved(self, name: str) -> float:
         """Returns how many permits are reserved and not due yet."""
-        rate, burst = self._rates[name]
-        return max(0.0, _permits(self.free[name] - self._now_ns(), rate) - burst)
+        free, rate, burst = self._current(name)
+        return max(0.0, _permits(free - self._now_ns(), rate) - burst)
 
     def _revise(self, name: str, gaps: tuple[Gap, ...]) -> None:
-        (rate, _), (newest, schedule) = self._rates[name], self._wait_queues[name]
+        (_, rate, _), (newest, schedule) = self._current(name), self._wait_queues[name]
         wait = self._reserved(name) / rate
         self._wait_queues[name] = newest, Schedule(schedule.queue, self.raft.index, rate, newest, wait, gaps)
         self.raft._changes("limit_schedule", name)
 
     def _prune(self, now: int) -> None:
-        self.free = free = {name: free for name, free in self.free.items() if free > now}
-        self._limit_names.replace(free)
-        self.most = 2 * len(free) + _MIN_LIMITS_TO_PRUNE
-        for name in [name for name in self._wait_queues if name not in free]:
-            self.raft._changes("limit_schedule", name)
-            del self._wait_queues[name]
-        self._rates = {name: one for name, one in self._rates.items() if name in free}
-        self._excess = {name: one for name, one in self._excess.items() if name in free}
+        if self.raft._format >= GRADUAL_PRUNING_FORMAT:
+            self._pruned_to = self._prune_page(self._pruned_to, now)
+            self.most = max(len(self.free) + _NEW_LIMITS_PER_PRUNING - 1, _MIN_LIMITS_TO_PRUNE)
+            return
+        after = self._prune_page(None, now)
+        while after is not None:
+            after = self._prune_page(after, now)
+        self.most = 2 * len(self.free) + _MIN_LIMITS_TO_PRUNE
+
+    def _prune_page(self, after: str | None, now: int) -> str | None:
+        """Forgets the idle ones among the next limits. Returns the last name, or None at the end."""
+        page = list(islice(self.free.scan_prefix("", after), 2 * _NEW_LIMITS_PER_PRUNING))
+        for name, free in page:
+            if free <= now:
+                self._forget(name)
+        return page[-1][0] if len(page) == 2 * _NEW_LIMITS_PER_PRUNING else None
 
     @query
     def limit_schedule(self, name: str) -> Schedule | None:
         """Returns the schedule of the limit's waiters, or None if it has no wait queue."""
-        return self._wait_queues[name][1] if name in self._wait_queues else None
+        schedule: Schedule | None = self._wait_queues.get(name, (0, None))[1]
+        return schedule
 
     @query
     def limit_page(self, start: str, after: str | None, limit: PageSize) -> list[LimiterInfo]:
         """Returns the limits in use whose names begin with `start` and follow `after`, sorted by name."""
         now = max(self._now_ns(), int(time.time() * _NS_PER_SECOND))
-        names = (name for name in self._limit_names.scan(start, after) if self.free.get(name, 0) > now)
-        return [self._info(name, self.free[name] - now) for name in names_of_page(names, limit)]
+        in_use = ((name, one) for name, one in self.free.limits(start, after) if one[0] > now)
+        return [_info(name, free - now, setting) for name, (free, setting) in page_of(in_use, limit).items()]
 
-    def _info(self, name: str, full_in: int) -> LimiterInfo:
-        if name not in self._rates:
-            return LimiterInfo(name, None, None, None, None, full_in / _NS_PER_SECOND)
-        rate, burst = self._rates[name]
-        left = burst - math.ceil(_permits(full_in, rate))
-        return LimiterInfo(name, rate, burst, max(0, left), max(0, -left), full_in / _NS_PER_SECOND)
+
+def _info(name: str, full_in: int, setting: Setting | None) -> LimiterInfo:
+    if setting is None:
+        return LimiterInfo(name, None, None, None, None, full_in / _NS_PER_SECOND)
+    rate, burst = setting
+    left = burst - math.ceil(_permits(full_in, rate))
+    return LimiterInfo(name, rate, burst, max(0, left), max(0, -left), full_in / _NS_PER_SECOND)
 
 
 def _nanoseconds(permits: float, rate: float) -> int:
