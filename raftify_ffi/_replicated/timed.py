@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 #: The maximum number of alarms that fire in one command, which blocks the application while it runs.
 MAX_ALARMS_PER_COMMAND: Final = 1000
+#: The memory for an alarm, apart from its name.
+_ALARM_BYTES: Final = 140
 
 
 def _due_key(time: float, name: str) -> bytes:
@@ -37,6 +39,8 @@ def _due_key(time: float, name: str) -> bytes:
 
 class Alarms(Replicated):
     """The named, one-shot alarms of a `Timed` object."""
+
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("fresh", "times")
 
     #: The total elapsed seconds, and the leader's last time report: its term, and the seconds since it became leader.
     passed: float
@@ -56,6 +60,9 @@ class Alarms(Replicated):
         self.passed, self.term, self.told = 0.0, 0, 0.0
         self.fresh, self.shortest = {}, 0.0
         self.times = {}
+
+    def _own_size(self) -> int:
+        return _ALARM_BYTES * (len(self.fresh) + len(self.times)) + self._due.size  # `times` has the names too
 
     def set(self, name: str, seconds: Duration) -> None:
         """Sets an alarm to fire once after `seconds`. Replaces any alarm of the same name."""

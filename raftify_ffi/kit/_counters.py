@@ -28,6 +28,9 @@ class Counters(Replicated):
     def __init__(self) -> None:
         self.numbers = OrderedTable()
 
+    def _usage(self, prefix: str) -> int:
+        return self.numbers.size_with_prefix(prefix)
+
     @command(frees_space=lambda self, name, number: number == 0 or name in self.numbers)
     def add(self, name: str, number: int) -> int:
         """Adds to the counter, and returns the new value."""

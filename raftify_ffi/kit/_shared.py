@@ -29,3 +29,8 @@ class SharedState(Replicated):
     def __init__(self) -> None:
         self.leases, self.queues, self.dicts = Leases(), Queues(), Dicts()
         self.counters, self.sets, self.limits = Counters(), Sets(), Limits()
+
+    def _usage(self, prefix: str) -> int:
+        """Returns the size of the entries whose names start with `prefix`. The buffer of channels belongs to no name."""
+        parts = (self.leases, self.queues, self.counters, self.sets, self.limits)
+        return sum(part._usage(prefix) for part in parts) + self.dicts.items.groups.size_with_prefix(prefix)

@@ -2,7 +2,7 @@
 
 Every value is visited, because a sample would miss a few large values among many small ones. Values are handled in
 columns of one type, which keeps the loops in C. Containers are sized by their length and not by their capacity, so that
-deleting entries makes room immediately. A table knows its size, and is not entered.
+deleting entries makes room immediately. Tables and the library's parts know their size (`counted.py`).
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from ..codec.compare import field_names
 from ..context import RESERVED_ATTRIBUTE
 from ..replicated import Replicated
 from ..table.byte_table import Packed
+from .counted import Sizes, own_sizes, unmeasured
 
 #: The number of objects that one step visits, roughly.
 OBJECTS_PER_STEP: Final = 4000
@@ -135,9 +136,12 @@ class SizeWalk:
         elif issubclass(kind, Packed):
             self.size += sum(table.size + _TABLE_BYTES for table in values)
             self._watch(values)
+        elif kind is Sizes:
+            self.size += sum(sizes.size + _TABLE_BYTES for sizes in values)
         elif issubclass(kind, Replicated):
             self.size += (getsizeof(values[0]) + _CONTAINER_BYTES[dict][0]) * len(values)
-            skipped = (RESERVED_ATTRIBUTE, *getattr(kind, "_UNMEASURED", ()))
+            self.size += sum(sum(map(own_size, values)) for own_size in own_sizes(kind))
+            skipped = {RESERVED_ATTRIBUTE, *unmeasured(kind)}
             for name in [name for name in list(vars(values[0])) if name not in skipped]:
                 yield from self._column(list(map(methodcaller("get", name), map(vars, values))), depth)
         elif (names := field_names(kind)) is None:

@@ -58,6 +58,7 @@ class Channels(Replicated):
 
     #: The queries for which commands report which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("messages_after",))
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("buffer", "heads", "older_heads")
 
     #: By number: the channel, the number of its previous message, and the data, which is None once deleted.
     buffer: dict[int, tuple[str, int, bytes | None]]
@@ -83,6 +84,9 @@ class Channels(Replicated):
         yield from super()._finish_loading()
         names = {name for name, _, data in self.buffer.values() if data is not None}
         yield from self._channel_names.include_in_steps(names)
+
+    def _own_size(self) -> int:
+        return self.buffer_bytes + self.heads_bytes + (_BUFFER_BYTES if self.older_heads else 0)
 
     @command(frees_space=lambda self, messages: not messages)
     def publish_messages(self, messages: list[tuple[str, bytes]]) -> None:

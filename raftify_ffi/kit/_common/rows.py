@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
+from typing import Annotated, ClassVar, Generic, TypeVar
 
 from ... import Replicated
+from ..._replicated.formats import Derived
+from ..._replicated.size.counted import Sizes
 
 N = TypeVar("N")
 K = TypeVar("K")
@@ -16,8 +18,10 @@ class Rows(Replicated, Generic[N, K, V]):
     """Named rows of ordered items. Each item has a key and an immutable value.
 
     The items of all rows are stored in one dict, as doubly linked lists. A snapshot copies such a dict by reference,
-    however many rows there are.
+    however many rows there are. The part that has the rows accounts for their size.
     """
+
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("items", "ends")
 
     #: By row and key: the value, and the keys of the previous and next items.
     items: dict[tuple[N, K], tuple[V, K | None, K | None]]
@@ -94,6 +98,31 @@ class Rows(Replicated, Generic[N, K, V]):
         if count > 1:
             ends[row] = head, tail, count - 1
         return value
+
+
+class CountedRows(Rows[str, K, V]):
+    """Rows that count their own size, by the name of the row. No value is None."""
+
+    sizes: Annotated[Sizes, Derived(Sizes)]
+
+    def _item_size(self, row: str, key: K, value: V) -> int:
+        raise NotImplementedError
+
+    def put(self, row: str, key: K, value: V, *, first: bool = False) -> None:
+        if (old := self.get(row, key)) is not None:
+            self.sizes.add(row, -self._item_size(row, key, old))
+        super().put(row, key, value, first=first)
+        self.sizes.add(row, self._item_size(row, key, value))
+
+    def pop(self, row: str, key: K) -> V | None:
+        if (value := super().pop(row, key)) is not None:
+            self.sizes.add(row, -self._item_size(row, key, value))
+        return value
+
+    def _finish_loading(self) -> Iterator[None]:
+        for (row, key), (value, _, _) in self.items.items():
+            self.sizes.add(row, self._item_size(row, key, value))
+            yield
 
 
 def pair(one: str, other: str) -> str:

@@ -22,6 +22,7 @@ from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.formats import Added, Derived, added_in
 from ..._replicated.replicated import declared_fields_only
+from ..._replicated.size.counted import Sizes, text_size
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.name_index import NameIndex
 from .._common.paging import PageSize, names_of_page
@@ -31,6 +32,8 @@ from .._common.wait_queue import head_moved, head_of
 
 #: The `room` of a claim that can share its name with any number of holders.
 ANY: Final = 1 << 62
+#: The memory for a claim and its items in the rows, apart from its strings.
+_CLAIM_BYTES: Final = 900
 
 Count = Annotated[int, Meta(ge=1, le=ANY)]
 
@@ -127,6 +130,7 @@ class Leases(Timed):
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(
         ("token", "head", "holders", "leader", "members", "latest_break")
     )
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("claims",)
 
     #: By owner.
     claims: dict[str, Claim]
@@ -137,6 +141,8 @@ class Leases(Timed):
     _broken_at: Annotated[int, Added(2, int)]
     #: The leases that have a holder or a waiter.
     _lease_names: Annotated[NameIndex, Derived(NameIndex)]
+    #: By the name after the kind.
+    _claim_sizes: Annotated[Sizes, Derived(Sizes)]
 
     def __init__(self) -> None:
         super().__init__()
@@ -146,6 +152,15 @@ class Leases(Timed):
     def _finish_loading(self) -> Iterator[None]:
         yield from super()._finish_loading()
         yield from self._lease_names.include_in_steps(self._names())
+        for owner, claim in self.claims.items():
+            self._count_size(claim.name, owner, claim.value, 1)
+            yield
+
+    def _count_size(self, name: str, owner: str, value: str, sign: int) -> None:
+        self._claim_sizes.add(name[name.find("/") + 1 :], sign * (_CLAIM_BYTES + text_size(name, name, owner, value)))
+
+    def _usage(self, prefix: str) -> int:
+        return self._claim_sizes.size_with_prefix(prefix)
 
     def _exists(self, name: str) -> bool:
         return name in self.holding.ends or name in self.waiting.ends
@@ -175,6 +190,8 @@ class Leases(Timed):
             self._check_lengths(name, owner)
         if is_new := claim is None and not self._exists(name):
             self._lease_names.include(name)
+        if claim is None:
+            self._count_size(name, owner, value, 1)
         if is_new and together == 1:
             self._hold(owner, Claim(name, ttl, room, together, value, index, index))  # nobody else wants it
         elif claim is None:
@@ -244,6 +261,7 @@ class Leases(Timed):
         else:
             self.waiting.pop(claim.name, owner)
         del self.claims[owner]
+        self._count_size(claim.name, owner, claim.value, -1)
         if not self._exists(claim.name):
             self._lease_names.discard(claim.name)
         self._grant(claim.name)

@@ -12,10 +12,13 @@ from __future__ import annotations
 import math
 import struct
 from bisect import bisect_left
+from collections.abc import Iterator
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
-from .pages import Pages
+from ..._replicated.formats import Derived
+from ..._replicated.size.counted import Sizes
+from .pages import ENTRIES_PER_STEP, ENTRY_OVERHEAD_BYTES, Pages
 
 #: What a deadline is for.
 DUE: Final = 0
@@ -42,6 +45,27 @@ class Deadline(NamedTuple):
 
 class Deadlines(Pages):
     """Methods that take `passed` expect the seconds on the alarms' clock."""
+
+    sizes: Annotated[Sizes, Derived(Sizes)]
+
+    def add(self, entry: bytes) -> None:
+        super().add(entry)
+        self._count_size(entry, 1)
+
+    def discard(self, key: bytes) -> bytes:
+        if entry := super().discard(key):
+            self._count_size(entry, -1)
+        return entry
+
+    def _count_size(self, entry: bytes, sign: int) -> None:
+        queue = entry[(_PENDING if entry[0] == 1 else _STARTED).size + _JOB.size :].decode()
+        self.sizes.add(queue, sign * (len(entry) + ENTRY_OVERHEAD_BYTES))
+
+    def _finish_loading(self) -> Iterator[None]:
+        for count, entry in enumerate(self.scan(b"", b""), 1):
+            self._count_size(entry, 1)
+            if not count % ENTRIES_PER_STEP:
+                yield
 
     def begin(self, purpose: int, queue: str, number: int, seconds: float) -> bytes:
         """Adds a pending deadline, and returns it."""

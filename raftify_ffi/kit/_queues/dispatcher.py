@@ -9,7 +9,7 @@ skips it: it is leased directly, and reaches the worker through its watch.
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, ClassVar, Final
 
 from ... import query
 from ..._replicated.formats import JOB_TABLE_FORMAT, Added
@@ -28,6 +28,8 @@ _MAX_DIRECT_BYTES: Final = 1 << 16
 
 class Dispatcher(JobStore):
     """The state transitions of jobs and waiting workers."""
+
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("_listening_slots", "_direct_leases", "_skipped_jobs")
 
     #: The queues in which each waiting slot of `take_from_queues` waits.
     _listening_slots: Annotated[dict[str, tuple[str, ...]], Added(2, dict)]

@@ -11,10 +11,11 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator
 from operator import attrgetter
-from typing import Annotated, Final
+from typing import Annotated, ClassVar, Final
 
 from ..._replicated.formats import JOB_TABLE_FORMAT, Added
-from .._common.rows import Rows, pair
+from ..._replicated.size.counted import text_size
+from .._common.rows import CountedRows, pair
 from .deadlines import DUE, EXPIRES, Deadline, Deadlines, has_passed
 from .job_table import DEAD, DELAYED, RETURNED_ORDER, TAKEN, WAITING, JobTable, Record
 from .linked_jobs import Jobs, Lines, LinkedJobs, Numbers
@@ -32,18 +33,28 @@ _DATE_ALARM: Final = "_job dates"
 _DATE_CHECK_INTERVAL_S: Final = 10.0
 #: How many jobs each of these alarms handles before it lets other commands run.
 JOBS_PER_ALARM: Final = 500
+#: The memory for a queue and for a worker in all fields, apart from their names.
+_QUEUE_BYTES: Final = 400
+_WORKER_BYTES: Final = 450
 
 
-class Idle(Rows[str, str, int]):
+class _Workers(CountedRows[str, int]):
+    def _item_size(self, row: str, key: str, value: int) -> int:
+        return _WORKER_BYTES + text_size(row, key)
+
+
+class Idle(_Workers):
     """Waiting workers by queue, each with its position. Later workers have a higher one."""
 
 
-class Busy(Rows[str, str, int]):
+class Busy(_Workers):
     """The numbers of the jobs that workers have, by queue and worker."""
 
 
 class JobStore(Timers):
     """The jobs and workers of all queues."""
+
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("priorities", "_busy_slots")
 
     #: Has a key for each queue that has had a job or a worker. The value belongs to `LinkedJobs`: the priorities of
     #: the waiting jobs, in ascending order.
@@ -75,8 +86,12 @@ class JobStore(Timers):
     def _finish_loading(self) -> Iterator[None]:
         yield from super()._finish_loading()
         for queue in self.priorities:
-            self._queue_names.include(queue)
+            self._index_queue(queue)
             yield
+
+    def _usage(self, prefix: str) -> int:
+        parts = (self.jobs, self.idle, self.busy, self._job_table, self._job_deadlines)
+        return sum(sizes.size_with_prefix(prefix) for sizes in (self._queue_sizes, *(part.sizes for part in parts)))
 
     def _is_used_queue(self, queue: str) -> bool:
         return queue in self.priorities
@@ -84,7 +99,17 @@ class JobStore(Timers):
     def _use_queue(self, queue: str) -> None:
         if queue not in self.priorities:
             self.priorities[queue] = ()
-            self._queue_names.include(queue)
+            self._index_queue(queue)
+
+    def _index_queue(self, queue: str) -> None:
+        self._queue_names.include(queue)
+        self._queue_sizes.add(queue, _queue_size(queue))
+
+    def _forget_queue(self, queue: str) -> None:
+        if self.priorities.pop(queue, None) is not None:
+            self._queue_sizes.add(queue, -_queue_size(queue))
+        if queue not in self._timers_per_queue:
+            self._queue_names.discard(queue)
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -287,6 +312,10 @@ class JobStore(Timers):
             job.ready_at = int(self.raft.now * 1000)
             self._job_table.insert(queue, job, is_migrated=True)
         self._begin_migration()
+
+
+def _queue_size(queue: str) -> int:
+    return _QUEUE_BYTES + 2 * text_size(queue)
 
 
 def job_alarm(queue: str, number: int) -> str:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Annotated, ClassVar, Final, NamedTuple
 
 from msgspec import Struct, msgpack, structs
 
 from ... import Replicated
-from .pages import Pages
+from ..._replicated.formats import Derived
+from ..._replicated.size.counted import Sizes, text_size
+from .pages import ENTRIES_PER_STEP, ENTRY_OVERHEAD_BYTES, Pages
 
 #: The states of a job. A taken job has a worker, which may not have fetched it yet.
 WAITING: Final = 0
@@ -33,6 +35,8 @@ _STATE_PREFIX_BYTES: Final = 9
 #: An entry in `lines`: the queue's id, the negated priority in two parts, the job's order and its number.
 _LINE_ENTRY: Final = struct.Struct(">QBQQQ")
 _ID: Final = struct.Struct(">Q")
+#: The memory for an item of `taken` or `payloads`, apart from its contents.
+_ITEM_BYTES: Final = 200
 
 _encode: Final = msgpack.Encoder().encode
 _decode: Final = msgpack.Decoder().decode
@@ -78,6 +82,8 @@ class Tally(NamedTuple):
 class JobTable(Replicated):
     """The jobs by queue, state and number, and the order in which the waiting ones are taken."""
 
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("taken", "payloads", "tallies")
+
     #: The jobs that have no worker.
     records: Pages
     lines: Pages
@@ -89,10 +95,31 @@ class JobTable(Replicated):
     #: The source of ids and orders, and the number of dead jobs.
     ticks: int
     dead_count: int
+    sizes: Annotated[Sizes, Derived(Sizes)]
 
     def __init__(self) -> None:
         self.records, self.lines, self.taken, self.payloads, self.tallies = Pages(), Pages(), {}, {}, {}
         self.ticks = self.dead_count = 0
+
+    def _finish_loading(self) -> Iterator[None]:
+        for (queue, number), data in self.taken.items():
+            self.sizes.add(queue, self._job_size(queue, number, TAKEN, data))
+            yield
+        for queue, tally in self.tallies.items():
+            for count, entry in enumerate(self.records.scan(_ID.pack(tally.id), _ID.pack(tally.id))):
+                _, state, number = _RECORD_KEY.unpack_from(entry)
+                self.sizes.add(queue, self._job_size(queue, number, state, entry))
+                if not count % ENTRIES_PER_STEP:
+                    yield
+
+    def _job_size(self, queue: str, number: int, state: int, stored: bytes) -> int:
+        """`stored` is the job's entry in `records`, or its value in `taken`."""
+        size = len(stored) + ENTRY_OVERHEAD_BYTES
+        if state == WAITING:
+            size += _LINE_ENTRY.size + ENTRY_OVERHEAD_BYTES
+        elif state == TAKEN:
+            size += _ITEM_BYTES + text_size(queue)
+        return size + _ITEM_BYTES + len(self.payloads[number]) if number in self.payloads else size
 
     def count(self, queue: str, state: int) -> int:
         """Returns the number of waiting, delayed or dead jobs."""
@@ -140,38 +167,43 @@ class JobTable(Replicated):
             job.priority, job.attempts = min(max(job.priority, _MIN_INT), _MAX_INT), min(max(job.attempts, 0), _MAX_INT)
         state = job.state
         if state == TAKEN:
-            self.taken[queue, job.number] = self._encoded(job)
+            self.taken[queue, job.number] = data = self._encoded(job)
+            self.sizes.add(queue, self._job_size(queue, job.number, state, data))
             return
         tick = self._tick()
         if state == WAITING:
             job.order = RETURNED_ORDER - tick if first else _NEW_ORDER - tick if is_migrated else _NEW_ORDER + tick
         tally = self.tallies.get(queue) or Tally(tick, tick, (0, 0, 0))
-        self.records.add(_RECORD_KEY.pack(tally.id, state, job.number) + self._encoded(job))
+        self.records.add(entry := _RECORD_KEY.pack(tally.id, state, job.number) + self._encoded(job))
+        self.sizes.add(queue, self._job_size(queue, job.number, state, entry))
         if state == WAITING:
             self.lines.add(_line_entry(tally.id, job))
         self._count(queue, tally, state, 1, tally.served)
 
     def extract(self, queue: str, job: Record) -> None:
         """Removes a job that `get`, `head` or `scan` has returned."""
-        self.payloads.pop(job.number, None)
         state = job.state
         if state == TAKEN:
-            del self.taken[queue, job.number]
-            return
-        tally = self.tallies[queue]
-        self.records.discard(_RECORD_KEY.pack(tally.id, state, job.number))
-        if state == WAITING:
-            self.lines.discard(_line_entry(tally.id, job))
-        self._count(queue, tally, state, -1, self._tick() if state == WAITING else tally.served)
+            stored = self.taken.pop((queue, job.number))
+        else:
+            tally = self.tallies[queue]
+            stored = self.records.discard(_RECORD_KEY.pack(tally.id, state, job.number))
+            if state == WAITING:
+                self.lines.discard(_line_entry(tally.id, job))
+            self._count(queue, tally, state, -1, self._tick() if state == WAITING else tally.served)
+        self.sizes.add(queue, -self._job_size(queue, job.number, state, stored))
+        self.payloads.pop(job.number, None)
 
     def update(self, queue: str, job: Record) -> None:
         """Stores a job whose state and place in its line are unchanged."""
         if job.state == TAKEN:
-            self.taken[queue, job.number] = self._encoded(job)
-            return
-        key = _RECORD_KEY.pack(self.tallies[queue].id, job.state, job.number)
-        self.records.discard(key)
-        self.records.add(key + self._encoded(job))
+            old, new = self.taken[queue, job.number], self._encoded(job)
+            self.taken[queue, job.number] = new
+        else:
+            key = _RECORD_KEY.pack(self.tallies[queue].id, job.state, job.number)
+            old, new = self.records.discard(key), key + self._encoded(job)
+            self.records.add(new)
+        self.sizes.add(queue, len(new) - len(old))
 
     def _encoded(self, job: Record) -> bytes:
         if len(job.data) <= _MAX_INLINE_BYTES:

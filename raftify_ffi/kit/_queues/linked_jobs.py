@@ -7,13 +7,17 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from .._common.rows import Rows
+from ..._replicated.size.counted import text_size
+from .._common.rows import CountedRows, Rows
 from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
 
 if TYPE_CHECKING:
     from .job_store import JobStore
+
+#: The memory for a job in all these rows, apart from its contents.
+_JOB_BYTES: Final = 650
 
 
 class Job(NamedTuple):
@@ -28,8 +32,11 @@ class Job(NamedTuple):
     reason: str
 
 
-class Jobs(Rows[str, int, Job]):
+class Jobs(CountedRows[int, Job]):
     """Jobs by queue and number."""
+
+    def _item_size(self, row: str, key: int, value: Job) -> int:
+        return _JOB_BYTES + text_size(row, value.data, value.worker, value.reason)
 
 
 class Lines(Rows[tuple[str, int], int, None]):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from typing import Final
+from typing import ClassVar, Final
 
 from msgspec import Struct, msgpack
 
@@ -13,6 +13,10 @@ from ... import Replicated
 #: A page that exceeds either limit is split, unless it has only one entry.
 _MAX_PAGE_ENTRIES: Final = 64
 _MAX_PAGE_BYTES: Final = 8192
+#: The memory for an entry's header, and for its share of the objects of a page.
+ENTRY_OVERHEAD_BYTES: Final = 6
+#: How many entries are counted in one step after a restore.
+ENTRIES_PER_STEP: Final = 500
 
 _encode: Final = msgpack.Encoder().encode
 _decode: Final = msgpack.Decoder(list[bytes]).decode
@@ -33,8 +37,13 @@ class Pages(Replicated):
     """Each entry starts with a key that is not a prefix of any other key.
 
     Neighbouring entries are packed into one immutable page. So an entry is no Python object, no operation resizes a
-    large table, and a snapshot copies one reference for dozens of entries.
+    large table, and a snapshot copies one reference for dozens of entries. The part that has the pages accounts for
+    their size.
+
+    This is no `ByteTable`, because the digests of release 0.2.0 include where each page ends.
     """
+
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("pages", "bounds", "cursor")
 
     #: MessagePack arrays of entries. The cursor's page is empty here.
     pages: list[bytes]
@@ -84,18 +93,19 @@ class Pages(Replicated):
         while len(entries) > _MAX_PAGE_ENTRIES or (cursor.size > _MAX_PAGE_BYTES and len(entries) > 1):
             at = self._split(at)
 
-    def discard(self, key: bytes) -> None:
-        """Removes the entry with this key, if there is one."""
+    def discard(self, key: bytes) -> bytes:
+        """Removes the entry with this key, and returns it. Returns nothing if there is none."""
         cursor = self._open(bisect_right(self.bounds, key))
         entries = cursor.entries
         at = bisect_left(entries, key)
         if at == len(entries) or not entries[at].startswith(key):
-            return
-        cursor.size -= len(entries.pop(at))
+            return b""
+        cursor.size -= len(entry := entries.pop(at))
         cursor.total -= 1
         if not entries and self.bounds:
             del self.pages[cursor.page], self.bounds[max(cursor.page - 1, 0)]
             self._load(min(cursor.page, len(self.bounds)))
+        return entry
 
     def _read(self, page: int) -> list[bytes]:
         cursor = self.cursor

@@ -351,9 +351,7 @@ class Queues(Dispatcher):
         left = sum(self._count_jobs(queue))
         if not left:
             self.alarms.cancel(_QUEUE_ALARM_PREFIX + queue)
-            self.priorities.pop(queue, None)
-            if queue not in self._timers_per_queue:
-                self._queue_names.discard(queue)
+            self._forget_queue(queue)
         return left
 
     @added_in(3)

@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from itertools import islice
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, ClassVar, Final, NamedTuple
 
 from msgspec import Meta, msgpack
 
@@ -25,6 +25,7 @@ from ..._replicated.formats import (
     Derived,
     added_in,
 )
+from ..._replicated.size.counted import Sizes, text_size
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex
 from .._common.values import Seconds
@@ -41,6 +42,10 @@ _PERIODIC_ALARM_PREFIX: Final = "every "
 DAY_S: Final = 86400.0
 #: The shortest interval of a timer. The leader checks alarms no more often than that.
 MIN_INTERVAL_S: Final = 0.01
+#: The memory for a timer apart from its contents, for a cron schedule, and for each offset of a time zone.
+_TIMER_BYTES: Final = 400
+_CRON_BYTES: Final = 1000
+_OFFSET_BYTES: Final = 130
 
 #: The end of the year 9999.
 _LAST_DATE: Final = 253402300799
@@ -103,6 +108,8 @@ _DEFAULT_OPTIONS: Final = Options()
 class Timers(Timed):
     """Timers by name. A subclass provides the queues."""
 
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("timers", "dates", "_timer_options", "_timer_zones", "_timers_per_queue")
+
     timers: dict[str, Timer]
     #: A heap with the next date of each timer that has one. It may contain stale entries.
     dates: list[tuple[float, str]]
@@ -114,6 +121,8 @@ class Timers(Timed):
     _timer_names: Annotated[NameIndex, Derived(NameIndex)]
     _timers_per_queue: Annotated[dict[str, int], Derived(dict)]
     _queue_names: Annotated[NameIndex, Derived(NameIndex)]
+    #: Each queue and its timers, without its jobs and workers. Time zones belong to no queue.
+    _queue_sizes: Annotated[Sizes, Derived(Sizes)]
 
     def __init__(self) -> None:
         super().__init__()
@@ -124,6 +133,7 @@ class Timers(Timed):
         for name, timer in self.timers.items():
             self._index_timer(name, timer)
             yield
+        self._queue_sizes.add("", sum(_zone_size(zone) for zone, _ in self._timer_zones.values()))
 
     def _replaces_timer(self, name: str, when: object, queue: str, data: bytes, *_: object) -> bool:
         """Lets an application that sets its timers at every start do so at the quota."""
@@ -242,6 +252,8 @@ class Timers(Timed):
         key = hashlib.sha256(msgpack.encode(zone)).digest()
         zone, users = self._timer_zones.get(key, (zone, 0))
         self._timer_zones[key] = zone, users + 1
+        if not users:
+            self._queue_sizes.add("", _zone_size(zone))
         return key
 
     def _index_timer(self, name: str, timer: Timer) -> None:
@@ -249,12 +261,14 @@ class Timers(Timed):
             self._timer_names.include(name)
         self._timers_per_queue[timer.queue] = self._timers_per_queue.get(timer.queue, 0) + 1
         self._queue_names.include(timer.queue)
+        self._queue_sizes.add(timer.queue, _timer_size(name, timer))
 
     def _delete_timer(self, name: str) -> bool:
         timer = self.timers.pop(name, None)
         if timer is None:
             return False
         self._timer_names.discard(name)
+        self._queue_sizes.add(timer.queue, -_timer_size(name, timer))
         if others := self._timers_per_queue.pop(timer.queue) - 1:
             self._timers_per_queue[timer.queue] = others
         elif not self._is_used_queue(timer.queue):
@@ -263,6 +277,8 @@ class Timers(Timed):
             zone, users = self._timer_zones.pop(key)
             if users > 1:
                 self._timer_zones[key] = zone, users - 1
+            else:
+                self._queue_sizes.add("", -_zone_size(zone))
         return True
 
     def _wait_for(self, name: str, date: float) -> None:
@@ -372,6 +388,14 @@ class Timers(Timed):
         zone = self._zone_of(name)
         overlap = self._timer_options.get(name, _DEFAULT_OPTIONS).overlap
         return pending_of(name, self.timers[name])._replace(zone=None if zone is None else zone.name, overlap=overlap)
+
+
+def _timer_size(name: str, timer: Timer) -> int:
+    return _TIMER_BYTES + text_size(name, timer.queue, timer.data) + (_CRON_BYTES if timer.times else 0)
+
+
+def _zone_size(zone: Zone) -> int:
+    return _TIMER_BYTES + _OFFSET_BYTES * len(zone.changes)
 
 
 def pending_of(name: str, timer: Timer) -> Pending:

@@ -1,0 +1,87 @@
+"""The size of the library's own parts, which they count as they change. It is the same on every node.
+
+Tables and `Sizes` are found by their type. A part lists its other containers in `_UNMEASURED`, so that no walk enters
+them, and accounts for them in a `Sizes` attribute or in a method `_own_size`. Each base class may have its own list and
+method, because an application's class may combine several of the kit's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from operator import attrgetter
+from typing import Any
+
+from ..replicated import Replicated, layout_of
+from ..table.byte_table import Packed
+
+
+class Sizes:
+    """The bytes that some plain containers need, by the name of a queue or a lease."""
+
+    __slots__ = ("_by_name", "size")
+
+    def __init__(self) -> None:
+        self._by_name: dict[str, int] = {}
+        self.size = 0
+
+    def add(self, name: str, size: int) -> None:
+        """Adds bytes, or subtracts them if `size` is negative."""
+        self.size += size
+        if total := self._by_name.pop(name, 0) + size:
+            self._by_name[name] = total
+
+    def size_with_prefix(self, prefix: str) -> int:
+        return sum([size for name, size in self._by_name.items() if name.startswith(prefix)])
+
+    def __repr__(self) -> str:
+        return f"<Sizes of {self.size:,} bytes>"
+
+
+def text_size(*values: object) -> int:
+    """Returns the most bytes that the contents of strings and bytes need. An application's command can pass any value."""
+    size = 0
+    for value in values:
+        if isinstance(value, str):
+            size += len(value) if value.isascii() else 4 * len(value)
+        elif isinstance(value, bytes):
+            size += len(value)
+    return size
+
+
+def unmeasured(cls: type[Any]) -> set[str]:
+    return {name for base in cls.__mro__ for name in vars(base).get("_UNMEASURED", ())}
+
+
+def own_sizes(cls: type[Any]) -> list[Callable[[Any], int]]:
+    return [vars(base)["_own_size"] for base in cls.__mro__ if "_own_size" in vars(base)]
+
+
+def size_reader(state: Replicated) -> Callable[[Replicated], int] | None:
+    """Returns a function that adds up the size of any state of this class, or None if it has fields that need a walk."""
+    try:
+        terms = [(attrgetter(".".join(path)) if path else _same, function) for path, function in _terms(state, ())]
+    except _NeedsWalk:
+        return None
+    return lambda state: sum([function(find(state)) for find, function in terms])
+
+
+class _NeedsWalk(Exception):
+    pass
+
+
+def _same(state: Replicated) -> Replicated:
+    return state
+
+
+def _terms(part: Replicated, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Callable[[Any], int]]]:
+    """Yields the path to each object that has a size, and the function that reads it."""
+    layout = layout_of(type(part))
+    yield from ((path, function) for function in own_sizes(type(part)))
+    for name in layout.attributes - unmeasured(type(part)):
+        value = vars(part).get(name)
+        if isinstance(value, (Packed, Sizes)):
+            yield (*path, name), attrgetter("size")
+        elif isinstance(value, Replicated):
+            yield from _terms(value, (*path, name))
+        elif name in layout.parts or (name in layout.fields and layout.fields[name].annotation not in (int, float)):
+            raise _NeedsWalk
