@@ -83,7 +83,7 @@ class Sets(Replicated):
             if len(member) > _MAX_MEMBER_BYTES and table.get(name, member) is None:
                 check_length(self, "encoded set member", member, _MAX_MEMBER_BYTES)
         self._changes(name)
-        return table.update(name, zip(members, repeat(b""))).count(None)
+        return table.update(name, zip(members, repeat(b"")))
 
     @command(frees_space=True)
     def discard(self, name: str, members: list[bytes]) -> int:
@@ -92,8 +92,8 @@ class Sets(Replicated):
         return sum(self.members.groups.pop(name, member) is not None for member in members)
 
     def _changes(self, name: str) -> None:
-        self.raft._changes("size", name)
-        self.raft._changes("contents", name)
+        if (changed := self.raft._changed) is not None:
+            changed.update((("size", name), ("contents", name)))
 
     @query
     def has(self, name: str, member: bytes) -> bool:

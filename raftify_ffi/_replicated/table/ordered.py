@@ -267,14 +267,16 @@ class GroupedTable(Packed):
             self._counts.set(encode_text(name), b"1", _with_sum)
         return old
 
-    def update(self, name: str, items: Iterable[tuple[bytes, bytes]]) -> list[bytes | None]:
-        """Sets keys, and returns their previous values."""
-        own, store, before = _prefix(name), self._items.set, len(self._items)
+    def update(self, name: str, items: Iterable[tuple[bytes, bytes]]) -> int:
+        """Sets keys, and returns how many of them are new."""
+        own, table, added = _prefix(name), self._items, 0
         try:
-            return [store(own + key, value) for key, value in items]
+            for key, value in items:
+                added += table.set(own + key, value) is None
         finally:
-            if added := len(self._items) - before:
+            if added:
                 self._counts.set(encode_text(name), b"%x" % added, _with_sum)
+        return added
 
     def pop(self, name: str, key: bytes) -> bytes | None:
         """Removes a key if it exists, and returns its value."""
