@@ -8,7 +8,7 @@ import pickle
 import random
 import sys
 import tracemalloc
-from itertools import pairwise
+from itertools import pairwise, product
 from types import ModuleType
 from typing import Annotated, Any
 
@@ -430,12 +430,26 @@ def test_a_page_of_a_listing_reads_only_its_own_entries(monkeypatch: pytest.Monk
         lambda: state.counters.counter_page("", "396", 3),
         lambda: state.sets.set_page("3", "300", 3),
         lambda: state.sets.member_page("all", b"396"),
-        lambda: state.leases.lease_page("lock/", "2", None, 3),
         lambda: state.limits.limit_page("", "200", 3),
         lambda: state._channels.channel_page("", "200", 3),
     ):
         read.clear()
         assert len(page()) == len(read) == 3
+    for kind in ("", "lock/"):
+        read.clear()
+        assert len(state.leases.lease_page(kind, "35", None, 3)) == len(read) - 1 == 3
+
+
+def test_a_page_of_leases_has_the_names_of_every_kind() -> None:
+    leases, last = kit.Leases(), "\U0010ffff"
+    rests = ["", "a", "ab", "b", "/a", last, last + "a"]
+    names = sorted({kind + rest for kind in ("", "/", "a/", "a0", "ab/", "b/") for rest in rests})
+    for name in names:
+        leases.claim(name, name, 9.0)
+    for kind, start, after in product(["", "a", "a/", "a/a"], rests, [None, *names[::4]]):
+        found = [name for name in names if name.startswith(kind) and name.startswith(start, name.find("/") + 1)]
+        expected = [name for name in found if after is None or name > after]
+        assert [one.name for one in leases.lease_page(kind, start, after, 99)] == expected
 
 
 def test_a_large_value_is_not_charged_the_overhead_of_pages():

@@ -34,6 +34,7 @@ from .._common.wait_queue import head_moved, head_of
 ANY: Final = 1 << 62
 #: The memory for a claim and its items in the rows, apart from its strings.
 _CLAIM_BYTES: Final = 900
+_LAST_CHARACTER: Final = "\U0010ffff"
 
 Count = Annotated[int, Meta(ge=1, le=ANY)]
 
@@ -348,9 +349,20 @@ class Leases(Timed):
     def lease_page(self, kind: str, start: str, after: str | None, limit: PageSize) -> list[LeaseInfo]:
         """Returns the leases that follow `after`, sorted by name. Their names begin with `kind`, and the part after
         the kind begins with `start`."""
-        prefix = kind + start if kind.find("/") == len(kind) - 1 >= 0 else kind
-        names = (name for name in self._lease_names.scan(prefix, after) if name.startswith(start, name.find("/") + 1))
-        return [self._info(name) for name in names_of_page(names, limit)]
+        return [self._info(name) for name in names_of_page(self._names_with(kind, start, after), limit)]
+
+    def _names_with(self, kind: str, start: str, after: str | None) -> Iterator[str]:
+        """Enters the index once for each kind, instead of reading the names that do not match."""
+        while (first := next(self._lease_names.scan(kind, after), None)) is not None:
+            own_kind = first[: first.find("/") + 1]
+            if own_kind:
+                for name in self._lease_names.scan(own_kind + start, after):
+                    if name.startswith(kind):
+                        yield name
+                    first = max(first, name)
+            elif first.startswith(start):
+                yield first
+            after = max(first, own_kind and own_kind + _LAST_CHARACTER)
 
     @query
     def lease_summary(self, limit: PageSize) -> LeaseSummary:
