@@ -13,6 +13,8 @@ use super::syntax::Kind;
 
 /// The length at which `sqlite3` cuts the message about invalid text.
 const MAX_DECODE_MESSAGE_BYTES: usize = 198;
+/// If a statement starts with this comment, a NUL and the declared type follow the name of each result column.
+const WITH_TYPES: &str = "/*decltypes*/";
 
 pub struct Prepared {
     pub statement: Statement,
@@ -22,6 +24,7 @@ pub struct Prepared {
     pub inserts_row_id: bool,
     /// Whether its plan allows the event loop, once that is known.
     pub is_quick: Option<bool>,
+    with_types: bool,
     /// The indexes of the parameters with each name, once a map has been bound.
     names: Option<HashMap<Vec<u8>, Vec<c_int>>>,
 }
@@ -41,12 +44,13 @@ impl Prepared {
         let inserts_row_id = matches!(kind, Kind::Insert | Kind::Upsert)
             && effects.inserts_into.as_ref().is_some_and(|table| db.has_row_ids(table));
         call.check()?; // the lookup may have failed for lack of memory
-        Ok(Prepared { statement, kind, effects, inserts_row_id, is_quick, names: None })
+        let with_types = sql.starts_with(WITH_TYPES);
+        Ok(Prepared { statement, kind, effects, inserts_row_id, is_quick, with_types, names: None })
     }
 
     /// Binds the next row of parameters, runs the statement, and adds its rows to `rows`.
     pub fn run(&mut self, call: &Call<'_>, parameters: &mut Decoder<'_>, rows: &mut Rows) -> Result<()> {
-        let result = self.bind(parameters).and_then(|()| rows.fetch(call, &mut self.statement));
+        let result = self.bind(parameters).and_then(|()| rows.fetch(call, &mut self.statement, self.with_types));
         self.statement.reset();
         result
     }
@@ -119,13 +123,17 @@ impl Rows {
         Rows { columns: Vec::new(), data: Vec::new(), count: 0, max_bytes }
     }
 
-    fn fetch(&mut self, call: &Call<'_>, statement: &mut Statement) -> Result<()> {
+    fn fetch(&mut self, call: &Call<'_>, statement: &mut Statement, with_types: bool) -> Result<()> {
         let mut has_row = statement.step()?;
         let width = statement.column_count(); // the first step may have prepared the statement again
         if width > 0 && self.columns.is_empty() {
             self.columns.array(width as usize);
             for index in 0..width {
-                self.columns.text(&statement.column_name(index));
+                let mut name = statement.column_name(index);
+                if with_types {
+                    name = format!("{name}\0{}", statement.declared_type(index)).into();
+                }
+                self.columns.text(&name);
             }
         }
         while has_row {

@@ -211,6 +211,12 @@ impl Statement {
         unsafe { lossy(ffi::sqlite3_column_name(self.handle, index)) }.unwrap_or_default()
     }
 
+    /// Returns the type in the definition of a result column, or nothing for an expression.
+    pub fn declared_type(&self, index: c_int) -> Cow<'_, str> {
+        // SAFETY: as for `parameter_name`.
+        unsafe { lossy(ffi::sqlite3_column_decltype(self.handle, index)) }.unwrap_or_default()
+    }
+
     /// Returns a column of the current row.
     pub fn column(&self, index: c_int) -> Result<Value<'_>> {
         // SAFETY: as for `parameter_name`. One thread uses the connection at a time, so the value needs no protection.
