@@ -165,6 +165,7 @@ impl LogCache {
 
     pub fn set_snapshot_meta(&mut self, meta: Arc<SnapshotMeta>) {
         self.snapshot = Some(meta);
+        self.wanted_snapshot.set(None); // raft asks again if this one is not suitable either
     }
 
     pub fn withhold_through(&mut self, index: u64) {

@@ -373,11 +373,12 @@ impl Core {
     /// request.
     pub(crate) fn consider_snapshot(&mut self) {
         self.snapshots.admitted_bytes = 0;
-        if self.consensus.log_mut().take_wanted_snapshot().is_some() {
-            self.snapshots.wanted = true;
-        }
         if !self.snapshots.is_idle() || self.local.removed.is_some() {
             return;
+        }
+        // Raft keeps asking while a snapshot is being made, which must not cause a second one.
+        if self.consensus.log_mut().take_wanted_snapshot().is_some() {
+            self.snapshots.wanted = true;
         }
         let is_machine_waiting = self.pipeline.queued() == self.applicable() && !self.program.is_held_back();
         if !self.snapshots.snapshot_for_repair(

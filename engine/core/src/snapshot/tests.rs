@@ -560,11 +560,13 @@ fn s13_one_that_a_member_waits_for_is_made_once() {
     // Member 9 is not named by the snapshot at 10.
     assert!(raft::Storage::snapshot(core.consensus.log(), 0, 9).is_err());
     let (id, _) = asked_for_snapshot(&settle(&mut core)).unwrap();
+    assert!(raft::Storage::snapshot(core.consensus.log(), 0, 9).is_err());
+    settle(&mut core);
     core.snapshot_made(id, SnapshotFile { size: 3, sessions: 0, crc: 0 });
     follow(&mut core, 20);
     let entries = vec![raft::eraftpb::Entry { term: 3, index: 21, ..Default::default() }];
     core.receive(2, Message { index: 20, log_term: 2, commit: 21, entries, ..message(MessageType::MsgAppend, 2, 3) });
-    settle(&mut core);
+    assert_eq!(asked_for_snapshot(&settle(&mut core)), None);
     core.begin_turn(10_000, 1);
     let after = settle(&mut core);
     assert_eq!((core.applied(), asked_for_snapshot(&after)), (21, None));
