@@ -201,3 +201,22 @@ async def test_slow_queries_do_not_block_others_and_start_again_when_a_thread_is
             db.methods.query(CANCEL_PREFIX + id)
             with pytest.raises(Refused, match="was cancelled"):
                 await task
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+async def test_cancelling_the_task_of_a_query_stops_its_sql(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_transaction: bool
+) -> None:
+    monkeypatch.setattr(queries, "_MAX_THREADS", 1)
+    monkeypatch.setattr(queries, "_SLOW_QUERY_S", 0.01)
+    async with opened(tmp_path / "data.db") as db:
+        database, sql = db.methods.opened, f"{ENDLESS} SELECT count(*) FROM n"
+        asked = (write_session_query(bytes([n]) * ID_BYTES, sql, (), None, in_transaction, None, 0) for n in range(3))
+        tasks = [asyncio.ensure_future(db.methods.query(one)) for one in asked]
+        await until(lambda: database.queries._slow_threads.locked() and database.watchdog._watches)
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+        await until(lambda: not (database.queries._slow_threads.locked() or database.queries._threads.locked()))
+        assert not database.watchdog._watches and not database.queries._transactions
+        assert await db.ask("SELECT 1") == [(1,)]

@@ -4,7 +4,7 @@ A query first runs on a thread, under the watchdog. If it was quick there and it
 event loop, and return to a thread if they fail or take too long.
 
 Slow queries have threads of their own, so that they never delay the others. If all of those are busy when a query turns
-out to be slow, it is stopped, and starts again once one is free.
+out to be slow, it is stopped, and starts again once one is free. Cancelling the task that awaits a query stops its SQL.
 
 A read transaction keeps its own connection, which sees one snapshot. If that connection is gone, or is on
 another node, a new one can replace it as long as the data has not changed.
@@ -17,7 +17,7 @@ import contextlib
 import math
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -107,6 +107,8 @@ class Queries:
         self._workers = workers
         self._threads = asyncio.Semaphore(_MAX_THREADS)
         self._slow_threads = asyncio.Semaphore(_MAX_THREADS)
+        #: The queries whose callers have left, and whose SQL has not stopped yet.
+        self._abandoned: set[asyncio.Task[bytes]] = set()
         self._loop_reader: Reader | None = None
         self._idle: list[Reader] = []
         #: The read transactions that are between queries, oldest first, each with the timer that ends it.
@@ -148,27 +150,49 @@ class Queries:
 
     async def _answer_later(self, query: SessionQuery, deadline: float) -> bytes:
         attempt = self._answer_in_transaction if query.in_transaction else self._answer_alone
-        must_wait = False
+        must_wait = is_cancelled = False
 
         def must_stop() -> str:
-            if query.id and query.id in self._watchdog.cancelled:
+            if is_cancelled or (query.id and query.id in self._watchdog.cancelled):
                 return "the query was cancelled"
             if self._closing or time.monotonic() > deadline:
                 return "the query was not answered before its deadline"
             return _MUST_WAIT if must_wait else ""
 
-        with contextlib.ExitStack() as cleanup:
-            async with self._threads:
-                running = asyncio.create_task(attempt(query, must_stop))
-                cleanup.callback(running.cancel)
-                await asyncio.wait([running], timeout=_SLOW_QUERY_S)
-                if must_wait := not running.done() and self._slow_threads.locked():
-                    await asyncio.wait([running])
-                if running.done() and not (must_wait and str(running.exception()) == _MUST_WAIT):
-                    return running.result()
-            async with self._slow_threads:
-                must_wait = False
-                return await (attempt(query, must_stop) if running.done() else running)
+        @contextlib.asynccontextmanager
+        async def using(threads: asyncio.Semaphore) -> AsyncIterator[None]:
+            nonlocal is_cancelled
+            await threads.acquire()
+            try:
+                yield
+            except asyncio.CancelledError:
+                is_cancelled = True
+                raise
+            finally:
+                if is_cancelled:  # the thread stays in use until its SQL has stopped
+                    self._abandoned.add(running)
+                    running.add_done_callback(partial(self._release, threads))
+                else:
+                    threads.release()
+
+        async with using(self._threads):
+            running = asyncio.create_task(attempt(query, must_stop))
+            await asyncio.wait([running], timeout=_SLOW_QUERY_S)
+            if must_wait := not running.done() and self._slow_threads.locked():
+                await asyncio.wait([running])
+            if running.done() and not (must_wait and str(running.exception()) == _MUST_WAIT):
+                return running.result()
+        async with using(self._slow_threads):
+            if must_wait:
+                must_wait, running = False, asyncio.create_task(attempt(query, must_stop))
+            await asyncio.wait([running])
+            return running.result()
+
+    def _release(self, threads: asyncio.Semaphore, abandoned: asyncio.Task[bytes]) -> None:
+        self._abandoned.discard(abandoned)
+        threads.release()
+        if not abandoned.cancelled():
+            abandoned.exception()  # nobody is waiting for it
 
     async def _answer_alone(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
         known = self._known
@@ -215,6 +239,8 @@ class Queries:
     def close(self) -> None:
         """Interrupts all queries."""
         self._closing = True
+        for abandoned in self._abandoned:
+            abandoned.cancel()
         self.schema_changed()
         self.end_transactions()
 
