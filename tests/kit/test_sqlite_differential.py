@@ -1,19 +1,27 @@
-"""Runs generated schemas and statements on a cluster and on plain `sqlite3`, and compares every result and all rows.
+"""Runs generated schemas and statements on a cluster and on plain SQLite, and compares every result and all rows.
+
+Plain SQLite has the version that the nodes use: the bundled one for pages, and Python's for statements.
 
 `SQL_SEEDS=100 pytest tests/kit/test_sqlite_differential.py` tries more seeds.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
 import random
 import sqlite3
-from collections.abc import Awaitable
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator, Awaitable, Iterator
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
+from cluster import free_addrs
+from plain_sqlite import PlainSqlite, bundled_version_environment
+from polling import until
+from skips import not_applicable
+from sql_nodes import node
 from sqlite_clusters import pages_of, stores
 
 from raftify_ffi import MembershipError, RaftServiceClient, Refused
@@ -23,8 +31,18 @@ from raftify_ffi.testing import RaftClusters
 TIMEOUT_S = 120.0
 TABLES = ("users", "orders", "items")
 Statement = tuple[str, list[Any]]
-#: Stands for the rows of an `EXPLAIN`, which depend on the file.
-EXPLAINED = object()
+SEEDS = range(int(os.environ.get("SQL_SEEDS", "2")))
+STEPS = 120
+#: A large transaction spans several entries of this size.
+MAX_PROPOSAL_SIZE = 64 << 10
+NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)"
+FUNCTIONS = "SELECT DISTINCT name, narg FROM pragma_function_list WHERE name GLOB '[a-z]*' ORDER BY 1, 2"
+ARGUMENTS = ("2", "-1.5", "9.995", "'2024-02-29 12:00'", "'{\"a\": [1]}'", "'$.a'", "'Zoë'", "x'00ff'", "NULL")
+#: Nodes reject these functions.
+UNSAFE = ("fts3_tokenizer", "load_extension")
+#: The results of these depend on the time, on chance, on the connection or on the build.
+VOLATILE = ("current_", "fts5_locale", "random", "sqlite_compileoption_get", "total_changes")
+NONDETERMINISTIC = ("random()", "randomblob(9000)", "datetime('now', 'localtime', 'subsec')")
 OBSERVERS = (
     "SELECT changes(), last_insert_rowid()",
     "INSERT INTO log VALUES (changes(), last_insert_rowid())",
@@ -89,6 +107,18 @@ class Generator:
     def statement(self) -> Statement:
         return self.ddl() if self.random.random() < 0.2 else self.dml()
 
+    def bulk(self) -> Statement:
+        return self.pick(
+            *[(f"{NUMBERS} INSERT INTO large SELECT format('%.*c', 3000 + i, char(64 + i)) FROM n", [60])] * 3,
+            ("UPDATE large SET v = lower(v) || rowid", []),
+            ("DELETE FROM large WHERE rowid % 3", []),
+            ("CREATE INDEX by_value ON large (v)", []),
+            ("DROP INDEX by_value", []),
+        )
+
+    def call(self, name: str, count: int) -> str:
+        return f'"{name}"({", ".join(self.random.choices(ARGUMENTS, k=count if count >= 0 else 2))})'
+
     def step(self) -> Statement:
         if self.random.random() < 0.2:
             return f"{self.pick('SAVEPOINT', 'SAVEPOINT', 'RELEASE', 'ROLLBACK TO')} {self.pick('x', 'y')}", []
@@ -111,7 +141,7 @@ def replicates_pages() -> bool:
     return not os.environ.get("RAFTIFY_TEST_SQL_STATEMENTS")
 
 
-def begin(plain: sqlite3.Connection) -> None:
+def begin(plain: PlainSqlite) -> None:
     """Begins a transaction as a cluster does: `last_insert_rowid()` is 0, and `changes()` is 0, or 1 with statements."""
     plain.execute("BEGIN")
     plain.execute("REPLACE INTO temp.start (rowid) VALUES (0)")
@@ -119,12 +149,12 @@ def begin(plain: sqlite3.Connection) -> None:
         plain.execute("DELETE FROM temp.start WHERE 0")
 
 
-def flush(plain: sqlite3.Connection) -> None:
+def flush(plain: PlainSqlite) -> None:
     """Flushes full-text indexes, as a cluster does after each call, and keeps the counters. Otherwise SQLite would
     flush them in a later statement, which could see that."""
     if replicates_pages():
         return  # only a cluster that replicates statements does
-    changes, row_id = plain.execute("SELECT changes(), last_insert_rowid()").fetchone()
+    changes, row_id = plain.execute("SELECT changes(), last_insert_rowid()")[0]
     plain.execute("SAVEPOINT flush")
     plain.execute("RELEASE flush")
     rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT ? FROM n LIMIT ?"
@@ -132,23 +162,28 @@ def flush(plain: sqlite3.Connection) -> None:
         plain.execute(f"REPLACE INTO temp.start (rowid) {rows}", (row_id, count))
 
 
-def expected_of(plain: sqlite3.Connection, sql: str, parameters: Any = ()) -> Any:
+def plan_of(rows: Any, sql: str) -> list[str]:
+    """Returns the steps or the opcodes of an `EXPLAIN`. Operands include addresses, and the schema cookie."""
+    return [row[3 if "QUERY PLAN" in sql else 1] for row in rows] if replicates_pages() else []
+
+
+def expected_of(plain: PlainSqlite, sql: str, parameters: Any = ()) -> Any:
     try:
         cursor = plain.execute(sql, parameters)
         rows = cursor.fetchall()
     except sqlite3.Error as error:
         return f"sqlite3.{type(error).__name__}: {error}"
     if sql.startswith("EXPLAIN"):
-        return EXPLAINED
+        return plan_of(rows, sql)
     is_dml = sql.startswith(("INSERT", "UPDATE", "DELETE", "WITH"))
-    count = plain.execute("SELECT changes()").fetchone()[0] if is_dml else 0
-    row_id = cursor.lastrowid if count and sql.startswith("INSERT") and "DO UPDATE" not in sql else None
+    count = plain.execute("SELECT changes()")[0][0] if is_dml else 0
+    row_id = cursor.lastrowid if count and "INSERT" in sql and "DO UPDATE" not in sql else None
     return rows, [name for name, *_ in cursor.description or ()] if rows else [], count, row_id
 
 
 def described(rows: Rows, sql: str) -> Any:
     if sql.startswith("EXPLAIN"):
-        return EXPLAINED if rows.columns else None
+        return plan_of(rows, sql) if rows.columns else None
     return list(rows), list(rows.columns) if rows else [], rows.rowcount, None if "DO UPDATE" in sql else rows.lastrowid
 
 
@@ -159,7 +194,7 @@ async def outcome_of(call: Awaitable[Any]) -> Any:
         return f"{error.code}: {error}" if error.committed is False else f"logged: {error}"
 
 
-async def compare_command(db: Database, plain: sqlite3.Connection, statements: list[Statement]) -> None:
+async def compare_command(db: Database, plain: PlainSqlite, statements: list[Statement]) -> None:
     begin(plain)
     expected: Any = []
     is_interactive = any(sql.startswith("EXPLAIN") and "QUERY PLAN" not in sql for sql, _ in statements)
@@ -178,7 +213,7 @@ async def compare_command(db: Database, plain: sqlite3.Connection, statements: l
         assert not isinstance(expected[-1], str), statements
 
 
-async def compare_transaction(db: Database, plain: sqlite3.Connection, generator: Generator) -> None:
+async def compare_transaction(db: Database, plain: PlainSqlite, generator: Generator) -> None:
     foreign_keys = generator.pick(True, True, False)
     plain.execute(f"PRAGMA foreign_keys = {foreign_keys}")
     begin(plain)
@@ -198,7 +233,45 @@ async def compare_transaction(db: Database, plain: sqlite3.Connection, generator
     plain.execute("PRAGMA foreign_keys = ON")
 
 
-def contents(db: sqlite3.Connection, *, with_index: bool) -> dict[str, Any]:
+async def copy_result(db: Database, plain: PlainSqlite, expression: str) -> None:
+    """Stores a value on the cluster, and then the acknowledged one in plain SQLite."""
+    ((value,),) = await db.execute(f"INSERT INTO log VALUES ({expression}, 0) RETURNING x", timeout=TIMEOUT_S)
+    plain.execute("INSERT INTO log VALUES (?, 0)", [value])
+
+
+async def compare_steps(db: Database, plain: PlainSqlite, generator: Generator, seed: int) -> AsyncIterator[int]:
+    """Creates a schema, and yields the number of each step after it has run."""
+    assert await db.query("SELECT sqlite_version()", timeout=TIMEOUT_S) == plain.execute("SELECT sqlite_version()")
+    plain.execute("PRAGMA foreign_keys = ON")
+    plain.execute("CREATE TABLE temp.start (unused)")
+    search = f"VIRTUAL TABLE search USING {generator.pick('fts4', 'fts5')}" if seed % 2 else "TABLE search "
+    schema = ["CREATE TABLE log (x, y)", "CREATE TABLE large (v)", f"CREATE {search}(words)"]
+    await compare_command(db, plain, [(sql, []) for sql in (*schema, *map(generator.table, TABLES))])
+    functions = [one for one in plain.execute(FUNCTIONS) if one[0] not in UNSAFE][seed % 2 :: 2]  # two seeds cover all
+    for number in range(1, STEPS + 1):
+        if generator.random.random() < 0.25:
+            await compare_transaction(db, plain, generator)
+        else:
+            statements = generator.observed([generator.statement() for _ in range(generator.pick(1, 1, 3))])
+            for _ in range(generator.pick(1, 1, 1, 3)):  # a node treats a repeated statement differently
+                await compare_command(db, plain, statements)
+        if replicates_pages():
+            for name, count in functions[number - 1 :: STEPS]:
+                call = generator.call(name, count)
+                if name.startswith(VOLATILE):
+                    await copy_result(db, plain, call)
+                else:
+                    await compare_command(db, plain, [(f"INSERT INTO log SELECT ?, {call} RETURNING y", [call])])
+            if number % 10 == 0:
+                await copy_result(db, plain, generator.pick(*NONDETERMINISTIC))
+                await compare_command(db, plain, [generator.bulk(), generator.statement()])
+            if number % 50 == 0:
+                await db.execute("VACUUM", timeout=TIMEOUT_S)
+                plain.execute("VACUUM")
+        yield number
+
+
+def contents(db: Any, *, with_index: bool) -> dict[str, Any]:
     """Returns the schema and all rows. The layout of the full-text index is compared only between nodes."""
     schema = db.execute("SELECT type, name, sql FROM sqlite_master WHERE name != '_raftify' ORDER BY name").fetchall()
     schema = [row for row in schema if with_index or not row[1].startswith(("search_", "sqlite_stat"))]
@@ -209,57 +282,98 @@ def contents(db: sqlite3.Connection, *, with_index: bool) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
-@pytest.mark.smoke
-@pytest.mark.parametrize("has_pages", [False, True], ids=["statements", "pages"])
-async def test_a_cluster_agrees_with_plain_sqlite(
-    raft_cluster: RaftClusters, tmp_path: Path, request: pytest.FixtureRequest, seed: int, has_pages: bool
-) -> None:
+async def compare_files(db: Database, plain: PlainSqlite, paths: list[Path]) -> None:
+    files = []
+    for path in paths:
+        with closing(sqlite3.connect(path)) as file:
+            assert contents(file, with_index=False) == contents(plain, with_index=False)
+            files.append(contents(file, with_index=True))
+    assert files[0] == files[1] == files[2]
+    if replicates_pages():
+        assert len(set(map(pages_of, paths))) == 1
+        found = await db.query("PRAGMA integrity_check", timeout=TIMEOUT_S)
+        assert found == plain.execute("PRAGMA main.integrity_check") == [("ok",)]
+
+
+@pytest.fixture
+def plain(request: pytest.FixtureRequest) -> Iterator[PlainSqlite]:
+    has_pages = getattr(request, "param", "pages") == "pages"
     if not has_pages:
         request.getfixturevalue("sql_statements")
+    with closing(PlainSqlite(bundled_version_environment() if has_pages else None)) as db:
+        if has_pages and not db.execute("SELECT sqlite_compileoption_used('ENABLE_DBPAGE_VTAB')")[0][0]:
+            not_applicable("this Python cannot load another SQLite")
+        yield db
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.smoke
+@pytest.mark.parametrize("plain", ["statements", "pages"], indirect=True)
+async def test_a_cluster_agrees_with_plain_sqlite(
+    plain: PlainSqlite, raft_cluster: RaftClusters, tmp_path: Path, seed: int
+) -> None:
     generator = Generator(seed)
-    cluster = await raft_cluster(stores(tmp_path), trailing_entries=0, verify_results=True)
-    with closing(sqlite3.connect(":memory:", isolation_level=None, cached_statements=0)) as plain:
-        plain.execute("PRAGMA foreign_keys = ON")
-        plain.execute("CREATE TABLE temp.start (unused)")
-        async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
-            db = SqliteStore.on(client)
-            # With full-text indexes, an old SQLite has another `last_insert_rowid()` than the bundled one.
-            is_virtual = seed % 2 and (not has_pages or sqlite3.sqlite_version_info >= (3, 50))
-            search = f"VIRTUAL TABLE search USING {generator.pick('fts4', 'fts5')}" if is_virtual else "TABLE search "
-            schema = ["CREATE TABLE log (x, y)", f"CREATE {search}(words)", *map(generator.table, TABLES)]
-            await compare_command(db, plain, [(sql, []) for sql in schema])
-            for number in range(1, 121):
-                if generator.random.random() < 0.25:
-                    await compare_transaction(db, plain, generator)
-                else:
-                    statements = generator.observed([generator.statement() for _ in range(generator.pick(1, 1, 3))])
-                    for _ in range(generator.pick(1, 1, 1, 3)):  # a node treats a repeated statement differently
-                        await compare_command(db, plain, statements)
-                node = generator.pick(*cluster.nodes)
-                if number % 40 == 10:
-                    await node.restart()
-                elif number % 40 == 20:
-                    await node.raft.snapshot()
-                elif number % 40 == 30:
-                    with suppress(MembershipError):  # on a busy machine, no follower may be ready
-                        await client.transfer_leader(timeout=TIMEOUT_S)
-                elif number == 40:  # the follower catches up from a snapshot
-                    leader = await cluster.wait_for_leader(timeout=TIMEOUT_S)
-                    absent = next(one for one in cluster.nodes if one is not leader)
-                    await absent.kill()
-                elif number == 45:
-                    await leader.raft.snapshot()
-                    await absent.start()
+    cluster = await raft_cluster(
+        stores(tmp_path), trailing_entries=0, verify_results=True, max_proposal_size=MAX_PROPOSAL_SIZE
+    )
+    async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
+        db = SqliteStore.on(client)
+        async for number in compare_steps(db, plain, generator, seed):
+            member = generator.pick(*cluster.nodes)
+            if number % 40 == 10:
+                await member.restart()
+            elif number % 40 == 20:
+                await member.raft.snapshot()
+            elif number % 40 == 30:
+                with suppress(MembershipError):  # on a busy machine, no follower may be ready
+                    await client.transfer_leader(timeout=TIMEOUT_S)
+            elif number == 40:  # the follower catches up from a snapshot
+                leader = await cluster.wait_for_leader(timeout=TIMEOUT_S)
+                absent = next(one for one in cluster.nodes if one is not leader)
+                await absent.kill()
+            elif number == 45:
+                await leader.raft.snapshot()
+                await absent.start()
         await cluster.settle()
-        files = []
-        for node in cluster.nodes:
-            with closing(sqlite3.connect(tmp_path / f"{node.id}.db")) as file:
-                assert contents(file, with_index=False) == contents(plain, with_index=False)
-                files.append(contents(file, with_index=True))
-        assert files[0] == files[1] == files[2]
-        if has_pages:
-            assert len({pages_of(path) for path in tmp_path.glob("?.db")}) == 1
-            async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
-                found = await SqliteStore.on(client).query("PRAGMA integrity_check", timeout=TIMEOUT_S)
-            assert found == plain.execute("PRAGMA main.integrity_check").fetchall()
+        await compare_files(db, plain, [tmp_path / f"{one.id}.db" for one in cluster.nodes])
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_processes_with_different_system_sqlites_agree_with_plain_sqlite_through_kills(
+    plain: PlainSqlite, tmp_path: Path, seed: int
+) -> None:
+    generator, addrs = Generator(seed), free_addrs(3)
+    (tmp_path / "node.toml").write_text(f"max_proposal_size = {MAX_PROPOSAL_SIZE}\ntrailing_entries = 0\n")
+    # The Python of node 1 has the bundled version, and the others have the system's.
+    environments = {1: bundled_version_environment(), 2: None, 3: None}
+    with ExitStack() as stack:
+
+        def start(id: int) -> Any:
+            return stack.enter_context(node(tmp_path, id, addrs, "--config", "node.toml", environment=environments[id]))
+
+        async def kill_soon(id: int) -> None:
+            await asyncio.sleep(generator.random.random() / 20)
+            processes[id].kill()
+
+        processes = {id: start(id) for id in environments}
+        async with RaftServiceClient.connect(*addrs) as client:
+            db = SqliteStore.on(client)
+            async for number in compare_steps(db, plain, generator, seed):
+                victim = generator.pick(*processes)
+                if number % 30 == 10:  # at a random point of a large transaction
+                    if number != 70:
+                        victim = (await client.status(timeout=TIMEOUT_S)).leader_id or victim
+                    statements = [generator.bulk() for _ in range(3)]
+                    await asyncio.gather(compare_command(db, plain, statements), kill_soon(victim))
+                    processes[victim] = start(victim)
+                    async with RaftServiceClient.connect(addrs[victim - 1]) as restarted:
+                        await SqliteStore.on(restarted).query("SELECT 1", timeout=TIMEOUT_S)
+                elif number % 30 == 20:
+                    await client.snapshot(timeout=TIMEOUT_S)
+                elif number % 30 == 0:
+                    with suppress(MembershipError):  # on a busy machine, it may not be ready
+                        await client.transfer_leader(number // 30 % 3 + 1, timeout=TIMEOUT_S)
+            paths = [tmp_path / f"logs/sql-{id}/data.db" for id in processes]
+            await until(lambda: len(set(map(pages_of, paths))) == 1)
+            await compare_files(db, plain, paths)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -14,9 +14,11 @@ from raftify_ffi import dbapi
 CLI = [sys.executable, "-m", "raftify_ffi.cli"]
 
 
-def node(directory: Path, node_id: int, addrs: Sequence[str], *options: str) -> Process:
+def node(
+    directory: Path, node_id: int, addrs: Sequence[str], *options: str, environment: Mapping[str, str] | None = None
+) -> Process:
     peers = ",".join(f"{number}={addr}" for number, addr in enumerate(addrs, start=1))
-    return Process([*CLI, "serve", "--sql", "--id", str(node_id), "--peers", peers, *options], directory)
+    return Process([*CLI, "serve", "--sql", "--id", str(node_id), "--peers", peers, *options], directory, environment)
 
 
 @contextmanager
