@@ -125,7 +125,7 @@ class WatchIndex(Protocol):
 
 
 class Host(NamedTuple):
-    """What a store may use of its node. The functions must be called on the node's event loop."""
+    """What a store may use of its node. The functions must be called on the node's event loop, except `state_quota`."""
 
     max_proposal_size: int = 16 << 20
     #: Logs a warning.
@@ -134,6 +134,8 @@ class Host(NamedTuple):
     set_notice: Callable[[str], None] = lambda text: None
     #: Stops the node, because the store has found a local fault outside `apply`.
     fail: Callable[[Exception], None] = lambda error: None
+    #: Returns the cluster's quota, if one is enforced.
+    state_quota: Callable[[], int | None] = lambda: None
 
 
 class Store(ABC):

@@ -214,7 +214,9 @@ class RunningNode(NodeCalls):
         """Returns the applied index of a durable store, or None for a store that starts empty."""
         if not self._store.is_durable:
             return None
-        self._store.host = Host(self._config.max_proposal_size, self._warn, self._set_store_notice, self._store_failed)
+        self._store.host = Host(
+            self._config.max_proposal_size, self._warn, self._set_store_notice, self._store_failed, self._state_quota
+        )
         return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
 
     def _warn(self, text: str) -> None:
@@ -223,6 +225,13 @@ class RunningNode(NodeCalls):
     def _set_store_notice(self, text: str) -> None:
         with contextlib.suppress(RaftError):  # the node has stopped
             self.change_setting("store_notice", text)
+
+    def _state_quota(self) -> int | None:
+        try:
+            quota = json.loads(self._status_text()).get("quota")
+        except RaftError:  # the node has stopped
+            return None
+        return int(quota["limit"]) if quota and quota["enforced"] else None
 
     def _store_failed(self, error: Exception) -> None:
         if self.applier is not None and not self.applier.has_ended:

@@ -297,6 +297,40 @@ def test_update_and_delete_accept_a_limit(db: NativeSql, options: str) -> None:
         db.write('DELETE FROM "a""b" LIMIT 1; SELECT 1')
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "DELETE FROM v LIMIT 1",
+        "UPDATE v SET a = 1 ORDER BY a LIMIT 1",
+        "UPDATE t SET a = v.a FROM v LIMIT 1",
+        "DELETE FROM t RETURNING ? LIMIT 1",
+    ],
+)
+def test_an_unsupported_limit_is_explained(db: NativeSql, sql: str) -> None:
+    db.write("CREATE TABLE t (a)", "CREATE VIEW v AS SELECT a FROM t")
+    with pytest.raises(Refused, match=r"do not support LIMIT on a view.*subquery") as caught:
+        db.write(sql)
+    assert caught.value.code == "sqlite3.NotSupportedError"
+
+
+def test_a_dump_cannot_hide_a_table_of_sqlite(db: NativeSql) -> None:
+    with pytest.raises(Refused, match="reserved for internal use"):
+        db.write(
+            "INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table','SQLITE_dbpage','SQLITE_dbpage',0,"
+            "'CREATE VIRTUAL TABLE SQLITE_dbpage USING fts5(a)')"
+        )
+    db.write("CREATE TABLE t (a)")
+
+
+def test_writes_continue_after_a_conflict_in_an_rtree_has_rolled_back(db: NativeSql) -> None:
+    rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100) "
+    db.write("CREATE VIRTUAL TABLE r USING rtree (id, x, y)", "INSERT INTO r VALUES (90, 0, 0)")
+    with pytest.raises(Refused, match="UNIQUE constraint failed"):
+        db.write(f"{rows} INSERT OR ROLLBACK INTO r SELECT i, i, i FROM n")
+    db.write("INSERT INTO r VALUES (1, 0, 0)")
+    assert db.query("SELECT id FROM r ORDER BY id") == [(1,), (90,)]
+
+
 def test_watches_learn_which_tables_are_written_and_read(db: NativeSql) -> None:
     db.write(
         *SCHEMA, "CREATE VIEW Both AS SELECT a.v FROM a JOIN b USING (id)", "INSERT INTO a VALUES (1, 1, 1), (2, 2, 2)"

@@ -8,6 +8,7 @@ import random
 import sqlite3
 from collections.abc import Awaitable
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,20 +19,27 @@ from sql_nodes import node
 from sqlite_clusters import pages_of, stores
 from sqlite_store import copied, opened
 
-from raftify_ffi import MembershipError, Raft, RaftError, RaftServiceClient, Refused
+from raftify_ffi import (
+    InvalidConfig,
+    MembershipError,
+    QuotaExceeded,
+    Raft,
+    RaftError,
+    RaftServiceClient,
+    Refused,
+    WrongDirectory,
+    dbapi,
+)
 from raftify_ffi._apply.faults import LocalFault
 from raftify_ffi._ffi.offline import rebuild
 from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
 from raftify_ffi.cli import _app
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import Database, SqliteStore
-from raftify_ffi.testing import RaftClusters
+from raftify_ffi.testing import Cluster, RaftClusters
 
 TIMEOUT_S = 120.0
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)"
-ARGUMENTS = ["2", "-1.5", "'now'", "'{\"a\": [1]}'", "'$.a'", "'Zoë'", "x'00ff'", "NULL"]
-#: Their results depend on the time, on chance, or on the connection.
-VOLATILE = ("random", "date", "time", "current_", "julianday", "strftime", "unixepoch", "changes", "total_c", "last_")
 
 
 def rows_in(path: Path, sql: str) -> list[Any]:
@@ -49,32 +57,6 @@ async def outcome_of(call: Awaitable[Any]) -> Any:
         return list(await call)
     except Refused as error:
         return str(error)
-
-
-async def test_every_node_stores_what_each_built_in_function_returned(
-    raft_cluster: RaftClusters, tmp_path: Path
-) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
-    db, chance = SqliteStore.on(cluster.leader.raft), random.Random(0)
-    await db.execute("CREATE TABLE t (call PRIMARY KEY, value) WITHOUT ROWID", timeout=TIMEOUT_S)
-    functions = await db.query("SELECT DISTINCT name, narg FROM pragma_function_list WHERE name GLOB '[a-z]*'")
-    expected: dict[str, Any] = {}
-
-    async def check(name: str, count: int) -> None:
-        call = f'"{name}"({", ".join(chance.choices(ARGUMENTS, k=count if count >= 0 else 2))})'
-        insert = f"REPLACE INTO t SELECT ?, {call} RETURNING value"
-        written = await outcome_of(db.execute(insert, [call], timeout=TIMEOUT_S))
-        read = await outcome_of(db.query(f"SELECT {call}", timeout=TIMEOUT_S))
-        if isinstance(written, list):
-            assert name.startswith(VOLATILE) or written == read, call
-            expected[call] = written[0][0]
-
-    await asyncio.gather(*(check(*one) for one in functions))
-    assert len(expected) > 100
-    await cluster.settle()
-    for one in cluster.nodes:
-        assert dict(rows_in(tmp_path / f"{one.id}.db", "SELECT * FROM t")) == expected
-    assert_same_pages(*tmp_path.glob("?.db"))
 
 
 async def test_statements_need_not_be_deterministic(raft_cluster: RaftClusters, tmp_path: Path) -> None:
@@ -206,6 +188,71 @@ async def test_serve_gives_each_connection_the_functions_of_on_connect(tmp_path:
                 await db.execute("INSERT INTO t VALUES (NULL)", timeout=TIMEOUT_S)
 
 
+@pytest.mark.parametrize("has_pages", [False, True])
+async def test_a_node_does_not_start_if_on_connect_raises(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_pages: bool
+) -> None:
+    with monkeypatch.context() as older:
+        if not has_pages:
+            older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+        async with opened(tmp_path / "data.db") as db:
+            await db.run("CREATE TABLE t (v)")
+    with pytest.raises(ZeroDivisionError):
+        async with opened(tmp_path / "data.db", on_connect=lambda _: 1 / 0):
+            pass
+    async with opened(tmp_path / "data.db") as db:
+        assert await db.ask("SELECT * FROM t") == []
+
+
+async def test_a_later_exception_in_on_connect_fails_only_its_query(tmp_path: Path) -> None:
+    divisor = 1
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", on_connect=lambda _: 1 / divisor)) as raft:
+        db, divisor = SqliteStore.on(raft), 0
+        with pytest.raises(Exception, match="division by zero"):
+            await db.query("SELECT 1", timeout=TIMEOUT_S)
+        divisor = 1
+        assert await db.query("SELECT 1", timeout=TIMEOUT_S) == [(1,)]
+
+
+def run_in_autocommit_mode(addr: str, sql: str, parameters: list[Any]) -> None:
+    with closing(dbapi.connect(f"raftify://{addr}", timeout=TIMEOUT_S, isolation_level=None)) as db:
+        db.execute(sql, parameters)
+
+
+async def test_the_quota_limits_a_single_transaction(tmp_path: Path) -> None:
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
+        db, insert = SqliteStore.on(raft), f"{NUMBERS} INSERT INTO t SELECT zeroblob(100000) FROM n"
+        exceeded = partial(pytest.raises, QuotaExceeded, match="would exceed its state quota of 1.0 MiB")
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        await db.execute(insert, [40], timeout=TIMEOUT_S)
+        await raft.set_state_quota(1 << 20, timeout=TIMEOUT_S)
+        with pytest.raises(QuotaExceeded):
+            await db.execute(insert, [1], timeout=TIMEOUT_S)
+        await db.execute("DELETE FROM t WHERE rowid > 30", timeout=TIMEOUT_S)
+        await db.execute("VACUUM", timeout=TIMEOUT_S)
+        async with db.begin(timeout=TIMEOUT_S) as tx:
+            await tx.execute("DELETE FROM t WHERE rowid > 20", timeout=TIMEOUT_S)
+        await db.execute("DELETE FROM t WHERE rowid > 5", timeout=TIMEOUT_S)
+
+        for rows in (10, -1):  # the first fits into free pages, and the second never ends
+            with exceeded() as caught:
+                await db.execute(insert, [rows], timeout=TIMEOUT_S)
+            assert caught.value.committed is False
+        with exceeded():
+            async with db.begin(timeout=TIMEOUT_S) as tx:
+                for _ in range(10):
+                    await tx.execute(insert, [1], timeout=TIMEOUT_S)
+        with pytest.raises(sqlite3.OperationalError, match="would exceed its state quota"):
+            await asyncio.to_thread(run_in_autocommit_mode, raft.addr, insert, [10])
+        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT_S) == [(5,)]
+
+        await db.transaction([(insert, [9]), "DELETE FROM t WHERE rowid <= 5"], timeout=TIMEOUT_S)
+        calls = (db.execute("INSERT INTO t VALUES (zeroblob(?))", [size], timeout=TIMEOUT_S) for size in (1, 10**6, 1))
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+        assert [isinstance(one, QuotaExceeded) for one in outcomes] == [False, True, False]
+        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT_S) == [(11,)]
+
+
 def has_switched(raft: Raft[Any]) -> bool:
     versions = raft.status.versions
     return versions is not None and versions.in_force == SQL_PAGES_VERSION
@@ -235,6 +282,52 @@ async def test_a_cluster_switches_once_every_node_is_upgraded(
         assert await db.query("SELECT name FROM sqlite_master", timeout=TIMEOUT_S) == [("t",)]
     await cluster.settle()
     assert_same_pages(*tmp_path.glob("?.db"))
+
+
+async def test_a_node_without_the_copy_of_the_switch_cannot_be_recovered(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as older:
+        older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+        async with Cluster(stores(tmp_path), tmp_path) as cluster:
+            await SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+            await cluster.settle()
+            older.undo()
+            *upgraded, stuck = cluster.nodes
+            complete = upgraded[0]
+            await stuck.stop()
+            (tmp_path / f"node-{stuck.id}" / "backups").touch()  # it cannot save its state, so it keeps it
+            for one in upgraded:
+                await one.restart()
+            await SqliteStore.on(complete.raft).execute("CREATE TABLE u (v)", timeout=TIMEOUT_S)
+            await stuck.start()  # it is behind, so it does not become the leader, whose file is copied
+            await until(lambda: has_switched(complete.raft))
+            await SqliteStore.on(complete.raft).execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)
+            index = complete.raft.status.applied_index
+            await until(lambda: stuck.raft.status.last_index >= index)
+    (addr,) = free_addrs(1)
+    with pytest.raises(WrongDirectory, match=r"had not received the state.*recover from another directory"):
+        rebuild(tmp_path / f"node-{stuck.id}", tmp_path / "rejected", {1: addr})
+    assert not (tmp_path / "rejected" / "node-1").exists()
+    rebuild(tmp_path / f"node-{complete.id}", tmp_path / "recovered", {1: addr})
+    async with Raft.build(1, addr, SqliteStore(tmp_path / "new.db"), quick_config(tmp_path / "recovered")) as raft:
+        assert await SqliteStore.on(raft).query("SELECT v FROM t", timeout=TIMEOUT_S) == [(1,)]
+
+
+@pytest.mark.parametrize(("name", "value"), [("switch_version", 2), ("prepare_step", None), ("format", 2)])
+async def test_a_switch_needs_the_last_version_the_prepare_step_and_format_3(
+    tmp_path: Path, name: str, value: Any
+) -> None:
+    class Store(SqliteStore):
+        def __raftify_store__(self) -> Any:
+            store = super().__raftify_store__()
+            store.requested_format = 2
+            setattr(store, name, value)
+            return store
+
+    with pytest.raises(InvalidConfig, match='switch_version: it must be the last of "versions", and needs'):
+        async with one_node(tmp_path, Store(tmp_path / "data.db")):
+            pass
 
 
 async def test_a_snapshot_of_either_mode_replaces_a_file_of_the_other(tmp_path: Path) -> None:

@@ -71,6 +71,6 @@ def check_in_transaction(statements: list[list[Any]], foreign_keys: bool) -> Non
 def frees_space(statements: list[list[Any]]) -> bool:
     """Returns whether a command is accepted above the quota."""
     return all(
-        syntax.verb in ("DELETE", "DROP") or syntax.kind not in (Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA)
+        syntax.verb in ("DELETE", "DROP", "VACUUM") or syntax.kind not in (Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA)
         for syntax in (classify(sql) for sql, *_ in statements)
     )

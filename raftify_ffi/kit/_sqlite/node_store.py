@@ -29,7 +29,7 @@ from .format import read_entry
 from .limits import WriteLimits
 from .open_database import OpenDatabase
 from .pages import native
-from .pages.database import OnConnect, PageDatabase, failing
+from .pages.database import OnConnect, PageDatabase, failing, try_on_connect
 from .queries import Queries
 from .watches import Watches
 
@@ -88,6 +88,8 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
     async def open(self) -> int:
         """An empty file starts with pages, until the bootstrap entry or a snapshot says otherwise."""
         has_pages = bool(self.switch_version) and await in_thread(lambda: native.file_mode(self._path)) != "statements"
+        if self._on_connect is not None and not has_pages:
+            await in_thread(partial(try_on_connect, self._on_connect, self._limits))
         await (self._open_pages() if has_pages else self._open_statements())
         self._is_open = True
         self._on_opened(self)

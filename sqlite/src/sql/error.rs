@@ -28,6 +28,7 @@ pub enum Stop {
     WriteTimeout,
     Memory,
     Bytes,
+    Quota,
     /// The work is too slow for the event loop.
     NeedsThread,
     /// A user's collation has failed, which SQLite has no way to report.
@@ -71,6 +72,7 @@ impl From<storage::Error> for Error {
     fn from(error: storage::Error) -> Self {
         match error.kind() {
             storage::ErrorKind::TooLarge => Error::Stopped(Stop::Bytes),
+            storage::ErrorKind::OverQuota => Error::Stopped(Stop::Quota),
             _ => Error::Storage(error),
         }
     }
@@ -117,6 +119,7 @@ impl Error {
                     Stop::WriteTimeout => ("stopped", "write_timeout"),
                     Stop::Memory => ("stopped", "max_write_memory"),
                     Stop::Bytes => ("stopped", "max_write_bytes"),
+                    Stop::Quota => ("stopped", "quota"),
                     Stop::NeedsThread => ("needs_thread", "this SQL is too slow for the event loop"),
                     Stop::Collation => ("sqlite3.OperationalError", "user-defined collation raised exception"),
                 };
@@ -131,7 +134,9 @@ impl Error {
                     storage::ErrorKind::DiskFull => "disk_full",
                     storage::ErrorKind::Discarded => "discarded",
                     storage::ErrorKind::Misuse => "internal",
-                    storage::ErrorKind::Storage | storage::ErrorKind::TooLarge => "storage",
+                    storage::ErrorKind::Storage | storage::ErrorKind::TooLarge | storage::ErrorKind::OverQuota => {
+                        "storage"
+                    }
                 };
                 (kind, error.to_string())
             }

@@ -1,17 +1,22 @@
 //! `ORDER BY` and `LIMIT` in `UPDATE` and `DELETE`. Debian's SQLite has them, so programs for earlier releases may use
 //! them, but the amalgamation's parser cannot. SQLite itself implements them with the subquery that is written here.
 
-use super::error::Result;
+use super::error::{Error, Result};
 use super::msgpack::Value;
 use super::raw::Db;
 use super::syntax::{unquoted, Tokens};
 
-/// Finds the columns that identify a table's rows.
+/// Finds the columns that identify a table's rows. A view has none.
 const KEY_QUERY: &str = r#"SELECT iif(
+    (SELECT type = 'view' FROM pragma_table_list(?1)),
+    NULL,
     (SELECT wr FROM pragma_table_list(?1)),
     (SELECT group_concat(format('"%w"', name)) FROM pragma_table_info(?1) WHERE pk),
     (SELECT column1 FROM (VALUES ('rowid'), ('_rowid_'), ('oid'))
         WHERE column1 NOT IN (SELECT lower(name) FROM pragma_table_xinfo(?1))))"#;
+
+const UNSUPPORTED: &str = "UPDATE and DELETE do not support LIMIT on a view, with UPDATE FROM, or with parameters in \
+    RETURNING; choose the rows with a subquery instead, as in WHERE id IN (SELECT id FROM t ORDER BY id LIMIT 10)";
 
 const KEYWORDS: [&str; 9] = ["DELETE", "INDEXED", "LIMIT", "NOT", "ORDER", "RETURNING", "SET", "UPDATE", "WHERE"];
 
@@ -79,15 +84,23 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Returns the same statement without these clauses, or None if that is not possible.
+/// Returns whether this message of SQLite may be about one of these clauses.
+pub fn may_have_caused(message: &str) -> bool {
+    ["LIMIT", "ORDER"].iter().any(|word| message.eq_ignore_ascii_case(&format!("near \"{word}\": syntax error")))
+}
+
+/// Returns the same statement without these clauses, or None if it does not have them.
 pub fn rewrite(db: &Db, sql: &str) -> Result<Option<String>> {
-    let Some(parts) = Parts::of(sql).filter(|parts| !parts.is_unsupported()) else { return Ok(None) };
+    let Some(parts) = Parts::of(sql) else { return Ok(None) };
+    if parts.is_unsupported() {
+        return Err(Error::not_supported(UNSUPPORTED));
+    }
     let Parts { verb, table, index, assignments, condition, returning, limit } = parts;
     let name = Tokens(table).take_while(|token| !token.eq_ignore_ascii_case("AS")).last().unwrap_or_default();
     let mut query = db.prepare(KEY_QUERY)?;
     query.bind(1, Value::Text(unquoted(name).as_bytes()))?;
     query.step()?;
-    let Value::Text(key) = query.column(0)? else { return Ok(None) };
+    let Value::Text(key) = query.column(0)? else { return Err(Error::not_supported(UNSUPPORTED)) };
     let key = String::from_utf8_lossy(key);
     let rows = format!("SELECT {key} FROM {table}{index} {condition}{limit}");
     Ok(Some(format!("{verb}{table}{assignments} WHERE ({key}) IN ({rows}) {returning}")))

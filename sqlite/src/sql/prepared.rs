@@ -33,7 +33,7 @@ impl Prepared {
     pub fn new(db: &Db, call: &Call<'_>, sql: &str) -> Result<Prepared> {
         let (kind, mut is_quick) = (Kind::of(sql), None);
         let statement = db.prepare(sql).or_else(|error| match &error {
-            Error::Sqlite(_, message) if kind == Kind::Change && message.ends_with("syntax error") => {
+            Error::Sqlite(_, message) if kind == Kind::Change && limit_clause::may_have_caused(message) => {
                 is_quick = Some(false); // `Plan` would not understand it
                 db.prepare(&limit_clause::rewrite(db, sql)?.ok_or(error)?)
             }

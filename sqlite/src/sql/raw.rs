@@ -110,6 +110,12 @@ impl Db {
         !self.connection().is_autocommit()
     }
 
+    /// Returns whether anything is reading or writing the database, even without `BEGIN`.
+    pub fn has_snapshot(&self) -> bool {
+        // SAFETY: the handle is live, and a null name means all its databases.
+        unsafe { ffi::sqlite3_txn_state(self.handle(), ptr::null()) != ffi::SQLITE_TXN_NONE }
+    }
+
     pub fn set_last_row_id(&self, row_id: i64) {
         // SAFETY: the handle is live.
         unsafe { ffi::sqlite3_set_last_insert_rowid(self.handle(), row_id) }

@@ -165,9 +165,11 @@ fn on_exclusive(slot: &Slot, name: &str, request: &mut Decoder<'_>, callback: Ca
 
 fn on_writer(writer: &mut Writer, call: &Call<'_>, name: &str, request: &mut Decoder<'_>) -> Reply {
     match name {
-        "write" => return writer.write(call, request.blob()?, request.boolean()?),
+        "write" => {
+            return writer.write(call, request.blob()?, request.boolean()?, request.optional(Decoder::unsigned)?)
+        }
         "begin" => return writer.begin(call, request.boolean()?, request.integer()?),
-        "run" => return writer.run(call, request.blob()?),
+        "run" => return writer.run(call, request.blob()?, request.optional(Decoder::unsigned)?),
         "commit" => return writer.commit(call, request.blob()?),
         _ => call.lift_limits(),
     }

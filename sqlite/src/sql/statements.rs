@@ -116,6 +116,10 @@ impl Statements<'_> {
                 if !MODULES.contains(&module.as_str()) {
                     return Err(Error::not_supported(format!("the module of virtual table {name} is not supported")));
                 }
+                // SQLite skips this check for a writable schema. The table could hide `sqlite_dbpage` on every node.
+                if name.to_ascii_lowercase().starts_with("sqlite_") {
+                    return Err(Error::operational(format!("object name reserved for internal use: {name}")));
+                }
                 let (key, sql) = (Value::Text(name.as_bytes()), Value::Text(sql.as_bytes()));
                 if db.execute("SELECT 1 FROM sqlite_master WHERE name = ? COLLATE NOCASE", &[key])? {
                     return Err(Error::operational(format!("table {name} already exists")));

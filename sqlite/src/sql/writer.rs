@@ -83,12 +83,13 @@ impl Writer {
     }
 
     /// Runs a command as its own transaction, and returns its first entry.
-    pub fn write(&mut self, call: &Call<'_>, command: &[u8], foreign_keys: bool) -> Reply {
+    pub fn write(&mut self, call: &Call<'_>, command: &[u8], foreign_keys: bool, max_size: Option<u64>) -> Reply {
         self.must_be_idle()?;
         self.guarded(call, false, |writer| {
             call.need_thread_if(command.len() > QUICK_MAX_BYTES || !foreign_keys)?;
             let command = Command::read(command)?;
             writer.start(call, foreign_keys)?;
+            writer.limit_size(max_size);
             if let Some((position, sql)) = command.only.filter(|(_, sql)| Kind::is_vacuum(sql)) {
                 writer.transaction.position = Some(position);
                 return writer.vacuum(call, sql, &command);
@@ -108,8 +109,9 @@ impl Writer {
         })
     }
 
-    pub fn run(&mut self, call: &Call<'_>, command: &[u8]) -> Reply {
+    pub fn run(&mut self, call: &Call<'_>, command: &[u8], max_size: Option<u64>) -> Reply {
         self.must_be_open()?;
+        self.limit_size(max_size);
         self.guarded(call, true, |writer| {
             let answers = writer.statements(call, &Command::read(command)?, true)?;
             Ok(encoded(|out| out.blob(&answers)))
@@ -137,7 +139,11 @@ impl Writer {
 
     /// Undoes the current transaction, unless its last entry has been taken.
     pub fn roll_back(&mut self) {
-        if let Some(controls) = self.controls.as_mut().filter(|_| self.connection.db.in_transaction()) {
+        let db = &self.connection.db;
+        if let Some(controls) = self.controls.as_mut().filter(|_| db.in_transaction() || db.has_snapshot()) {
+            if !db.in_transaction() {
+                let _ = controls.begin.execute(); // `OR ROLLBACK` on an R*Tree leaves the snapshot open
+            }
             let _ = controls.rollback.execute(); // SQLite ends the transaction even if it cannot restore the pages
         }
         self.overlay.undo();
@@ -156,6 +162,12 @@ impl Writer {
         self.roll_back();
         self.overlay.discard();
         self.connection.invalidate();
+    }
+
+    fn limit_size(&self, max_size: Option<u64>) {
+        if let Some(bytes) = max_size {
+            self.overlay.limit_size(bytes);
+        }
     }
 
     fn must_be_idle(&mut self) -> Result<()> {

@@ -24,6 +24,8 @@ pub enum ErrorKind {
     Storage,
     /// The command wrote more bytes than it may.
     TooLarge,
+    /// The command would make the database larger than it may be.
+    OverQuota,
     /// The overlay was dropped while a transaction was open.
     Discarded,
     /// The call is not valid in this state.
@@ -77,6 +79,7 @@ impl fmt::Display for Error {
             ErrorKind::DiskFull => "; free some disk space",
             ErrorKind::Storage => "; check the disk, and that the file's directory is writable",
             ErrorKind::TooLarge => "; split the transaction, or raise max_write_bytes",
+            ErrorKind::OverQuota => "; delete data, or raise the state quota",
             ErrorKind::Discarded => "; run the transaction again",
             ErrorKind::Malformed | ErrorKind::Foreign | ErrorKind::Misuse => "",
         };

@@ -62,6 +62,12 @@ impl Overlay {
         Ok(())
     }
 
+    /// Makes the running command fail if it leaves more than `max_size` bytes in use, and more than it found. So that it
+    /// cannot fill the disk first, it also fails as soon as it has added that much to the file.
+    pub fn limit_size(&self, max_size: u64) {
+        self.0.state().layers.max_size = max_size;
+    }
+
     /// Returns why the command cannot continue. SQLite reports this only as an I/O error or a full disk.
     pub fn failure(&self) -> Option<Error> {
         self.0.state().layers.failure.clone()
@@ -150,6 +156,8 @@ pub(super) struct Layers {
     schema_cookie_at_begin: u32,
     encoded: Option<Encoded>,
     max_bytes: u64,
+    max_size: u64,
+    page_count_at_begin: u32,
     temporary_bytes: u64,
     /// While this is set, the connection's caches are out of date, and it can neither read nor write.
     failure: Option<Error>,
@@ -168,6 +176,8 @@ impl Layers {
             schema_cookie_at_begin: 0,
             encoded: None,
             max_bytes: 0,
+            max_size: u64::MAX,
+            page_count_at_begin: 0,
             temporary_bytes: 0,
             failure: None,
             is_connected: false,
@@ -195,7 +205,7 @@ impl Layers {
         }
         self.page_count = self.base(file).page_count;
         self.schema_cookie_at_begin = self.counters.schema;
-        self.max_bytes = max_bytes;
+        (self.max_bytes, self.max_size, self.page_count_at_begin) = (max_bytes, u64::MAX, self.page_count);
         is_stale
     }
 
@@ -282,6 +292,9 @@ impl Layers {
     /// before it shrank.
     pub(super) fn resize(&mut self, page_count: u32) -> Result<()> {
         self.check_size(u64::from(page_count.saturating_sub(self.page_count)) * PAGE_BYTES as u64)?;
+        if u64::from(page_count.saturating_sub(self.page_count_at_begin)) * PAGE_BYTES as u64 > self.max_size {
+            return Err(self.over_quota());
+        }
         for number in (self.page_count..page_count).map(|before| before + 1).filter(|number| *number != LOCK_PAGE) {
             self.command.write_zeros(number);
         }
@@ -304,11 +317,22 @@ impl Layers {
         Ok(())
     }
 
+    fn over_quota(&self) -> Error {
+        Error::new(ErrorKind::OverQuota, format!("the database would exceed {} bytes", self.max_size))
+    }
+
     fn start_encoding(&self, file: &mut CommittedFile, base: Version) -> Result<Encoded> {
         let mut page = ZEROS;
         self.read(file, 1, &mut page)?;
         if !page::is_supported(&page) || page::page_count(&page) != self.page_count {
             return Err(Error::misuse("a transaction must not change the page size or the encoding"));
+        }
+        let size = page::used_bytes(&page);
+        if size > self.max_size {
+            self.read_base(file, 1, &mut page)?;
+            if size > page::used_bytes(&page) {
+                return Err(self.over_quota());
+            }
         }
         let mut checksum = base.checksum;
         for number in (self.page_count..base.page_count).map(|before| before + 1) {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
@@ -159,6 +160,16 @@ class PageDatabase(OpenDatabase):
 
     async def _close_file(self) -> None:
         await in_thread(partial(self.file.close, self._writer.close))
+
+
+def try_on_connect(on_connect: OnConnect, limits: WriteLimits) -> None:
+    """Calls the function on an empty database. If it first failed at the switch, all nodes would stop together."""
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        contextlib.closing(Database(Path(directory, "empty.db"), limits)) as database,
+        contextlib.closing(database.reader()) as reader,
+    ):
+        on_connect(reader)
 
 
 def failing(error: Exception) -> Apply:

@@ -8,10 +8,11 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
-from ...._errors import Refused, StorageError
+from ...._errors import QuotaExceeded, Refused, StorageError
 from ...._model.prepare import FULL, WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
+from ...._model.quota import format_size
 from ...._model.store_interface import Host
 from ..controls import check_command, check_in_transaction, frees_space
 from ..format import NO_RESULTS, Action, Begin, Request, read_request, read_texts, stale_snapshot
@@ -28,6 +29,9 @@ _LOOP_TIME_LIMIT_S: Final = 0.01
 _MAX_LOOP_COMMAND_BYTES: Final = 256 << 10
 #: A session may have to keep the answer to an autocommit request for a retry.
 _MAX_AUTOCOMMIT_ANSWER_BYTES: Final = 64 << 10
+#: How far a transaction may take the database beyond its quota. Small writes can therefore reach the quota, which makes
+#: the cluster report it, and they need not look it up.
+_QUOTA_MARGIN_BYTES: Final = 256 << 10
 _FAILURES: Final = (Refused, Stopped, StorageError)
 
 
@@ -59,11 +63,12 @@ class PageLeader(WriteLock[OpenTransaction]):
         """Returns the verdicts for the quick writes at the start of a batch."""
         verdicts: list[Verdict] = []
         ends = time.monotonic() + _LOOP_TIME_LIMIT_S
+        write = partial(self._writer.write, quick=True, max_size=self._file.size_bytes + _QUOTA_MARGIN_BYTES)
         for command, _ in batch.proposals:
             if len(command) > _MAX_LOOP_COMMAND_BYTES or read_request(command) is not None:
                 break
             try:
-                verdicts.append(self._run_command(command, batch, partial(self._writer.write, quick=True)))
+                verdicts.append(self._run_command(command, read_texts(command), batch, write))
             except (NeedsThread, Stopped):
                 break
             except _FAILURES as error:
@@ -111,10 +116,23 @@ class PageLeader(WriteLock[OpenTransaction]):
         with self._watchdog.watching(self._writer, self._interruption):
             return run(*arguments, None if deadline is None else max(0.0, deadline - time.monotonic()))
 
+    def _within_quota(self, run: Callable[..., T], statements: list[list[Any]]) -> Callable[..., T]:
+        """Limits a call of the writer, unless its statements are accepted above the quota."""
+        quota = None if frees_space(statements) else self._host.state_quota()
+        return run if quota is None else partial(run, max_size=quota + _QUOTA_MARGIN_BYTES)
+
     def _interruption(self) -> str:
         if (tx := self._open) is not None and tx.id in self._watchdog.cancelled:
             return "was cancelled"
         return "was interrupted" if self.is_interrupted or self._file.is_closing else ""
+
+    def _write_rejection(self, error: Exception) -> Refused | QuotaExceeded:
+        if isinstance(error, Stopped) and error.reason == "quota":
+            return QuotaExceeded(
+                "the write was rolled back, because the database would exceed its state quota of "
+                f"{format_size(self._host.state_quota() or 0)}; delete data, or raise the quota with raftify_cli quota set"
+            )
+        return self._rejection(error)
 
     def _rejection(self, error: Exception) -> Refused:
         """Converts a failure for its caller."""
@@ -132,8 +150,9 @@ class PageLeader(WriteLock[OpenTransaction]):
 
     # ---- a write that is its own transaction -------------------------------------------------------------------------
 
-    def _run_command(self, command: bytes, batch: PrepareBatch, write: Callable[[bytes, bool], Commit]) -> Verdict:
-        statements = read_texts(command)
+    def _run_command(
+        self, command: bytes, statements: list[list[Any]], batch: PrepareBatch, write: Callable[[bytes, bool], Commit]
+    ) -> Verdict:
         is_plain = all(classify(sql).kind in (Kind.READ, Kind.WRITE) for sql in {sql for (sql,) in statements})
         foreign_keys = is_plain or check_command(statements)
         if batch.full and not frees_space(statements):
@@ -145,12 +164,13 @@ class PageLeader(WriteLock[OpenTransaction]):
         if is_crowded:  # a slow write starts the next batch, so that it does not delay the earlier ones
             deadline = time.monotonic() + BATCH_TIME_LIMIT_S
         try:
-            write = partial(self._watched, self._writer.write, deadline=deadline)
-            return self._run_command(proposal.command, batch, write), False
+            statements = read_texts(proposal.command)
+            write = partial(self._watched, self._within_quota(self._writer.write, statements), deadline=deadline)
+            return self._run_command(proposal.command, statements, batch, write), False
         except _FAILURES as error:
             if is_crowded and isinstance(error, Stopped) and error.reason == "deadline":
                 return WAIT, True
-            return self._rejection(error), False
+            return self._write_rejection(error), False
 
     def _autocommit(self, request: Request, batch: PrepareBatch) -> Verdict:
         writer, options = self._writer, request.begin or Begin()
@@ -158,7 +178,8 @@ class PageLeader(WriteLock[OpenTransaction]):
             check_in_transaction(read_texts(request.command), options.foreign_keys)
             if not batch.full:
                 writer.begin(options.foreign_keys, options.last_row_id)
-                answers = self._watched(writer.run, request.command, deadline=time.monotonic() + BATCH_TIME_LIMIT_S)
+                run = partial(writer.run, max_size=self._file.size_bytes + _QUOTA_MARGIN_BYTES)
+                answers = self._watched(run, request.command, deadline=time.monotonic() + BATCH_TIME_LIMIT_S)
                 if len(answers) <= _MAX_AUTOCOMMIT_ANSWER_BYTES:
                     return self._accept(self._watched(writer.commit, answers, deadline=None))
         except _FAILURES:
@@ -189,10 +210,11 @@ class PageLeader(WriteLock[OpenTransaction]):
                 if batch.full and not frees_space(statements):
                     self._abort("the database has reached its quota")
                     return FULL
-                return Reply(self._watched(writer.run, request.command, deadline=proposal.deadline))
+                run = self._within_quota(writer.run, statements)
+                return Reply(self._watched(run, request.command, deadline=proposal.deadline))
             commit = self._watched(writer.commit, NO_RESULTS, deadline=proposal.deadline)
         except _FAILURES as error:
-            rejection = self._rejection(error)
+            rejection = self._write_rejection(error)
             if not writer.in_transaction:
                 self._abort("a statement failed")
             return rejection

@@ -222,6 +222,9 @@ class Writer(Connection):
     `seconds` is the time left until the caller's deadline. The limits of the database apply to each transaction as a
     whole. With `quick`, a call raises `NeedsThread` rather than take more than a few milliseconds.
 
+    `max_size` limits the bytes in use after the transaction, unless it does not increase them. It applies from that call
+    on, and also stops a transaction that has added as much to the file.
+
     `BEGIN`, `COMMIT` and `PRAGMA foreign_keys` in a command have no effect, so check them with `controls.py`.
     """
 
@@ -230,19 +233,25 @@ class Writer(Connection):
         self._run("start_round")
 
     def write(
-        self, command: bytes, foreign_keys: bool = True, seconds: float | None = None, *, quick: bool = False
+        self,
+        command: bytes,
+        foreign_keys: bool = True,
+        seconds: float | None = None,
+        *,
+        quick: bool = False,
+        max_size: int | None = None,
     ) -> Commit:
         """Runs a command as its own transaction. The entry carries its answers. A failure has no effect."""
-        return Commit(*self._run("write", command, foreign_keys, seconds=seconds, quick=quick))
+        return Commit(*self._run("write", command, foreign_keys, max_size, seconds=seconds, quick=quick))
 
     def begin(self, foreign_keys: bool = True, last_row_id: int = 0, *, quick: bool = False) -> None:
         """Begins an interactive transaction, in which `changes()` starts at 0."""
         self._run("begin", foreign_keys, last_row_id, quick=quick)
 
-    def run(self, command: bytes, seconds: float | None = None) -> bytes:
+    def run(self, command: bytes, seconds: float | None = None, *, max_size: int | None = None) -> bytes:
         """Runs a command in the open transaction, and returns its answers. A failure that leaves the transaction open
         keeps the changes that SQLite keeps."""
-        answers: bytes = self._run("run", command, seconds=seconds)
+        answers: bytes = self._run("run", command, max_size, seconds=seconds)
         return answers
 
     def commit(self, result: bytes, seconds: float | None = None) -> Commit:
