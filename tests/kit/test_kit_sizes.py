@@ -10,7 +10,7 @@ import pytest
 from machines import Replica
 
 from raftify_ffi import command
-from raftify_ffi._replicated.size.counted import size_reader
+from raftify_ffi._replicated.counted_size import size_reader
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._queues.messages import New, Taker
 from raftify_ffi.kit._queues.schedule import Times

@@ -2,7 +2,7 @@
 
 Every value is visited, because a sample would miss a few large values among many small ones. Values are handled in
 columns of one type, which keeps the loops in C. Containers are sized by their length and not by their capacity, so that
-deleting entries makes room immediately. Tables and the library's parts know their size (`counted.py`).
+deleting entries makes room immediately. Tables and the library's parts know their size (`counted_size.py`).
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from typing import Any, Final
 from ..._util.collector import untracked
 from ..codec.compare import field_names
 from ..context import RESERVED_ATTRIBUTE
+from ..counted_size import Sizes, own_sizes, unmeasured
 from ..replicated import Replicated
 from ..table.byte_table import Packed
-from .counted import Sizes, own_sizes, unmeasured
 
 #: The number of objects that one step visits, roughly.
 OBJECTS_PER_STEP: Final = 4000

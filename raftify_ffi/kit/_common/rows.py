@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Annotated, ClassVar, Generic, TypeVar
 
 from ... import Replicated
+from ..._replicated.counted_size import Sizes
 from ..._replicated.formats import Derived
-from ..._replicated.size.counted import Sizes
 
 N = TypeVar("N")
 K = TypeVar("K")

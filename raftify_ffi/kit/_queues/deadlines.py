@@ -16,8 +16,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Annotated, Final, NamedTuple
 
+from ..._replicated.counted_size import Sizes
 from ..._replicated.formats import Derived
-from ..._replicated.size.counted import Sizes
 from .pages import ENTRIES_PER_STEP, ENTRY_OVERHEAD_BYTES, Pages
 
 #: What a deadline is for.

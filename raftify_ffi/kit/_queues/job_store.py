@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import Annotated, ClassVar, Final
 
+from ..._replicated.counted_size import text_size
 from ..._replicated.formats import JOB_TABLE_FORMAT, Added
-from ..._replicated.size.counted import text_size
 from .._common.rows import CountedRows, pair
 from .deadlines import DUE, EXPIRES, Deadline, Deadlines, has_passed
 from .job_table import DEAD, DELAYED, RETURNED_ORDER, TAKEN, WAITING, JobTable, Record

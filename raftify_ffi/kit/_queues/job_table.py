@@ -9,8 +9,8 @@ from typing import Annotated, ClassVar, Final, NamedTuple
 from msgspec import Struct, msgpack, structs
 
 from ... import Replicated
+from ..._replicated.counted_size import Sizes, text_size
 from ..._replicated.formats import Derived
-from ..._replicated.size.counted import Sizes, text_size
 from .pages import ENTRIES_PER_STEP, ENTRY_OVERHEAD_BYTES, Pages
 
 #: The states of a job. A taken job has a worker, which may not have fetched it yet.

@@ -17,6 +17,7 @@ from msgspec import Meta, msgpack
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.context import RUNNING
+from ..._replicated.counted_size import Sizes, text_size
 from ..._replicated.formats import (
     MIN_TIMER_INTERVAL_FORMAT,
     TIMER_CLEANUP_FORMAT,
@@ -25,7 +26,6 @@ from ..._replicated.formats import (
     Derived,
     added_in,
 )
-from ..._replicated.size.counted import Sizes, text_size
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex
 from .._common.values import Seconds

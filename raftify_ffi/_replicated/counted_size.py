@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from operator import attrgetter
 from typing import Any
 
-from ..replicated import Replicated, layout_of
-from ..table.byte_table import Packed
+from .replicated import Replicated, layout_of
+from .table.byte_table import Packed
 
 
 class Sizes:
