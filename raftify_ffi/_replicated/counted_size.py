@@ -33,6 +33,11 @@ class Sizes:
     def size_with_prefix(self, prefix: str) -> int:
         return sum([size for name, size in self._by_name.items() if name.startswith(prefix)])
 
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Sizes) and self._by_name == other._by_name
+
+    __hash__ = None  # type: ignore[assignment]
+
     def __repr__(self) -> str:
         return f"<Sizes of {self.size:,} bytes>"
 
