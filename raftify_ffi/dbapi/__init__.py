@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from datetime import datetime as Timestamp
 from sqlite3 import (
+    PARSE_COLNAMES,
+    PARSE_DECLTYPES,
     Binary,
     DatabaseError,
     DataError,
@@ -31,6 +33,7 @@ from sqlite3 import (
     TimestampFromTicks,
     Warning,
     register_adapter,
+    register_converter,
     sqlite_version,
     sqlite_version_info,
 )
@@ -46,9 +49,9 @@ paramstyle = "qmark"
 STRING, BINARY, NUMBER, DATETIME, ROWID = str, bytes, float, Timestamp, int
 
 __all__ = [
-    "BINARY", "DATETIME", "LEGACY_TRANSACTION_CONTROL", "NUMBER", "ROWID", "STRING", "Binary", "Connection", "Cursor",
-    "DataError", "DatabaseError", "Date", "DateFromTicks", "Error", "IntegrityError", "InterfaceError", "InternalError",
-    "NotSupportedError", "OperationalError", "ProgrammingError", "Row", "Time", "TimeFromTicks", "Timestamp",
-    "TimestampFromTicks", "Warning", "apilevel", "connect", "paramstyle", "register_adapter", "sqlite_version",
-    "sqlite_version_info", "threadsafety",
+    "BINARY", "DATETIME", "LEGACY_TRANSACTION_CONTROL", "NUMBER", "PARSE_COLNAMES", "PARSE_DECLTYPES", "ROWID",
+    "STRING", "Binary", "Connection", "Cursor", "DataError", "DatabaseError", "Date", "DateFromTicks", "Error",
+    "IntegrityError", "InterfaceError", "InternalError", "NotSupportedError", "OperationalError", "ProgrammingError",
+    "Row", "Time", "TimeFromTicks", "Timestamp", "TimestampFromTicks", "Warning", "apilevel", "connect", "paramstyle",
+    "register_adapter", "register_converter", "sqlite_version", "sqlite_version_info", "threadsafety",
 ]  # fmt: skip

@@ -17,6 +17,7 @@ from ..kit._sqlite.format import Parameters, Rows
 from ..kit._sqlite.scripts import statements_of
 from ..kit._sqlite.sessions import Session
 from ..kit._sqlite.syntax import Kind, classify, tokens_of
+from ._converters import converted, requesting_types
 from ._unsupported import rejecting_unsupported
 from ._url import parse_url
 
@@ -59,10 +60,10 @@ def sqlite_errors(registered: Container[str] = ()) -> Iterator[None]:
                     "; you have registered it on this connection, but SQL runs on the nodes, which do not have it. "
                     "Define it on every node, with `serve --sql --on-connect` or `SqliteStore(on_connect=…)`"
                 )
-        converted = kind(message)
-        vars(converted).update({name: details.get(name) for name in ("sqlite_errorcode", "sqlite_errorname")})
-        vars(converted).update(committed=error.committed, retryable=error.retryable)
-        raise converted from error
+        raised = kind(message)
+        vars(raised).update({name: details.get(name) for name in ("sqlite_errorcode", "sqlite_errorname")})
+        vars(raised).update(committed=error.committed, retryable=error.retryable)
+        raise raised from error
 
 
 def connect(
@@ -85,7 +86,7 @@ def connect(
         isolation_level: None for autocommit. Otherwise `INSERT`, `UPDATE`, `DELETE` and `REPLACE` begin a transaction.
         check_same_thread: Ignored, because any thread may use the connection.
         autocommit: True or False to override `isolation_level`. See `Connection.autocommit`.
-        detect_types: It must be 0, because the nodes do not send the declared types of columns.
+        detect_types: `PARSE_DECLTYPES`, `PARSE_COLNAMES` or both, to apply the converters of `register_converter`.
         cached_statements: Ignored, because the nodes prepare the statements.
         uri: Ignored, because `url` is always a URL.
 
@@ -133,11 +134,8 @@ class Connection:
         autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
         detect_types: int = 0,
     ) -> None:
-        if detect_types:
-            raise sqlite3.NotSupportedError(
-                "detect_types is not supported, because the nodes do not send the types of columns; convert the values "
-                "in a row_factory"
-            )
+        #: The flags that `connect` was given for converting values.
+        self.detect_types = detect_types
         self._runner = runner
         self._closed = False
         self._registered: set[str] = set()
@@ -313,12 +311,13 @@ class Cursor:
         self._check_open()
         self._set_result(Rows(), -1)
         adapted, begins = _adapted(sql, rows), self.connection._dml_begins
-        result = self.connection._call(lambda session: session.execute(sql, adapted, begins=begins))
+        sent = requesting_types(sql, self.connection.detect_types)
+        result = self.connection._call(lambda session: session.execute(sent, adapted, begins=begins))
         self._set_result(result, result.rowcount if _kind(sql) is Kind.WRITE else -1)
 
     def _set_result(self, rows: Rows, rowcount: int) -> None:
-        self._rows, self._columns, self.rowcount = iter(rows), rows.columns, rowcount
-        self.description = tuple((name, None, None, None, None, None, None) for name in rows.columns) or None
+        (self._columns, self._rows), self.rowcount = converted(rows, self.connection.detect_types), rowcount
+        self.description = tuple((name, None, None, None, None, None, None) for name in self._columns) or None
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         """Runs one statement, with a sequence or a mapping of parameters."""

@@ -392,3 +392,39 @@ def test_vacuum_frees_pages_outside_a_transaction(db: dbapi.Connection) -> None:
     assert db.execute("PRAGMA freelist_count").fetchone() != (0,)
     db.execute("VACUUM")
     assert db.execute("PRAGMA freelist_count").fetchone() == (0,)
+
+
+@pytest.mark.parametrize("detect_types", [0, 1, 2, 3])
+@pytest.mark.parametrize("begin", ["SELECT 1", "BEGIN", "BEGIN IMMEDIATE", "PRAGMA case_sensitive_like = ON"])
+def test_converters_run_as_in_sqlite3(
+    addr: str, monkeypatch: pytest.MonkeyPatch, detect_types: int, begin: str
+) -> None:
+    for name in ("POINT", "SIZE"):
+        monkeypatch.setitem(sqlite3.converters, name, lambda data, name=name: (name, data))
+    steps = [
+        "CREATE TABLE typed (a point, b Size(10), c point unsigned, d other, e)",
+        begin,
+        "SELECT * FROM typed",
+        "INSERT INTO typed VALUES ('é', 1, 2.5, 'x', 'y'), (NULL, '', x'00ff', x'', NULL)",
+        "SELECT * FROM typed WHERE d LIKE 'x' OR a IS NULL",
+        """-- a comment
+        SELECT a || '', (SELECT a), a AS "a [size]", a AS "[unknown] a", e AS "e[point] f", 1 AS "g [" FROM typed""",
+        "UPDATE typed SET e = 1 RETURNING a, e",
+        "PRAGMA user_version",
+    ]
+    drop_all(addr)
+    ours = dbapi.connect(f"raftify://{addr}", timeout=60, detect_types=detect_types)
+    with closing(ours), closing(sqlite3.connect(":memory:", detect_types=detect_types)) as theirs:
+        for step in steps:
+            assert outcome(ours, step) == outcome(theirs, step), step
+
+
+def test_executemany_may_exceed_the_size_of_a_command(db: dbapi.Connection) -> None:
+    rows = [(number, "x" * (1 << 20) if number < 17 else number) for number in range(10_050)]
+    assert db.executemany("INSERT INTO t VALUES (?, ?)", rows).rowcount == len(rows)
+    assert db.execute("SELECT count(*), sum(length(v) > 9) FROM t").fetchall() == [(len(rows), 17)]
+    db.rollback()
+    db.isolation_level = None
+    with pytest.raises(sqlite3.IntegrityError):
+        db.executemany("INSERT INTO t VALUES (?, ?)", [*rows[17:], rows[17]])
+    assert db.execute("SELECT count(*) FROM t").fetchall() == [(0,)]

@@ -38,7 +38,8 @@ class CaseSensitiveLike:
         self._originals: list[tuple[str, str]] = []
         self.sql = sql
         if "LIKE" in self._words:
-            self.sql = self._rewrite(0, len(self._tokens)) + sql[self._tokens[-1].end() :]
+            start, end = self._tokens[0].start(), self._tokens[-1].end()
+            self.sql = sql[:start] + self._rewrite(0, len(self._tokens)) + sql[end:]
 
     def original_name(self, column: str) -> str:
         """Returns the name that a result column would have had without the rewriting."""
