@@ -1,0 +1,83 @@
+"""The system check that reports nodes without Django's SQL functions."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from typing import Any, Final
+
+import django
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+
+from .... import RaftError, Refused, TlsConfig, connect_blocking
+from ....dbapi._url import parse_url
+from ....kit import SqliteStore
+from ._functions import ON_CONNECT, add_functions
+from ._settings import checked_url, is_ours, setting_name
+from ._test_databases import is_real_database_in_tests
+
+#: Most commands run the checks, so an outage must not delay them for long.
+_TIMEOUT_S: Final = 2.0
+_FUNCTIONS: Final = "SELECT name FROM pragma_function_list"
+
+
+def check_functions(databases: Iterable[str] | None = None, **_: object) -> list[checks.CheckMessage]:
+    """Asks every member, because any of them can become the leader or answer a query."""
+    ours = filter(is_ours, (connections[alias] for alias in (connections if databases is None else databases)))
+    return [
+        message for connection in ours if not is_real_database_in_tests(connection) for message in _check(connection)
+    ]
+
+
+def _check(connection: Any) -> Iterator[checks.CheckMessage]:
+    name = setting_name(connection)
+    try:
+        cluster = parse_url(checked_url(connection))
+        with closing(connect_blocking(*cluster.addrs, tls=cluster.tls, allow_in_event_loop=True)) as client:
+            status = client.status(timeout=_TIMEOUT_S)
+    except ImproperlyConfigured as error:
+        yield checks.Error(str(error), id="raftify.E001")
+        return
+    except RaftError as error:
+        hint = "Start the nodes with `raftify_cli serve --sql`, or correct NAME."
+        yield checks.Warning(f"The cluster of {name} could not be checked: {error}", hint, id="raftify.W001")
+        return
+    members = dict(sorted({status.node_id: status.addr, **{id: one.addr for id, one in status.peers.items()}}.items()))
+    with ThreadPoolExecutor() as pool:
+        answers = list(pool.map(partial(_functions_of, cluster.tls), members.values()))
+    needed, start = _needed_functions(), f"with `raftify_cli serve --sql --on-connect {ON_CONNECT}`"
+    for (id, addr), found in zip(members.items(), answers):
+        node = f"Node {id} of {name}, at {addr},"
+        if isinstance(found, Refused) and found.code == "raftify.wrong_call":
+            hint = f"Set NAME to a cluster that you have started {start}."
+            yield checks.Error(f"{node} has no SQL database.", hint, id="raftify.E002")
+        elif isinstance(found, RaftError):
+            hint = "Run `raftify_cli health` to see the state of the cluster."
+            yield checks.Warning(f"{node} could not be checked: {found}", hint, id="raftify.W001")
+        elif not any(function.startswith("django_") for function in found):
+            yield checks.Error(f"{node} lacks Django's SQL functions.", f"Restart it {start}.", id="raftify.E003")
+        elif missing := ", ".join(sorted(needed - found)):
+            hint = f"Give it Django {django.__version__} and this version of Python, and restart it."
+            yield checks.Warning(f"{node} lacks the SQL functions {missing}.", hint, id="raftify.W002")
+
+
+def _functions_of(tls: TlsConfig | None, addr: str) -> set[str] | RaftError:
+    try:
+        with closing(connect_blocking(addr, tls=tls)) as client:
+            client.status(timeout=_TIMEOUT_S)  # unlike a query, it never goes to another member
+            return {name for (name,) in SqliteStore.on(client).query(_FUNCTIONS, level="stale", timeout=_TIMEOUT_S)}
+    except RaftError as error:
+        return error
+
+
+def _needed_functions() -> set[str]:
+    with closing(sqlite3.connect(":memory:")) as db:
+        own = f"{_FUNCTIONS} WHERE NOT builtin"
+        before = set(db.execute(own))
+        add_functions(db)
+        return {name for (name,) in set(db.execute(own)) - before}

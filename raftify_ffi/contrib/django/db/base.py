@@ -1,0 +1,156 @@
+"""Django's SQLite backend, on the connections of `raftify_ffi.dbapi`."""
+
+from __future__ import annotations
+
+import signal
+import sqlite3
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import closing
+from typing import Any
+
+from django.core import checks
+from django.db import NotSupportedError
+from django.db.backends.base.client import BaseDatabaseClient
+from django.db.backends.sqlite3 import base, features, operations, schema
+from django.utils.asyncio import async_unsafe
+
+from .... import dbapi
+from . import _migration_lock
+from ._checks import check_functions
+from ._settings import checked_url, keep_client, setting_name
+from ._test_databases import DatabaseCreation, refuse_real_database_in_tests
+
+
+class DatabaseFeatures(features.DatabaseFeatures):  # type: ignore[misc]
+    """Django derives these from this process's SQLite. Ours hold for every version that the nodes may have."""
+
+    minimum_database_version = (3, 47)
+    can_alter_table_drop_column = can_return_columns_from_insert = supports_json_field = True
+    supports_aggregate_order_by_clause = True
+    #: It sets the size of batches, each of which must fit in `max_proposal_size`.
+    max_query_params = 999
+    supports_regex_backreferencing = False
+
+
+class DatabaseOperations(operations.DatabaseOperations):  # type: ignore[misc]
+    def force_group_by(self) -> list[str]:
+        return []
+
+    def _quote_params_for_last_executed_query(self, params: Sequence[Any]) -> tuple[str, ...]:
+        """Quotes the values for the log of `DEBUG` in this process, which saves a round trip for each query."""
+        with closing(sqlite3.connect(":memory:")) as db:
+            return tuple(db.execute("SELECT quote(?)", [value]).fetchone()[0] for value in params)
+
+
+class DatabaseSchemaEditor(schema.DatabaseSchemaEditor):  # type: ignore[misc]
+    def __enter__(self) -> Any:
+        editor = super().__enter__()
+        try:
+            if self.connection.migration_lock is not None:
+                self.connection.migration_lock.check(self.connection.connection)
+        except BaseException:
+            self.__exit__(*sys.exc_info())
+            raise
+        return editor
+
+
+class DatabaseClient(BaseDatabaseClient):  # type: ignore[misc]
+    executable_name = "raftify_cli"
+
+    @classmethod
+    def settings_to_cmd_args_env(
+        cls, settings_dict: Mapping[str, Any], parameters: Sequence[str]
+    ) -> tuple[list[str], None]:
+        return [sys.executable, "-m", "raftify_ffi.cli", "sql", "--endpoints", settings_dict["NAME"], *parameters], None
+
+    def runshell(self, parameters: Sequence[str]) -> None:
+        checked_url(self.connection)
+        before = signal.signal(signal.SIGINT, lambda *_: None)  # in the shell, Ctrl-C cancels a statement
+        try:
+            super().runshell(parameters)
+        finally:
+            signal.signal(signal.SIGINT, before)
+
+
+class Cursor(dbapi.Cursor):
+    """Converts Django's placeholders, `%s` and `%(name)s`, to SQLite's."""
+
+    convert_query = base.SQLiteCursorWrapper.convert_query
+
+    def _converted(self, sql: str, parameters: Any) -> str:
+        names = list(parameters) if isinstance(parameters, Mapping) else None
+        return self.convert_query(sql, param_names=names)  # type: ignore[no-any-return]
+
+    def execute(self, sql: str, parameters: Any = None, /) -> dbapi.Cursor:
+        if parameters is None:
+            return super().execute(sql)
+        return super().execute(self._converted(sql, parameters), parameters)
+
+    def executemany(self, sql: str, rows: Iterable[Any], /) -> dbapi.Cursor:
+        rows = list(rows)
+        return super().executemany(self._converted(sql, rows[0] if rows else ()), rows)
+
+
+class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
+    SchemaEditorClass = DatabaseSchemaEditor
+    client_class = DatabaseClient
+    creation_class = DatabaseCreation
+    features_class = DatabaseFeatures
+    ops_class = DatabaseOperations
+
+    #: The lock of the `migrate` command that is running on this connection.
+    migration_lock: _migration_lock.MigrationLock | None = None
+
+    def get_connection_params(self) -> dict[str, Any]:
+        url, options = checked_url(self), self.settings_dict["OPTIONS"]
+        params = super().get_connection_params()
+        return {"url": url, "timeout": options.get("timeout"), "detect_types": params["detect_types"]}
+
+    @async_unsafe  # type: ignore[untyped-decorator, misc, unused-ignore]
+    def get_new_connection(self, conn_params: Mapping[str, Any]) -> dbapi.Connection:
+        db = dbapi.connect(**conn_params)
+        keep_client(conn_params["url"])
+        for sql in ("PRAGMA foreign_keys = ON", *filter(str.strip, self.init_commands)):
+            db.execute(sql)
+        return db
+
+    def ensure_connection(self) -> None:
+        refuse_real_database_in_tests(self)
+        super().ensure_connection()
+
+    def create_cursor(self, name: str | None = None) -> dbapi.Cursor:
+        return self.connection.cursor(Cursor)  # type: ignore[no-any-return]
+
+    def _start_transaction_under_autocommit(self) -> None:
+        """A deferred transaction fails if anyone writes after its first read, so it is not the default."""
+        mode = None if self.migration_lock else self.transaction_mode
+        self.cursor().execute(f"BEGIN {mode or 'IMMEDIATE'}")
+
+    def get_database_version(self) -> tuple[int, ...]:
+        self.ensure_connection()
+        return self.connection.sqlite_version_info  # type: ignore[no-any-return]
+
+    def check_database_version_supported(self) -> None:
+        try:
+            super().check_database_version_supported()
+        except NotSupportedError as error:
+            raise NotSupportedError(
+                f"the nodes of {setting_name(self)} are too old; upgrade raftify_ffi on all of them. {error}"
+            ) from None
+
+    def is_usable(self) -> bool:
+        """A connection survives a failover, but not the restoring of its cluster from a backup."""
+        try:
+            self.connection.execute("SELECT 1")
+        except sqlite3.Error:
+            return False
+        return True
+
+    def is_in_memory_db(self) -> bool:
+        return False
+
+
+# Django imports this module for ENGINE, so no entry in INSTALLED_APPS is needed.
+checks.register(check_functions)
+_migration_lock.install()

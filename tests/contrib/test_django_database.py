@@ -1,0 +1,298 @@
+"""The database backend, through `manage.py` and real servers. Django's own tests for it run from tests/integrations."""
+
+import json
+import os
+import signal
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+from celery_cluster import kill_group
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import CommandError
+from django.db.utils import ConnectionHandler
+from kit_nodes import PATIENCE_S, kit_nodes
+from polling import eventually
+from processes import Process, free_ports, run_command
+from sql_nodes import drop_all, node
+
+from raftify_ffi import dbapi
+from raftify_ffi.contrib.django.db import _checks, _migration_lock
+
+pytestmark = [pytest.mark.xdist_group("django_database"), pytest.mark.hangs_after(600)]
+PROGRAMS = Path(__file__).resolve().parents[1] / "support" / "programs"
+ENGINE = "raftify_ffi.contrib.django.db"
+WITH_FUNCTIONS = ("--on-connect", f"{ENGINE}:add_functions")
+MANAGE = [sys.executable, "-m", "django"]
+CASES = [f"django_notes.cases.{name}" for name in ("Queries", "Mirror", "Undeclared")]
+
+
+def addresses(count):
+    return [f"127.0.0.1:{port}" for port in free_ports(count)]
+
+
+def connect(addr, **options):
+    return closing(dbapi.connect(f"raftify://{addr}", timeout=PATIENCE_S, isolation_level=None, **options))
+
+
+def rows(addr, sql):
+    with connect(addr) as db:
+        return db.execute(sql).fetchall()
+
+
+def wrapper(**settings):
+    return ConnectionHandler({"default": {"ENGINE": ENGINE, **settings}})["default"]
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    addrs = addresses(1)
+    with node(tmp_path_factory.mktemp("node"), 1, addrs, *WITH_FUNCTIONS):
+        yield addrs[0]
+
+
+@pytest.fixture
+def addr(running):
+    drop_all(running)
+    return running
+
+
+@pytest.fixture
+def environment(addr, tmp_path):
+    """Every alias names the running node. Temporary nodes keep their data in `tmp_path / "tmp"`."""
+    url = f"raftify://{addr}?timeout={PATIENCE_S}"
+    databases = {
+        "default": {"NAME": url},
+        "other": {"NAME": url, "TEST": {"NAME": "other"}},
+        "replica": {"NAME": url, "TEST": {"MIRROR": "default"}},
+        "unused": {"NAME": url},
+    }
+    (tmp_path / "tmp").mkdir()
+    return {
+        **os.environ,
+        "DATABASES": json.dumps(databases),
+        "DJANGO_SETTINGS_MODULE": "django_notes.settings",
+        "PYTHONPATH": os.pathsep.join([*sys.path, str(PROGRAMS)]),
+        "PYTHONUNBUFFERED": "1",
+        "TMPDIR": str(tmp_path / "tmp"),
+    }
+
+
+@pytest.fixture
+def manage(environment, tmp_path):
+    def run(*arguments, status=0, program=MANAGE, **more):
+        done = run_command([*program, *arguments], tmp_path, environment | more, timeout=300)
+        assert done.returncode == status, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    return run
+
+
+# ---- settings and checks ---------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({}, r"DATABASES\['default']\['NAME'] is ''; set it to the URL"),
+        ({"NAME": Path("db.sqlite3")}, r"\['NAME'] is 'db.sqlite3'; set it to the URL"),
+        ({"NAME": "raftify://ann"}, r"\['NAME'] is invalid: 'ann' is not the address"),
+        ({"NAME": "raftify://ann:1/shop"}, r"\['NAME'] is invalid: .* remove the path"),
+        ({"HOST": "ann"}, r"\['HOST'] is not used by this backend; remove it, and list the nodes in NAME"),
+        ({"NAME": "raftify://ann:1", "PASSWORD": "secret"}, r"\['PASSWORD'] is not used .* tls_cert"),
+        ({"NAME": "raftify://ann:1", "OPTIONS": {"pool": True}}, r"\['OPTIONS']\['pool'] is unknown; use init_command"),
+        ({"NAME": "raftify://ann:1", "OPTIONS": {"timeout": "x"}}, r"\['OPTIONS'] is invalid: timeout='x'"),
+        ({"NAME": "raftify://ann:1", "OPTIONS": {"transaction_mode": "x"}}, r"\['transaction_mode'] is improperly"),
+    ],
+)
+def test_a_wrong_setting_is_named(settings, message):
+    with pytest.raises(ImproperlyConfigured, match=message):
+        wrapper(**settings).get_connection_params()
+
+
+def reports(addr):
+    return [(message.id, message.msg) for message in _checks._check(wrapper(NAME=f"raftify://{addr}"))]
+
+
+@pytest.fixture
+def patient_checks(monkeypatch):
+    monkeypatch.setattr(_checks, "_TIMEOUT_S", PATIENCE_S)
+
+
+@pytest.mark.usefixtures("patient_checks")
+def test_the_check_asks_members_that_the_url_omits(tmp_path):
+    addrs = addresses(2)
+    with node(tmp_path, 1, addrs, *WITH_FUNCTIONS), node(tmp_path, 2, addrs):
+        rows(addrs[0], "CREATE TABLE started (a)")
+        expected = f"Node 2 of DATABASES['default'], at {addrs[1]}, lacks Django's SQL functions."
+        eventually("only node 2 is reported", lambda: reports(addrs[0]) == [("raftify.E003", expected)])
+
+
+@pytest.mark.usefixtures("patient_checks")
+def test_the_check_names_the_functions_of_a_newer_django(addr, monkeypatch):
+    assert reports(addr) == []
+    needed = _checks._needed_functions()
+    assert {"django_date_trunc", "stddev_pop"} <= needed
+    monkeypatch.setattr(_checks, "_needed_functions", lambda: needed | {"newer"})
+    assert reports(addr) == [
+        ("raftify.W002", f"Node 1 of DATABASES['default'], at {addr}, lacks the SQL functions newer.")
+    ]
+
+
+@pytest.mark.deep
+@pytest.mark.usefixtures("patient_checks")
+def test_the_check_reports_a_cluster_with_the_kit(tmp_path):
+    with kit_nodes(tmp_path) as nodes:
+        addr = nodes.url("any").split("/")[2]
+        assert [id for id, _ in reports(addr)] == ["raftify.E002"]
+
+
+def test_plain_check_runs_it_and_an_outage_is_only_a_warning(manage):
+    databases = {"default": {"NAME": f"raftify://{addresses(1)[0]}"}}
+    assert "(raftify.W001) The cluster of DATABASES['default']" in manage("check", DATABASES=json.dumps(databases))
+
+
+FEATURES = """
+import sqlite3, sys
+sqlite3.sqlite_version_info = sqlite3.dbapi2.sqlite_version_info = (3, int(sys.argv[1]), 0)
+from django.db import connection
+names = [name for name in dir(connection.features) if not name.startswith(("_", "django_test"))]
+values = {name: getattr(connection.features, name) for name in names}
+print({name: value for name, value in values.items() if isinstance(value, int)}, connection.ops.force_group_by())
+print(connection.get_database_version())
+"""
+
+
+@pytest.mark.deep
+def test_features_do_not_depend_on_the_sqlite_of_the_client(manage):
+    old, new = (manage(minor, program=[sys.executable, "-c", FEATURES]) for minor in ("31", "99"))
+    assert old == new
+    assert "'can_return_columns_from_insert': True" in old
+
+
+# ---- migrate and dbshell ---------------------------------------------------------------------------------------------
+
+
+def test_a_second_migrate_waits_for_the_first(addr, environment, tmp_path):
+    command = [*MANAGE, "migrate", "--skip-checks"]
+    with Process(command, tmp_path, environment | {"PAUSE": "1"}) as first:
+        first.wait_for_line("paused", PATIENCE_S)
+        with Process(command, tmp_path, environment) as second:
+            second.wait_for_line(f"Waiting for the migrations of process {first.pid} on", PATIENCE_S)
+            first.send_line("")
+            second.wait_for_line("No migrations to apply", PATIENCE_S)
+            assert (first.wait(PATIENCE_S), second.wait(PATIENCE_S)) == (0, 0)
+    assert rows(addr, "SELECT text FROM django_notes_note") == [("first",)]
+    assert rows(addr, "SELECT name FROM sqlite_master WHERE name LIKE 'raftify%'") == []
+
+
+def test_a_lock_that_is_not_renewed_is_taken_over_and_its_holder_stops(addr, monkeypatch):
+    monkeypatch.setattr(_migration_lock, "_INTERVAL_S", 0.001)
+    with connect(addr) as one, connect(addr) as other:
+        monkeypatch.setattr(_migration_lock.MigrationLock, "_renew", lambda _: None)
+        paused, waiter, reported = _migration_lock.MigrationLock(one), _migration_lock.MigrationLock(other), []
+        paused.acquire(reported.append)
+        paused.check(one)
+        waiter.acquire(reported.append)
+        assert len(reported) == 1
+        with pytest.raises(CommandError, match="another host took over"):
+            paused.check(one)
+        paused.release()
+        waiter.check(other)
+        waiter.release()
+
+
+def test_the_holder_renews_its_lock(addr):
+    with connect(addr) as db:
+        lock = _migration_lock.MigrationLock(db)
+        lock.acquire(print)
+        eventually("it is renewed", lambda: rows(addr, f"SELECT renewals > 0 FROM {_migration_lock.TABLE}") == [(1,)])
+        lock.release()
+
+
+def test_dbshell_runs_a_statement(manage):
+    assert json.loads(manage("dbshell", "--", "SELECT reverse('ab') AS text")) == [{"text": "ba"}]
+
+
+# ---- manage.py test --------------------------------------------------------------------------------------------------
+
+
+def assert_nothing_is_left(addr, tmp_path):
+    assert rows(addr, "SELECT name FROM sqlite_master WHERE name NOT LIKE 'sqlite%'") == []
+    eventually("the nodes have deleted their data", lambda: not list(tmp_path.glob("tmp/raftify-*")))
+
+
+def test_tests_use_temporary_nodes(addr, manage, tmp_path):
+    assert "Ran 6 tests" in manage("test", *CASES)
+    assert_nothing_is_left(addr, tmp_path)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_parallel_tests_use_clones(addr, manage, tmp_path, method):
+    start = f"import multiprocessing as m, django.core.management as d; m.set_start_method({method!r}); "
+    program = [sys.executable, "-c", start + "d.execute_from_command_line()"]
+    output = manage("test", "--parallel=2", *CASES, program=program)
+    assert "Ran 6 tests" in output
+    assert output.count("Cloning test database") == 4
+    assert_nothing_is_left(addr, tmp_path)
+
+
+@pytest.mark.deep
+def test_keepdb_keeps_a_backup_until_a_run_without_it(addr, manage, tmp_path):
+    runs = [manage("test", *options, CASES[0]) for options in (["--keepdb"], ["--keepdb"], [])]
+    assert [output.count("adding the first note") for output in runs] == [2, 0, 2]
+    assert not list(tmp_path.glob("*.raftify"))
+    assert_nothing_is_left(addr, tmp_path)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_an_interrupted_run_leaves_no_node(addr, environment, tmp_path, number):
+    with Process([*MANAGE, "test", "django_notes.cases.Paused"], tmp_path, environment) as tests:
+        tests.wait_for_line("paused", PATIENCE_S)
+        assert list(tmp_path.glob("tmp/raftify-*"))
+        os.killpg(tests.pid, number)
+        if number == signal.SIGINT:  # the running test finishes
+            tests.send_line("")
+            tests.wait_for_line("OK", PATIENCE_S)
+        tests.wait(PATIENCE_S)
+    assert_nothing_is_left(addr, tmp_path)
+
+
+@pytest.mark.deep
+def test_a_test_node_that_cannot_start_names_the_setting(manage):
+    databases = {"default": {"TEST": {"ON_CONNECT": "missing:add"}}}
+    output = manage("test", "django_notes.cases.Paused", status=1, DATABASES=json.dumps(databases))
+    assert "No module named 'missing'; check DATABASES['default']['TEST']['ON_CONNECT']" in output
+
+
+# ---- servers ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("server", ["gunicorn", "uvicorn"])
+def test_concurrent_requests_are_serialized(manage, environment, tmp_path, server):
+    manage("migrate")
+    (port,) = free_ports(1)
+    if server == "gunicorn":
+        command = ["django_notes.site:wsgi", "--preload", "--workers=2", "--threads=4", "--timeout=0"]
+        command, ready = [*command, f"--bind=127.0.0.1:{port}"], "Booting worker"
+    else:
+        command, ready = ["django_notes.site:asgi", f"--port={port}", "--lifespan=off"], "Uvicorn running"
+    environment |= {"URLS": "django_notes.site", "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
+
+    def get(path):
+        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/{path}", timeout=PATIENCE_S) as reply:
+            return int(reply.read())
+
+    with ExitStack() as stack:
+        site = stack.enter_context(Process([sys.executable, "-m", server, *command], tmp_path, environment))
+        stack.callback(kill_group, site)
+        site.wait_for_line(ready, PATIENCE_S)
+        with ThreadPoolExecutor(8) as pool:
+            assert sorted(pool.map(get, ["add"] * 40)) == list(range(1, 41))
+        assert get("count") == 41
