@@ -1,6 +1,6 @@
-"""Runs the test suites of APScheduler, Django and limits against a node of `raftify_cli serve`.
+"""Runs the test suites of APScheduler, Django and limits against our nodes.
 
-    python tests/integrations/web_suites.py DIRECTORY [apscheduler | django | limits]...
+    python tests/integrations/web_suites.py DIRECTORY [apscheduler | django | django-orm | limits]...
 
 The suites come from the source distributions that requirements.txt pins, which are unpacked in DIRECTORY. The files
 `*_suite.py` select the tests that apply to every backend, and point them at the node.
@@ -22,10 +22,11 @@ from sdists import sources  # noqa: E402
 
 PYTEST = ["-m", "pytest", "-q", "-rfE", "--noconftest", "-c", "pytest.ini", "--disable-warnings"]
 PYTEST_INI = "[pytest]\nasyncio_mode = auto\nasyncio_default_fixture_loop_scope = function\n"
-#: By project: the folder to import its tests from, and the command.
+#: By name, which starts with the project's: the folder to import its tests from, and the command.
 SUITES = {
     "apscheduler": (".", [*PYTEST, HERE / "apscheduler_suite.py"]),
     "django": ("tests", [HERE / "django_suite.py"]),
+    "django-orm": ("tests", [HERE / "django_orm_suite.py"]),
     "limits": (".", [*PYTEST, "-p", "pytest_asyncio.plugin", HERE / "limits_suite.py"]),
 }
 
@@ -36,7 +37,8 @@ def main(directory: str, *names: str) -> int:
         Path(work, "pytest.ini").write_text(PYTEST_INI)
         for name in names or SUITES:
             folder, command = SUITES[name]
-            tests = sources(name, Path(directory), isolated=name != "django") / folder
+            project = name.partition("-")[0]
+            tests = sources(project, Path(directory), isolated=project != "django") / folder
             environment = {
                 **os.environ,
                 "PYTHONPATH": os.pathsep.join(filter(None, [str(tests), os.environ.get("PYTHONPATH")])),
