@@ -52,6 +52,7 @@ nav:
       - integrations/celery-tasks.md
       - integrations/celery-beat.md
       - integrations/apscheduler.md
+      - integrations/django-database.md
       - integrations/django.md
       - integrations/limits.md
   - Operations:

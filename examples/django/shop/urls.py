@@ -1,0 +1,10 @@
+from django.contrib import admin
+from django.urls import path
+
+from . import views
+
+urlpatterns = [
+    path("", views.index, name="index"),
+    path("buy/<int:product_id>", views.buy, name="buy"),
+    path("admin/", admin.site.urls),
+]
