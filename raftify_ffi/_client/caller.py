@@ -14,9 +14,10 @@ from collections.abc import Awaitable
 from typing import Any, Protocol, TypeVar
 
 from .._bridge.proposals import Outbox
-from .._errors import InvalidArgument, Refused
+from .._errors import InvalidArgument, QuotaExceeded, Refused
 from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._model.call_format import headroom_prefix
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Status
 from .._model.tls import TlsConfig
@@ -115,11 +116,13 @@ class Caller(ABC):
         timeout: Timeout = DEFAULT,
         path: Path | None = None,
         once: bool = True,
+        headroom: int = 0,
     ) -> T:
         """Calls a command or query of the cluster's `Replicated` class, or of the part that `path` selects.
 
         A command takes the route of its previous call. It is retried only after a refusal that proves that it did
-        not run.
+        not run. If a quota rejects it, it is sent again for `headroom` percent of the headroom. So a cluster that
+        does not support headroom is only asked for it while it is full.
         """
         try:
             route: Route | None = self._routes.get(method if path is None else (method, path.data))
@@ -132,15 +135,24 @@ class Caller(ABC):
             route, timeout = await self._first_route(method, path, timeout)
         begun, left = time.monotonic(), timeout
         learned: set[str] = set()
+        full: QuotaExceeded | None = None
         while True:
             try:
                 data = route.prefix + route.write(arguments, named) + route.suffix
             except InvalidArgument as error:
                 route = self._route_after_invalid_arguments(route, error, learned)
                 continue
+            if full is not None:
+                data = headroom_prefix(headroom) + data
             try:
                 return route.result(await self.propose(data, left, once))  # type: ignore[no-any-return]
+            except QuotaExceeded as error:
+                if not headroom or full is not None:
+                    raise
+                full = error
             except Refused as refusal:
+                if full is not None and refusal.code == "raftify.wrong_call":
+                    raise full from None
                 route = await self._route_after_refusal(route, refusal, self._left(timeout, begun), learned)
                 if route is None:
                     raise

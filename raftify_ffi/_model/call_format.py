@@ -21,11 +21,26 @@ class EncodedCall(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 read_call: Final = msgpack.Decoder(EncodedCall).decode
 
+#: Precedes a command that may use the headroom above a quota, followed by one byte: the percentage that it may use.
+_HEADROOM_PREFIX: Final = b"\xc1headroom"
+
+
+def headroom_prefix(percent: int) -> bytes:
+    return _HEADROOM_PREFIX + bytes((percent,))
+
+
+def split_headroom(entry: bytes) -> tuple[int, bytes]:
+    """Returns the percentage of the headroom that a command may use, and its call."""
+    length = len(_HEADROOM_PREFIX)
+    if len(entry) > length and entry.startswith(_HEADROOM_PREFIX):
+        return min(entry[length], 100), entry[length + 1 :]
+    return 0, entry
+
 
 def name_of_call(data: bytes, otherwise: str = "(raw bytes)") -> str:
     """Returns the names of the class and method being called, for messages."""
     try:
-        call = read_call(data)
+        call = read_call(split_headroom(data)[1])
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return otherwise
     return f"{call.cls}.{call.name}"
@@ -34,7 +49,7 @@ def name_of_call(data: bytes, otherwise: str = "(raw bytes)") -> str:
 def is_call(entry: bytes) -> bool:
     """Returns whether a command is an encoded method call."""
     try:
-        read_call(entry)
+        read_call(split_headroom(entry)[1])
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return False
     return True

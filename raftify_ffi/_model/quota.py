@@ -12,6 +12,8 @@ from typing import Final
 
 #: `health` and the log warn once the state has reached this fraction of the quota.
 WARNING_FRACTION: Final = 0.8
+#: The commands that ask for headroom may exceed a quota by this fraction of it.
+HEADROOM_FRACTION: Final = 1 / 8
 #: The memory that a node needs besides its state: the interpreter, the log cache, buffers and the kit's change history.
 _NODE_OVERHEAD_BYTES: Final = 128 << 20
 #: A follower that installs a snapshot holds two states. The third share covers fragmentation and estimation errors.

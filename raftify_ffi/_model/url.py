@@ -37,6 +37,11 @@ class ClusterUrl:
     options: Mapping[str, str] = field(default_factory=dict)
 
 
+def is_prefix(text: str) -> bool:
+    """Returns whether a cluster URL can have this prefix."""
+    return _PREFIX.fullmatch(text) is not None
+
+
 def is_url(text: object) -> bool:
     """Returns whether the text has the shape of a URL, rather than that of a `host:port`."""
     return isinstance(text, str) and "://" in text

@@ -13,6 +13,7 @@ from .._ffi.timeouts import DEFAULT
 from .._replicated.calls import Path, beginning_of
 from .._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
 from .._replicated.machine import Machine
+from .._replicated.methods import Command
 from .._replicated.replicated import signature_of
 from .._replicated.timed import MAX_ALARMS_PER_COMMAND, Timed, timed_at
 from .._util.cancel_scope import within_seconds
@@ -79,20 +80,26 @@ async def _pass_time(
     node_id: int, caller: Caller, machine: Machine, names: tuple[str, ...], term: int, now: float
 ) -> None:
     """Advances the clock of one part. The index is read in the same turn of the event loop as `now`."""
-    interface, method = machine.interface, Timed.pass_time
-    arguments = signature_of(method).write((term, now, machine.index), {})
-    if names:
-        beginning = beginning_of(interface.parts[".".join(names)].kind, interface.version, method.name)
-        entry = beginning + arguments + Path(names).data
-    else:
-        entry = interface.beginning(method.name) + arguments
     try:
-        await caller.propose(prefix_for(method.formats, interface.format) + entry, DEFAULT)
+        await caller.propose(internal_call(machine, names, Timed.pass_time, term, now, machine.index), DEFAULT)
     except ApplyError as error:
         # A call that was overtaken by a new version or library format was not applied, and is retried.
         if error.committed:
             text = "node %d: an alarm handler failed, and will not be retried: %s"
             raft_log.error(text, node_id, error, extra={"node_id": node_id, "term": term})
+
+
+def internal_call(
+    machine: Machine, names: tuple[str, ...], method: Command[Any, Any, Any], *arguments: object
+) -> bytes:
+    """Encodes a node's own call to the part at this path."""
+    interface, data = machine.interface, signature_of(method).write(arguments, {})
+    if names:
+        beginning = beginning_of(interface.parts[".".join(names)].kind, interface.version, method.name)
+        entry = beginning + data + Path(names).data
+    else:
+        entry = interface.beginning(method.name) + data
+    return prefix_for(method.formats, interface.format) + entry
 
 
 def _when(

@@ -14,6 +14,7 @@ from .._model.background import spawn
 from .._replicated.formats import NEWEST_FORMAT
 from .._replicated.machine import Machine
 from .alarm_clock import keep_time
+from .eviction import evict_caches
 from .initial_state import found
 from .size_monitor import monitor_size
 
@@ -30,6 +31,7 @@ async def tend(raft: Raft[Any], caller: NodeCaller, node: RunningNode, machine: 
     """Runs the background work until the node stops."""
     tasks = [spawn(f"the alarm clock of node {raft.node_id}", keep_time(raft, caller, machine))]
     tasks.append(spawn(f"the size monitor of node {raft.node_id}", monitor_size(raft, machine.size, node)))
+    tasks.append(spawn(f"the cache eviction of node {raft.node_id}", evict_caches(raft, caller, machine)))
     if node.code is not None:
         tasks.append(spawn(f"the code comparison of node {raft.node_id}", node.code.watch()))
     try:

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from msgspec import msgpack
 
-from .._model.call_format import read_call
+from .._model.call_format import read_call, split_headroom
 from .formats import INTERNAL_PREFIX
 from .snapshot.chunks import ROW
 from .snapshot.rows import head_of
@@ -19,7 +19,7 @@ def shown(entry: bytes) -> dict[str, Any] | None:
         if entry.startswith(ROW):
             head = head_of(entry)
             return {"state": head["class"], "version": head["version"]}
-        call = read_call(entry.removeprefix(INTERNAL_PREFIX))
+        call = read_call(split_headroom(entry)[1].removeprefix(INTERNAL_PREFIX))
         arguments = msgpack.decode(call.arguments)
         path = {"at": msgpack.decode(call.path)} if bytes(call.path) else {}
     except (ValueError, LookupError, TypeError, RecursionError, msgspec.MsgspecError):

@@ -22,7 +22,7 @@ from .._apply.faults import has_memory
 from .._apply.replies import text_of
 from .._errors import ApplyError, InvalidConfig, Refused, WrongDirectory, apply_error
 from .._ffi.logs import raft_log
-from .._model.call_format import EncodedCall, is_call, read_call
+from .._model.call_format import EncodedCall, is_call, read_call, split_headroom
 from .._model.digests import StateDigest
 from .._model.prepare import PrepareBatch, Verdict
 from .._model.store import Applied, placed
@@ -35,6 +35,7 @@ from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digest.passes import DIGEST_VERSION, ClassDigests
 from .formats import (
     EXTRA_TYPES_UPGRADE_FORMAT,
+    HEADROOM_FORMAT,
     INTERNAL_CALL_FORMAT,
     INTERNAL_PREFIX,
     NEWEST_FORMAT,
@@ -50,6 +51,7 @@ from .signature import Signature
 from .size.admission import LARGE_CALL_BYTES, judge
 from .size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from .size.frees_space import frees_space
+from .size.limits import Limits
 from .snapshot.chunks import ROW
 from .snapshot.read_back import ReadBack
 from .snapshot.rows import Reading, captured, head_of, whole
@@ -125,6 +127,7 @@ class Machine(Store, Digests, Quota):
         self.repair_index: Callable[[], int] = int
         self._digests = ClassDigests()
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
+        self.limits = Limits(self)
         #: The command signatures, by the prefix of their encoded calls. Empty until there is a state.
         self._beginnings: dict[bytes, Signature] = {}
         #: The offset of the command's name in that prefix.
@@ -179,6 +182,9 @@ class Machine(Store, Digests, Quota):
 
     def state_size(self) -> int:
         return self.size.estimate()
+
+    def room(self) -> int | None:
+        return self.limits.room()
 
     def judge(self, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
         return judge(self, batch, is_exempt)
@@ -291,6 +297,8 @@ class Machine(Store, Digests, Quota):
             # Do not parse it: nodes on other releases might interpret it differently.
             raise self._wrong(f"{self.interface.name} already has its initial state")
         is_internal = format >= INTERNAL_CALL_FORMAT and entry.startswith(INTERNAL_PREFIX)
+        if format >= HEADROOM_FORMAT:
+            _, entry = split_headroom(entry)  # it only matters to the leader
         try:
             call = read_call(entry.removeprefix(INTERNAL_PREFIX) if is_internal else entry)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
@@ -509,6 +517,7 @@ class Machine(Store, Digests, Quota):
         self.called.clear()
         self.part_methods.clear()
         self.watched.forget()
+        self.limits.forget_sizes()
         self._digests.abandon_pass()
         self.size.written += COMMAND_OVERHEAD_BYTES
 

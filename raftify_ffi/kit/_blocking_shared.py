@@ -11,6 +11,7 @@ from typing import Any, TypeVar, overload
 from .._client.blocking import BlockingClient, threads_of
 from .._client.blocking import connect_blocking as connect_client
 from .._ffi.durations import Duration
+from .._model.sizes import Size
 from .._model.tls import TlsConfig
 from ._channels.handles import BlockingChannel
 from ._channels.state import ChannelInfo
@@ -29,6 +30,7 @@ from ._leases.handles import DEFAULT_TTL_S, Lease
 from ._leases.state import Claimant, Holder, LeaseInfo
 from ._limiters.handles import BlockingLimiter
 from ._limiters.state import LimiterInfo
+from ._prefixes import PrefixUsage
 from ._queues.blocking import BlockingQueue, BlockingQueueGroup, BlockingTimers
 from ._queues.consumer import list_of
 from ._queues.messages import QueueStats
@@ -56,8 +58,15 @@ class BlockingShared:
 
     def within(self, timeout: Duration | None) -> BlockingShared:
         """Returns a copy whose calls have a deadline, like `Shared.within`."""
+        return self._copy(self._runner.within(timeout))
+
+    def with_headroom(self, share: float = 1.0) -> BlockingShared:
+        """Returns a copy whose writes may use the headroom above a quota, like `Shared.with_headroom`."""
+        return self._copy(self._runner.with_headroom(share))
+
+    def _copy(self, runner: Runner[Shared]) -> BlockingShared:
         same = copy(self)
-        same._runner = self._runner.within(timeout)
+        same._runner = runner
         return same
 
     # ---- leases ------------------------------------------------------------------------------------------------------
@@ -223,6 +232,17 @@ class BlockingShared:
     def list_channels(self, prefix: str = "", *, after: str | None = None, limit: int = 1000) -> list[ChannelInfo]:
         """Returns a page of the channels that have messages in the cluster's buffer, like `list_locks`."""
         return self._run("list_channels()", lambda shared: shared.list_channels(prefix, after=after, limit=limit))
+
+    def set_prefix_quota(self, prefix: str, size: Size | None) -> None:
+        """Limits the data under a prefix to a size such as `"500MB"`, or with None removes that limit.
+
+        See `Shared.set_prefix_quota` for details.
+        """
+        self._run("set_prefix_quota()", lambda shared: shared.set_prefix_quota(prefix, size))
+
+    def list_prefixes(self) -> list[PrefixUsage]:
+        """Returns the `prefix`, `size` and `quota` of each prefix that has a quota, and of up to 1,000 others."""
+        return self._run("list_prefixes()", lambda shared: shared.list_prefixes())
 
 
 def connect_blocking(

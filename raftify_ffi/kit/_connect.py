@@ -11,10 +11,12 @@ from typing import Any, TypeVar, overload
 
 from .._client.caller import Caller, Cluster, caller_of
 from .._client.client import RaftServiceClient
-from .._errors import InvalidArgument
+from .._errors import InvalidArgument, Refused
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from .._model.sizes import Size
 from .._model.tls import TlsConfig
+from .._model.url import is_prefix
 from .._replicated.calls import Path
 from ._channels.handles import Channel, Publisher
 from ._channels.state import ChannelInfo, Channels
@@ -24,7 +26,8 @@ from ._common.paging import page_size
 from ._common.part import Place
 from ._common.releases import Releases
 from ._common.typed import value_codec
-from ._common.values import text_of
+from ._common.upgrade import check_release
+from ._common.values import size_of, text_of
 from ._counters import Counter
 from ._dicts.calls import DictCalls
 from ._dicts.handles import Dict
@@ -37,6 +40,7 @@ from ._leases.state import ANY, Claimant, Holder, LeaseInfo
 from ._limiters.handles import Limiter
 from ._limiters.state import LimiterInfo, Limits
 from ._limiters.waiters import Waiters
+from ._prefixes import PrefixQuotas, PrefixUsage
 from ._queues.calls import QueueCalls
 from ._queues.handles import Queue, QueueGroup, list_queues
 from ._queues.messages import QueueStats
@@ -60,30 +64,50 @@ class Shared:
     """
 
     def __init__(self, cluster: Cluster | Caller, parts: Paths, *, fail_fast: bool = False) -> None:
-        known = sorted(name.removeprefix("_") for name in SharedState.__annotations__)
+        known = sorted(name.removeprefix("_") for name in SharedState.__annotations__ if name != "_quotas")
         if unknown := sorted(parts.keys() - known):
             raise InvalidArgument(
                 f"{unknown[0]}={parts[unknown[0]]!r}: unknown part; the kit's parts are {', '.join(known)}"
             )
         self._caller = caller_of(cluster)
         self._names = Namespace(self._caller.prefix)
-        #: The deadline set by `within`.
+        #: The deadline set by `within`, and the percentage set by `with_headroom`.
         self._limit: Timeout = DEFAULT
+        self._headroom = 0
         self._paths = {name: path if isinstance(path, tuple) else (path,) for name, path in parts.items()}
         self._paths.setdefault("channels", ("_channels",))
         self._breaker: CircuitBreaker | None = None
         if fail_fast:  # the probe's place is created first, so that it has no breaker
             self._breaker = CircuitBreaker(self._caller, partial(self._part("dicts").call, Dicts.get, "", ""))
         self._releases = Releases()
-        self._keeper = Keeper(self._part("leases"), self._releases)
-        self._dicts = DictCalls(self._part("dicts"))
-        self._queues = QueueCalls(self._part("queues"), self._releases)
-        self._waiters = Waiters(self._part("limits"), self._releases)
-        self._publisher = Publisher(self._part("channels"))
+        #: By the percentage of the headroom, because only calls with the same one can share a batch.
+        self._senders: dict[int, tuple[Keeper, DictCalls, QueueCalls, Waiters, Publisher]] = {}
+        self._configure(DEFAULT, 0)
+
+    def _configure(self: S, limit: Timeout, headroom: int) -> S:
+        self._limit, self._headroom = limit, headroom
+        if self._headroom not in self._senders:
+            part = self._place
+            self._senders[self._headroom] = (
+                Keeper(part("leases"), self._releases),
+                DictCalls(part("dicts")),
+                QueueCalls(part("queues"), self._releases),
+                Waiters(part("limits"), self._releases),
+                Publisher(part("channels")),
+            )
+        self._keeper, self._dicts, self._queues, self._waiters, self._publisher = self._senders[self._headroom]
+        return self
+
+    def _copy(self: S, limit: Timeout, headroom: int) -> S:
+        return copy(self)._configure(limit, headroom)
 
     def _part(self, name: str) -> Place:
         """Returns the part that corresponds to this field of `SharedState`."""
-        return Place(self._caller, Path(self._paths.get(name, (name,))), self._limit, self._breaker)
+        return self._place(name).within(self._limit)
+
+    def _place(self, name: str) -> Place:
+        """The same without the deadline of this copy."""
+        return Place(self._caller, Path(self._paths.get(name, (name,))), DEFAULT, self._breaker, self._headroom)
 
     def within(self: S, timeout: Duration | None) -> S:
         """Returns a copy whose calls have a deadline, in seconds or None for no limit.
@@ -97,9 +121,25 @@ class Shared:
             ```
         """
         milliseconds(timeout)
-        same = copy(self)
-        same._limit = timeout
-        return same
+        return self._copy(timeout, self._headroom)
+
+    def with_headroom(self: S, share: float = 1.0) -> S:
+        """Returns a copy whose writes may exceed a quota by up to an eighth, which is its headroom.
+
+        Use it for the writes that a worker needs in order to finish a job, so that a full cluster can be drained.
+
+        Args:
+            share: The part of the headroom that these writes may use, from 0 to 1. The rest remains for other writes.
+
+        Example:
+            ```python
+            await shared.with_headroom().dict("results").set(str(job.number), result, ttl="1h")
+            await job.done()
+            ```
+        """
+        if isinstance(share, bool) or not isinstance(share, (int, float)) or not 0 <= share <= 1:
+            raise InvalidArgument(f"with_headroom({share!r}): the share must be a number from 0 to 1")
+        return self._copy(self._limit, round(100 * share))
 
     # ---- leases ------------------------------------------------------------------------------------------------------
 
@@ -316,6 +356,28 @@ class Shared:
         found = await self._publisher.query(self._limit, lambda: place.call(Channels.channel_page, start, after, limit))
         return [replace(one, name=self._names.local(one.name)) for one in found]
 
+    # ---- prefixes ----------------------------------------------------------------------------------------------------
+
+    async def set_prefix_quota(self, prefix: str, size: Size | None) -> None:
+        """Limits the data under a prefix to a size such as `"500MB"`, or with None removes that limit.
+
+        Args:
+            prefix: The path of a cluster URL, such as `shop`. The prefix of this connection does not matter.
+            size: Once the prefix has this much data, writes that add to it raise `QuotaExceeded`.
+        """
+        if not text_of("set_prefix_quota()", prefix) or not is_prefix(prefix):
+            raise InvalidArgument(f"the prefix {prefix!r} is invalid; use 1 to 100 letters, digits, '.', '_' and '-'")
+        quota = None if size is None else size_of("set_prefix_quota()", size)
+        await self._part("_quotas").call(PrefixQuotas.set_prefix_quota, prefix, quota)
+
+    async def list_prefixes(self) -> list[PrefixUsage]:
+        """Returns the `prefix`, `size` and `quota` of each prefix that has a quota, and of up to 1,000 others."""
+        try:
+            return await self._caller.call(SharedState.prefix_usage, (), {}, self._limit)
+        except Refused as refusal:
+            check_release(SharedState.prefix_usage, refusal)
+            raise
+
     # ---- closing -----------------------------------------------------------------------------------------------------
 
     async def close(self) -> None:
@@ -350,7 +412,8 @@ class Connected(Shared):
         self._client = client
 
     async def close(self) -> None:
-        await self._waiters.close()
+        for _, _, _, waiters, _ in list(self._senders.values()):
+            await waiters.close()
         await super().close()
         await self._client.close()
 

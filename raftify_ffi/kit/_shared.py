@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Annotated
 
-from .. import Replicated
+from .. import Replicated, query
 from .._replicated.formats import Added
 from ._channels.state import Channels
 from ._counters import Counters
 from ._dicts.state import Dicts
 from ._leases.state import Leases
 from ._limiters.state import Limits
+from ._prefixes import Prefixes, PrefixQuotas, PrefixUsage
 from ._queues.state import Queues
 from ._sets import Sets
 
@@ -25,6 +27,7 @@ class SharedState(Replicated):
     sets: Sets
     limits: Limits
     _channels: Annotated[Channels, Added(2, Channels)]
+    _quotas: Annotated[PrefixQuotas, Added(3, PrefixQuotas)]
 
     def __init__(self) -> None:
         self.leases, self.queues, self.dicts = Leases(), Queues(), Dicts()
@@ -32,5 +35,23 @@ class SharedState(Replicated):
 
     def _usage(self, prefix: str) -> int:
         """Returns the size of the entries whose names start with `prefix`. The buffer of channels belongs to no name."""
-        parts = (self.leases, self.queues, self.counters, self.sets, self.limits)
-        return sum(part._usage(prefix) for part in parts) + self.dicts.items.groups.size_with_prefix(prefix)
+        parts = (self.leases, self.queues, self.dicts, self.counters, self.sets, self.limits)
+        return sum(part._usage(prefix) for part in parts)
+
+    def _raftify_prefixes(self) -> Prefixes:
+        return Prefixes(self._quotas, self._usage, self._name_page)
+
+    def _name_page(self, part: str, after: str | None, limit: int) -> list[str]:
+        if part == "leases":
+            return [one.name for one in self.leases.lease_page("", "", after, limit)]
+        if part == "queues":
+            return [one.name for one in self.queues.queue_page(after, limit)]
+        if part == "limits":
+            return [name for name, _ in islice(self.limits.free.scan_prefix("", after), limit)]
+        pages = {"counters": self.counters.counter_page, "dicts": self.dicts.name_page, "sets": self.sets.set_page}
+        return list(pages[part]("", after, limit))
+
+    @query
+    def prefix_usage(self) -> list[PrefixUsage]:
+        """Returns the prefixes that have a quota, and then others that are in use."""
+        return [one for one in self._raftify_prefixes().scan() if one is not None]

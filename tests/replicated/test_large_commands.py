@@ -11,7 +11,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, Replicated, command, kit
-from raftify_ffi._model.prepare import FULL, PrepareBatch, Proposal, Verdict
+from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.machine import Machine
@@ -78,8 +78,8 @@ def outcomes(machine: Machine, *commands: bytes, full: bool = False) -> list[obj
         if isinstance(one, bytes)
         else one.code
         if isinstance(one, Refused)
-        else one
-        if one is FULL
+        else "wait"
+        if one is WAIT
         else "quota"
         for one in verdicts(machine, *commands, full=full)
     ]
@@ -180,10 +180,13 @@ def test_the_quota_counts_what_the_commands_of_a_batch_would_add() -> None:
     machine.apply(stored, placed(1, False, NEWEST_FORMAT)(2, 1, 0.0))
     first, second, third = (write({key: bytes(300_000)}) for key in "abc")
     assert outcomes(machine, first, second, third, stored, write({"small": b""})) == [
-        *("logged", "logged", "quota"),
+        *("logged", "logged", "wait"),
         *("logged", "logged"),
     ]
-    assert outcomes(machine, first, stored, full=True) == [FULL, "logged"]
+    for index, accepted in enumerate((first, second), 3):
+        machine.apply(accepted, placed(1, False, NEWEST_FORMAT)(index, 1, 0.0))
+    assert outcomes(machine, third) == ["quota"]
+    assert outcomes(machine, write({"small": b""}), stored, full=True) == ["quota", "logged"]
     assert outcomes(machine, write({f"{number:020}": None for number in range(20_000)})) == ["logged"]
 
 
@@ -206,7 +209,7 @@ async def test_the_leader_rejects_large_commands_from_every_route(raft_cluster: 
         for sender in (client, *(node.raft for node in cluster.nodes)):
             with pytest.raises(Refused, match="has 250,001 items, but the limit is 250,000") as refused:
                 await sender.propose(too_many, timeout=60)
-            with pytest.raises(QuotaExceeded, match=r"would add about 2,09.* of its quota of 4,194,304 bytes") as full:
+            with pytest.raises(QuotaExceeded, match=r"would add about 2,09.* its quota is 4,194,304 bytes") as full:
                 await sender.propose(write({"more": bytes(2 * MIB)}), timeout=60)
             assert (refused.value.code, refused.value.committed, full.value.committed) == ("too_many", False, False)
         writes = (shared.dict("d").set(str(number), bytes(300_000)) for number in range(8))

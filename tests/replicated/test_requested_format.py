@@ -32,7 +32,7 @@ from raftify_ffi.kit import SharedState
 
 NEXT = NEWEST_FORMAT + 1
 #: Behaviours that are not worth the ability to roll back, so that only some classes get them.
-OPTIONAL = ("EXTRA_TYPES_UPGRADE_FORMAT", "STRICT_DURATION_FORMAT")
+OPTIONAL = ("EXTRA_TYPES_UPGRADE_FORMAT", "HEADROOM_FORMAT", "STRICT_DURATION_FORMAT")
 PACKAGE = Path(raftify_ffi.__file__).parent
 
 

@@ -7,17 +7,20 @@ call is priced from its encoding first, and decoded only if that is affordable.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from math import inf
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from ..._errors import QuotaExceeded, Refused
-from ..._model.call_format import read_call
-from ..._model.prepare import FULL, PrepareBatch, Verdict
+from ..._model.call_format import read_call, split_headroom
+from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..._model.quota import node_memory
+from ..formats import HEADROOM_FORMAT
 from ..part_paths import Place
 from .command_cost import MAX_COMMAND_ITEMS, MAX_EXPANSION, cost_of, kit_growth
+from .limits import Limit
 
 if TYPE_CHECKING:
     from ..machine import Machine
@@ -26,36 +29,51 @@ if TYPE_CHECKING:
 LARGE_CALL_BYTES: Final = 64 << 10
 #: Every node can decode a call that needs this much memory, however small its quota is.
 _AFFORDABLE_BYTES: Final = 32 << 20
+#: What a small call may add to the state, besides its length.
+_ENTRY_OVERHEAD_BYTES: Final = 100
 _KIT_PACKAGE: Final = "raftify_ffi.kit."
 
 
 def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
-    size = machine.size
-    if batch.full or any(len(command) >= LARGE_CALL_BYTES for command, _ in batch.proposals):
-        size.refresh_limit()
-    room = size.limit - size.estimate() if size.limit is not None and size.is_enforced else inf
-    verdicts: list[Verdict] = []
-    for command, _ in batch.proposals:
+    limit_of = cache(machine.limits.of)
+    cluster, prefixes = _cluster_limit(machine, batch), machine.limits.prefixes
+
+    def verdict(command: bytes) -> Verdict:
+        if command.startswith(machine.reserved_prefix):
+            return command
+        headroom, call = split_headroom(command) if batch.format >= HEADROOM_FORMAT else (0, command)
         try:
-            growth = 0 if command.startswith(machine.reserved_prefix) else checked_growth(machine, command, room)
+            growth = checked_growth(machine, call, inf if cluster is None else cluster.quota - cluster.size)
         except (Refused, QuotaExceeded) as error:
-            verdicts.append(error)
-            continue
-        if not batch.full and growth <= max(room, 0):
-            room -= growth
-            verdicts.append(command)
-        elif is_exempt(command):
-            verdicts.append(command)
-        else:
-            verdicts.append(FULL if batch.full else _does_not_fit(growth, int(room), size.limit or 0))
-    return verdicts
+            return error
+        prefix = prefixes and prefixes.of_call(call)
+        limits = [limit for limit in (limit_of(prefix) if prefix else None, cluster) if limit is not None]
+        if not all(limit.has_room(growth + limit.pending) for limit in limits) and is_exempt(call):
+            return command
+        for limit in limits:
+            if not limit.has_room(growth) and machine.limits.make_room(limit, growth, batch.wake):
+                return WAIT
+            if not limit.has_room(growth, headroom):
+                return limit.error(growth, headroom)
+        if not all(limit.has_room(growth + limit.pending, headroom) for limit in limits):
+            batch.wake()  # the next batch knows what the earlier commands have really added
+            return WAIT
+        for limit in limits:
+            limit.pending += growth or len(call) + _ENTRY_OVERHEAD_BYTES
+        return command
+
+    return [verdict(command) for command, _ in batch.proposals]
 
 
-def _does_not_fit(growth: int, room: int, quota: int) -> QuotaExceeded:
-    return QuotaExceeded(
-        f"the command would add about {growth:,} bytes to the state, but only {max(room, 0):,} bytes of its quota of "
-        f"{quota:,} bytes are free; split the command, delete data or raise the state quota"
-    )
+def _cluster_limit(machine: Machine, batch: PrepareBatch) -> Limit | None:
+    """Returns None if the batch fits. The engine decides whether the state is full, and how many small commands fit."""
+    if not batch.full and all(len(command) < LARGE_CALL_BYTES for command, _ in batch.proposals):
+        return None
+    machine.size.refresh_limit()
+    if (limit := machine.limits.of("")) is None:
+        return Limit("", size := machine.state_size(), size) if batch.full else None  # the status may lag
+    limit.size = max(limit.size, limit.quota) if batch.full else min(limit.size, limit.quota - 1)
+    return limit
 
 
 def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:

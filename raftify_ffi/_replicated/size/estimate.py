@@ -148,6 +148,14 @@ class StateSize:
                 self._next_slice_at += self.advance(0) / self._time_share
                 await asyncio.sleep(0)
 
+    async def catch_up(self) -> None:
+        """Returns once the estimate reflects what the applied commands have deleted."""
+        written = self.written
+        with suppress(MemoryError):  # the last size stays
+            while self._measured_at < written:
+                self.advance(_MAX_SLICE_S)
+                await asyncio.sleep(0)
+
     def advance(self, seconds: float, steps: float = inf) -> float:
         """Continues the walk until either limit is reached or it is complete. Returns the seconds that it took."""
         begun = monotonic()

@@ -25,7 +25,7 @@ from ..._ffi.logs import raft_log
 from ..._model.background import spawn
 from ..._util.cancel_scope import CancelScope, within_seconds
 from ..._util.threads import tell
-from .retry import TRANSIENT
+from .retry import is_transient
 
 T = TypeVar("T")
 
@@ -166,7 +166,7 @@ class CircuitBreaker:
 
 
 def _is_outage(error: BaseException) -> bool:
-    return isinstance(error, TRANSIENT) or type(error) is ConnectionFailed
+    return is_transient(error) or type(error) is ConnectionFailed
 
 
 async def _all_refuse(addrs: tuple[str, ...]) -> bool:

@@ -22,30 +22,36 @@ T = TypeVar("T")
 
 
 class Place:
-    """A part of the state, and the deadline of the calls to it.
+    """A part of the state, the deadline of the calls to it, and the percentage of the headroom that they may use.
 
     A call or watch that the cluster does not support yet raises `Refused` with the code `OLDER_RELEASE`.
     """
 
-    __slots__ = ("_breaker", "_limit", "_path", "caller")
+    __slots__ = ("_breaker", "_headroom", "_limit", "_path", "caller")
 
     def __init__(
-        self, caller: Caller, path: Path, limit: Timeout = DEFAULT, breaker: CircuitBreaker | None = None
+        self,
+        caller: Caller,
+        path: Path,
+        limit: Timeout = DEFAULT,
+        breaker: CircuitBreaker | None = None,
+        headroom: int = 0,
     ) -> None:
         self.caller = caller
         self._path = path
         self._limit = limit
         self._breaker = breaker
+        self._headroom = headroom
 
     def within(self, limit: Timeout) -> Place:
         """Returns the same part with another deadline. `DEFAULT` keeps the current one."""
-        return self if limit is DEFAULT else Place(self.caller, self._path, limit, self._breaker)
+        return self if limit is DEFAULT else Place(self.caller, self._path, limit, self._breaker, self._headroom)
 
     async def call(self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:
             if self._breaker is None:
-                return await self.caller.call(method, args, kwargs, self._limit, self._path)
-            send = partial(self.caller.call, method, args, kwargs, self._limit, self._path)
+                return await self.caller.call(method, args, kwargs, self._limit, self._path, True, self._headroom)
+            send = partial(self.caller.call, method, args, kwargs, self._limit, self._path, True, self._headroom)
             return await self._breaker.call(send, self.caller.limit(self._limit), is_query=isinstance(method, Query))
         except Refused as refusal:
             check_release(method, refusal)

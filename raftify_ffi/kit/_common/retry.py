@@ -22,10 +22,14 @@ from ..._model.background import CLOSED
 
 T = TypeVar("T")
 
-#: The errors that a retry may cure.
-TRANSIENT: Final = (LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
+_TRANSIENT: Final = (LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
 _MIN_BACKOFF_S: Final = 0.05
 MAX_BACKOFF_S: Final = 1.0
+
+
+def is_transient(error: BaseException) -> bool:
+    """Returns whether a retry may cure an error. A full quota lasts until data is deleted."""
+    return isinstance(error, _TRANSIENT) and not isinstance(error, QuotaExceeded)
 
 
 async def with_retries(call: Callable[[], Awaitable[T]]) -> T:
@@ -34,9 +38,9 @@ async def with_retries(call: Callable[[], Awaitable[T]]) -> T:
     while True:
         try:
             return await call()
-        except QuotaExceeded:
-            raise  # a retry would fail too, until data is deleted
-        except TRANSIENT as error:
+        except RaftError as error:
+            if not is_transient(error):
+                raise
             log_failure("a call", error)
         await asyncio.sleep(backoff)
         backoff = min(2 * backoff, MAX_BACKOFF_S)
@@ -60,6 +64,6 @@ async def until_closed(what: str, call: Callable[[], Awaitable[T]]) -> T:
 
 def log_failure(what: str, error: RaftError, outcome: str = "it is retried") -> None:
     """Logs a failure that no caller sees. It is a warning, unless the cause is an outage or a closed client."""
-    is_expected = isinstance(error, TRANSIENT + CLOSED) and not isinstance(error, QuotaExceeded)
+    is_expected = is_transient(error) or isinstance(error, CLOSED)
     level = logging.DEBUG if is_expected else logging.WARNING
     raft_log.log(level, "%s failed, so %s: %s", what, outcome, error, extra={"node_id": None, "term": None})

@@ -31,6 +31,8 @@ class EntryPoint(Protocol):
 
     def within(self: S, timeout: Duration | None) -> S: ...
 
+    def with_headroom(self: S, share: float) -> S: ...
+
     async def close(self) -> None: ...
 
 
@@ -44,6 +46,8 @@ class Runner(Generic[S]):
     checker: S
     #: The deadline set by `within`.
     limit: Timeout = DEFAULT
+    #: The share set by `with_headroom`.
+    headroom: float = 0.0
     #: By process id, because a forked child has its own client.
     _shared: dict[int, S] = field(default_factory=dict)
 
@@ -57,6 +61,8 @@ class Runner(Generic[S]):
             shared = self._shared.get(os.getpid())
             if shared is None:
                 shared = self._shared[os.getpid()] = self.make(client)
+            if self.headroom:
+                shared = shared.with_headroom(self.headroom)
             return work(shared if self.limit is DEFAULT else shared.within(self.limit))
 
         return self.threads.run(what, there)
@@ -65,6 +71,10 @@ class Runner(Generic[S]):
         """Returns a runner for the same client that gives each call a deadline."""
         milliseconds(timeout)
         return replace(self, limit=timeout)
+
+    def with_headroom(self, share: float) -> Runner[S]:
+        self.checker.with_headroom(share)
+        return replace(self, headroom=share)
 
     def finish(self, *, program_ends: bool = False) -> None:
         """Cancels the calls that other threads are waiting for, then waits a few seconds for pending releases of locks,

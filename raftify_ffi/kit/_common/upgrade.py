@@ -16,10 +16,12 @@ from ..._replicated.state_id import QUERY_NAME
 OLDER_RELEASE: Final = "raftify.older_release"
 
 _NO_CHANNELS: Final = "has no part '_channels'"
+_NO_QUOTAS: Final = "has no part '_quotas'"
 #: How errors describe the methods that older releases lack, if their own names would mean little to an application.
 _FEATURES: Final = {
     "Channels": "publish and subscribe",
     "Counters.counter_page": "listing counters",
+    "Dicts.cache_info": "cache_info()",
     "Dicts.clear_keys": "clear()",
     "Dicts.hit_moving_window": "hit_moving_window()",
     "Dicts.hit_sliding_window": "hit_sliding_window()",
@@ -27,6 +29,7 @@ _FEATURES: Final = {
     "Dicts.key_count": "size()",
     "Dicts.key_page": "scan()",
     "Dicts.key_ttl": "ttl()",
+    "Dicts.limit_cache": "set_max_size()",
     "Dicts.name_page": "listing dicts",
     "Dicts.replace_key": "replace()",
     "Dicts.touch_key": "touch()",
@@ -36,6 +39,7 @@ _FEATURES: Final = {
     "Leases.lease_page": "listing locks",
     "Limits.limit_page": "listing rate limiters",
     "Limits.reset_limit": "resetting a rate limiter",
+    "PrefixQuotas": "a quota for a prefix",
     "Queues.dead_letter_job": "dead_letter()",
     "Queues.expire_queue": "expire()",
     "Queues.job_numbered": "job()",
@@ -49,12 +53,13 @@ _FEATURES: Final = {
     "Queues.timer_named": "timers.get()",
     "Queues.timer_page": "listing timers by page",
     "Sets.set_page": "listing sets",
+    "SharedState.prefix_usage": "listing prefixes",
 }
 
 
 def check_release(method: Method[Any, Any, Any], refusal: Refused) -> None:
     """Raises `Refused` with the code `OLDER_RELEASE` if the node's release or the library format lacks the method."""
-    if not _says(refusal, "has no command", "has no query", _NO_CHANNELS):
+    if not _says(refusal, "has no command", "has no query", _NO_CHANNELS, _NO_QUOTAS):
         return
     assert method.owner is not None
     name = f"{method.owner.__name__}.{method.__name__}"

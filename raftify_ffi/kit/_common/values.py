@@ -16,6 +16,7 @@ from msgspec import Meta, msgpack
 
 from ..._errors import InvalidArgument
 from ..._ffi.durations import DURATION_FORMS, to_seconds
+from ..._model.sizes import SIZE_FORMS, to_bytes
 from ..._replicated.codec.validation import contents
 
 T = TypeVar("T")
@@ -69,6 +70,14 @@ def value_of(data: bytes) -> Any:
         return _decode(data)
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return data
+
+
+def size_of(where: str, size: object) -> int:
+    """Returns a size in bytes, and raises `InvalidArgument` unless it is positive."""
+    number = to_bytes(size) if isinstance(size, str) else size
+    if isinstance(number, bool) or not isinstance(number, int) or not 0 < number < 1 << 63:
+        raise InvalidArgument(f"{where}: expected a positive number of bytes or {SIZE_FORMS}, not {size!r}")
+    return number
 
 
 def text_of(where: str, text: object) -> str:

@@ -8,9 +8,11 @@ from typing import Any, Generic, NoReturn, TypeVar, overload
 from ..._client.blocking_watch import BlockingWatch
 from ..._errors import InvalidArgument
 from ..._ffi.durations import Duration
+from ..._model.sizes import Size
 from .._common.runner import BlockingHandle, plain, refuse_async
 from .._common.tracker import StateTracker
 from .._common.typed import V
+from .caches import CacheInfo
 from .handles import DEFAULT_SCAN_KEYS, Change, Contents, Dict, Entry, KeyEntry, Transaction
 from .state import Dicts
 
@@ -167,6 +169,17 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
     def size(self) -> int:
         """Returns the number of keys."""
         return self._run("size()", lambda handle: handle.size())
+
+    def set_max_size(self, max_size: Size | None) -> None:
+        """Makes this dict a cache with a size limit, such as `"64MiB"`, or with None an ordinary dict again.
+
+        See `Dict.set_max_size` for details.
+        """
+        self._run("set_max_size()", lambda handle: handle.set_max_size(max_size))
+
+    def cache_info(self) -> CacheInfo | None:
+        """Returns the `size` and `max_size` of this cache in bytes, or None if the dict is not a cache."""
+        return self._run("cache_info()", lambda handle: handle.cache_info())
 
     def scan(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = DEFAULT_SCAN_KEYS

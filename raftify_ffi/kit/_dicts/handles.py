@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, Typ
 from ..._errors import InvalidArgument, Refused
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
+from ..._model.sizes import Size
 from .._common.part import Values
 from .._common.typed import V, ValueCodec
-from .._common.values import result_of, text_of, time_of
+from .._common.values import result_of, size_of, text_of, time_of
 from . import state
+from .caches import CacheInfo
 from .calls import DictCalls
 from .feed import PAGE_KEYS, Copies, Copy
 from .feed import BeginAgain as BeginAgain
@@ -219,6 +221,19 @@ class Dict(Generic[V]):
     async def size(self) -> int:
         """Returns the number of keys."""
         return await self._stored.place.call(Dicts.key_count, self.name)
+
+    async def set_max_size(self, max_size: Size | None) -> None:
+        """Makes this dict a cache with a size limit, such as `"64MiB"`, or with None an ordinary dict again.
+
+        A cache evicts the keys that were written longest ago when it exceeds its limit, and also when the cluster or its
+        prefix is close to its quota. The limit is stored in the cluster, and applies to all clients.
+        """
+        size = None if max_size is None else size_of("set_max_size()", max_size)
+        await self._stored.place.call(Dicts.limit_cache, self.name, size)
+
+    async def cache_info(self) -> CacheInfo | None:
+        """Returns the `size` and `max_size` of this cache in bytes, or None if the dict is not a cache."""
+        return await self._stored.place.call(Dicts.cache_info, self.name)
 
     async def scan(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = DEFAULT_SCAN_KEYS

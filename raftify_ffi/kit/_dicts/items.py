@@ -14,7 +14,7 @@ import copy
 import struct
 from collections.abc import Iterable, Iterator
 from itertools import islice, takewhile
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, ClassVar, Final, NamedTuple
 
 from ... import Replicated
 from ..._replicated.formats import Added, Derived, Removed
@@ -63,6 +63,8 @@ def _index_key(deadline: float, name: str, key: str) -> bytes:
 class Items(Replicated):
     """Items by dict and key."""
 
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("fresh",)
+
     #: Format 1 links the keys of a dict in insertion order. Each dict has its first key, last key and length.
     items: Annotated[dict[tuple[str, str], _Linked], Removed(2)]
     ends: Annotated[dict[str, tuple[str, str, int]], Removed(2)]
@@ -75,6 +77,9 @@ class Items(Replicated):
     passed: Annotated[float, Added(2, float)]
     reported_at: Annotated[float, Added(2, float)]
     _deadlines: Annotated[ByteTable, Derived(ByteTable)]
+
+    def _own_size(self) -> int:
+        return 300 * len(self.fresh)
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -105,6 +110,15 @@ class Items(Replicated):
         """Yields the stored keys that start with `prefix` and follow `after` in order, each with the result of `get`."""
         for key, record in self.groups.scan(name, encode_text(prefix), None if after is None else encode_text(after)):
             yield decode_text(key), self._live(record)
+
+    def stored(self, name: str, key: str) -> Item | None:
+        """Like `get`, but includes an item that has expired."""
+        return _item_of(record) if (record := self._stored(name, key)) else None
+
+    def scan_stored(self, name: str, after: str | None) -> Iterator[tuple[str, Item]]:
+        """Like `scan`, but includes the items that have expired."""
+        for key, record in self.groups.scan(name, b"", None if after is None else encode_text(after)):
+            yield decode_text(key), _item_of(record)
 
     # ---- writing -----------------------------------------------------------------------------------------------------
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 import time
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import accumulate, islice, repeat, takewhile
 from typing import Annotated, ClassVar, Final, Literal, NamedTuple
 
@@ -25,11 +25,20 @@ from msgspec import Meta, msgpack
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import CHANGE_VERSION_FORMAT, CHECKPOINT_FORMAT, INLINE_TTL_FORMAT, Added, Derived, added_in
+from ..._replicated.formats import (
+    CHANGE_VERSION_FORMAT,
+    CHECKPOINT_FORMAT,
+    INLINE_TTL_FORMAT,
+    Added,
+    Derived,
+    added_in,
+    internal_in,
+)
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds, value_of
+from .caches import CacheInfo, Caches
 from .items import Item, Items
 
 #: The maximum number of retained changes, and the maximum total size of their keys and values.
@@ -45,10 +54,13 @@ _MAX_CLEARED_KEYS: Final = 1000
 #: The integers that MessagePack can store.
 _INTEGERS: Final = range(-(1 << 63), 1 << 64)
 _QUOTED_CHARS: Final = 100
+#: The prefix of the alarm that continues to index or shrink a cache. The alarms of keys start with a digit.
+_CACHE_ALARM_PREFIX: Final = "_cache "
 #: The result of `write_each` for a write that a subclass has rejected.
 REJECTED: Final = -1
 
 PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_KEYS)]
+_Bytes = Annotated[int, Meta(ge=1)]
 _Share = Annotated[float, Meta(ge=0, le=1)]
 
 
@@ -148,6 +160,7 @@ class Dicts(Timed):
     #: The version of the last checkpoint, and how many bytes of history remain until the next one.
     _checkpoint_version: Annotated[int, Added(2, int)]
     _checkpoint_room: Annotated[int, Added(2, int)]
+    _caches: Annotated[Caches, Added(3, Caches)]
     #: The edit that is passing through `write`, whose parameters cannot express it. None between commands.
     _running_edit: Annotated[_Edit | None, Derived(lambda: None)]
 
@@ -159,6 +172,13 @@ class Dicts(Timed):
 
     def _own_alarms(self) -> Items | None:
         return self.items if self.raft._format >= INLINE_TTL_FORMAT else None
+
+    def _finish_loading(self) -> Iterator[None]:
+        yield from super()._finish_loading()
+        yield from self._caches.rebuild(self.items)
+
+    def _usage(self, prefix: str) -> int:
+        return self.items.groups.size_with_prefix(prefix) + self._caches.memory(prefix)
 
     # ---- writes ------------------------------------------------------------------------------------------------------
 
@@ -209,7 +229,9 @@ class Dicts(Timed):
                 expected=versions[key],
             )
             raise Refused(text, code="changed", data={"version": has})
-        return self._write(name, values, ttls)
+        version = self._write(name, values, ttls)
+        self._shrink_cache(name, values)
+        return version
 
     @added_in(2)
     @command(frees_space=lambda self, name, values, *_: all(data is None for data in values.values()))
@@ -257,6 +279,7 @@ class Dicts(Timed):
         versions = range(first, first + 2 * len(sizes), 2)
         self._last_version = versions[-1]
         self._store(name, values, ttls, versions, versions)
+        self._shrink_cache(name, values)
         return list(versions)
 
     @added_in(2)
@@ -411,7 +434,7 @@ class Dicts(Timed):
         """Stores values and records their changes. `keeps_ttl` is a key whose TTL stays as it is."""
         items, alarms, moment = self.items, self.alarms, self.raft
         changes, oldest, size, versions = self.changes, self.oldest, self.size, self.versions
-        has_alarms = bool(alarms.fresh or alarms.times)
+        has_alarms, is_cache = bool(alarms.fresh or alarms.times), self._caches.has(name)
         if (changed := moment._changed) is not None:
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
             for length in moment._prefix_lengths:
@@ -420,10 +443,13 @@ class Dicts(Timed):
         for (key, data), version, change_version in zip(values.items(), key_versions, change_versions):
             # A command of the application can pass any value, and an invalid TTL would stop all keys from expiring.
             ttl = alarms._seconds(ttls[key]) if has_own_ttls and data is not None and key in ttls else None
+            old = items.stored(name, key) if is_cache else None
             if data is not None:
                 items.put(name, key, data, version, key == keeps_ttl)
             elif not items.delete(name, key):
                 continue
+            if is_cache:
+                self._caches.record(name, key, old, None if data is None else Item(data, version))
             if has_alarms and key != keeps_ttl:
                 alarms.cancel(pair(name, key))
             if ttl is not None:
@@ -448,8 +474,48 @@ class Dicts(Timed):
         self.__dict__.update(oldest=oldest, size=size, _checkpoint_room=room)  # faster than the checked `__setattr__`
 
     def on_alarm(self, name: str) -> None:
-        dict_name, key = unpair(name)
-        self._write(dict_name, {key: None}, {})
+        if name.startswith(_CACHE_ALARM_PREFIX):
+            self._caches.continue_indexing(cache := name.removeprefix(_CACHE_ALARM_PREFIX), self.items)
+            self._shrink_cache(cache, {})
+        else:
+            dict_name, key = unpair(name)
+            self._write(dict_name, {key: None}, {})
+
+    # ---- caches ------------------------------------------------------------------------------------------------------
+
+    @added_in(3)
+    @command(frees_space=lambda self, name, max_size: not max_size or self._caches.has(name) or self.items.count(name))
+    def limit_cache(self, name: str, max_size: _Bytes | None) -> None:
+        """Makes a dict a cache with this size limit, or with None an ordinary dict."""
+        if max_size is not None:
+            check_name(self, "dict name", name, exists=bool(self.items.count(name)))
+        self._caches.set_limit(name, max_size, self.items)
+        self._shrink_cache(name, {})
+
+    def _shrink_cache(self, name: str, written: dict[str, bytes | None]) -> None:
+        """Evicts keys if the dict is a cache above its limit. An alarm continues what is too much for one command."""
+        if self._caches.has_work(name):
+            if keys := self._caches.excess(name, written):
+                self._write(name, dict.fromkeys(keys), {})
+            if self._caches.has_work(name) and (alarm := _CACHE_ALARM_PREFIX + name) not in self.alarms.fresh:
+                self.alarms.set(alarm, 0.0)
+
+    @query
+    def evictable_cache_size(self, prefix: str) -> int:
+        """Returns how much the next command could evict. Together they implement `size.limits.Evicting`."""
+        return self._caches.evictable_size(prefix)
+
+    @internal_in(3)
+    @command(frees_space=True)
+    def evict_cached_keys(self, prefix: str, size: _Bytes) -> None:
+        """Evicts about `size` bytes from the caches whose names start with `prefix`. Only the leader proposes this."""
+        for name, keys in self._caches.oldest(prefix, size).items():
+            self._write(name, dict.fromkeys(keys), {})
+
+    @query
+    def cache_info(self, name: str) -> CacheInfo | None:
+        """Returns None if the dict is not a cache."""
+        return self._caches.info(name)
 
     # ---- changes -----------------------------------------------------------------------------------------------------
 

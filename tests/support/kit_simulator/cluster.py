@@ -16,11 +16,15 @@ from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
-from raftify_ffi import LeadershipLost, Refused
+from raftify_ffi import LeadershipLost, QuotaExceeded, Refused
+from raftify_ffi._model.call_format import split_headroom
+from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
 from raftify_ffi._node.alarm_clock import keep_time
+from raftify_ffi._node.eviction import evict_caches
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.machine import Machine
+from raftify_ffi._replicated.size.estimate import StateSize
 from raftify_ffi._replicated.state_id import QUERY_NAME, unwrap_query
 from raftify_ffi._util.cancel_scope import CancelScope
 from raftify_ffi.kit import SharedState
@@ -57,7 +61,7 @@ class Watched(NamedTuple):
 
 def decode(data: bytes) -> tuple[str, str, dict[str, Any]]:
     """Returns the part, name and arguments of a command."""
-    _, _, name, arguments, (part,) = msgpack.decode(data.removeprefix(INTERNAL_PREFIX))
+    _, _, name, arguments, (part,) = msgpack.decode(split_headroom(data)[1].removeprefix(INTERNAL_PREFIX))
     return part, name, arguments
 
 
@@ -70,8 +74,18 @@ def run_now(coroutine):
         return stop.value
 
 
+class CountedSize(StateSize):
+    """The size that the kit counts. A walk is paced by the real clock, so a seed would not repeat its run."""
+
+    def estimate(self) -> int:
+        return self._state()._usage("")
+
+    async def catch_up(self) -> None:
+        pass
+
+
 class Node(Process):
-    """A replica. It offers the timekeeper the part of `Raft` that it uses."""
+    """A replica. It offers the timekeeper and the eviction the part of `Raft` that they use."""
 
     def __init__(self, cluster: Cluster, node_id: int) -> None:
         super().__init__(cluster.loop, f"node {node_id}")
@@ -80,8 +94,9 @@ class Node(Process):
         self.machine = Machine(SharedState())
         self.machine.repair_index = lambda: cluster.repair_index
         self.elected = asyncio.Event()
-        self.leading: CancelScope | None = None
+        self.leading: list[CancelScope] = []
         self.spawn(keep_time(self, SimulatedCaller(self.link), self.machine))
+        self.spawn(evict_caches(self, SimulatedCaller(self.link), self.machine))
 
     def is_finished(self) -> bool:
         return self.cluster.is_finished
@@ -91,13 +106,18 @@ class Node(Process):
         while self.cluster.leader is not self:
             self.elected.clear()
             await self.elected.wait()
-        self.leading = scope = CancelScope()
+        self.leading.append(scope := CancelScope())
         try:
             yield self.cluster.term
         except BaseException as error:
             if scope.ends(type(error)):
                 raise LeadershipLost("deposed") from None
             raise
+        else:
+            if scope.ends(None):
+                raise LeadershipLost("deposed")
+        finally:
+            self.leading.remove(scope)
 
     def restore_from(self, source: Node) -> None:
         async def chunks() -> list[bytes]:
@@ -124,6 +144,11 @@ class Cluster:
         self._stale_reports: Counter[int] = Counter()
         #: Until then the state is at its quota, because of other applications' data.
         self.full_until = 0.0
+        #: The quota that the leader's own rules enforce, and the models that check each of their verdicts.
+        self.quota: int | None = None
+        self.judges: list[Callable[[bytes, Verdict], None]] = []
+        #: The functions that offer a waiting command again.
+        self._waiting: list[Callable[[], None]] = []
         #: The token of each watched query, and the queries that callers wait for.
         self._tokens: dict[bytes, int] = {}
         self._watches: dict[int, Watched] = {}
@@ -144,8 +169,8 @@ class Cluster:
 
     def depose(self) -> None:
         leader, self.leader = self.leader, None
-        if leader is not None and leader.leading is not None:
-            scope = leader.leading
+        self._wake_waiting()
+        for scope in leader.leading if leader is not None else ():
             if self.random.random() < 0.7:
                 leader.context.copy().run(self.loop.after_turns, self.random.randrange(4), scope.cancel, "deposed")
             else:
@@ -178,12 +203,41 @@ class Cluster:
 
     # ---- commands
 
+    def enforce_quota(self, quota: int) -> None:
+        self.quota = quota
+        for node in self.nodes:
+            node.machine.size.__class__ = CountedSize
+            node.machine.size.set_limit(quota, True)
+
+    def judge(self, data: bytes, offer_again: Callable[[], None]) -> Verdict:
+        """Returns the leader's verdict on a command. Like the engine, it asks only if the command might not fit."""
+        if self.rejects(data):
+            return QuotaExceeded("full")
+        if self.quota is None or self.format < 2:
+            return data
+        machine, verdict = self.leader.machine, data
+        is_full, room = machine.state_size() >= self.quota, machine.room()
+        if is_full or (room is not None and 8 * len(data) + 256 >= room):
+            batch = PrepareBatch([Proposal(data, None)], self.log_time, 1, self.format, is_full, 0, self._wake_waiting)
+            (verdict,) = machine.judge(batch, machine.frees_space)
+            self.world.trace("%s.%s gets the verdict %s", *decode(data)[:2], verdict is data or verdict)
+        for check in self.judges:
+            check(data, verdict)
+        if verdict is WAIT:
+            self._waiting.append(offer_again)
+        return verdict
+
+    def _wake_waiting(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for offer_again in waiting:
+            offer_again()
+
     def rejects(self, data: bytes) -> bool:
         """Returns whether the leader rejects a command because of the quota."""
         if self.loop.now >= self.full_until:
             return False
         part, name, arguments = decode(data)
-        frees_space = self.nodes[0].machine.frees_space(data)
+        frees_space = self.nodes[0].machine.frees_space(split_headroom(data)[1])
         verb = "accepted" if frees_space else "rejected"
         self.world.trace("%s.%s is %s at the quota", part, name, verb)
         assert is_accepted(self.state, part, name, arguments) in (None, frees_space), (
@@ -215,6 +269,9 @@ class Cluster:
             observer(entry)
         for check in self.after_change:
             check()
+        if self.quota is not None:
+            for node in self.nodes:
+                node.machine.room()  # as a node does after each batch
         self._wake_watches()
         self.world.after_entry()
         return outcome

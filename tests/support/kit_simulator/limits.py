@@ -20,6 +20,7 @@ SMALL_VALUES = {
     "kit._dicts.state._MAX_REPLY_CHANGES": (1, 3),
     "kit._dicts.state._MAX_REPLY_BYTES": (1, 6),
     "kit._dicts.state._MAX_CLEARED_KEYS": (1, 2),
+    "kit._dicts.caches._MAX_KEYS_PER_STEP": (1, 2),
     "kit._dicts.feed.PAGE_KEYS": (1, 2),
     "kit._dicts.calls._MAX_KEYS_PER_QUERY": (1, 2),
     "_replicated.table.byte_table._MAX_PAGE_BYTES": (16, 100),

@@ -129,8 +129,10 @@ class Link:
             if request.abandoned_at is None or self.random.random() < 0.98:
                 self._later(self.random.uniform(0, RETRY_S), self._arrive, request)
             return
-        if self.cluster.rejects(request.data):
-            self._reply(request, QuotaExceeded("full", committed=False))
+        verdict = self.cluster.judge(request.data, lambda: self._later(0, self._arrive, request))
+        if verdict is not request.data:
+            if isinstance(verdict, QuotaExceeded):
+                self._reply(request, QuotaExceeded(str(verdict), committed=False))
             return
         has_expired = self._misfortune()
         if not has_expired or self.random.random() < 0.5:

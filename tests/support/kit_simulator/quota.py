@@ -11,13 +11,14 @@ from raftify_ffi.kit import SharedState
 
 #: By part: the commands that are always accepted, and the commands that are always rejected.
 ACCEPTED = {
-    "dicts": "clear_keys touch_key",
+    "dicts": "clear_keys touch_key evict_cached_keys",
     "sets": "discard",
     "leases": "renew release break_lease",
     "queues": "take take_all take_from_queues leave leave_queues renew renew_jobs done done_all fail revive remove "
     "purge_jobs delete cancel_timer done_late dead_letter_job expire_queue",
     "limits": "cancel_permits reset_limit",
     "_channels": "delete_messages",
+    "_quotas": "set_prefix_quota",
 }
 REJECTED = {"queues": "put put_all"}
 
@@ -50,6 +51,8 @@ def is_accepted(state: SharedState, part: str, name: str, arguments: dict[str, A
 
 def _is_write_accepted(state: SharedState, name: str, arguments: dict[str, Any]) -> bool | None:
     items = state.dicts.contents(arguments["name"]).items
+    if name == "limit_cache":
+        return not arguments["max_size"] or bool(items) or None
     if name == "increment_key":
         return not arguments["create"] or arguments["key"] in items or None  # an expired key may still be stored
     if name == "replace_key":

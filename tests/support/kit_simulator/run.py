@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 from raftify_ffi._ffi.logs import raft_log
 
+from .caches import Caches
 from .channels import Channels
 from .cluster import EPOCH
 from .counters import CountersAndSets
@@ -48,6 +49,7 @@ WORKLOADS = (
     CountersAndSets,
     QueueGroups,
     Channels,
+    Caches,
 )
 CLIENTS = 3
 

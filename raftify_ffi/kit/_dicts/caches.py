@@ -1,0 +1,198 @@
+"""The dicts that are caches: their size limits, and the order in which their keys are evicted.
+
+A cache has an index of its keys by version, which is the order in which they were written. Snapshots do not store it. A
+dict that becomes a cache is indexed a page at a time, and evicts nothing until that is done.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Annotated, Final
+
+from ... import Refused, Replicated
+from ..._replicated.formats import Derived
+from ..._replicated.table.byte_table import ByteTable, Packed
+from ..._replicated.table.field import PIECE_ENTRIES
+from ..._replicated.table.keys import decode_text, encode_text
+from ..._replicated.table.typed import Table
+from .items import Item, Items
+
+#: What a key counts for in the size of its cache, in addition to its own length and that of its value.
+_KEY_OVERHEAD_BYTES: Final = 100
+#: The most keys that one step indexes or evicts, in addition to those that its command has written.
+_MAX_KEYS_PER_STEP: Final = 1000
+#: Evicting for a quota visits every cache.
+_MAX_CACHES: Final = 10_000
+_EMPTY_INDEX_BYTES: Final = 600
+_VERSION_BYTES: Final = 8
+
+
+@dataclass(frozen=True)
+class CacheInfo:
+    """The size of a cache and its limit, in bytes."""
+
+    size: int
+    max_size: int
+
+
+@dataclass(slots=True)
+class _Cache:
+    max_size: int
+    #: The last key in the index, until it has them all.
+    last_key: str | None
+    size: int = 0
+    #: The size of each key, by its version and the key.
+    index: ByteTable = field(default_factory=ByteTable)
+
+    def oldest(self, name: str) -> Iterator[tuple[bytes, str, bytes]]:
+        return ((position, name, size) for position, size in self.index.scan())
+
+
+class _Indexes(Packed):
+    """The caches by name, as one container that knows its size."""
+
+    __slots__ = ("caches", "memory")
+
+    def __init__(self) -> None:
+        self.caches: dict[str, _Cache] = {}
+        self.memory = 0
+
+    def __len__(self) -> int:
+        return len(self.caches)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Indexes) and self.caches == other.caches
+
+    @property
+    def size(self) -> int:
+        return self.memory + _EMPTY_INDEX_BYTES * len(self.caches)
+
+
+def _size_of(key: str, data: bytes) -> int:
+    return len(encode_text(key)) + len(data) + _KEY_OVERHEAD_BYTES
+
+
+def _position(key: str, item: Item) -> bytes:
+    return item.version.to_bytes(_VERSION_BYTES, "big") + encode_text(key)
+
+
+class Caches(Replicated):
+    """Chooses the keys to evict. `Dicts` deletes them, and reports every change of a cache to `record`."""
+
+    #: By dict: the `max_size` and `last_key` of its `_Cache`.
+    limits: Table[str, tuple[int, str | None]]
+    _indexes: Annotated[_Indexes, Derived(_Indexes)]
+
+    def __init__(self) -> None:
+        self.limits = Table()
+
+    def has(self, name: str) -> bool:
+        return name in self._indexes.caches
+
+    def info(self, name: str) -> CacheInfo | None:
+        cache = self._indexes.caches.get(name)
+        return None if cache is None else CacheInfo(cache.size, cache.max_size)
+
+    def memory(self, prefix: str) -> int:
+        """Returns the bytes of the indexes of the caches whose names start with `prefix`."""
+        found = (cache for name, cache in self._indexes.caches.items() if name.startswith(prefix))
+        return sum(cache.index.size + _EMPTY_INDEX_BYTES for cache in found)
+
+    # ---- declaring and indexing --------------------------------------------------------------------------------------
+
+    def set_limit(self, name: str, max_size: int | None, items: Items) -> None:
+        caches = self._indexes.caches
+        if (cache := caches.get(name)) is not None:
+            if max_size is None:
+                self._indexes.memory -= caches.pop(name).index.size
+                del self.limits[name]
+            else:
+                cache.max_size = max_size
+                self.limits[name] = max_size, cache.last_key
+        elif max_size is not None:
+            if len(caches) >= _MAX_CACHES:
+                raise Refused(
+                    f"the cluster already has {_MAX_CACHES:,} caches, which is the limit; call set_max_size(None) on "
+                    "those that you no longer use",
+                    code="too_many",
+                    data={"limit": _MAX_CACHES},
+                )
+            caches[name] = _Cache(max_size, None)
+            self._index_page(name, items)
+
+    def continue_indexing(self, name: str, items: Items) -> None:
+        if (cache := self._indexes.caches.get(name)) is not None and cache.last_key is not None:
+            self._index_page(name, items)
+
+    def _index_page(self, name: str, items: Items) -> None:
+        cache = self._indexes.caches[name]
+        page = list(islice(items.scan_stored(name, cache.last_key), _MAX_KEYS_PER_STEP))
+        cache.last_key = page[-1][0] if len(page) == _MAX_KEYS_PER_STEP else None
+        self.limits[name] = cache.max_size, cache.last_key
+        for key, item in page:
+            self.record(name, key, None, item)
+
+    def rebuild(self, items: Items) -> Iterator[None]:
+        """Builds the indexes after a restore."""
+        for name, (max_size, last_key) in self.limits.items():
+            self._indexes.caches[name] = _Cache(max_size, last_key)
+            for count, (key, item) in enumerate(items.scan_stored(name, None)):
+                self.record(name, key, None, item)
+                if not count % PIECE_ENTRIES:
+                    yield
+
+    def record(self, name: str, key: str, old: Item | None, new: Item | None) -> None:
+        cache = self._indexes.caches[name]
+        if cache.last_key is not None and key > cache.last_key:
+            return
+        before = cache.index.size
+        if old is not None:
+            cache.size -= _size_of(key, old.data)
+            cache.index.pop(_position(key, old))
+        if new is not None:
+            cache.size += (size := _size_of(key, new.data))
+            cache.index.put(_position(key, new), b"%x" % size)
+        self._indexes.memory += cache.index.size - before
+
+    # ---- evicting ----------------------------------------------------------------------------------------------------
+
+    def has_work(self, name: str) -> bool:
+        """Returns whether a cache has yet to be indexed, or exceeds its limit."""
+        cache = self._indexes.caches.get(name)
+        return cache is not None and (cache.last_key is not None or cache.size > cache.max_size)
+
+    def excess(self, name: str, written: Mapping[str, bytes | None]) -> list[str]:
+        """Returns the keys to evict after a write. One that exceeds the limit by itself displaces no others."""
+        cache = self._indexes.caches.get(name)
+        if cache is None or cache.last_key is not None or cache.size <= cache.max_size:
+            return []
+        sizes = ((key, _size_of(key, data)) for key, data in written.items() if data is not None)
+        evicted = {key: size for key, size in sizes if size > cache.max_size}
+        left = cache.size - sum(evicted.values())
+        for position, size in islice(cache.index.scan(), _MAX_KEYS_PER_STEP + len(written)):
+            if left <= cache.max_size:
+                break
+            if (key := decode_text(position[_VERSION_BYTES:])) not in evicted:
+                evicted[key] = int(size, 16)
+                left -= evicted[key]
+        return list(evicted)
+
+    def _indexed(self, prefix: str) -> Iterator[tuple[str, _Cache]]:
+        caches = self._indexes.caches.items()
+        return ((name, cache) for name, cache in caches if cache.last_key is None and name.startswith(prefix))
+
+    def evictable_size(self, prefix: str) -> int:
+        return sum(cache.size for _, cache in self._indexed(prefix))
+
+    def oldest(self, prefix: str, size: int) -> dict[str, list[str]]:
+        """Returns the oldest keys of the caches whose names start with `prefix`, by name, until they add up to `size`."""
+        found: dict[str, list[str]] = {}
+        merged = heapq.merge(*(cache.oldest(name) for name, cache in self._indexed(prefix) if cache.size))
+        for position, name, key_size in islice(merged, _MAX_KEYS_PER_STEP):
+            found.setdefault(name, []).append(decode_text(position[_VERSION_BYTES:]))
+            if (size := size - int(key_size, 16)) <= 0:
+                break
+        return found
