@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from .._model.certificate_expiry import certificate_warning
-from .._model.quota import quota_warning
+from .._model.quota import WARNING_FRACTION, quota_warning
 from .._model.status import Status
 from .._telemetry.metrics import Disk
 from .overview import MAX_NAMED_ROWS, Overview, shown_name
@@ -55,6 +55,16 @@ def _notices(status: Status, overview: Overview | None, now: float) -> list[tupl
         notices.append((text, expires <= now))
     if overview and "queues" in overview and (dead := overview["queues"].totals["dead"]):
         notices.append((f"dead letters: {dead:,}; to list them, run raftify_cli queue dead QUEUE", False))
+    prefixes = overview["prefixes"].rows if overview and "prefixes" in overview else []
+    if near := [row for row in prefixes if row.quota and row.size >= row.quota * WARNING_FRACTION]:
+        name, others = shown_name(near[0].name), f", and {len(near) - 1:,} more are near theirs" if near[1:] else ""
+        notices.append(
+            (
+                f"the prefix {name} uses {100 * near[0].size // near[0].quota}% of its quota{others}; delete data, or run "
+                f"raftify_cli quota set {status.addr} SIZE --prefix {name}",
+                False,
+            )
+        )
     return notices
 
 

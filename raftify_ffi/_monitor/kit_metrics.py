@@ -1,4 +1,4 @@
-"""The metrics of queues, locks and timers. The number of series is bounded, however many names there are."""
+"""The metrics of queues, locks, timers and prefixes. The number of series is bounded, however many names there are."""
 
 from __future__ import annotations
 
@@ -15,7 +15,20 @@ def kit_metrics(node_id: int, overview: Overview, now: float) -> str:
     if "locks" in overview:
         for who in ("holders", "waiters"):
             page.add_one(f"lock_{who}", "gauge", f"Number of {who} of all leases.", overview["locks"].totals[who])
+    if "prefixes" in overview:
+        _add_prefixes(page, overview["prefixes"])
     return page.text()
+
+
+def _add_prefixes(page: Page, prefixes: Section) -> None:
+    """Names the first rows. An empty label stands for the rest, as it does for queues."""
+    named = {label("prefix", shown_name(row.name)): row for row in prefixes.rows[:MAX_NAMED_ROWS]}
+    sizes = [("", prefix, row.size) for prefix, row in named.items()]
+    if others := prefixes.rows[MAX_NAMED_ROWS:]:
+        sizes.append(("", label("prefix", ""), sum(row.size for row in others)))
+    page.add("prefix_size_bytes", "gauge", "Size of the kit's data under the prefix.", sizes)
+    quotas = [("", prefix, row.quota) for prefix, row in named.items() if row.quota is not None]
+    page.add("prefix_quota_bytes", "gauge", "Quota of the prefix.", quotas)
 
 
 def _add_queues(page: Page, queues: Section, now: float) -> None:

@@ -1,4 +1,4 @@
-"""Reads the kit's queues, timers and locks for the monitoring port."""
+"""Reads the kit's queues, timers, locks and prefixes for the monitoring port."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from typing import Final
 from ..kit._leases.state import Leases
 from ..kit._queues.state import Queues
 from ..kit._queues.timer_handles import schedule_of
-from .overview import JOB_STATES, MAX_NAMED_ROWS, LockRow, Overview, Reader, TimerRow
+from ..kit._shared import SharedState
+from .overview import JOB_STATES, MAX_NAMED_ROWS, LockRow, Overview, PrefixRow, Reader, TimerRow
 
 #: How many queues are read for their age and workers, and how many of them before the event loop gets a turn.
 _MAX_QUEUES: Final = 10_000
@@ -49,4 +50,16 @@ def _read_leases(part: Leases, overview: Overview, prefix: str) -> Iterator[None
     return iter(())
 
 
-READERS: Final[dict[type, Reader]] = {Queues: _read_queues, Leases: _read_leases}
+def _read_prefixes(state: SharedState, overview: Overview, _: str) -> Iterator[None]:
+    """Sorts the prefixes by the share of their quota that they use, and those without one by size."""
+    rows = []
+    for usage in state._raftify_prefixes().scan():
+        if usage is not None:
+            rows.append(PrefixRow(usage.prefix, usage.size, usage.quota))
+        yield
+    if rows:
+        rows.sort(key=lambda row: (row.quota is None, -row.size / (row.quota or 1)))
+        overview["prefixes"].count, overview["prefixes"].rows = len(rows), rows
+
+
+READERS: Final[dict[type, Reader]] = {Queues: _read_queues, Leases: _read_leases, SharedState: _read_prefixes}

@@ -1,4 +1,4 @@
-"""A summary of the queues, locks and timers in a node's own state. It holds names and numbers, and no stored values."""
+"""A summary of the queues, locks, timers and prefixes in a node's own state. It holds names and numbers, and no values."""
 
 from __future__ import annotations
 
@@ -34,18 +34,24 @@ class TimerRow(NamedTuple):
     next_at: float | None
 
 
+class PrefixRow(NamedTuple):
+    name: str
+    size: int
+    quota: int | None
+
+
 @dataclass
 class Section:
-    """The queues, the locks or the timers."""
+    """The queues, the locks, the timers or the prefixes."""
 
     #: How many there are, and sums over all of them.
     count: int = 0
     totals: Counter[str] = field(default_factory=Counter)
-    #: A bounded number of them: `kit.QueueStats`, `LockRow` or `TimerRow`.
+    #: A bounded number of them: `kit.QueueStats`, `LockRow`, `TimerRow` or `PrefixRow`.
     rows: list[Any] = field(default_factory=list)
 
 
-#: The sections `queues`, `locks` and `timers`. One is missing if the state has no such part.
+#: The sections `queues`, `locks`, `timers` and `prefixes`. One is missing if the state has no such part, or no prefixes.
 Overview = dict[str, Section]
 #: Adds a part to an overview, with a prefix for its names. It works in short steps, whose cost does not depend on the
 #: size of the part.

@@ -70,9 +70,10 @@ const COLUMNS = {
   ],
   locks: row => [row.name, row.kind, number(row.holders), number(row.waiters)],
   timers: (row, now) => [row.name, row.queue, row.schedule, row.next_at === null ? "–" : `in ${duration(row.next_at - now)}`],
+  prefixes: row => [row.name, size(row.size), ...(row.quota ? [size(row.quota), `${number(Math.floor(100 * row.size / row.quota))}%`] : ["–", "–"])],
 };
 
-const LIST_COMMANDS = { queues: "queue list", locks: "lease list", timers: "timer list" };
+const LIST_COMMANDS = { queues: "queue list", locks: "lease list", timers: "timer list", prefixes: "quota list" };
 
 function showSection(frame, kind) {
   const section = frame.kit?.[kind];
@@ -85,6 +86,7 @@ function showSection(frame, kind) {
   fill($(kind).querySelector("tbody"), rows, tag("tr"), (line, row) => {
     fill(line, COLUMNS[kind](row, frame.now), tag("td"), write);
     line.classList.toggle("dead", row.dead > 0);
+    line.classList.toggle("full", row.quota > 0 && row.size >= row.quota);
   });
   write($(kind).querySelector(".more"), [
     scroll.scrollHeight > scroll.clientHeight && `Scroll to see all ${rows.length} rows.`,

@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from .._errors import Refused
+from .._model.quota import format_size
 from .._util.escape import escape_json
 from . import _calls, _options, _paging, _render, _service, _values
 from ._exit import CliError
+from ._quota import Size
 
 if TYPE_CHECKING:
     from ..kit import Shared
@@ -181,6 +183,29 @@ def _watch(addr: str, name: str, key: str | None, prefix: str, count: int | None
 
     with suppress(KeyboardInterrupt):
         _service.ask(addr, work)
+
+
+@_dict.command("cache", short_help="Show or set the size limit of a cache.")
+@_options.sentence_option
+@_options.any_node
+@click.argument("name", metavar="DICT")
+@click.option("--max-size", type=Size("none"), help="Set the limit, such as 64MiB. With none, DICT stops evicting.")
+def _cache(addr: str, name: str, max_size: int | None, output: str) -> None:
+    """Show whether DICT is a cache, and its size. A cache evicts the keys that were written longest ago:
+
+    raftify_cli dict cache pages --max-size 64MiB
+    """
+
+    async def work(shared: Shared) -> Any:
+        if max_size is not None:
+            await shared.dict(name).set_max_size(max_size or None)
+        return await shared.dict(name).cache_info()
+
+    if (info := _service.ask(addr, work)) is None:
+        _render.say(output, f"the dict {name} is not a cache", {"dict": name, "size": None, "max_size": None})
+    else:
+        sentence = f"the cache {name} uses {format_size(info.size)} of {format_size(info.max_size)}"
+        _render.say(output, sentence, {"dict": name, **vars(info)})
 
 
 @_dict.command("delete", short_help="Delete a whole dict, or all keys with a prefix.")

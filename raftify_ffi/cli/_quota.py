@@ -1,4 +1,4 @@
-"""The group `quota`: showing and changing the cluster's state quota."""
+"""The group `quota`: showing and changing the quotas of the cluster and of its prefixes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import click
 
 from .._model.quota import format_size, quota_usage
 from .._model.sizes import SIZE_FORMS, to_bytes
-from . import _cluster, _options, _render, _status
+from . import _cluster, _options, _paging, _render, _service, _status
 from ._exit import CliError, ExitCode
 
 
@@ -32,7 +32,7 @@ class Size(click.types.IntParamType):
 
 @click.group()
 def quota() -> None:
-    """Show or change the limit on the size of the state."""
+    """Show or change the limits on the size of the state and of its prefixes."""
 
 
 @quota.command("show")
@@ -55,16 +55,44 @@ def quota_show(addr: str, timeout: float, output: str | None) -> None:
         _render.line(quota_usage(facts["size"], facts["limit"], facts["enforced"]))
 
 
+@quota.command("list", short_help="List the prefixes with their sizes and quotas.")
+@_options.any_node
+@_options.output_option
+def quota_list(addr: str, output: str | None) -> None:
+    """List the prefixes with their sizes and quotas, largest first. A prefix is the path of a cluster URL."""
+    found = sorted(_service.ask(addr, lambda shared: shared.list_prefixes()), key=lambda one: -one.size)
+    rows: list[dict[str, Any]] = [vars(one) for one in found]
+    if not _render.wants_json(output):
+        rows = [
+            {
+                "prefix": one.prefix,
+                "size": format_size(one.size),
+                "quota": one.quota and format_size(one.quota),
+                "used": one.quota and f"{100 * one.size // one.quota}%",
+            }
+            for one in found
+        ]
+    _paging.print_rows(rows, ("prefix", "size", "quota", "used"), output)
+
+
 @quota.command("set", short_help="Change the quota without a restart.")
 @_options.any_node
 @click.argument("size", type=Size("default"))
+@click.option("--prefix", metavar="NAME", help="Set the quota of this prefix instead of the cluster's.")
 @_options.changes
-def quota_set(addr: str, size: int, timeout: float, output: str) -> None:
+def quota_set(addr: str, size: int, prefix: str | None, timeout: float, output: str) -> None:
     """Set the state quota to SIZE, such as 500MB or 2GiB, and enforce it.
 
     The value overrides the members' own settings, and survives restarts. `default` returns to those settings. Each
     member needs about three times SIZE of memory.
+
+    With --prefix, SIZE limits the kit's data under that prefix, and `default` removes the limit.
     """
+    if prefix is not None:
+        _service.ask(addr, lambda shared: shared.within(timeout).set_prefix_quota(prefix, size or None))
+        outcome = f"now has a quota of {format_size(size)}" if size else "no longer has a quota"
+        _render.say(output, f"the prefix {prefix} {outcome}", {"prefix": prefix, "limit": size or None})
+        return
     addrs = _cluster.split_addrs([addr])
     _cluster.change(addrs, timeout, lambda client: client.set_state_quota(size or None, timeout=timeout))
     sentence = f"the state quota is now {format_size(size)}" if size else "the members' own quotas apply again"

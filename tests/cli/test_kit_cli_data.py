@@ -223,3 +223,22 @@ async def test_the_quota_is_shown_changed_and_judged(
     await cli.says("quota", "set", "ADDR", "default")
     assert (await cli.says("quota", "show", "ADDR"))["limit"] == 1_000_000
     assert "not a valid size" in await cli.fails(ExitCode.USAGE, "quota", "set", "ADDR", "0")
+
+
+async def test_prefixes_and_caches_are_limited_and_listed(
+    raft_cluster: RaftClusters, capfd: pytest.CaptureFixture[str]
+) -> None:
+    cluster = await raft_cluster(SharedState, nodes=1)
+    cli = Cli(cluster.addrs[1], capfd)
+    await kit.on(cluster.leader.raft).dict("blog:pages").set("a", bytes(5000))
+    assert "quota of 1.0 KiB" in await cli.says("quota", "set", "ADDR", "1KiB", "--prefix", "shop")
+    blog, shop = await cli.says("quota", "list", "ADDR")
+    assert (blog["prefix"], blog["quota"], shop) == ("blog", None, {"prefix": "shop", "size": 0, "quota": 1024})
+    assert 5000 < blog["size"] < 6000
+    await cli.says("quota", "set", "ADDR", "1", "--prefix", "blog")
+    assert "--prefix blog" in await cli.fails(ExitCode.REJECTED, "set", "ADDR", "blog:pages", "b", "value")
+    assert "no longer" in await cli.says("quota", "set", "ADDR", "default", "--prefix", "blog")
+    assert "invalid" in await cli.fails(ExitCode.USAGE, "quota", "set", "ADDR", "1MB", "--prefix", "")
+    assert await cli.says("dict", "cache", "ADDR", "blog:pages") == "the dict blog:pages is not a cache"
+    assert "uses 5.0 KiB of 1.0 MiB" in await cli.says("dict", "cache", "ADDR", "blog:pages", "--max-size", "1MiB")
+    assert "not a cache" in await cli.says("dict", "cache", "ADDR", "blog:pages", "--max-size", "none")

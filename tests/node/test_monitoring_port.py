@@ -180,6 +180,25 @@ async def test_embedded_queues_are_found_and_their_series_are_bounded(
     assert (found["queues"], "locks" in found) == (10, False)
 
 
+async def test_the_series_of_prefixes_are_bounded_and_begin_with_the_fullest(
+    raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(kit_metrics, "MAX_NAMED_ROWS", 2)
+    raft = (await raft_cluster(kit.SharedState, nodes=1))[1].raft
+    shared = kit.on(raft).within(TIMEOUT)
+    for prefix, size in (("a", 1000), ("b", 1000), ("large", 9000), ("limited", 1000)):
+        await shared.dict(f"{prefix}:data").set("key", bytes(size))
+    await shared.set_prefix_quota("limited", 1000)
+    async with monitored(raft) as addr:
+        found = samples(await scrape(addr))
+    assert {name: value // 1000 for name, value in found.items() if name.startswith("prefix_")} == {
+        'prefix_size_bytes prefix="limited"': 1,
+        'prefix_size_bytes prefix="large"': 9,
+        'prefix_size_bytes prefix=""': 2,
+        'prefix_quota_bytes prefix="limited"': 1,
+    }
+
+
 def test_labels_stay_short_printable_and_distinct_and_an_unknown_age_is_omitted() -> None:
     names = ["", "a\n", "a\\n", "\x1b[2J", "x" * 5000, "x" * 5001]
     rows = [kit.QueueStats(name, 1, 0, 0, 0, 0, 90.0) for name in names] + [kit.QueueStats("old", 1, 0, 0, 0, 0, None)]
@@ -281,6 +300,10 @@ async def test_the_page_highlights_dead_letters_alarms_and_hidden_rows(
         await shows("tr.dead", "mail-001a")
         await shows("#queues .more", "Scroll to see all 100 rows.")
         await shows("#queues .more", "For the other 3,")
+        await shared.dict("shop:orders").set("key", bytes(2000))
+        await shared.set_prefix_quota("shop", 1024)
+        await shows("#prefixes tr.full", "1.0 KiB")
+        await shows("#warnings", "--prefix shop")
         await shows("#verdict", "Healthy")
         await raft.set_state_quota(1, timeout=TIMEOUT)
         await shows("#alarms", "commands that add data are rejected")
