@@ -22,10 +22,7 @@ from .. import (
     kit,
 )
 
-#: The errors of a cluster that is unreachable, overloaded or without a leader.
-OUTAGES: Final = (ConnectionFailed, LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
-#: Subclasses of those errors that last until an operator acts.
-_PERMANENT: Final = (ClusterMismatch, QuotaExceeded, TlsError)
+_OUTAGES: Final = (ConnectionFailed, LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
 _STARTUP_TIMEOUT_S: Final = 1.0
 
 
@@ -33,14 +30,21 @@ class ClusterUnavailable(ConnectionFailed, ConnectionError):
     """An outage, for frameworks that have no connection error of their own."""
 
 
+def is_unavailable(error: BaseException | None) -> bool:
+    """Returns whether the cluster is unreachable, overloaded or without a leader. A full quota is none of these."""
+    return isinstance(error, _OUTAGES) and not isinstance(error, QuotaExceeded)
+
+
 @contextmanager
 def connection_errors() -> Iterator[None]:
     """Raises an outage as a `ConnectionError`. It also works as a decorator."""
     try:
         yield
-    except (ClusterUnavailable, *_PERMANENT):
+    except (ClusterUnavailable, ClusterMismatch, TlsError):  # the last two remain until an operator acts
         raise
-    except OUTAGES as error:
+    except RaftError as error:
+        if not is_unavailable(error):
+            raise
         raise ClusterUnavailable(error.message, committed=error.committed, retryable=error.retryable) from error
 
 

@@ -24,7 +24,7 @@ class Candidate:
     ) -> None:
         # The connection is its own, because closing it is what interrupts the wait for the election.
         self._shared = kit.connect_blocking(url, allow_in_event_loop=True)
-        self._election = self._shared.election(name, ttl=ttl)
+        self._election = self._shared.with_headroom().election(name, ttl=ttl)
         self._name, self._key, self._wake, self._logger = name, key, wake, logger
         self._stopped = threading.Event()
         self._term: tuple[kit.Held, BlockingWatch[Any]] | None = None

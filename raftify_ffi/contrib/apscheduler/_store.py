@@ -231,7 +231,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
                 self._replace(jobs, job.id, stored, job if job.next_run_time else None)
 
         if self._unrecorded is not None:
-            self._dict.transaction(partial(advance, run=self._unrecorded))
+            self._shared.with_headroom().dict(self._name).transaction(partial(advance, run=self._unrecorded))
             self._unrecorded = None
 
     @connection_errors()

@@ -7,7 +7,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
 from concurrent.futures import Future
-from contextlib import closing
+from contextlib import closing, contextmanager, nullcontext
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
@@ -22,7 +22,7 @@ from kombu.utils.encoding import bytes_to_str
 from kombu.utils.functional import retry_over_time
 from vine import promise
 
-from ... import RaftError, kit
+from ... import QuotaExceeded, RaftError, kit
 from ._chords import Chord
 from ._session import Session, check_setup, is_conflict, is_outage, session_for, through_outages
 
@@ -39,6 +39,8 @@ _MAX_WATCHES: Final = 128
 _MIN_WATCH_S: Final = 5.0
 #: How long an unfinished chord is kept at least.
 _MIN_CHORD_TTL_S: Final = 7 * 24 * 3600.0
+#: The part of the headroom that results may use. The rest remains for retries, chains, chords and remote control.
+_RESULT_HEADROOM: Final = 0.5
 
 
 class _Outage(Exception):
@@ -75,7 +77,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     @property
     def _results(self) -> kit.BlockingDict[Any]:
-        return self._session.blocking.dict(_RESULTS)
+        return self._session.blocking.with_headroom(_RESULT_HEADROOM).dict(_RESULTS)
 
     def _ttl(self, setting: str | None = None) -> float | None:
         """Returns the TTL that a setting gives, by default that of all results. None means that they do not expire."""
@@ -153,10 +155,22 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                     return current
                 version = 0
 
-        current = self._write(partial(replace, 0))
-        while current is not None and self.decode(current.value)["status"] != states.SUCCESS:
-            current = self._write(partial(replace, current.version))
+        # Celery turns an error into a failure of the task. That suits a lost result, but not a lost STARTED or RETRY.
+        with nullcontext() if state == states.SUCCESS else _logged_if_full(f"the state {state} of task {task_id}"):
+            current = self._write(partial(replace, 0))
+            while current is not None and self.decode(current.value)["status"] != states.SUCCESS:
+                current = self._write(partial(replace, current.version))
         return result
+
+    # A worker calls these two before it acknowledges the task. They also update its chord and send its errbacks.
+
+    def mark_as_failure(self, task_id: str, *args: Any, **options: Any) -> None:
+        with _logged_if_full(f"the failure of task {task_id}"):
+            super().mark_as_failure(task_id, *args, **options)
+
+    def mark_as_revoked(self, task_id: str, *args: Any, **options: Any) -> None:
+        with _logged_if_full(f"the revocation of task {task_id}"):
+            super().mark_as_revoked(task_id, *args, **options)
 
     # ---- waiting for results -----------------------------------------------------------------------------------------
 
@@ -283,7 +297,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
     def _chord(self, group_id: str) -> Chord:
         ttl = self._ttl("result_chord_expires")
         ttl = ttl and max(ttl, _MIN_CHORD_TTL_S)
-        return Chord(self._session.shared, bytes_to_str(self.get_key_for_chord(group_id)), ttl)
+        return Chord(self._session.shared.with_headroom(), bytes_to_str(self.get_key_for_chord(group_id)), ttl)
 
     def _write_chord(self, call: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
         return self._write(lambda: self._session.run(call(*args)))
@@ -337,6 +351,17 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
             callback.delay(values)
         except Exception as error:
             raise ChordError(f"Callback error: {error!r}") from error
+
+
+@contextmanager
+def _logged_if_full(what: str) -> Iterator[None]:
+    """Continues after the block if a quota has rejected a write."""
+    try:
+        yield
+    except (BackendStoreError, QuotaExceeded) as error:
+        if not isinstance(error, QuotaExceeded) and not isinstance(error.__cause__, QuotaExceeded):
+            raise
+        logger.error("%s was not recorded: %s", what, error)
 
 
 def _unfinished(results: Iterable[Any]) -> Iterator[Any]:

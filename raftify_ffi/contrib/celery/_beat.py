@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from celery.exceptions import ImproperlyConfigured
 
-from ... import RaftError, kit
+from ... import QuotaExceeded, RaftError, kit
 from ._session import check_setup, is_conflict, is_outage, session_for
 from ._ticks import Run, SharedScheduler
 
@@ -85,7 +85,7 @@ class Scheduler(SharedScheduler):
         return True
 
     def _is_transient(self, error: Exception) -> bool:
-        return is_outage(error) or super()._is_transient(error)
+        return is_outage(error) or isinstance(error, QuotaExceeded) or super()._is_transient(error)
 
     @property
     def info(self) -> str:

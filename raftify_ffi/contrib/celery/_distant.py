@@ -48,13 +48,18 @@ def task_headers(job: kit.Job[Any]) -> dict[str, Any] | None:
     return headers if isinstance(headers, dict) and "task" in headers else None
 
 
-def ids_to_revoke(message: dict[str, Any]) -> list[str]:
-    """Returns the ids in an outgoing control message that revokes tasks on all workers."""
+def control_command(message: dict[str, Any]) -> dict[str, Any]:
+    """Returns the body of an outgoing control message, or nothing if it has another form."""
     try:
         body = serialization.loads(message["body"], message["content-type"], message["content-encoding"], force=True)
     except (DecodeError, SerializerNotInstalled):
-        return []
-    if not isinstance(body, dict) or body.get("method") != "revoke" or body.get("destination") or body.get("pattern"):
+        return {}
+    return body if isinstance(body, dict) else {}
+
+
+def ids_to_revoke(body: dict[str, Any]) -> list[str]:
+    """Returns the ids in a control command that revokes tasks on all workers."""
+    if body.get("method") != "revoke" or body.get("destination") or body.get("pattern"):
         return []
     ids = (body.get("arguments") or {}).get("task_id") or []
     return [str(one) for one in (ids if isinstance(ids, (list, tuple, set)) else [ids])]

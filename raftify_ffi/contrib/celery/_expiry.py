@@ -47,7 +47,7 @@ class ExpiringQueue:
     renewed_at: float = -math.inf
 
     async def bind(self, shared: kit.Shared, key: str, pattern: str | None) -> None:
-        await shared.dict(BINDINGS).set(key, pattern, ttl=self._ttl)
+        await shared.with_headroom().dict(BINDINGS).set(key, pattern, ttl=self._ttl)
         self.bindings[key] = pattern
 
     async def renew(self, shared: kit.Shared) -> None:
@@ -57,7 +57,7 @@ class ExpiringQueue:
         await if_supported(shared.queue(self.name).expire(self._ttl))
         for key, pattern in list(self.bindings.items()):
             if not await shared.dict(BINDINGS).touch(key, self._ttl):
-                await shared.dict(BINDINGS).set(key, pattern, ttl=self._ttl)
+                await self.bind(shared, key, pattern)
         self.renewed_at = now
 
     async def renew_until_cancelled(self, shared: kit.Shared) -> None:

@@ -5,6 +5,7 @@ Queues are kit queues, fanout exchanges are kit channels, and bindings are keys 
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 import secrets
@@ -20,9 +21,9 @@ from kombu.transport import virtual
 from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils.json import dumps
 
-from ... import RaftError, Refused, kit
+from ... import QuotaExceeded, RaftError, Refused, kit
 from ...kit._common.upgrade import OLDER_RELEASE
-from ._distant import WAITS, delivery_date, ids_to_revoke, store_revoked
+from ._distant import WAITS, control_command, delivery_date, ids_to_revoke, store_revoked
 from ._expiry import ExpiringQueue, Lifetime, ttl_of
 from ._session import (
     BINDINGS,
@@ -31,6 +32,7 @@ from ._session import (
     if_supported,
     is_outage,
     session_for,
+    through_outages,
 )
 
 if TYPE_CHECKING:
@@ -51,6 +53,10 @@ _RETRY_KEY: Final = "raftify_idempotency_key"
 #: The delivery mode of Celery's monitoring events, and the prefixes of their routing keys.
 _TRANSIENT: Final = 1
 _EVENT_KEYS: Final = ("task.", "worker.")
+#: The end of the names of the exchanges for remote control and its replies.
+_CONTROL_SUFFIX: Final = ".pidbox"
+#: The delay before a binding that a quota has rejected is retried.
+_REBIND_DELAY_S: Final = 1.0
 
 
 class Publisher(virtual.Channel):  # type: ignore[misc]
@@ -63,6 +69,7 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
         self._routed: dict[str, Lifetime] = {}
         #: The background calls that `close` waits for.
         self._settling: set[futures.Future[Any]] = set()
+        self._is_dropping_events = False
 
     @property
     def _session(self) -> Session:
@@ -105,26 +112,51 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
                 subscriptions[exchange] = self._run(self._shared.channel(_FANOUT_PREFIX + exchange).subscribe())
             return
         self._transport.routed_queues.add(queue)
-        bindings, names = self._blocking.dict(BINDINGS), [exchange, routing_key or "", queue]
+        bindings, names = self._blocking.with_headroom().dict(BINDINGS), [exchange, routing_key or "", queue]
         pattern = kind.prepare_bind(queue, exchange, routing_key or "", arguments)[1]
-        if (expiring := self._transport.expiring.get(queue)) is not None:
-            self._run(expiring.bind(self._shared, json.dumps([*names, *self._transport.lifetimes[queue]]), pattern))
-        # Reading first lets a worker start, and empty its queue, while the cluster is over its quota.
-        elif call_kit(bindings.entry, key := json.dumps(names)) is None:
-            call_kit(bindings.set, key, pattern)
+        expiring = self._transport.expiring.get(queue)
+        key = json.dumps(names if expiring is None else [*names, *self._transport.lifetimes[queue]])
+        try:
+            if expiring is not None:
+                self._run(expiring.bind(self._shared, key, pattern))
+            elif call_kit(bindings.entry, key) is None:
+                call_kit(bindings.set, key, pattern)
+        except QuotaExceeded as error:  # a worker must still start, because it is what frees the space
+            if key not in self._transport.postponed:
+                logger.warning("the queue %r will be bound to %r once there is room: %s", queue, exchange, error)
+                self._transport.postponed[key] = pattern, self._session.start(self._bind_later(key, pattern, expiring))
+
+    async def _bind_later(self, key: str, pattern: str | None, expiring: ExpiringQueue | None) -> None:
+        bind = (
+            self._shared.with_headroom().dict(BINDINGS).set
+            if expiring is None
+            else partial(expiring.bind, self._shared)
+        )
+        while True:
+            await asyncio.sleep(_REBIND_DELAY_S)
+            with suppress(QuotaExceeded):
+                await through_outages(partial(bind, key, pattern))
+                break
+        self._transport.postponed.pop(key, None)
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", *_: Any, **__: Any) -> None:
         exchange = exchange or "amq.direct"
         if self._transport.subscriptions.get(queue, {}).pop(exchange, None) is not None:
             self._listen(queue)
-        for one in call_kit(self._blocking.dict(BINDINGS).scan, json.dumps([exchange, routing_key or "", queue])[:-1]):
+        start = json.dumps([exchange, routing_key or "", queue])[:-1]
+        self._transport.cancel_postponed(lambda key: key.startswith(start))
+        for one in call_kit(self._blocking.dict(BINDINGS).scan, start):
             if queue in self._transport.expiring:
                 self._transport.expiring[queue].bindings.pop(one.key, None)
             call_kit(self._blocking.dict(BINDINGS).delete, one.key)
 
     def get_table(self, exchange: str) -> list[tuple[str, str | None, str]]:
-        found = call_kit(self._blocking.dict(BINDINGS).scan, f"[{json.dumps(exchange)},", limit=None)
-        rows = [(json.loads(one.key), one.value) for one in found]
+        start = f"[{json.dumps(exchange)},"
+        patterns = {
+            key: pattern for key, (pattern, _) in self._transport.postponed.copy().items() if key.startswith(start)
+        }
+        patterns.update((one.key, one.value) for one in call_kit(self._blocking.dict(BINDINGS).scan, start, limit=None))
+        rows = [(json.loads(key), pattern) for key, pattern in patterns.items()]
         self._routed = {key[2]: Lifetime(*key[3:5]) for key, _ in rows if key[3:]}
         return list(dict.fromkeys((key[1], pattern, key[2]) for key, pattern in rows))
 
@@ -171,6 +203,7 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
         self._transport.lifetimes.pop(queue, None)
         if (expiring := self._transport.expiring.pop(queue, None)) is not None:
             expiring.bindings.clear()
+        self._transport.cancel_postponed(lambda key: json.loads(key)[2] == queue)
         for key in self._bindings_of(queue):
             call_kit(self._blocking.dict(BINDINGS).delete, key)
         if self._counts(queue) is not None:
@@ -181,8 +214,9 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
 
     def basic_publish(self, message: Payload, exchange: str, routing_key: str, **options: Any) -> None:
         """Gives all attempts to publish a message the same idempotency key, because a failed one may be committed."""
-        if (exchange or "").endswith(".pidbox") and not routing_key and (ids := ids_to_revoke(message)):
-            self._run(store_revoked(self._shared, ids))
+        command = control_command(message) if (exchange or "").endswith(_CONTROL_SUFFIX) and not routing_key else {}
+        if ids := ids_to_revoke(command):
+            self._run(store_revoked(self._shared.with_headroom(), ids))
         # kombu's retries pass the same dict of properties, and Celery's own pass the same dict of headers.
         retried = message["headers" if "task" in message["headers"] else "properties"]
         key = retried.pop(_RETRY_KEY, None) or secrets.token_hex(12)
@@ -191,6 +225,10 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
         except RecoverableConnectionError:
             retried[_RETRY_KEY] = key
             raise
+        except QuotaExceeded as error:
+            if command.get("method") != "hello":
+                raise
+            logger.warning("this worker starts without asking the others for their revoked tasks: %s", error)
 
     def _put(self, queue: str, message: Payload, idempotency_key: str | None = None, **_: Any) -> None:
         priority = self._get_message_priority(message) * self._transport.priority_sign
@@ -200,7 +238,8 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
             ttl = min(
                 filter(None, (ttl_of(message["properties"].get("expiration")), lifetime.message_ttl)), default=None
             )
-        jobs = self._blocking.queue(queue)
+        is_reply = (message["properties"]["delivery_info"].get("exchange") or "").endswith(_CONTROL_SUFFIX)
+        jobs = (self._blocking.with_headroom() if is_reply else self._blocking).queue(queue)
         put = partial(jobs.put, priority=priority, attempts=_ATTEMPTS, ttl=ttl, idempotency_key=idempotency_key)
         if (date := delivery_date(message["headers"])) is None or not call_kit(_put_at, put, message, date):
             call_kit(put, dumps(message))
@@ -208,12 +247,22 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
             self._run(if_supported(self._shared.queue(queue).expire(routed.expires)))
 
     def _put_fanout(self, exchange: str, message: Payload, routing_key: str, **_: Any) -> None:
-        publish = self._shared.channel(_FANOUT_PREFIX + exchange).publish(dumps(message))
+        shared = self._shared.with_headroom() if exchange.endswith(_CONTROL_SUFFIX) else self._shared
+        publish = shared.channel(_FANOUT_PREFIX + exchange).publish(dumps(message))
         if message["properties"].get("delivery_mode") == _TRANSIENT and (routing_key or "").startswith(_EVENT_KEYS):
             # A worker sends events from its event loop, and would retry a heartbeat there for as long as an outage lasts.
-            self._settle(_send_event(publish))
+            self._settle(self._send_event(publish))
         else:
             self._run(publish)
+
+    async def _send_event(self, publish: Awaitable[None]) -> None:
+        try:
+            await publish
+            self._is_dropping_events = False
+        except RaftError as error:
+            is_news = not is_outage(error) and not self._is_dropping_events
+            self._is_dropping_events = not is_outage(error)
+            logger.log(logging.WARNING if is_news else logging.DEBUG, "events are not being sent: %s", error)
 
 
 def call_kit(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -235,10 +284,3 @@ def _put_at(put: Callable[..., int], message: Payload, date: datetime) -> bool:
             raise
         return False
     return True
-
-
-async def _send_event(publish: Awaitable[None]) -> None:
-    try:
-        await publish
-    except RaftError as error:
-        logger.log(logging.DEBUG if is_outage(error) else logging.WARNING, "an event was not sent: %s", error)

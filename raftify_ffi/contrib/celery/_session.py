@@ -22,7 +22,7 @@ from kombu.utils.compat import detect_environment
 from ... import Closed, RaftError, Refused, kit
 from ..._model.background import log_if_failed
 from ...kit._common.upgrade import OLDER_RELEASE
-from .._outages import OUTAGES
+from .._outages import is_unavailable
 
 T = TypeVar("T")
 
@@ -39,7 +39,7 @@ _OUTAGE_CODES: Final = ("raftify.no_state", OLDER_RELEASE, "raftify.given_up")
 
 def is_outage(error: BaseException | None) -> bool:
     """Returns whether the same call may succeed later."""
-    return isinstance(error, OUTAGES) or (isinstance(error, Refused) and error.code in _OUTAGE_CODES)
+    return is_unavailable(error) or (isinstance(error, Refused) and error.code in _OUTAGE_CODES)
 
 
 def is_conflict(error: RaftError) -> bool:

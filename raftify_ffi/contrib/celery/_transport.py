@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable
+from concurrent.futures import Future
 from importlib import metadata
 from typing import Any, Final, TypeVar
 
@@ -61,9 +63,13 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     @property
     def blocking(self) -> kit.BlockingShared:
-        """The kit for single calls. A running task waits through an outage, so that it can send its chain's next step."""
+        """The kit for single calls. A running task waits through an outage and may use the headroom above a quota, so
+        that it can send its retry or its chain's next step.
+        """
         session = session_for(self.url)
-        return session.fail_fast if self._fails_fast and not current_task else session.blocking
+        if current_task:
+            return session.blocking.with_headroom()
+        return session.fail_fast if self._fails_fast else session.blocking
 
     def _reset(self) -> None:
         """Starts without channels. A forked child does not touch the channels of its parent."""
@@ -76,6 +82,8 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         #: The lifetimes of the declared queues that have one, and the queues among them that expire.
         self.lifetimes: dict[str, Lifetime] = {}
         self.expiring: dict[str, ExpiringQueue] = {}
+        #: The bindings that a quota has rejected, by key: the pattern, and the background call that retries it.
+        self.postponed: dict[str, tuple[str | None, Future[None]]] = {}
         self.inbox = Inbox()
         self._pid = os.getpid()
         self._hub: Any = None
@@ -99,10 +107,19 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         if hub is not None and self._pid == os.getpid():  # a forked child shares the poller with its parent
             hub.on_tick.discard(self._on_tick)
             hub.remove(self.inbox.fileno())
+        if self._pid == os.getpid():
+            self.cancel_postponed(lambda key: True)
         try:
             super().close_connection(connection)
         finally:
             self.inbox.close()
+
+    def cancel_postponed(self, matches: Callable[[str], bool]) -> None:
+        """Stops retrying the bindings with these keys."""
+        for key, (_, retry) in list(self.postponed.items()):
+            if matches(key):
+                self.postponed.pop(key, None)
+                retry.cancel()
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
         """Delivers one message, or raises `socket.timeout`."""

@@ -39,6 +39,11 @@ def run(name: str, seconds: float = 0, gate: str | None = None) -> str:
     return name
 
 
+@app.task(name="tracked", track_started=True)
+def tracked(name: str) -> str:
+    return run(name)
+
+
 @app.task(name="crash_once")
 def crash_once(name: str) -> str:
     record("started", name)
