@@ -16,12 +16,14 @@ import pytest
 from django.conf import settings
 from django.contrib.sessions.backends import cache as cache_sessions
 from django.contrib.sessions.backends.base import UpdateError
+from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
+from django.test import override_settings
 from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left, recorded_calls
 from polling import eventually
 from processes import Process, free_ports, run_command
 
-from raftify_ffi import RaftError, kit
+from raftify_ffi import QuotaExceeded, RaftError, kit
 from raftify_ffi.contrib.django import LockError, LockNotOwnedError, RaftifyCache
 from raftify_ffi.contrib.django._patterns import Pattern
 from raftify_ffi.contrib.django.sessions import SessionStore
@@ -219,6 +221,54 @@ def test_parallel_saves_of_a_session_are_not_retried_and_undo_no_logout(url, tmp
         with pytest.raises(UpdateError):
             stores[0].save()
         assert not first.exists(first.session_key)
+
+
+def test_an_alias_with_a_maximum_size_evicts_neither_locks_nor_other_aliases(url):
+    evicting, plain = RaftifyCache(url, {"OPTIONS": {"MAX_SIZE": "5kB"}}), RaftifyCache(url, {})
+    plain.set("session", 1)
+    assert (lock := evicting.lock("lock")).acquire()
+    for number in range(10):
+        evicting.set(f"page{number}", bytes(1000))
+    assert list(evicting.get_many([f"page{number}" for number in range(10)])) == ["page6", "page7", "page8", "page9"]
+    evicting.clear()
+    assert (plain.get("session"), lock.owned(), evicting.get("page9")) == (1, True, None)
+    assert (evicting.delete("lock"), lock.locked()) == (True, False)
+
+
+def test_a_full_quota_is_no_outage_and_an_evicting_alias_drops_the_value(nodes):
+    url = nodes.url(prefix := uuid.uuid4().hex)
+    evicting = RaftifyCache(url, {"OPTIONS": {"MAX_SIZE": "1MB"}})
+    plain = RaftifyCache(url, {"OPTIONS": {"IGNORE_EXCEPTIONS": True}})
+    evicting.set("page", "old")
+    plain.set("session", bytes(5000))
+    with kit.connect_blocking(url) as shared:
+        shared.set_prefix_quota(prefix, 5000)
+    with pytest.raises(QuotaExceeded) as caught:
+        plain.set("other", 1)
+    assert not isinstance(caught.value, ConnectionError)
+    evicting.set("page", "a longer one")
+    assert (evicting.get("page"), evicting.add("a", 1), evicting.set_many({"b": 1})) == (None, False, ["b"])
+
+
+@pytest.mark.parametrize(
+    ("engine", "others", "problem"),
+    [
+        ("raftify_ffi.contrib.django.sessions", {}, "it is the SESSION_CACHE_ALIAS"),
+        ("django.contrib.sessions.backends.cache", {}, "it is the SESSION_CACHE_ALIAS"),
+        ("django.contrib.sessions.backends.cached_db", {}, None),
+        ("django.contrib.sessions.backends.db", {"OPTIONS": {"MAX_SIZE": "2MB"}}, "its own KEY_PREFIX"),
+        ("django.contrib.sessions.backends.db", {"OPTIONS": {"MAX_SIZE": "2MB"}, "KEY_PREFIX": "other"}, None),
+        ("django.contrib.sessions.backends.db", {"OPTIONS": {"MAX_SIZE": "lots"}}, "positive number of bytes"),
+    ],
+)
+def test_the_system_check_rejects_evicted_sessions_and_conflicting_sizes(url, sessions, engine, others, problem):
+    alias = {"BACKEND": "raftify_ffi.contrib.django.RaftifyCache", "LOCATION": url, "OPTIONS": {"MAX_SIZE": "1MB"}}
+    with override_settings(CACHES={"default": alias, "other": alias | others}, SESSION_ENGINE=engine):
+        if problem is None:
+            assert run_checks(tags=["caches"]) == []
+        else:
+            with pytest.raises(ImproperlyConfigured, match=problem):
+                run_checks(tags=["caches"])
 
 
 def test_ttl_and_persist_have_the_results_of_django_redis(url):

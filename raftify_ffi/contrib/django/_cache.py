@@ -1,4 +1,4 @@
-"""The cache backend. It keeps all keys in one dict."""
+"""The cache backend. It keeps all keys in one dict, except that an alias with `MAX_SIZE` has another for its values."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
-from ... import Refused, kit
+from ... import QuotaExceeded, Refused, kit
 from .._outages import ClusterUnavailable, check_cluster, connection_errors
 from .._upgrades import NewCommands
+from ._eviction import SizeLimit, check_aliases, max_size_of
 from ._lock import MAX_TTL_S, Lock
 from ._patterns import Pattern, escape
 
@@ -35,6 +36,11 @@ def _connect(url: str, fail_fast: bool) -> tuple[kit.BlockingShared, NewCommands
     check_cluster(url, "the LOCATION of a RaftifyCache", ImproperlyConfigured, logger)
     # Async views may call the synchronous methods, for example through `cache_page` or `request.session[…]`.
     return kit.connect_blocking(url, allow_in_event_loop=True, fail_fast=fail_fast), NewCommands()
+
+
+@functools.cache
+def _size_limit(shared: kit.BlockingShared, key_prefix: str, max_size: int) -> SizeLimit:
+    return SizeLimit(shared.dict(f"django.evictable/{key_prefix}"), max_size)
 
 
 def _dumps(value: object) -> int | bytes:
@@ -56,8 +62,13 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
                 "the LOCATION of a RaftifyCache must be one URL, such as raftify://HOST:PORT?node=HOST:PORT"
             )
         options = params.get("OPTIONS", {})
+        if (max_size := max_size_of(params)) is not None:
+            check_aliases()
         shared, self._new_commands = _connect(location, bool(options.get("FAIL_FAST", True)))
-        self._dict = shared.dict("django.cache")
+        self._limit = None if max_size is None else _size_limit(shared, self.key_prefix, max_size)
+        #: The keys that are never evicted, which include all locks.
+        self._kept = shared.dict("django.cache")
+        self._dict = self._kept if self._limit is None else self._limit.keys
         self.ignores_outages = bool(options.get("IGNORE_EXCEPTIONS"))
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
@@ -76,6 +87,24 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             if not self.ignores_outages or str(key).startswith(_SESSION_KEY_PREFIX):
                 raise
             logger.debug("treating an outage as a cache miss: %s", error)
+
+    def _store(self, values: dict[str, int | bytes], ttl: float | None, if_version: int | None = None) -> bool:
+        """Returns False if this cache may evict, but other data leaves it no room. The old values are then deleted."""
+        try:
+            if self._limit is not None:
+                self._limit.declare()
+            if if_version is None:
+                self._dict.update(values, ttl=ttl)
+            else:
+                self._dict.set(*next(iter(values.items())), ttl=ttl, if_version=if_version)
+        except QuotaExceeded as error:
+            if self._limit is None:
+                raise
+            self._limit.report_full(error)
+            if if_version is None:
+                self._delete_all(list(values))
+            return False
+        return True
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         stored = None
@@ -100,7 +129,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             if ttl == 0:
                 self._dict.delete(name)
             else:
-                self._dict.set(name, _dumps(value), ttl=ttl)
+                self._store({name: _dumps(value)}, ttl)
 
     def set_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
@@ -109,7 +138,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             if (ttl := self.get_backend_timeout(timeout)) == 0:
                 self._delete_all([self.make_and_validate_key(key, version) for key in data])
             elif values := {self.make_and_validate_key(key, version): _dumps(value) for key, value in data.items()}:
-                self._dict.update(values, ttl=ttl)
+                return [] if self._store(values, ttl) else list(data)
             return []
         return list(data)
 
@@ -119,8 +148,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             if ttl == 0:
                 return self._dict.ttl(name) is None
             try:
-                self._dict.set(name, _dumps(value), ttl=ttl, if_version=0)
-                return True
+                return self._store({name: _dumps(value)}, ttl, if_version=0)
             except Refused as error:
                 if error.code != "changed":
                     raise
@@ -165,8 +193,9 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
         raise ValueError(f"Key {key!r} not found")
 
     def delete(self, key: str, version: int | None = None) -> bool:
+        name = self.make_and_validate_key(key, version)
         with self._outage_as_miss(key):
-            return self._dict.delete(self.make_and_validate_key(key, version))
+            return self._dict.delete(name) or (self._limit is not None and self._kept.delete(name))  # it may be a lock
         return False
 
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
@@ -247,7 +276,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             thread_local: Whether only the thread that has acquired the lock can release it.
         """
         name = self.make_and_validate_key(key, version)
-        return Lock(self._dict, name, timeout, sleep, blocking, blocking_timeout, thread_local)
+        return Lock(self._kept, name, timeout, sleep, blocking, blocking_timeout, thread_local)
 
     # The inherited versions of these make one call for each key, and `aincr` is not atomic and resets the TTL.
 
