@@ -40,12 +40,16 @@ INSERT INTO artists VALUES ('Zoë', x'00ff'), ('b', 0.1 + 0.2), ('c', NULL), ('d
 INSERT INTO albums (artist, title) VALUES ('Zoë', 'it''s;' || char(10) || 'blue' || char(13)), ('b', 'red'), ('c', 'x');
 DELETE FROM albums WHERE id = 3;
 ANALYZE;
+-- Only some builds of SQLite create this table themselves. Its samples are not imported.
+PRAGMA writable_schema = ON;
+CREATE TABLE IF NOT EXISTS sqlite_stat4(tbl,idx,neq,nlt,ndlt,sample);
+INSERT INTO sqlite_stat4 VALUES ('albums', 'by_artist', '1 1', '1 1', '1 1', x'030f016202');
 """
 CHECKS = [
     *(f"SELECT * FROM {name}" for name in ("albums", "artists", "log", "titles", "search('blue')")),
     "SELECT * FROM sqlite_sequence WHERE name = 'albums'",
     "SELECT * FROM sqlite_stat1 ORDER BY 1, 2",
-    "SELECT type, name FROM sqlite_master WHERE name != '_raftify' ORDER BY name",
+    "SELECT type, name FROM sqlite_master WHERE name NOT IN ('_raftify', 'sqlite_stat4') ORDER BY name",
 ]
 Sql = Callable[..., tuple[int, str]]
 

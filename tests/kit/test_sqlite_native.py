@@ -297,13 +297,63 @@ def test_update_and_delete_accept_a_limit(db: NativeSql, options: str) -> None:
         db.write('DELETE FROM "a""b" LIMIT 1; SELECT 1')
 
 
+LIMIT_SCHEMA = """
+    CREATE TABLE t (id INTEGER, a, b, PRIMARY KEY (id)) {}; CREATE TABLE s (id, a);
+    INSERT INTO t VALUES (1, 0, 0), (2, 0, 0), (3, 0, 0); INSERT INTO s VALUES (1, 'z'), (2, 'y'), (3, 'x'), (3, 'x')
+"""
+
+
+@pytest.mark.parametrize("options", ["", "WITHOUT ROWID"])
+@pytest.mark.parametrize(
+    ("sql", "parameters", "expected"),
+    [
+        ("DELETE FROM t WHERE id > ? RETURNING id, ?, '?' ORDER BY id LIMIT ?", [1, "r", 1], [(2, "r", "?")]),
+        ("DELETE FROM t RETURNING ?3, ?, ?1 ORDER BY id LIMIT?OFFSET ?2", [7, 0, 8, 9, 1], [(8, 9, 7)]),
+        ("UPDATE t SET a = :a RETURNING a, @r, :a ORDER BY id LIMIT $n", {"a": 5, "r": 6, "n": 1}, [(5, 6, 5)]),
+        (
+            "UPDATE t SET a = s.a, b = ? FROM s WHERE s.id = t.id RETURNING *, ? ORDER BY s.a LIMIT ?",
+            [5, 6, 2],
+            [(2, "y", 5, 6), (3, "x", 5, 6)],
+        ),
+        (
+            "WITH c(n) AS (SELECT ?) UPDATE OR FAIL main.t AS x SET (a, b) = (s.a, n IS DISTINCT FROM max(1, 2)) "
+            "FROM s JOIN c ON s.id < n WHERE s.id = x.id -- why\n RETURNING * ORDER BY x.id DESC LIMIT 1",
+            [3],
+            [(2, "y", 1)],
+        ),
+        (
+            "UPDATE t SET b = s.a, (a) = (SELECT count(*) FROM t AS u), id = (t.id) * (10) FROM s WHERE s.id = t.id "
+            "RETURNING * ORDER BY t.id LIMIT 1 OFFSET 1",
+            [],
+            [(20, 3, "y")],
+        ),
+    ],
+)
+def test_a_limit_works_with_returning_and_update_from(
+    db: NativeSql, sql: str, parameters: Any, expected: list[Any], options: str
+) -> None:
+    db.write(*LIMIT_SCHEMA.format(options).split(";"))
+    (rows,) = db.write((sql, parameters))
+    assert (sorted(rows), rows.rowcount) == (expected, len(expected))
+    with closing(sqlite3.connect(":memory:")) as plain:
+        if plain.execute("SELECT sqlite_compileoption_used('ENABLE_UPDATE_DELETE_LIMIT')").fetchone()[0]:
+            plain.executescript(LIMIT_SCHEMA.format(options))
+            assert sorted(plain.execute(sql, parameters)) == expected
+            assert plain.execute("SELECT * FROM t").fetchall() == db.query("SELECT * FROM t")
+
+
+def test_update_from_with_a_limit_runs_its_join_once(db: NativeSql) -> None:
+    db.write(*LIMIT_SCHEMA.format("").split(";"))
+    sql = "UPDATE t SET a = a + 1 FROM (SELECT id FROM s ORDER BY random() LIMIT 1) AS s WHERE s.id = t.id LIMIT 1"
+    assert db.write((sql, *[()] * 30))[0].rowcount == 30
+
+
 @pytest.mark.parametrize(
     "sql",
     [
         "DELETE FROM v LIMIT 1",
         "UPDATE v SET a = 1 ORDER BY a LIMIT 1",
-        "UPDATE t SET a = v.a FROM v LIMIT 1",
-        "DELETE FROM t RETURNING ? LIMIT 1",
+        "UPDATE t SET (a, rowid) = (SELECT 1, 2) FROM v LIMIT 1",
     ],
 )
 def test_an_unsupported_limit_is_explained(db: NativeSql, sql: str) -> None:

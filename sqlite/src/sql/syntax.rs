@@ -40,6 +40,7 @@ impl<'a> Iterator for Tokens<'a> {
                 }
                 rest
             }
+            '?' => chars.as_str().trim_start_matches(|char: char| char.is_ascii_digit()),
             first if is_word(first) || matches!(first, ':' | '@') => chars.as_str().trim_start_matches(is_word),
             _ => chars.as_str(),
         };
@@ -135,7 +136,8 @@ pub fn unquoted(name: &str) -> String {
 
 /// A statement of a dump that cannot run as it is.
 pub enum DumpStatement {
-    /// It concerns the table in which earlier releases kept their applied index.
+    /// It concerns the table in which earlier releases kept their applied index, or samples for the query planner. Only
+    /// some builds of SQLite collect and use those, and this one has no table for them.
     Skipped,
     /// It creates `sqlite_sequence`.
     Sequences,
@@ -152,7 +154,9 @@ impl DumpStatement {
             "INSERT INTO _raftify VALUES(0,",
             "INSERT INTO \"_raftify\" VALUES(0,",
         ];
-        if SKIPPED.iter().any(|start| sql.starts_with(start)) {
+        const SAMPLES: [&str; 3] = ["sqlite_stat2", "sqlite_stat3", "sqlite_stat4"];
+        let target = sql.strip_prefix("INSERT INTO ").and_then(|rest| Tokens(rest).next()).unwrap_or_default();
+        if SKIPPED.iter().any(|start| sql.starts_with(start)) || SAMPLES.contains(&target.trim_matches('"')) {
             return Some(DumpStatement::Skipped);
         }
         if matches!(sql.strip_prefix(CREATE_SEQUENCES), Some("" | ";")) {
