@@ -5,14 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
 from polling import until
-from skips import not_applicable
 from stores import KeyValue
 
 from raftify_ffi import Raft, Role, WrongDirectory
@@ -52,19 +49,6 @@ async def test_a_node_stuck_in_apply_is_unhealthy_until_it_continues(tmp_path: P
         finally:
             stuck.store.may_apply.set()
         assert (await until_health_says("3/3 voters up, tolerates 1 failure; leader", leader.addr))[0]
-
-
-@pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    done = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=16m", "tmpfs", str(disk)], capture_output=True, text=True
-    )
-    if done.returncode != 0:
-        not_applicable(f"mounting is not permitted here: {done.stderr.strip()}")
-    yield disk
-    subprocess.run(["umount", "-l", str(disk)], check=False)
 
 
 async def test_a_voter_without_room_for_a_snapshot_does_not_count_until_space_is_freed(

@@ -214,6 +214,62 @@ async def test_a_later_exception_in_on_connect_fails_only_its_query(tmp_path: Pa
         assert await db.query("SELECT 1", timeout=TIMEOUT_S) == [(1,)]
 
 
+async def test_a_node_restarts_with_a_schema_that_is_invalid_without_on_connect(tmp_path: Path) -> None:
+    def on_connect(db: Any) -> None:
+        db.create_function("trunc", 2, round, deterministic=True)  # the built-in function has one argument
+
+    async with opened(tmp_path / "data.db", on_connect=on_connect) as db, opened(tmp_path / "bare.db") as bare:
+        await db.run("CREATE TABLE t (v)", "CREATE INDEX i ON t (trunc(v, 1))")
+        await bare.replay(*db.log)
+        await db.restart()
+        await bare.restart()
+        assert await db.run("INSERT INTO t VALUES (1.23) RETURNING trunc(v, 1)") == [[(1.2,)]]
+        assert await db.ask("SELECT v FROM t WHERE trunc(v, 1) = 1.2") == [(1.23,)]
+        await bare.replay(db.log[-1])
+        (outcome,) = await bare.run("DELETE FROM t")
+        assert isinstance(outcome, Refused) and "trunc()" in str(outcome)
+    assert pages_of(tmp_path / "data.db") == pages_of(tmp_path / "bare.db")
+
+
+async def test_a_request_that_would_fill_the_disk_is_rejected(tmp_path: Path, small_disk: Path) -> None:
+    async with one_node(tmp_path, SqliteStore(small_disk / "data.db")) as raft:
+        db, insert = SqliteStore.on(raft), f"{NUMBERS} INSERT INTO t SELECT randomblob(100000) FROM n"
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        for rows in (130, -1):  # the leader has room to run the first, but not to apply it
+            with pytest.raises(Refused, match="free some disk space") as caught:
+                await db.execute(insert, [rows], timeout=TIMEOUT_S)
+            assert caught.value.committed is False
+        with pytest.raises(Refused, match="free some disk space"):
+            async with db.begin(timeout=TIMEOUT_S) as tx:
+                await tx.execute(insert, [130], timeout=TIMEOUT_S)
+        with pytest.raises(Refused, match="would fill the node's disk"):
+            await db.query(f"{NUMBERS} SELECT zeroblob(9000) FROM n ORDER BY -i", [-1], timeout=TIMEOUT_S)
+        await db.execute(insert, [20], timeout=TIMEOUT_S)
+        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT_S) == [(20,)]
+
+
+async def test_a_node_stops_if_a_snapshot_cannot_record_its_index(
+    tmp_path: Path, small_disk: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    path, filler = small_disk / "data.db", small_disk / "filler"
+    async with one_node(tmp_path, SqliteStore(path)) as raft:
+        await SqliteStore.on(raft).execute("CREATE TABLE t AS SELECT 1", timeout=TIMEOUT_S)
+        with closing(sqlite3.connect(path)) as reader:
+            reader.executescript("BEGIN; SELECT * FROM t")  # the write-ahead log now has to grow
+            with suppress(OSError):
+                filler.write_bytes(bytes(16 << 20))
+            with suppress(RaftError):
+                for extra in range(100):
+                    await raft.set_state_quota((1 << 30) + extra, timeout=TIMEOUT_S)
+                    await raft.snapshot()
+            await until(raft.is_finished)
+    assert "stopped, because its store failed" in caplog.text
+    filler.unlink()
+    async with one_node(tmp_path, SqliteStore(path)) as raft:
+        await SqliteStore.on(raft).execute("INSERT INTO t VALUES (2)", timeout=TIMEOUT_S)
+        assert await SqliteStore.on(raft).query("SELECT * FROM t", timeout=TIMEOUT_S) == [(1,), (2,)]
+
+
 def run_in_autocommit_mode(addr: str, sql: str, parameters: list[Any]) -> None:
     with closing(dbapi.connect(f"raftify://{addr}", timeout=TIMEOUT_S, isolation_level=None)) as db:
         db.execute(sql, parameters)

@@ -14,6 +14,11 @@ use rusqlite::ffi::{self, sqlite3_file};
 
 use super::call::with_current;
 use super::error::{Error, Result, Stop};
+use crate::storage::spare_bytes;
+
+/// A file's growth between two checks of the disk.
+const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
+const NO_SPACE: &str = "the query's temporary files would fill the node's disk; ask for less, or free some disk space";
 
 pub fn install() -> Result<()> {
     static IS_INSTALLED: OnceLock<bool> = OnceLock::new();
@@ -102,7 +107,7 @@ impl Handle {
         unsafe { &mut *handle.cast() }
     }
 
-    /// Counts a change in size, and returns whether it is within the limit.
+    /// Counts a change in size, and returns whether it is within the limit and leaves the node enough disk space.
     fn resize(&mut self, len: u64) -> bool {
         let old = std::mem::replace(&mut self.len, len);
         let fits = with_current(|call| {
@@ -111,7 +116,12 @@ impl Handle {
                 call.stop(Stop::Bytes);
                 0
             }));
-            left.is_some()
+            let is_due = len / CHECK_INTERVAL_BYTES > old / CHECK_INTERVAL_BYTES;
+            let is_full = is_due && call.directory.borrow().as_deref().is_some_and(|path| spare_bytes(path) == 0);
+            if is_full {
+                call.refuse(Error::operational(NO_SPACE));
+            }
+            left.is_some() && !is_full
         });
         fits.unwrap_or(true)
     }

@@ -34,6 +34,7 @@ pub use overlay::{Overlay, Piece};
 pub use page::PAGE_BYTES;
 pub use pager::applied_index;
 pub use restore::{snapshot_mode, Export, Restore};
+pub use scratch::spare_bytes;
 pub use snapshot::Snapshot;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

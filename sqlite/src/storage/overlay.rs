@@ -18,7 +18,12 @@ use super::error::{Error, ErrorKind, Result};
 use super::file::CommittedFile;
 use super::page::{self, Counters, Journal, Page, LOCK_PAGE, PAGE_BYTES, ZEROS};
 use super::page_map::PageMap;
-use super::scratch::Spill;
+use super::scratch::{spare_bytes, Spill};
+
+/// A command with more pages (1 MiB) is logged only if the disk has room to apply it.
+const LARGE_COMMAND_PAGES: usize = 256;
+/// A node holds a changed page in its log, among the staged fragments and in the write-ahead log, all at once.
+const COPIES_WHILE_APPLYING: u64 = 3;
 
 /// One entry of a command.
 #[derive(Debug, PartialEq, Eq)]
@@ -321,6 +326,23 @@ impl Layers {
         Error::new(ErrorKind::OverQuota, format!("the database would exceed {} bytes", self.max_size))
     }
 
+    /// Members tend to have equal disks, so a transaction that does not fit here would stop all of them, at every start.
+    fn check_disk_space(&self, file: &CommittedFile) -> Result<()> {
+        if self.command.len() <= LARGE_COMMAND_PAGES {
+            return Ok(());
+        }
+        let changed = (self.round.len() + self.command.len()) as u64;
+        let added = u64::from(self.page_count.saturating_sub(file.page_count()));
+        let needed = (COPIES_WHILE_APPLYING * changed + added) * PAGE_BYTES as u64;
+        let spare = spare_bytes(&self.spill.directory);
+        if needed > spare {
+            let (needed, spare) = (needed.div_ceil(1 << 20), spare >> 20);
+            let reason = format!("applying this transaction needs {needed} MiB, and the disk can spare {spare} MiB");
+            return Err(Error::new(ErrorKind::DiskFull, reason));
+        }
+        Ok(())
+    }
+
     fn start_encoding(&self, file: &mut CommittedFile, base: Version) -> Result<Encoded> {
         let mut page = ZEROS;
         self.read(file, 1, &mut page)?;
@@ -334,6 +356,7 @@ impl Layers {
                 return Err(self.over_quota());
             }
         }
+        self.check_disk_space(file)?;
         let mut checksum = base.checksum;
         for number in (self.page_count..base.page_count).map(|before| before + 1) {
             checksum ^= self.read_base(file, number, &mut page)?;

@@ -6,6 +6,16 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
+/// A request leaves this much of the disk free, or an eighth of a small disk. A node that runs out of space must stop.
+const RESERVED_BYTES: u64 = 256 << 20;
+
+/// Returns how many more bytes a request may use in this directory. It is unlimited if the file system does not tell.
+pub fn spare_bytes(directory: &Path) -> u64 {
+    let Some(disk) = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0) else { return u64::MAX };
+    let bytes = |blocks: u64| blocks.saturating_mul(if disk.f_frsize == 0 { disk.f_bsize } else { disk.f_frsize });
+    bytes(disk.f_bavail).saturating_sub(RESERVED_BYTES.min(bytes(disk.f_blocks) / 8))
+}
+
 /// Where and when temporary data spills to disk.
 #[derive(Clone)]
 pub(super) struct Spill {

@@ -42,7 +42,9 @@ pub(super) fn connect(database: &Database) -> Result<Connection> {
         // If SQLite has opened and closed the main file, another database may have the slot by now.
         lock(&slot.database).take_if(|other| other.path() == database.path());
     })?;
-    let configured = writer.execute_batch("PRAGMA synchronous = OFF");
+    // This reads the schema, which may be invalid until the user's functions are defined. `writable_schema` tolerates that.
+    let settings = "PRAGMA writable_schema = ON; PRAGMA synchronous = OFF; PRAGMA writable_schema = RESET";
+    let configured = writer.execute_batch(settings);
     configured.map_err(|error| Error::new(ErrorKind::Storage, format!("the schema cannot be read: {error}")))?;
     Ok(writer)
 }

@@ -133,7 +133,11 @@ class PageDatabase(OpenDatabase):
         return lambda _command: next(results)
 
     def reached(self, index: int) -> None:
-        self.file.database.reached(index)
+        try:
+            self.file.database.reached(index)
+        except Exception as error:  # a node survives a failed snapshot, but the file is unusable after a failed write
+            self._on_damage(error)
+            raise
 
     def snapshot(self) -> Chunks:
         return Chunks(self.file.database.snapshot(), self._on_damage)

@@ -144,7 +144,7 @@ class PageLeader(WriteLock[OpenTransaction]):
         elif isinstance(error, Refused):
             refused = error
         else:
-            refused = LimitExceeded(f"the write was rolled back, because the leader's disk failed: {error}")
+            refused = LimitExceeded(f"the write was rolled back, because of an error on the leader: {error}")
         data = {**(refused.data or {}), "in_transaction": self._open is not None and self._writer.in_transaction}
         return Refused(str(refused), code=refused.code, data=data, committed=False)
 
