@@ -13,11 +13,12 @@ from typing import Any
 from .._ffi.library import call, ffi, lib
 from .._ffi.peer_table import peer_table
 from .._model.config import Config
+from .._model.memory import default_buffers, local_members
 from .._model.native_config import NativeConfig
 from .._model.paths import expand_path
 from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
-from .._model.quota import default_quota
+from .._model.quota import default_quota, node_memory
 from .._model.store_interface import Store
 from .format_request import format_to_request
 from .stored_kind import check_directory
@@ -77,7 +78,9 @@ class Opening:
     def _open(self) -> Any:
         store = self._store
         prepare = "always" if store.prepare_step else "quota" if store.quota else "never"
+        memory = node_memory(local_members(self._peers or {}, self._node_id))
         settings = {
+            **default_buffers(memory, self._config.max_proposal_size),
             **self._config.settings(),
             **self._code_settings,
             "log_level": self._log_level,

@@ -82,6 +82,7 @@ class Config:
         snapshot_bytes: Take a snapshot after this many bytes of entries.
         snapshot_interval: Take a snapshot after this much time. Disabled by default.
         trailing_entries: How many entries before a snapshot to keep for followers that lag behind.
+        log_cache_size: How many bytes of applied entries stay in memory. The default depends on the node's memory.
         log_engine: The log format for a new directory, `"segment"` or `"lmdb"`. An existing directory keeps its
             format.
         disk_quota: The maximum size of the log on disk.
@@ -96,7 +97,8 @@ class Config:
         max_pending_bytes: The maximum total size of those proposals and reads.
         max_unapplied_entries: The maximum number of committed entries that this node has not yet applied. Further
             proposals raise `Overloaded`.
-        max_inflight_bytes: The maximum size of the entries in flight to one peer.
+        max_inflight_bytes: The maximum size of the entries in flight to one peer, and of the clients' calls in flight.
+            The default depends on the node's memory.
         on_apply_error: With `"reply"`, an exception from `apply` is the command's outcome. With `"stop"`, it stops
             the node.
         verify_results: Whether nodes also compare the results of `apply`. Set it on the nodes that bootstrap the
@@ -159,6 +161,7 @@ class Config:
         replace_lost_voters: Duration | None = None,
         shutdown_snapshot_timeout: Duration = 20.0,
         verify_interval: Duration = 1.0,
+        log_cache_size: Size | None = None,
     ) -> None:
         if raft_config is not None and not isinstance(raft_config, RaftConfig):
             raise invalid("raft_config", raft_config, "must be a RaftConfig")
@@ -187,6 +190,7 @@ class Config:
         self.snapshot_entries = snapshot_entries
         self.snapshot_bytes: int = _bytes("snapshot_bytes", snapshot_bytes)
         self.trailing_entries = trailing_entries
+        self.log_cache_size: int | None = _bytes("log_cache_size", log_cache_size)
         self.log_engine = log_engine
         self.disk_quota: int | None = _bytes("disk_quota", disk_quota)
         self.state_quota: int | None = _bytes("state_quota", state_quota)
