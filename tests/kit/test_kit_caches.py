@@ -7,12 +7,14 @@ from collections.abc import Awaitable, Callable
 from itertools import pairwise
 
 import pytest
+import released
 from cluster import STABLE_LEADER
 from machines import Replica
 from processes import free_ports
 
 from raftify_ffi import InvalidArgument, QuotaExceeded, Refused, Replicated, kit
 from raftify_ffi._model.call_format import headroom_prefix
+from raftify_ffi._node import eviction
 from raftify_ffi._replicated.calls import Path, beginning_of
 from raftify_ffi._replicated.replicated import signature_of
 from raftify_ffi.kit import Dicts, SharedState
@@ -159,6 +161,66 @@ async def test_a_full_prefix_affects_no_other(raft_cluster: RaftClusters) -> Non
         await shop.counter("c").add()
         await other.set_prefix_quota("shop", None)
         await shop.dict("d").set("key", bytes(500_000))
+
+
+async def test_writes_that_wait_for_an_eviction_survive_a_change_of_leader(
+    raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = await raft_cluster(SharedState, nodes=3, raft_config=STABLE_LEADER)
+    old, new, is_evicting = cluster.leader, cluster.followers[0], asyncio.Event()
+    evict = eviction._evict
+
+    async def stall_on_the_old_leader(caller, machine) -> None:
+        if machine.state is old.store:
+            is_evicting.set()
+            await asyncio.Event().wait()
+        await evict(caller, machine)
+
+    monkeypatch.setattr(eviction, "_evict", stall_on_the_old_leader)
+    kits = [kit.on(node.raft).within(60) for node in cluster.nodes]
+    await (cache := kits[0].dict("shop:cache")).set_max_size("1GB")
+    await cache.update(dict.fromkeys("abcdefghij", VALUE))
+    await kits[0].set_prefix_quota("shop", "90kB")
+    writes = asyncio.gather(*(shared.queue("shop:jobs").put(VALUE) for shared in kits))
+    await is_evicting.wait()
+    await old.raft.transfer_leader(new.raft.node_id, timeout=60)
+    assert len(set(await writes)) == 3
+    assert sorted(await cache.contents()) in (list("defghij"), list("efghij"), list("fghij"))
+    assert await cluster.states_equal()
+
+
+async def test_limits_apply_to_the_state_of_a_repair(raft_cluster: RaftClusters) -> None:
+    cluster = await raft_cluster(SharedState, nodes=2, raft_config=STABLE_LEADER)
+    leader, (source,) = cluster.leader, cluster.followers
+    shared = kit.on(leader.raft).within(60)
+    await shared.set_prefix_quota("shop", "100kB")
+    await (cache := shared.dict("pages")).set_max_size("25kB")
+    version = await cache.update({"a": VALUE, "b": VALUE})
+    await cluster.settle()
+    source.store.dicts.items.put("shop:orders", "key", bytes(100_000), version)
+    await leader.raft.repair(source.raft.node_id, timeout=60)
+    await cache.set("c", VALUE)
+    assert sorted(await cache.contents()) == ["b", "c"]
+    with pytest.raises(QuotaExceeded, match="'shop'"):
+        await shared.counter("shop:visits").add()
+
+
+async def test_limits_and_the_order_of_eviction_are_part_of_a_backup(raft_cluster: RaftClusters, tmp_path) -> None:
+    raft = (await raft_cluster(SharedState, nodes=1)).leader.raft
+    shared = kit.on(raft).within(60)
+    await shared.dict("pages").set_max_size("35kB")
+    for key in "cba":
+        await shared.dict("pages").set(key, VALUE)
+    await shared.dict("shop:orders").set("key", VALUE)
+    await shared.set_prefix_quota("shop", 1000)
+    await raft.backup(tmp_path / "backup", timeout=60)
+    peers = released.restore(tmp_path / "backup", tmp_path / "restored")
+    with released.serving(tmp_path / "restored", peers):
+        async with kit.connect(*peers.values()) as restored:
+            with pytest.raises(QuotaExceeded, match="'shop'"):
+                await restored.within(60).counter("shop:visits").add()
+            await restored.within(60).dict("pages").update({"d": VALUE, "e": VALUE})
+            assert sorted(await restored.within(60).dict("pages").contents()) == ["a", "d", "e"]
 
 
 async def test_prefixes_are_found_among_many_names(raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated, Final
 
 from ... import Refused, Replicated
@@ -63,8 +63,12 @@ class _Indexes(Packed):
     def __len__(self) -> int:
         return len(self.caches)
 
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Indexes) and self.caches == other.caches
+    def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        for name, cache in sorted(self.caches.items()):
+            head = encode_text(name) + b"\0"
+            summary = b"", repr((cache.max_size, cache.last_key, cache.size)).encode()
+            rows = ((head + position, value) for position, value in chain([summary], cache.index.scan()))
+            yield from (row for row in rows if row[0] >= start)
 
     @property
     def size(self) -> int:
