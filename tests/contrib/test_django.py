@@ -255,6 +255,7 @@ def test_a_full_quota_is_no_outage_and_an_evicting_alias_drops_the_value(nodes):
     [
         ("raftify_ffi.contrib.django.sessions", {}, "it is the SESSION_CACHE_ALIAS"),
         ("django.contrib.sessions.backends.cache", {}, "it is the SESSION_CACHE_ALIAS"),
+        (__name__, {}, "it is the SESSION_CACHE_ALIAS"),  # an engine of the site's own
         ("django.contrib.sessions.backends.cached_db", {}, None),
         ("django.contrib.sessions.backends.db", {"OPTIONS": {"MAX_SIZE": "2MB"}}, "its own KEY_PREFIX"),
         ("django.contrib.sessions.backends.db", {"OPTIONS": {"MAX_SIZE": "2MB"}, "KEY_PREFIX": "other"}, None),

@@ -9,15 +9,15 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from django.conf import settings
-from django.core.exceptions import ImproperlyConfigured
+from django.contrib.sessions.backends import cache as cache_sessions
+from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
+from django.utils.module_loading import import_string
 
 from ... import QuotaExceeded, Refused, kit
 from ..._model.sizes import SIZE_FORMS, to_bytes
 
 logger = logging.getLogger("raftify.django")
 
-#: The session engines that keep sessions nowhere but in the cache.
-_CACHE_ONLY_ENGINES: Final = ("django.contrib.sessions.backends.cache", "raftify_ffi.contrib.django.sessions")
 #: How often a process checks the limit in the cluster, which may have been upgraded or replaced, and repeats a warning.
 _INTERVAL_S: Final = 60.0
 
@@ -34,13 +34,21 @@ def max_size_of(params: Mapping[str, Any]) -> int | None:
     return size
 
 
+def _are_sessions_only_cached() -> bool:
+    """Returns whether the session engine is Django's `cache` engine or a subclass of it, such as ours."""
+    try:
+        return issubclass(import_string(f"{settings.SESSION_ENGINE}.SessionStore"), cache_sessions.SessionStore)
+    except (ImportError, AppRegistryNotReady):  # the site is still being imported, and is checked again afterwards
+        return False
+
+
 def check_aliases() -> None:
     """Raises if sessions could be evicted, or if two aliases give the same keys different limits."""
     seen: dict[tuple[str, str], tuple[str, int]] = {}
     for alias, params in settings.CACHES.items() if settings.configured else ():
         if not params.get("BACKEND", "").startswith(__package__) or (size := max_size_of(params)) is None:
             continue
-        if alias == settings.SESSION_CACHE_ALIAS and settings.SESSION_ENGINE in _CACHE_ONLY_ENGINES:
+        if alias == settings.SESSION_CACHE_ALIAS and _are_sessions_only_cached():
             raise ImproperlyConfigured(
                 f"the cache {alias!r} has the option MAX_SIZE, but it is the SESSION_CACHE_ALIAS, and evicting a session "
                 "logs its user out; give sessions an alias of their own, without MAX_SIZE"
