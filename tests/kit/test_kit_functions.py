@@ -46,7 +46,7 @@ async def test_who_loses_something_because_its_event_loop_stood_still_is_told_so
     async def program() -> None:
         async with kit.connect(cluster.addrs[1]) as shared:
             await shared.queue("mail").put("a letter")
-            has = shared.lock("report", ttl=0.3) if what == "lock" else await shared.queue("mail").take(lease=0.3)
+            has = shared.lock("report", ttl=2) if what == "lock" else await shared.queue("mail").take(lease=2)
             with pytest.raises(kit.LeaseLost, match=r"was blocked for .* asyncio\.to_thread"):
                 async with has:
                     begun.set()

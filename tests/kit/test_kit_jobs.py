@@ -159,7 +159,7 @@ async def test_a_body_is_cancelled_when_its_lease_is_lost(raft_cluster: RaftClus
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.on(cluster[1].raft) as cut_off, kit.on(cluster[2].raft) as other:
         number = await cut_off.queue("mail").put("a")
-        job = await cut_off.queue("mail").take(lease=0.6)
+        job = await cut_off.queue("mail").take(lease=3)
         next_one = asyncio.create_task(other.queue("mail").take())
         with cluster.partition([1], [2, 3]):
             with pytest.raises(kit.LeaseLost, match=f"job {number} of the queue mail was lost"):
