@@ -510,7 +510,8 @@
 #define RAFTIFY_VERDICT_REJECT 3
 
 /**
- * Fail the command with RAFTIFY_ERR_QUOTA_EXCEEDED. Use it if `full` is set and the command frees no space.
+ * Fail the command with RAFTIFY_ERR_QUOTA_EXCEEDED. Use it if `full` is set and the command frees no space,
+ * or if the command would exceed a quota. `data` is the UTF-8 error message, or empty for the library's.
  */
 #define RAFTIFY_VERDICT_FULL 4
 
@@ -1082,6 +1083,8 @@ struct raftify_config *raftify_config_new(void);
  *   tls_ca                        -          PEM file with the trusted CAs
  *   tls_server_name               -          name in the nodes' certificates, if not the host
  *   tls_require_role              false      reject certificates that have no role
+ *   tls_roles                     -          roles of SPIFFE IDs: see below
+ *   log_cache_size                67108864   bytes of applied entries that stay in memory
  *   log_engine                    segment    or "lmdb"; used when the directory is created
  *   disk_quota                    0          maximum size of the log; 0: no limit
  *   tick_interval                 0.1        length of a tick
@@ -1112,6 +1115,8 @@ struct raftify_config *raftify_config_new(void);
  *   machine_paused                false      the state machine is paused: see below
  *   reserved_prefix               -          commands that clients may not propose: see below
  *   prepare                       never      when the leader's state machine judges commands: see below
+ *   prepare_command_size          0          size of commands that are always judged: see below
+ *   prepare_room                  -          bytes left below the state machine's own limit: see below
  *   state_quota                   0          size of state that this member can hold; 0: no limit
  *   enforce_state_quota           true       reject commands at state_quota; false: only report it
  *   answers_queries               false      the state machine answers queries: see below
@@ -1183,6 +1188,12 @@ struct raftify_config *raftify_config_new(void);
  * quota; see raftify_report_state_size. Both need a "format" of 2 or more, and take effect once every member
  * has it. In the push form, set the `state_size` callback of raftify_machine instead.
  *
+ * "prepare_command_size", "prepare_room": with "prepare" set to "quota", these have the leader deliver
+ * commands below the quota too. The first selects commands of at least that many bytes; 0 selects none.
+ * The second selects all commands whenever the unapplied ones might add that many bytes to the state. Update
+ * it with raftify_node_set before you answer an APPLY that has reduced it. Other commands may be delivered
+ * along with the selected ones.
+ *
  * "state_quota": the cluster uses the smallest value among the members that enforce theirs, unless
  * raftify_set_state_quota has set one.
  *
@@ -1214,6 +1225,10 @@ struct raftify_config *raftify_config_new(void);
  * in a subject alternative name such as URI:raftify-role:client. The roles are node, admin, client and
  * read-only. A request that the role does not allow fails with RAFTIFY_ERR_PERMISSION_DENIED. A certificate
  * without a role has all rights, unless "tls_require_role" is set.
+ *
+ * "tls_roles": gives roles to certificates whose only URI is a SPIFFE ID, as ID=ROLE separated by commas:
+ * "spiffe://example.org/raft=node,spiffe://example.org/web=client". Other certificates then need a role of
+ * their own.
  *
  * name, value: UTF-8, borrowed for the call.
  * error: optional; receives an error object on failure.

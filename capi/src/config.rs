@@ -88,6 +88,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   tls_ca                        -          PEM file with the trusted CAs
 ///   tls_server_name               -          name in the nodes' certificates, if not the host
 ///   tls_require_role              false      reject certificates that have no role
+///   tls_roles                     -          roles of SPIFFE IDs: see below
 ///   log_cache_size                67108864   bytes of applied entries that stay in memory
 ///   log_engine                    segment    or "lmdb"; used when the directory is created
 ///   disk_quota                    0          maximum size of the log; 0: no limit
@@ -229,6 +230,10 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// in a subject alternative name such as URI:raftify-role:client. The roles are node, admin, client and
 /// read-only. A request that the role does not allow fails with RAFTIFY_ERR_PERMISSION_DENIED. A certificate
 /// without a role has all rights, unless "tls_require_role" is set.
+///
+/// "tls_roles": gives roles to certificates whose only URI is a SPIFFE ID, as ID=ROLE separated by commas:
+/// "spiffe://example.org/raft=node,spiffe://example.org/web=client". Other certificates then need a role of
+/// their own.
 ///
 /// name, value: UTF-8, borrowed for the call.
 /// error: optional; receives an error object on failure.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from .._errors import InvalidConfig
@@ -35,6 +35,9 @@ class TlsConfig:
     server_name: str | None = None
     #: Whether to reject certificates that have no role. Otherwise they have all the rights of a member.
     require_role: bool = False
+    #: The role of each SPIFFE ID, for certificates whose only URI is that ID. Other certificates then need a role of
+    #: their own.
+    roles: Mapping[str, str] | None = field(default=None, hash=False)
 
     def __post_init__(self) -> None:
         for name in ("cert", "key", "ca"):
@@ -43,25 +46,29 @@ class TlsConfig:
             checked("tls.server_name", "text", self.server_name)
         if not isinstance(self.require_role, bool):
             raise invalid("tls.require_role", self.require_role, "must be True or False")
+        if self.roles is not None:
+            object.__setattr__(self, "roles", _checked_roles(self.roles))
 
     def settings(self) -> dict[str, str]:
         """Returns the settings under the engine's names for them."""
         files = {f"tls_{name}": expand_path(f"tls.{name}", getattr(self, name)) for name in ("cert", "key", "ca")}
         if self.require_role:
             files["tls_require_role"] = "true"
+        if self.roles:
+            files["tls_roles"] = ",".join(f"{spiffe_id}={role}" for spiffe_id, role in self.roles.items())
         return files if self.server_name is None else {**files, "tls_server_name": self.server_name}
 
     @classmethod
     def from_dict(cls, settings: Mapping[str, Any]) -> TlsConfig:
-        """Creates a `TlsConfig` from a mapping with the keys `cert`, `key`, `ca`, `server_name` and `require_role`.
+        """Creates a `TlsConfig` from a mapping whose keys are the names of its fields.
 
         Raises:
             InvalidConfig: A required key is missing, or a key is unknown.
         """
         required = {"cert", "key", "ca"}
-        for name in sorted(settings.keys() - required - {"server_name", "require_role"}):
+        for name in sorted(settings.keys() - required - {"server_name", "require_role", "roles"}):
             raise InvalidConfig(
-                f"tls.{name}: unknown setting; the TLS settings are cert, key, ca, server_name and require_role",
+                f"tls.{name}: unknown setting; the TLS settings are cert, key, ca, server_name, require_role and roles",
                 field=f"tls.{name}",
             )
         for name in sorted(required - settings.keys()):
@@ -69,6 +76,17 @@ class TlsConfig:
                 f"tls.{name}: this setting is missing; TLS requires cert, key and ca", field=f"tls.{name}", value=None
             )
         return cls(**settings)
+
+
+def _checked_roles(roles: object) -> dict[str, str]:
+    """Returns a copy of `roles`. The engine checks the IDs and the names of the roles."""
+    # An empty mapping would leave all rights to every certificate, which its author cannot have meant.
+    copy = dict(roles) if isinstance(roles, Mapping) else {}
+    if copy and all(isinstance(text, str) and "," not in text for item in copy.items() for text in item):
+        return copy
+    raise invalid(
+        "tls.roles", roles, 'must map each SPIFFE ID to one role, as in {"spiffe://example.org/web": "client"}'
+    )
 
 
 def checked_tls(value: object) -> TlsConfig | None:

@@ -59,6 +59,8 @@ def chosen_tls(default: TlsConfig | None = None) -> TlsConfig | None:
     url = _endpoints.chosen_url()
     tls = (url.tls if url else None) or _tls_of_options(named) or default
     # Other certificates must not lift a restriction of the configuration file.
+    if tls and default and default.roles:
+        tls = dataclasses.replace(tls, roles=default.roles)
     if not named.get("require_role") and not (default and default.require_role):
         return tls
     if tls is None:

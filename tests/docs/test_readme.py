@@ -205,7 +205,9 @@ def local(text: str) -> str:
 @pytest.mark.parametrize("way", ["tls init", "openssl"])
 def test_the_guide_to_certificates_works_as_written(place: Place, way: str) -> None:
     found = blocks(ROOT / "docs" / "operations" / "tls.md")
-    *ways, program, shell, roles, watch = [block for block in found if not block.text.startswith("audit:")]
+    *ways, program, shell, roles, watch = [
+        block for block in found if not block.text.startswith(("audit:", "[tls.roles]"))
+    ]
     directives = [*["make certificates"] * 2, "in a node with certificates", *["while it runs"] * 3]
     assert [block.directive for block in (*ways, program, shell, roles, watch)] == directives
     (made,) = [block for block in ways if way in block.text]

@@ -9,11 +9,12 @@ import sys
 from datetime import timedelta
 from pathlib import Path
 
+import certificates
 import pytest
 from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
 from processes import run_command
 
-from raftify_ffi import PermissionDenied, Raft, RaftServiceClient, TlsConfig, TlsError, kit
+from raftify_ffi import Config, InvalidConfig, PermissionDenied, Raft, RaftServiceClient, TlsConfig, TlsError, kit
 from raftify_ffi.cli._certificates import CLIENT_ROLES, Authority
 
 
@@ -79,6 +80,40 @@ async def test_certificates_without_a_role_are_rejected_on_request(tmp_path: Pat
         with pytest.raises(TlsError, match=r"tls_cert: .*\.pem: has (no|the) role"):
             async with Raft.build(1, free_addrs(1)[0], kit.SharedState(), quick_config(tmp_path / "b", tls=tls)):
                 pass
+
+
+async def test_the_settings_give_roles_to_spiffe_ids(tmp_path: Path) -> None:
+    authority = certificates.Authority(tmp_path)
+    node, web, other = (authority.issue_spiffe(name, f"spiffe://shop/{name}") for name in ("raft", "web", "x"))
+    (tmp_path / "node.toml").write_text(
+        f"[tls]\ncert = '{node.cert}'\nkey = '{node.key}'\nca = '{node.ca}'\n"
+        '[tls.roles]\n"spiffe://shop/raft" = "node"\n"spiffe://shop/web" = "client"\n'
+    )
+    listed = Config.from_toml(tmp_path / "node.toml").tls
+    assert listed in {dataclasses.replace(listed)}
+    async with nodes_in_one_loop(tmp_path, 3, kit.SharedState, tls=listed) as rafts:
+        addr = rafts[0].addr
+        async with kit.connect(addr, tls=web) as shared:
+            assert await shared.counter("n").add(2) == 2
+        async with RaftServiceClient.connect(addr, tls=web) as client:
+            with pytest.raises(PermissionDenied, match="has the role client, which may not change the members"):
+                await client.members.remove(3)
+        async with RaftServiceClient.connect(addr, tls=other) as client:
+            with pytest.raises(PermissionDenied, match='add its SPIFFE ID "spiffe://shop/x" to tls_roles'):
+                await client.status()
+    impostor = dataclasses.replace(web, roles=listed.roles)
+    with pytest.raises(TlsError, match="has the role client, but a node needs"):
+        async with one_node(tmp_path / "b", kit.SharedState(), tls=impostor):
+            pass
+
+
+@pytest.mark.parametrize(
+    "roles",
+    [{}, ["spiffe://a/b"], {"spiffe://a/b": 1}, {"spiffe://a/b": "node,spiffe://a/c=node"}, {"spiffe://a/*": "node"}],
+)
+def test_malformed_roles_are_rejected(roles: object) -> None:
+    with pytest.raises(InvalidConfig, match=r"tls.roles"):
+        Config(tls=TlsConfig("cert", "key", "ca", roles=roles)).validate()
 
 
 @pytest.mark.parametrize(("days", "warnings"), [(365, 1), (21, 0)])

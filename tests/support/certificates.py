@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import os
+from datetime import datetime, timedelta, timezone
+from ipaddress import ip_address
 from pathlib import Path
 
 import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from raftify_ffi import TlsConfig
 
@@ -34,3 +38,22 @@ class Authority:
             new.write_bytes(data)
             os.replace(new, paths[kind])
         return TlsConfig(paths["cert"], paths["key"], paths["ca"])
+
+    def issue_spiffe(self, name: str, spiffe_id: str) -> TlsConfig:
+        """Issues a certificate for 127.0.0.1 that has no subject, and whose only URI is `spiffe_id`."""
+        tls, now = self.issue(name), datetime.now(timezone.utc)
+        plain = x509.load_pem_x509_certificate(Path(tls.cert).read_bytes())
+        names = [x509.UniformResourceIdentifier(spiffe_id), x509.IPAddress(ip_address("127.0.0.1"))]
+        builder = x509.CertificateBuilder(
+            plain.issuer,
+            x509.Name([]),
+            plain.public_key(),
+            plain.serial_number,
+            now - timedelta(1),
+            now + timedelta(30),
+        ).add_extension(x509.SubjectAlternativeName(names), critical=True)
+        signed = builder.sign(
+            serialization.load_pem_private_key(self.ca.private_key_pem.bytes(), None), hashes.SHA256()
+        )
+        Path(tls.cert).write_bytes(signed.public_bytes(serialization.Encoding.PEM))
+        return tls

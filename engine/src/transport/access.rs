@@ -4,7 +4,8 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use super::service::TransportShared;
-use super::tls::identity::{Identity, Role};
+use super::tls::identity::Identity;
+use super::tls::roles::Role;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::{MemberChange, Request};
 

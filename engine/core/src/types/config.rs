@@ -55,6 +55,8 @@ pub struct TlsFiles {
     pub server_name: String,
     /// Whether certificates without a role are rejected. Otherwise they have all rights (S32, roles).
     pub require_role: bool,
+    /// The roles of SPIFFE IDs, as `ID=ROLE` separated by commas. If there are any, every certificate needs a role.
+    pub roles: String,
 }
 
 impl TlsFiles {
@@ -390,6 +392,7 @@ impl Config {
             "tls_ca" => self.tls.ca = value.into(),
             "tls_server_name" => self.tls.server_name = value.into(),
             "tls_require_role" => self.tls.require_role = boolean(name, value)?,
+            "tls_roles" => self.tls.roles = value.into(),
             _ => self.set_field(name, value)?,
         }
         Ok(())

@@ -19,6 +19,7 @@ use super::expiry::Expiry;
 use super::identity::Identity;
 use super::pem;
 use super::reason::{certificate, KINDS};
+use super::roles::Roles;
 use crate::config::{Config, TlsFiles};
 use crate::error::{Error, ErrorCode, Result};
 
@@ -67,7 +68,7 @@ pub fn check(files: &TlsFiles) -> Result<()> {
             format!("{:?} is neither a host name nor an IP address", files.server_name),
         ));
     }
-    Ok(())
+    Roles::new(files).map(drop)
 }
 
 /// Reads the files and checks them. `own` is the name that other nodes expect in this node's
@@ -162,7 +163,7 @@ fn check_own(
         .map_err(|e| of_file("tls_ca", &files.ca, e))?;
     as_server.verify_server_cert(leaf, between, own, &[], now).map_err(|e| refuse(e, "node that they connect to"))?;
     as_client.verify_client_cert(leaf, between, now).map_err(|e| refuse(e, "node that connects to them"))?;
-    Identity::of(Some(chain), files.require_role).check_node().map_err(|why| of_file("tls_cert", &files.cert, why))
+    Identity::of(Some(chain), &Roles::new(files)?).check_node().map_err(|why| of_file("tls_cert", &files.cert, why))
 }
 
 fn read(field: &str, path: &Path) -> Result<Vec<u8>> {

@@ -11,6 +11,7 @@ pub(super) mod files;
 pub(super) mod identity;
 mod pem;
 pub(super) mod reason;
+pub(super) mod roles;
 #[cfg(test)]
 pub(crate) mod test_ca;
 #[cfg(test)]
@@ -34,6 +35,7 @@ use crate::sys::locks::lock;
 use expiry::Expiry;
 use files::{check, load, server_name, Loaded};
 use identity::Identity;
+use roles::Roles;
 
 /// The minimum interval between checks of the files. They are checked before a connection is made.
 const LOOK: Duration = Duration::from_secs(1);
@@ -69,6 +71,7 @@ pub type News = Result<String, String>;
 /// The certificates of one node, or of one client.
 pub struct Tls {
     files: TlsFiles,
+    roles: Arc<Roles>,
     /// The name that other nodes expect in this node's certificate; `None` for a client.
     own: Option<ServerName<'static>>,
     present: Mutex<Present>,
@@ -88,13 +91,13 @@ pub struct Dialling {
     /// The file of this side's certificate, for error messages.
     pub cert: PathBuf,
     name: Option<ServerName<'static>>,
-    require_role: bool,
+    roles: Arc<Roles>,
 }
 
 impl Dialling {
     /// Checks that the verified certificate of `addr` may act as a node (S32, roles).
     pub fn check_role(&self, addr: &str, chain: Option<&[CertificateDer<'_>]>) -> Result<(), Unreachable> {
-        Identity::of(chain, self.require_role).check_node().map_err(|why| Unreachable {
+        Identity::of(chain, &self.roles).check_node().map_err(|why| Unreachable {
             code: ErrorCode::Tls,
             reason: format!("{addr}: its certificate {why}"),
             refused: false,
@@ -150,7 +153,7 @@ impl Tls {
         let loaded = load(files, own.as_ref())?;
         let present = Mutex::new(Present { loaded, stamp, looked: Instant::now(), trouble: None, news: None });
         let looking = AtomicBool::new(false);
-        Ok(Arc::new(Tls { files: files.clone(), own, present, looking }))
+        Ok(Arc::new(Tls { files: files.clone(), roles: Arc::new(Roles::new(files)?), own, present, looking }))
     }
 
     /// Checks the files if a check is due, and returns the active certificates.
@@ -196,20 +199,12 @@ impl Tls {
     pub async fn dialling(self: &Arc<Self>) -> (Dialling, Option<News>) {
         let (loaded, news) = self.current().await;
         let name = server_name(&self.files.server_name);
-        (
-            Dialling {
-                config: loaded.client,
-                cert: self.files.cert.clone(),
-                name,
-                require_role: self.files.require_role,
-            },
-            news,
-        )
+        (Dialling { config: loaded.client, cert: self.files.cert.clone(), name, roles: Arc::clone(&self.roles) }, news)
     }
 
     /// Returns the owner of a verified certificate.
     pub(super) fn identify(&self, chain: Option<&[CertificateDer<'_>]>) -> Identity {
-        Identity::of(chain, self.files.require_role)
+        Identity::of(chain, &self.roles)
     }
 
     pub(super) fn cert_path(&self) -> &Path {
