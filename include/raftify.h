@@ -426,11 +426,11 @@
  * raftify_prepare_done or raftify_machine_failed.
  *
  * `data` is little-endian, without padding. It starts with { uint64 time_us; uint64 waiting; uint32 format;
- * uint32 full }, followed by { uint64 timeout_us; uint32 len; uint8 data[len] } for each command.
+ * uint32 flags }, followed by { uint64 timeout_us; uint32 len; uint8 data[len] } for each command.
  *
  * - time_us, format and raftify_event_version: the values with which the logged commands will be applied.
  * - waiting: the number of older commands that got RAFTIFY_VERDICT_WAIT and are not in this batch.
- * - full: 1 if the state has reached an enforced quota.
+ * - flags: a combination of RAFTIFY_PREPARE_*.
  * - timeout_us: the time left for the verdict, or UINT64_MAX if the caller has no deadline.
  *
  * All earlier commands have been applied, and the accepted ones are the next to be logged. They change
@@ -439,6 +439,16 @@
  * needs an answer too.
  */
 #define RAFTIFY_EVENT_PREPARE 14
+
+/**
+ * The state has reached an enforced quota.
+ */
+#define RAFTIFY_PREPARE_FULL 1
+
+/**
+ * The leader is waiting for the open transaction to end. Set only after raftify_prepare_done_in_transaction.
+ */
+#define RAFTIFY_PREPARE_DRAINING 2
 
 /**
  * Pull form, with the setting "digest_version": hash one slice of the state at exactly `index`, and change
@@ -510,8 +520,8 @@
 #define RAFTIFY_VERDICT_REJECT 3
 
 /**
- * Fail the command with RAFTIFY_ERR_QUOTA_EXCEEDED. Use it if `full` is set and the command frees no space,
- * or if the command would exceed a quota. `data` is the UTF-8 error message, or empty for the library's.
+ * Fail the command with RAFTIFY_ERR_QUOTA_EXCEEDED. Use it under RAFTIFY_PREPARE_FULL if the command frees
+ * no space, or if it would exceed a quota. `data` is the UTF-8 error message, or empty for the library's.
  */
 #define RAFTIFY_VERDICT_FULL 4
 
@@ -531,6 +541,18 @@
  * excludes them, and a durable state machine must not store an applied index at or above the first one.
  */
 #define RAFTIFY_VERDICT_FRAGMENT 6
+
+/**
+ * Like RAFTIFY_VERDICT_REPLY, but the leader does not first confirm with a majority that it still leads.
+ * Use it only for a command that proves that its caller has received a RAFTIFY_VERDICT_REPLY from this
+ * state machine in the same open transaction. See raftify_prepare_done_in_transaction.
+ */
+#define RAFTIFY_VERDICT_REPLY_IMMEDIATELY 7
+
+/**
+ * Like RAFTIFY_VERDICT_REJECT, with the same difference and condition.
+ */
+#define RAFTIFY_VERDICT_REJECT_IMMEDIATELY 8
 
 /**
  * A client of a cluster. It finds the leader, follows leader changes, and retries requests that are
@@ -1090,6 +1112,7 @@ struct raftify_config *raftify_config_new(void);
  *   tick_interval                 0.1        length of a tick
  *   request_timeout               5          timeout for RAFTIFY_TIMEOUT_DEFAULT
  *   conf_change_request_timeout   30         the same, for membership and leadership changes
+ *   drain_timeout                 5          wait for the open transaction before a transfer or stop
  *   hung_write                    0          time until a write counts as hung; 0: 2 election timeouts
  *   hung_program                  0          the same, for an application that stops draining; 0: 3
  *   snapshot_entries              100000     snapshot after this many entries; 0: disabled
@@ -1505,8 +1528,8 @@ raftify_status raftify_node_set(struct raftify_node *node,
  * Starts shutting down the node. Pending requests complete with RAFTIFY_ERR_CLOSED, unless their outcome
  * becomes known first. CLOSED is the node's last record. A second call has no effect.
  *
- * timeout_ms: the time allowed for a graceful shutdown (finishing a write, transferring leadership).
- *   After that, the node is stopped forcibly. -1 means no limit, and -2 means 5 s.
+ * timeout_ms: the time allowed for a graceful shutdown (finishing a transaction or a write, transferring
+ *   leadership). After that, the node is stopped forcibly. -1 means no limit, and -2 means 5 s.
  * Threads: any; not inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, REENTRANT, FORKED.
  *   Since: ABI 1.
  */
@@ -1990,6 +2013,21 @@ raftify_status raftify_prepare_done(struct raftify_node *node,
                                     const uint8_t *verdicts,
                                     size_t len,
                                     struct raftify_error **error);
+
+/**
+ * Like raftify_prepare_done, for a state machine that keeps a transaction open for later commands. Before
+ * a planned leadership transfer or a stop, the leader waits up to "drain_timeout" for it to end. Meanwhile
+ * each PREPARE has RAFTIFY_PREPARE_DRAINING, and commands of other transactions must get
+ * RAFTIFY_VERDICT_WAIT. It needs prepare = always.
+ *
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
+ *   FORKED. Since: ABI 1.
+ */
+raftify_status raftify_prepare_done_in_transaction(struct raftify_node *node,
+                                                   uint64_t request,
+                                                   const uint8_t *verdicts,
+                                                   size_t len,
+                                                   struct raftify_error **error);
 
 /**
  * Has the commands that got RAFTIFY_VERDICT_WAIT offered again, ahead of newer ones. This includes those

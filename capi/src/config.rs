@@ -95,6 +95,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   tick_interval                 0.1        length of a tick
 ///   request_timeout               5          timeout for RAFTIFY_TIMEOUT_DEFAULT
 ///   conf_change_request_timeout   30         the same, for membership and leadership changes
+///   drain_timeout                 5          wait for the open transaction before a transfer or stop
 ///   hung_write                    0          time until a write counts as hung; 0: 2 election timeouts
 ///   hung_program                  0          the same, for an application that stops draining; 0: 3
 ///   snapshot_entries              100000     snapshot after this many entries; 0: disabled

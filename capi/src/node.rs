@@ -346,8 +346,8 @@ pub unsafe extern "C" fn raftify_node_set(
 /// Starts shutting down the node. Pending requests complete with RAFTIFY_ERR_CLOSED, unless their outcome
 /// becomes known first. CLOSED is the node's last record. A second call has no effect.
 ///
-/// timeout_ms: the time allowed for a graceful shutdown (finishing a write, transferring leadership).
-///   After that, the node is stopped forcibly. -1 means no limit, and -2 means 5 s.
+/// timeout_ms: the time allowed for a graceful shutdown (finishing a transaction or a write, transferring
+///   leadership). After that, the node is stopped forcibly. -1 means no limit, and -2 means 5 s.
 /// Threads: any; not inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, REENTRANT, FORKED.
 ///   Since: ABI 1.
 #[no_mangle]

@@ -5,7 +5,7 @@ use raftify_engine::prepare::PrepareVerdict;
 use raftify_engine::Result;
 
 use crate::error::{raftify_status, ErrorObject};
-use crate::node::NodeHandle;
+use crate::node::{NodeHandle, OpenNode};
 use crate::open_requests::Kind;
 use crate::pointer::{call, invalid, slice};
 
@@ -18,8 +18,8 @@ pub const RAFTIFY_VERDICT_REWRITE: u32 = 1;
 pub const RAFTIFY_VERDICT_REPLY: u32 = 2;
 /// Fail the command with RAFTIFY_ERR_APPLY_FAILED, as not committed. `data` is the UTF-8 error message.
 pub const RAFTIFY_VERDICT_REJECT: u32 = 3;
-/// Fail the command with RAFTIFY_ERR_QUOTA_EXCEEDED. Use it if `full` is set and the command frees no space,
-/// or if the command would exceed a quota. `data` is the UTF-8 error message, or empty for the library's.
+/// Fail the command with RAFTIFY_ERR_QUOTA_EXCEEDED. Use it under RAFTIFY_PREPARE_FULL if the command frees
+/// no space, or if it would exceed a quota. `data` is the UTF-8 error message, or empty for the library's.
 pub const RAFTIFY_VERDICT_FULL: u32 = 4;
 /// Keep the command on the leader until raftify_prepare_wake, or until its deadline.
 pub const RAFTIFY_VERDICT_WAIT: u32 = 5;
@@ -32,6 +32,12 @@ pub const RAFTIFY_VERDICT_WAIT: u32 = 5;
 /// together with the command that completes them. An empty command or a RESTORE drops them. A snapshot
 /// excludes them, and a durable state machine must not store an applied index at or above the first one.
 pub const RAFTIFY_VERDICT_FRAGMENT: u32 = 6;
+/// Like RAFTIFY_VERDICT_REPLY, but the leader does not first confirm with a majority that it still leads.
+/// Use it only for a command that proves that its caller has received a RAFTIFY_VERDICT_REPLY from this
+/// state machine in the same open transaction. See raftify_prepare_done_in_transaction.
+pub const RAFTIFY_VERDICT_REPLY_IMMEDIATELY: u32 = 7;
+/// Like RAFTIFY_VERDICT_REJECT, with the same difference and condition.
+pub const RAFTIFY_VERDICT_REJECT_IMMEDIATELY: u32 = 8;
 
 fn unpack(mut rest: &[u8]) -> Result<Vec<PrepareVerdict>> {
     let truncated = || invalid("verdicts must not end within a verdict; check each length");
@@ -51,10 +57,20 @@ fn unpack(mut rest: &[u8]) -> Result<Vec<PrepareVerdict>> {
             RAFTIFY_VERDICT_FULL if data.is_empty() => PrepareVerdict::Full,
             RAFTIFY_VERDICT_FULL => PrepareVerdict::OverQuota(String::from_utf8_lossy(data).into_owned()),
             RAFTIFY_VERDICT_WAIT => PrepareVerdict::Wait,
+            RAFTIFY_VERDICT_REPLY_IMMEDIATELY => PrepareVerdict::Immediate(Ok(data.to_vec().into())),
+            RAFTIFY_VERDICT_REJECT_IMMEDIATELY => {
+                PrepareVerdict::Immediate(Err(String::from_utf8_lossy(data).into_owned()))
+            }
             other => return Err(invalid(format!("verdict {other} is unknown; use one of RAFTIFY_VERDICT_*"))),
         });
     }
     Ok(verdicts)
+}
+
+fn answer(node: &OpenNode, request: u64, verdicts: &[u8], in_transaction: bool) -> Result<()> {
+    let verdicts = unpack(verdicts)?;
+    node.open().answered(request, &[Kind::Prepare])?;
+    node.node().answer(MachineAnswer::Prepared { id: request, verdicts, in_transaction })
 }
 
 /// Answers PREPARE with one verdict for each command, in order. Any other number of verdicts stops the node.
@@ -74,13 +90,26 @@ pub unsafe extern "C" fn raftify_prepare_done(
     error: *mut *mut ErrorObject,
 ) -> raftify_status {
     // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe {
-        call(node, error, |node| {
-            let verdicts = unpack(slice(verdicts, len, "verdicts")?)?;
-            node.open().answered(request, &[Kind::Prepare])?;
-            node.node().answer(MachineAnswer::Prepared { id: request, verdicts })
-        })
-    }
+    unsafe { call(node, error, |node| answer(node, request, slice(verdicts, len, "verdicts")?, false)) }
+}
+
+/// Like raftify_prepare_done, for a state machine that keeps a transaction open for later commands. Before
+/// a planned leadership transfer or a stop, the leader waits up to "drain_timeout" for it to end. Meanwhile
+/// each PREPARE has RAFTIFY_PREPARE_DRAINING, and commands of other transactions must get
+/// RAFTIFY_VERDICT_WAIT. It needs prepare = always.
+///
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
+///   FORKED. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_prepare_done_in_transaction(
+    node: *mut NodeHandle,
+    request: u64,
+    verdicts: *const u8,
+    len: usize,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { call(node, error, |node| answer(node, request, slice(verdicts, len, "verdicts")?, true)) }
 }
 
 /// Has the commands that got RAFTIFY_VERDICT_WAIT offered again, ahead of newer ones. This includes those
@@ -121,6 +150,6 @@ mod tests {
         for cut in (1..packed.len()).filter(|cut| *cut != 10) {
             assert!(unpack(&packed[..cut]).is_err(), "cut at {cut}");
         }
-        assert!(unpack(&[7, 0, 0, 0, 0, 0, 0, 0]).is_err());
+        assert!(unpack(&[99, 0, 0, 0, 0, 0, 0, 0]).is_err());
     }
 }

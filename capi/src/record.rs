@@ -86,11 +86,11 @@ pub const RAFTIFY_EVENT_QUERY_CANCELLED: i32 = 15;
 /// raftify_prepare_done or raftify_machine_failed.
 ///
 /// `data` is little-endian, without padding. It starts with { uint64 time_us; uint64 waiting; uint32 format;
-/// uint32 full }, followed by { uint64 timeout_us; uint32 len; uint8 data[len] } for each command.
+/// uint32 flags }, followed by { uint64 timeout_us; uint32 len; uint8 data[len] } for each command.
 ///
 /// - time_us, format and raftify_event_version: the values with which the logged commands will be applied.
 /// - waiting: the number of older commands that got RAFTIFY_VERDICT_WAIT and are not in this batch.
-/// - full: 1 if the state has reached an enforced quota.
+/// - flags: a combination of RAFTIFY_PREPARE_*.
 /// - timeout_us: the time left for the verdict, or UINT64_MAX if the caller has no deadline.
 ///
 /// All earlier commands have been applied, and the accepted ones are the next to be logged. They change
@@ -98,6 +98,10 @@ pub const RAFTIFY_EVENT_QUERY_CANCELLED: i32 = 15;
 /// to discard the work that it has not committed, for example because the node has lost leadership. It
 /// needs an answer too.
 pub const RAFTIFY_EVENT_PREPARE: i32 = 14;
+/// The state has reached an enforced quota.
+pub const RAFTIFY_PREPARE_FULL: u32 = 1;
+/// The leader is waiting for the open transaction to end. Set only after raftify_prepare_done_in_transaction.
+pub const RAFTIFY_PREPARE_DRAINING: u32 = 2;
 /// Pull form, with the setting "digest_version": hash one slice of the state at exactly `index`, and change
 /// nothing. `token` is the request's number, and `data` is the slice's cursor. Answer with raftify_digest_done,
 /// in order with the other requests.
@@ -357,7 +361,10 @@ fn packed_proposals(batch: &PrepareBatch) -> Vec<u8> {
     data.extend(batch.time_us.to_le_bytes());
     data.extend(batch.waiting.to_le_bytes());
     data.extend(batch.format.to_le_bytes());
-    data.extend(u32::from(batch.full).to_le_bytes());
+    let flag = |is_set, flag| if is_set { flag } else { 0 };
+    data.extend(
+        (flag(batch.full, RAFTIFY_PREPARE_FULL) | flag(batch.draining, RAFTIFY_PREPARE_DRAINING)).to_le_bytes(),
+    );
     for proposal in &batch.proposals {
         data.extend(proposal.timeout.unwrap_or(u64::MAX).to_le_bytes());
         // A command is at most 1 GiB (Config::validate).

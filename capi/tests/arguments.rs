@@ -67,6 +67,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_snapshot(n, 1, -2, e);
         raftify_set_state_quota(n, 1, 2, -2, e);
         raftify_prepare_done(n, 1, null(), 0, e);
+        raftify_prepare_done_in_transaction(n, 1, null(), 0, e);
         raftify_prepare_wake(n, e);
         raftify_report_state_size(n, 1, e);
         raftify_client_set_state_quota(c, 1, 2, -2, e);

@@ -23,6 +23,7 @@ mod rules;
 mod sim;
 mod stories;
 mod switches;
+mod transactions;
 mod transfers;
 
 use std::path::PathBuf;

@@ -286,7 +286,7 @@ fn serve(
                 }
             };
             let verdicts = batch.proposals.iter().map(judge).collect();
-            let _ = node.answer(MachineAnswer::Prepared { id: batch.id, verdicts });
+            let _ = node.answer(MachineAnswer::Prepared { id: batch.id, verdicts, in_transaction: false });
             Ok(())
         }
         MachineRequest::Snapshot { id, index, .. } => {

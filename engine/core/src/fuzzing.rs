@@ -197,7 +197,9 @@ impl Shell {
             MachineRequest::Apply(batch) => MachineAnswer::AppliedAndTold { id: batch.id, outcomes },
             MachineRequest::Snapshot { id, .. } => MachineAnswer::Snapshot { id, result: Err("no".into()) },
             MachineRequest::Restore { id, .. } => MachineAnswer::Restored { id },
-            MachineRequest::Prepare(batch) => MachineAnswer::Prepared { id: batch.id, verdicts: Vec::new() },
+            MachineRequest::Prepare(batch) => {
+                MachineAnswer::Prepared { id: batch.id, verdicts: Vec::new(), in_transaction: false }
+            }
             MachineRequest::Digest { id, .. } => MachineAnswer::Digested { id, digest: Default::default() },
         });
         Ok(())

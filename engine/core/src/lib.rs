@@ -71,6 +71,7 @@ pub use log_cache::entry_context::{in_session, is_too_new, note_session, Context
 pub use log_cache::entry_slice::{Append, EntrySlice};
 pub use peers::bootstrap::{founder_is_fresh, founding_digest};
 pub use prepare::{FRAGMENT_FORMAT, PREPARE_FORMAT};
+pub use requests::leader_transfer::BeforeClose;
 pub use rng::Rng;
 pub use snapshot::SnapshotFile;
 pub use start::{new_log, CoreOptions};

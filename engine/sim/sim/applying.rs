@@ -29,6 +29,7 @@ impl World {
     }
 
     pub fn machine_done(&mut self, at: Place) {
+        let transactions = self.profile.transactions;
         let odds = self.profile.snapshot_fails;
         let fails = odds > 0.0 && self.draws.machine(at.0).chance(odds);
         let id = at.0;
@@ -44,7 +45,7 @@ impl World {
         let mut answer = None;
         let mode = self.profile.config.prepare;
         let spans = self.profile.fragments;
-        let mut fragments = Vec::new();
+        let mut counted = Vec::new();
         let mut wakes = false;
         match request {
             MachineRequest::Apply(batch) => {
@@ -74,7 +75,7 @@ impl World {
                 let mut outcomes = Vec::new();
                 for entry in &batch.entries[..upto] {
                     if spans && life.machine.stage(id, entry, batch.command(entry), format) {
-                        fragments.push(if batch.command(entry).is_empty() {
+                        counted.push(if batch.command(entry).is_empty() {
                             "fragments dropped"
                         } else {
                             "fragments staged"
@@ -131,15 +132,23 @@ impl World {
             }
             _ if gives_up => {}
             MachineRequest::Prepare(batch) => {
-                let verdicts = life.machine.prepare(&batch, mode, spans, self.draws.machine(id));
+                let rng = self.draws.machine(id);
+                let verdicts = match transactions.then(|| life.machine.transact(&batch, rng)).flatten() {
+                    Some(verdicts) => verdicts,
+                    None => life.machine.prepare(&batch, mode, spans, rng),
+                };
+                let in_transaction = life.machine.transaction.is_open();
+                if batch.draining {
+                    counted.push("batches while draining");
+                }
                 wakes = verdicts.contains(&PrepareVerdict::Wait);
-                answer = Some(MachineAnswer::Prepared { id: batch.id, verdicts });
+                answer = Some(MachineAnswer::Prepared { id: batch.id, verdicts, in_transaction });
             }
             MachineRequest::Snapshot { id: request, index, .. } => {
                 assert!(life.machine.applied <= index, "VIOLATION: node {id} takes a snapshot of its past");
                 if let Some(first) = life.machine.fragments.first_index() {
                     assert!(index < first, "VIOLATION: node {id} takes a snapshot between fragments (S34)");
-                    fragments.push("snapshots before staged fragments");
+                    counted.push("snapshots before staged fragments");
                 }
                 if fails {
                     let result = Err("injected: no snapshot today".into());
@@ -186,7 +195,7 @@ impl World {
             let error = Error::unknown(ErrorCode::MachineFailed, "injected: the machine gives up");
             answer = Some(MachineAnswer::Failed { id: request_id, index, error });
         }
-        fragments.into_iter().for_each(|what| self.count(what));
+        counted.into_iter().for_each(|what| self.count(what));
         let mut tokens = Vec::new();
         for (token, index, term, position) in told {
             // A request that has ended before, at its deadline, has had its answer.

@@ -39,6 +39,10 @@ impl Fragments {
         self.staged.first().map(|(index, _)| *index)
     }
 
+    pub fn is_preparing(&self) -> bool {
+        self.prepared.is_some()
+    }
+
     pub fn begin(&mut self, command: u64, hash: u64) -> PrepareVerdict {
         self.prepared = Some((command, 1));
         PrepareVerdict::Fragment(fragment(command, 0, hash).into())

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use raftify_engine::machine::MachineRequest;
 
 use super::fragments::Fragments;
+use super::transactions::Transaction;
 
 #[derive(Default)]
 pub struct Machine {
@@ -21,6 +22,7 @@ pub struct Machine {
     /// The node whose bytes this state has since the switch, or 0 (see `switch`).
     pub layout: u64,
     pub fragments: Fragments,
+    pub transaction: Transaction,
     pub queue: VecDeque<MachineRequest>,
     pub busy: bool,
     /// The states that it has reached in this life: (index, commands, hash, taint, origin).

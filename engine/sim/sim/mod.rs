@@ -31,6 +31,7 @@ mod session_order;
 pub mod sessions;
 pub mod shrink;
 pub mod switch;
+pub mod transactions;
 pub mod versions;
 pub mod world;
 pub mod writing;

@@ -16,6 +16,8 @@ use super::world::{Retry, World};
 /// The quota of runs that have one. The size of the state rises above it and then starts again from 0.
 pub const QUOTA_BYTES: u64 = 50_000;
 pub const SEEN: &str = "seen";
+/// The answer to a statement of a transaction. It may come from a deposed leader, so it names no state.
+pub const IMMEDIATE: &str = "seen in a transaction";
 
 impl Machine {
     pub fn size(&self) -> u64 {
@@ -93,7 +95,11 @@ impl World {
             _ => return false,
         };
         let numbers = seen.strip_prefix(SEEN).unwrap_or_default().split_whitespace();
-        if let [position, hash, register] = numbers.map(|n| n.parse().expect("a number")).collect::<Vec<u64>>()[..] {
+        if seen == IMMEDIATE {
+            self.count("immediate answers");
+        } else if let [position, hash, register] =
+            numbers.map(|n| n.parse().expect("a number")).collect::<Vec<u64>>()[..]
+        {
             self.oracle.saw_state(asked.command, position, hash);
             self.oracle.history.write_only_read(asked.command, register);
         }

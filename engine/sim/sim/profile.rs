@@ -156,6 +156,9 @@ pub struct Profile {
     /// Whether some prepared commands span entries, from library format 3 on (S34, fragments).
     #[serde(default)]
     pub fragments: bool,
+    /// Whether some prepared commands form transactions, which a leader drains (S36, transactions).
+    #[serde(default)]
+    pub transactions: bool,
     /// Whether nodes are upgraded to a version that needs equal bytes (S35, switch).
     #[serde(default)]
     pub switch: bool,
@@ -233,6 +236,7 @@ impl Profile {
             versions: 0,
             formats: 0,
             fragments: false,
+            transactions: false,
             switch: false,
             digests: false,
             resets: 0.0,
@@ -368,6 +372,10 @@ impl Profile {
                 profile.enable_switch();
             }
         }
+        if profile.config.prepare == PrepareMode::Always && rng.chance(0.6) {
+            profile.transactions = true;
+            profile.config.drain_timeout = Duration::from_millis(pick(rng, &[20, 300]));
+        }
         profile
     }
 
@@ -410,10 +418,10 @@ fn soon() -> u64 {
     50 * MILLI
 }
 
-/// Returns the defaults without the wait of founders, since scripts that are older than this
-/// setting had none.
+/// Returns the defaults without the wait of founders and without draining, since scripts that are
+/// older than these settings had neither.
 fn plain() -> Config {
-    Config { founding_wait: Duration::ZERO, ..Config::default() }
+    Config { founding_wait: Duration::ZERO, drain_timeout: Duration::ZERO, ..Config::default() }
 }
 
 fn draw_config(rng: &mut raftify_engine::core::Rng, config: &mut Config) {
@@ -473,6 +481,7 @@ mod settings {
             ("machine_batch_entries", config.machine_batch_entries.to_string()),
             ("machine_batch_bytes", config.machine_batch_bytes.to_string()),
             ("tail_bytes", config.tail_bytes.to_string()),
+            ("drain_timeout", seconds(config.drain_timeout)),
             ("founding_wait", seconds(config.founding_wait)),
             ("roll_call_interval", seconds(config.roll_call_interval)),
             ("activate_versions", config.activate_versions.to_string()),

@@ -29,7 +29,7 @@ use super::options::{LogRecord, NodeOptions, Sink};
 use super::shared::{NodeShared, FIRST_INTERNAL_TOKEN};
 use super::threads::{self, Threads, Work};
 use crate::cluster::{NodeId, Uid};
-use crate::core::{Actions, Core, CoreOptions, Micros};
+use crate::core::{Actions, BeforeClose, Core, CoreOptions, Micros};
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::LOG_DIR;
 use crate::log::DirectoryLock;
@@ -108,6 +108,8 @@ struct Driver {
     pause: Pause,
     outages: Outages,
     storage: StorageWatch,
+    /// Set while a closing node waits for its open transaction: when it began to close, and its timeout.
+    draining: Option<(Instant, Duration)>,
     /// Set while a closing node transfers leadership: the deadline for the transfer, and how long to wait for the
     /// disk afterwards.
     retiring: Option<(Instant, Duration)>,
@@ -251,6 +253,7 @@ impl Driver {
             pause: Pause::default(),
             outages: Outages::default(),
             storage: StorageWatch::default(),
+            draining: None,
             retiring: None,
             stop: None,
         };
@@ -433,7 +436,7 @@ impl Driver {
         }
         self.core.tick();
         if self.retiring.is_some() {
-            self.core.transfer_before_close();
+            self.core.transfer_before_close(false);
         }
         self.watch_program();
         self.watch_members();
@@ -450,9 +453,27 @@ impl Driver {
         }
     }
 
+    /// Lets a closing node transfer leadership, once its open transaction has ended or has had its time (S36,
+    /// transactions).
+    fn consider_retiring(&mut self) {
+        let Some((began, timeout)) = self.draining else { return };
+        // The leadership transfer gets at most half of the timeout, and at most two election timeouts. The rest is for
+        // the open transaction and the disk.
+        let config = &self.options.config;
+        let patience = (timeout / 2).min(config.election_timeout().saturating_mul(2));
+        let rest = timeout.saturating_sub(patience);
+        let until = match self.core.transfer_before_close(began.elapsed() < rest.min(config.drain_timeout)) {
+            BeforeClose::Drain => return,
+            BeforeClose::Transfer => Instant::now() + patience,
+            BeforeClose::Nothing => Instant::now(),
+        };
+        (self.draining, self.retiring) = (None, Some((until, rest.saturating_sub(began.elapsed()))));
+    }
+
     /// Stops a closing node once it is no longer the leader, no other voter is connected to take over, or the
     /// leadership transfer has timed out.
     fn consider_end(&mut self) {
+        self.consider_retiring();
         if let Some((until, patience)) = self.retiring {
             let successor = peers::may_succeed(self.core.cluster(), self.options.node_id, &self.lanes);
             if !self.core.is_leader() || !successor || Instant::now() >= until {

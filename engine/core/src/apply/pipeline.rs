@@ -654,7 +654,9 @@ impl Core {
             MachineAnswer::Digested { id, digest } => {
                 self.pipeline.finish_digest(id).map(|at| self.slice_hashed(at, digest))
             }
-            MachineAnswer::Prepared { id, verdicts } => self.prepare.prepared(&self.local, id, verdicts),
+            MachineAnswer::Prepared { id, verdicts, in_transaction } => {
+                self.prepare.prepared(&self.local, id, verdicts, in_transaction)
+            }
             MachineAnswer::Wake => {
                 self.prepare.wake();
                 Ok(())

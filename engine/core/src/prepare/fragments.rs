@@ -112,7 +112,11 @@ mod tests {
                 core.machine_answer(match request {
                     MachineRequest::Prepare(batch) => {
                         let verdict = PrepareVerdict::Fragment(fragment.to_vec().into());
-                        MachineAnswer::Prepared { id: batch.id, verdicts: vec![verdict; batch.proposals.len()] }
+                        MachineAnswer::Prepared {
+                            id: batch.id,
+                            verdicts: vec![verdict; batch.proposals.len()],
+                            in_transaction: false,
+                        }
                     }
                     MachineRequest::Apply(batch) => {
                         sizes.extend(batch.commands().map(|(_, data)| data.len()));

@@ -77,6 +77,10 @@ pub(crate) struct PrepareStep {
     woken: bool,
     /// Whether the state machine may hold uncommitted work.
     dirty: bool,
+    /// Whether the state machine has an open transaction (S36, transactions).
+    in_transaction: bool,
+    /// Whether this leader is about to give up leadership, and so admits no new work.
+    draining: bool,
     /// When to tell other nodes again that their forwards are still held.
     keepalive_at: Micros,
     growth: Growth,
@@ -100,6 +104,15 @@ impl PrepareStep {
 
     pub fn wake(&mut self) {
         self.woken = true;
+    }
+
+    /// Whether a change of leader now could roll back or repeat work that has begun.
+    pub fn is_busy(&self, pipeline: &ApplyPipeline) -> bool {
+        self.in_transaction
+            || self.round.is_some()
+            || self.spanning.is_some()
+            || !self.unconfirmed.is_empty()
+            || self.accepted.as_ref().is_some_and(|batch| pipeline.applied_index() < *batch.end())
     }
 
     /// Whether only a part of the accepted batch is committed. The state machine should get it in one piece, so that
@@ -212,7 +225,7 @@ impl PrepareStep {
         }
         self.held.wake();
         self.abandon_fragments();
-        self.accepted = None;
+        (self.accepted, self.in_transaction) = (None, false);
         if std::mem::take(&mut self.dirty) {
             let id = pipeline.next_id();
             out.machine.push(MachineRequest::Prepare(PrepareBatch { id, ..PrepareBatch::default() }));
@@ -251,6 +264,7 @@ impl Core {
                 entries.push(EntryKind::Fragment, Vec::new());
                 self.append_own(entries);
             }
+            self.prepare.draining = self.transfers.is_draining();
             if self.prepare.has_round_work()
                 && self.prepare.may_begin_round(
                     &self.local,
@@ -266,5 +280,6 @@ impl Core {
             }
             self.finish_round();
         }
+        self.transfers.finish_drain(&self.local, &mut self.consensus, self.prepare.is_busy(&self.pipeline));
     }
 }

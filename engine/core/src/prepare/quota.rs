@@ -186,7 +186,7 @@ mod tests {
                     core.machine_answer(match request {
                         MachineRequest::Prepare(batch) => {
                             let verdicts = vec![PrepareVerdict::OverQuota("no room".into()); batch.proposals.len()];
-                            MachineAnswer::Prepared { id: batch.id, verdicts }
+                            MachineAnswer::Prepared { id: batch.id, verdicts, in_transaction: false }
                         }
                         MachineRequest::Apply(batch) => {
                             applied.extend(batch.commands().map(|(_, data)| data.len()));

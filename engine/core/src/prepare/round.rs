@@ -100,7 +100,7 @@ impl PrepareStep {
 
     /// Whether a new round has something to do. It wakes the waiting commands if the state machine has asked for them.
     pub(super) fn has_round_work(&mut self) -> bool {
-        if self.round.is_some() {
+        if self.round.is_some() || (self.draining && !self.in_transaction && self.spanning.is_none()) {
             return false;
         }
         if std::mem::take(&mut self.woken) {
@@ -145,6 +145,7 @@ impl PrepareStep {
             version: if local.config.versions.is_empty() { 0 } else { local.cluster.machine_version().number },
             format: local.cluster.format().number,
             full,
+            draining: self.draining && self.in_transaction,
             waiting: if continued.is_some() { 0 } else { self.held.waiting() },
         }));
     }
@@ -210,7 +211,13 @@ impl PrepareStep {
     }
 
     /// Records the state machine's verdicts. They are ignored if their round was discarded.
-    pub(crate) fn prepared(&mut self, local: &Local, id: u64, verdicts: Vec<PrepareVerdict>) -> Result<()> {
+    pub(crate) fn prepared(
+        &mut self,
+        local: &Local,
+        id: u64,
+        verdicts: Vec<PrepareVerdict>,
+        in_transaction: bool,
+    ) -> Result<()> {
         let Some(round) = self.round.as_mut().filter(|round| round.request == Some(id)) else { return Ok(()) };
         let (expected, got) = (round.tickets.len(), verdicts.len());
         if got != expected {
@@ -219,6 +226,7 @@ impl PrepareStep {
         }
         check_fragments(local, &verdicts)?;
         round.verdicts = Some(verdicts);
+        self.in_transaction = in_transaction;
         Ok(())
     }
 
@@ -310,16 +318,19 @@ impl PrepareStep {
         let exempt =
             local.config.prepare == PrepareMode::Quota && !prefix.is_empty() && command.data.starts_with(prefix);
         let limit = local.config.max_proposal_size;
+        let is_immediate = matches!(verdict, PrepareVerdict::Immediate(_));
         let answer = match verdict {
-            PrepareVerdict::Reply(data) if data.len() as u64 > limit => {
+            PrepareVerdict::Reply(data) | PrepareVerdict::Immediate(Ok(data)) if data.len() as u64 > limit => {
                 let text = format!(
                     "the result has {} bytes, which exceeds max_proposal_size ({limit}); request less data at a time",
                     data.len()
                 );
                 Err(Rejection::new(ErrorCode::ResultLost, &text))
             }
-            PrepareVerdict::Reply(data) => Ok(data),
-            PrepareVerdict::Reject(text) => Err(Rejection::new(ErrorCode::ApplyFailed, &text)),
+            PrepareVerdict::Reply(data) | PrepareVerdict::Immediate(Ok(data)) => Ok(data),
+            PrepareVerdict::Reject(text) | PrepareVerdict::Immediate(Err(text)) => {
+                Err(Rejection::new(ErrorCode::ApplyFailed, &text))
+            }
             PrepareVerdict::Full if !exempt => Err(quota_exceeded(local, peers, pipeline)),
             PrepareVerdict::OverQuota(text) if !exempt => Err(Rejection::new(ErrorCode::QuotaExceeded, &text)),
             accepted => {
@@ -339,7 +350,12 @@ impl PrepareStep {
                 return Some(command);
             }
         };
+        let earlier = self.answers.len();
         self.answer_unlogged(command, answer);
+        if is_immediate {
+            let answers = self.answers.split_off(earlier);
+            self.release(answers, pipeline.applied_index());
+        }
         None
     }
 
@@ -384,9 +400,9 @@ impl Core {
                 return self.fail(Error::unknown(ErrorCode::Internal, text));
             };
             self.prepare.round_logged(&judged, first);
-            self.deliver_held_answers();
             last = Some(self.consensus.last_index());
         }
+        self.deliver_held_answers();
         if self.prepare.confirm_answers(last, self.requests.pending.next()) {
             self.reads.accept_read(&self.local, &mut self.requests, INTERNAL_TOKEN, Operation::Read, None);
             self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);

@@ -163,11 +163,16 @@ impl PrepareStep {
             Confirmation::Entry(index) => index <= applied,
             Confirmation::Read(request) => !requests.pending.contains(request),
         }) {
-            for (waiter, answer) in self.unconfirmed.pop_front().into_iter().flat_map(|round| round.answers) {
-                match answer {
-                    Ok(data) => self.tell_result(waiter, data, applied),
-                    Err(rejection) => self.tell_failed(waiter, rejection.error()),
-                }
+            let answers = self.unconfirmed.pop_front().map(|round| round.answers);
+            self.release(answers.unwrap_or_default(), applied);
+        }
+    }
+
+    pub(super) fn release(&mut self, answers: Vec<(Waiter, Answer)>, applied: u64) {
+        for (waiter, answer) in answers {
+            match answer {
+                Ok(data) => self.tell_result(waiter, data, applied),
+                Err(rejection) => self.tell_failed(waiter, rejection.error()),
             }
         }
     }

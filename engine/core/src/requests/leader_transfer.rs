@@ -6,9 +6,13 @@
 //!
 //! Raft aborts a transfer after one election timeout. A leader that cannot serve retries for as long as that
 //! lasts, and prefers a voter that it has not tried yet.
+//!
+//! Before a planned transfer or a stop, the leader drains: it admits no new work to the prepare step, and waits for the
+//! open transaction (S36, transactions).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -21,6 +25,7 @@ use crate::peers::table::PeerTable;
 use crate::requests::Requests;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::prepare::PrepareMode;
 use crate::types::request::Reply;
 use crate::Core;
 
@@ -39,17 +44,43 @@ pub(crate) struct Transfer {
     until: Micros,
     /// Whether the target may have been told to take over.
     told: bool,
-    /// This transfer's sequence number among those that raft has started on this node.
+    /// This transfer's sequence number among those that have begun on this node.
     number: u64,
+}
+
+/// What a closing node waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BeforeClose {
+    Drain,
+    Transfer,
+    Nothing,
+}
+
+/// A transfer that raft begins once the prepare step is idle, and at `until` at the latest.
+#[derive(Clone, Copy)]
+struct Drain {
+    target: NodeId,
+    until: Micros,
 }
 
 #[derive(Default)]
 pub(crate) struct Transfers {
     awaited: Vec<Transfer>,
-    /// The number of leader transfers that raft has begun here.
+    drain: Option<Drain>,
+    /// Set once this node drains in order to close.
+    is_closing: bool,
+    /// The number of leader transfers that have begun here.
     begun: u64,
     /// When this node last began a transfer to each voter.
     attempts: BTreeMap<NodeId, Micros>,
+}
+
+/// Returns how long a leader may drain. Only a state machine that judges every command can have transactions.
+fn drain_time(local: &Local) -> Duration {
+    match local.config.prepare {
+        PrepareMode::Always => local.config.drain_timeout,
+        _ => Duration::ZERO,
+    }
 }
 
 fn tells(message: &Message, target: NodeId) -> bool {
@@ -67,20 +98,43 @@ impl Transfers {
         to: NodeId,
     ) -> Result<NodeId> {
         let refuse = |message: String| Err(Error::not_done(ErrorCode::Membership, message).lasting());
-        let target = if to != 0 { to } else { self.successor(local, consensus, peers, &[])? };
+        let target = match (to, self.drain) {
+            (0, Some(drain)) => drain.target,
+            (0, None) => self.successor(local, consensus, peers, &[])?,
+            _ => to,
+        };
         if !local.cluster.is_voter(target) {
             return refuse(format!("node {target} is not a voter; leadership can only be transferred to a voter"));
         }
         if target != local.id {
-            // If a transfer to the same node is in progress, raft continues it.
-            let under_way = consensus.transferee() == Some(target);
-            consensus.transfer_leader(target);
-            if !under_way {
+            // A transfer to the same node continues.
+            if self.target(consensus) != Some(target) {
                 self.begun = self.begun.saturating_add(1);
                 self.attempts.insert(target, local.now);
             }
+            let until = local.now.saturating_add(micros(drain_time(local)));
+            self.drain = Some(Drain { target, until: self.drain.map_or(until, |drain| drain.until) });
+            self.finish_drain(local, consensus, true);
         }
         Ok(target)
+    }
+
+    /// Returns the target of the transfer that is draining or in progress.
+    fn target(&self, consensus: &Consensus) -> Option<NodeId> {
+        self.drain.map(|drain| drain.target).or(consensus.transferee())
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.drain.is_some() || self.is_closing
+    }
+
+    /// Has raft begin the transfer, unless the prepare step is busy and still has time.
+    pub(crate) fn finish_drain(&mut self, local: &Local, consensus: &mut Consensus, is_busy: bool) {
+        if let Some(drain) = self.drain.take_if(|drain| !is_busy || drain.until <= local.now) {
+            consensus.transfer_leader(drain.target);
+            let until = local.now.saturating_add(local.grace());
+            self.awaited.iter_mut().for_each(|transfer| transfer.until = transfer.until.min(until));
+        }
     }
 
     /// Returns the voter that is most likely to take over, other than those in `excluded`.
@@ -127,9 +181,10 @@ impl Transfers {
         if !consensus.is_leader() || consensus.transferee().is_some() || !is_due {
             return None;
         }
-        self.successor(local, consensus, peers, excluded)
-            .and_then(|successor| self.transfer_leadership(local, consensus, peers, successor))
-            .ok()
+        let successor = self.successor(local, consensus, peers, excluded).ok()?;
+        let target = self.transfer_leadership(local, consensus, peers, successor).ok()?;
+        self.finish_drain(local, consensus, false);
+        Some(target)
     }
 
     /// Makes a request wait for a transfer that the leader has started. It completes when a new leader is
@@ -153,8 +208,8 @@ impl Transfers {
             pending.state = RequestState::AwaitingEffect;
             // Raft gives up after one election timeout, and news of that may take a while to get
             // here.
-            let patience = local.config.election_timeout().saturating_mul(2);
-            let until = local.now.saturating_add(u64::try_from(patience.as_micros()).unwrap_or(u64::MAX));
+            let patience = local.config.election_timeout().saturating_mul(2).saturating_add(drain_time(local));
+            let until = local.now.saturating_add(micros(patience));
             let number = self.begun;
             self.awaited.push(Transfer { request, target, from, until, told: elsewhere, number });
         }
@@ -176,6 +231,7 @@ impl Transfers {
         requests: &mut Requests,
     ) {
         let (leader, now) = (consensus.leader_id(), local.now);
+        self.drain = self.drain.filter(|_| consensus.is_leader());
         let decided = |t: &Transfer| (leader != 0 && (leader == t.target || leader != t.from)) || t.until <= now;
         let (ended, open) = std::mem::take(&mut self.awaited).into_iter().partition(decided);
         self.awaited = open;
@@ -184,12 +240,13 @@ impl Transfers {
             // The message that tells the target may still be waiting for the next Ready.
             let told =
                 transfer.told || consensus.queued_messages().iter().any(|message| tells(message, transfer.target));
-            let under_way = consensus.transferee() == Some(transfer.target);
+            let under_way = self.target(consensus) == Some(transfer.target);
             // A later transfer to the same target may still tell it to take over, and we must not abort that
             // one.
             let told = told || (under_way && transfer.number != self.begun);
             if !told && under_way {
                 // Make sure that the target is not told later either.
+                self.drain = None;
                 consensus.abort_transfer();
             }
             let refuse = |message: String| {
@@ -218,12 +275,22 @@ impl Transfers {
 }
 
 impl Core {
-    /// Starts a transfer before this node closes, unless one is in progress, so that the others need not wait for an
-    /// election timeout. Call it on every tick. Returns false if there is no successor.
-    pub fn transfer_before_close(&mut self) -> bool {
-        self.consensus.is_leader()
-            && (self.consensus.transferee().is_some()
-                || self.transfers.transfer_leadership(&self.local, &mut self.consensus, &self.peers, 0).is_ok())
+    /// Gives up leadership before this node closes, so that the others need not wait for an election timeout. While
+    /// `may_drain` is set, the open transaction finishes first. Call it at least on every tick.
+    pub fn transfer_before_close(&mut self, may_drain: bool) -> BeforeClose {
+        let Core { local, consensus, peers, transfers, .. } = self;
+        transfers.is_closing = !drain_time(local).is_zero();
+        if !consensus.is_leader() {
+            BeforeClose::Nothing
+        } else if may_drain && transfers.is_closing && self.prepare.is_busy(&self.pipeline) {
+            BeforeClose::Drain
+        } else if consensus.transferee().is_some() || transfers.transfer_leadership(local, consensus, peers, 0).is_ok()
+        {
+            transfers.finish_drain(local, consensus, false);
+            BeforeClose::Transfer
+        } else {
+            BeforeClose::Nothing
+        }
     }
 
     /// Transfers leadership to a voter that is not in `excluded`, because this node cannot serve. Call it on every

@@ -136,6 +136,8 @@ settings! {
     request_timeout: Duration = Duration::from_secs(5), seconds;
     /// The default deadline of a membership change.
     conf_change_request_timeout: Duration = Duration::from_secs(30), seconds;
+    /// How long a leader waits for the open transaction before a planned transfer or stop (S36, transactions).
+    drain_timeout: Duration = Duration::from_secs(5), seconds;
     max_proposal_size: u64 = DEFAULT_MAX_PROPOSAL_SIZE, number;
     /// The maximum number of pending proposals and reads on this node. Above this, they fail with
     /// `Overloaded`.

@@ -187,6 +187,8 @@ pub enum MachineAnswer {
     Prepared {
         id: u64,
         verdicts: Vec<PrepareVerdict>,
+        /// Whether uncommitted work stays open for later batches (S36, transactions).
+        in_transaction: bool,
     },
     /// Asks for the commands that got [`PrepareVerdict::Wait`] to be offered again. It answers no request.
     Wake,

@@ -37,6 +37,9 @@ pub struct PrepareBatch {
     pub format: u32,
     /// Whether the state has reached an enforced quota.
     pub full: bool,
+    /// Whether the leader is about to give up leadership. Only the open transaction may continue, and other commands must
+    /// wait (S36, transactions).
+    pub draining: bool,
     /// The number of older commands that got [`PrepareVerdict::Wait`], and are not in this batch.
     pub waiting: u64,
 }
@@ -54,6 +57,9 @@ pub enum PrepareVerdict {
     Reply(Bytes),
     /// Fails the command with this text without logging it.
     Reject(String),
+    /// Like `Reply` or `Reject`, but without confirming leadership. The command must prove that its caller has had a
+    /// confirmed reply in the same open transaction (S36, transactions).
+    Immediate(Result<Bytes, String>),
     /// Rejects the command because the state has reached its quota.
     Full,
     /// The same, with this text, for a command that would exceed a quota.

@@ -84,13 +84,9 @@ impl Driver {
             Input::Run(_, job) => job(),
             Input::Panicked(what) => self.core.fail(Error::unknown(ErrorCode::Internal, what)),
             Input::Close(timeout) => {
-                // The leadership transfer gets at most half of the timeout, and at most two election timeouts. The
-                // rest is left for the disk.
-                let patience = (timeout / 2).min(self.options.config.election_timeout().saturating_mul(2));
                 if self.retiring.is_none() {
-                    let until =
-                        if self.core.transfer_before_close() { Instant::now() + patience } else { Instant::now() };
-                    self.retiring = Some((until, timeout.saturating_sub(patience)));
+                    self.draining.get_or_insert((Instant::now(), timeout));
+                    self.consider_retiring();
                 }
             }
         }

@@ -382,9 +382,10 @@ fn half_of_the_time_to_close_is_for_a_successor_and_the_rest_for_the_disk() {
         for (timeout, for_the_disk) in [(most, most / 2), (most * 10, most * 9), (Duration::MAX, Duration::MAX - most)]
         {
             driver.retiring = None;
+            let began = Instant::now();
             driver.input(Input::Close(timeout));
             let first = driver.retiring.unwrap();
-            assert_eq!(first.1, for_the_disk, "{timeout:?}");
+            assert!((for_the_disk.saturating_sub(began.elapsed())..=for_the_disk).contains(&first.1), "{timeout:?}");
             driver.input(Input::Close(Duration::ZERO));
             assert_eq!(driver.retiring, Some(first), "closing goes on as it began");
         }

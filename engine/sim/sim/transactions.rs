@@ -1,0 +1,60 @@
+//! A state machine with transactions that span batches (S36, transactions).
+//!
+//! The number of a command decides whether it begins a transaction, which then lasts for a few batches. Meanwhile some
+//! commands count as its statements, and all others wait.
+
+use raftify_engine::prepare::{PrepareBatch, PrepareVerdict};
+use raftify_engine::Rng;
+
+use super::clients::SCRIPTED;
+use super::machine::{self, key, Machine};
+use super::preparing::{IMMEDIATE, SEEN};
+
+#[derive(Default)]
+pub struct Transaction {
+    /// For how many more batches it stays open.
+    pub batches: u64,
+    /// Set by a scenario: the next command begins a transaction that does not end by itself.
+    pub is_requested: bool,
+}
+
+impl Transaction {
+    pub fn is_open(&self) -> bool {
+        self.batches > 0
+    }
+}
+
+pub fn is_statement(command: u64) -> bool {
+    command.is_multiple_of(2)
+}
+
+impl Machine {
+    /// Returns the verdicts if the batch begins or continues a transaction.
+    pub fn transact(&mut self, batch: &PrepareBatch, rng: &mut Rng) -> Option<Vec<PrepareVerdict>> {
+        let commands: Vec<u64> = batch.proposals.iter().map(|proposal| machine::decode(&proposal.data)).collect();
+        let transaction = &mut self.transaction;
+        let Some(&first) = commands.first() else {
+            transaction.batches = 0;
+            return None;
+        };
+        if transaction.is_open() {
+            transaction.batches -= 1;
+            let judge = |command: u64| match (is_statement(command), command.is_multiple_of(3)) {
+                (false, _) => PrepareVerdict::Wait,
+                (true, false) => PrepareVerdict::Immediate(Ok(IMMEDIATE.into())),
+                (true, true) => PrepareVerdict::Immediate(Err(IMMEDIATE.into())),
+            };
+            return Some(commands.into_iter().map(judge).collect());
+        }
+        assert!(!batch.draining, "VIOLATION: a leader drains a transaction that is not open (S36)");
+        let begins = transaction.is_requested || (first < SCRIPTED && first % 11 == 4);
+        if !begins || batch.waiting > 0 || self.fragments.is_preparing() || self.commands.contains(&first) {
+            return None;
+        }
+        transaction.batches = if std::mem::take(&mut transaction.is_requested) { u64::MAX } else { rng.range(1, 12) };
+        let mut verdicts = vec![PrepareVerdict::Wait; commands.len()];
+        let seen = format!("{SEEN} {} {} {}", self.commands.len(), self.hash, self.last[key(first)]);
+        verdicts[0] = PrepareVerdict::Reply(seen.into());
+        Some(verdicts)
+    }
+}
