@@ -13,6 +13,7 @@ from pathlib import Path
 
 from django.test.runner import DiscoverRunner
 from django.test.utils import iter_test_cases
+from test_sqlite import *  # noqa: F403 (Django's own settings, which differ between its releases)
 
 SUITES = (
     "basic queries lookup aggregation expressions db_functions timezones transactions schema migrations model_fields"
@@ -21,11 +22,7 @@ IS_BASELINE = bool(os.environ.get("SUITE_BASELINE"))
 ENGINE = "django.db.backends.sqlite3" if IS_BASELINE else "raftify_ffi.contrib.django.db"
 
 DATABASES = {"default": {"ENGINE": ENGINE}, "other": {"ENGINE": ENGINE}}
-DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
-PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
-SECRET_KEY = "for tests"
 TEST_RUNNER = f"{__name__}.Runner"
-USE_TZ = False
 
 
 class Runner(DiscoverRunner):
