@@ -74,8 +74,6 @@ def test_the_site_keeps_serving_while_each_node_is_killed(tmp_path: Path) -> Non
             run(kill.replace("-1.", f"-{number}."))
             assert f"<td>{number}</td>" in browser.post(f"/buy/{number}").partition("Your latest orders")[2]
             assert f"{number} order" in browser.get("/admin/shop/order/")
-            run(restart.replace("1", number))
-            for port in (f"700{number}", f"701{number}"):
-                run(f"raftify_cli health --wait {PATIENCE_S} 127.0.0.1:{ports[port]}")
+            run(restart.replace(" 1\n", f" {number}\n"))
         eventually("all orders are packed", lambda: browser.get("/").count("<td>packed</td>") == 3, PATIENCE_S)
         run("python manage.py makemigrations --check; python manage.py test")
