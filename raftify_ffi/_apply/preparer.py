@@ -10,12 +10,12 @@ from typing import Final
 
 from .._errors import QuotaExceeded, Refused
 from .._ffi.library import lib
-from .._model.prepare import FULL, WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
+from .._model.prepare import FULL, WAIT, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
 from .._model.store_interface import Store
 from .._model.store_requests import PrepareRequest
 from .replies import text_of
 
-#: The layouts of a PREPARE record: time_us, waiting, format, full; then timeout_us and len before each command.
+#: The layouts of a PREPARE record: time_us, waiting, format, flags; then timeout_us and len before each command.
 _HEADER: Final = struct.Struct("<QQII")
 _COMMAND: Final = struct.Struct("<QI")
 _NO_TIMEOUT: Final = (1 << 64) - 1
@@ -37,14 +37,16 @@ class Preparer:
         self._dirty = False
         self._logged_failure = False
 
-    async def serve(self, request: PrepareRequest) -> bytes:
-        """Returns the packed verdicts. An exception means that the store has failed."""
+    async def serve(self, request: PrepareRequest) -> tuple[bytes, bool]:
+        """Returns the packed verdicts, and whether a transaction is open. An exception means that the store has failed."""
         if not request.commands:
             await self.discard()
-            return b""
-        time_us, waiting, format, full = _HEADER.unpack_from(request.data)
+            return b"", False
+        time_us, waiting, format, flags = _HEADER.unpack_from(request.data)
         proposals = _proposals_of(request)
-        batch = PrepareBatch(proposals, time_us / 1e6, request.version or 1, format, bool(full), waiting, self._wake)
+        full, draining = bool(flags & lib.RAFTIFY_PREPARE_FULL), bool(flags & lib.RAFTIFY_PREPARE_DRAINING)
+        version = request.version or 1
+        batch = PrepareBatch(proposals, time_us / 1e6, version, format, full, waiting, self._wake, draining)
         verdicts: Sequence[Verdict]
         if (step := self._store.prepare_step) is None:
             assert self._store.quota is not None
@@ -53,7 +55,8 @@ class Preparer:
             self._dirty = True
             result = step.prepare(batch)
             verdicts = result if isinstance(result, (list, Sequence)) else await result  # `list` is the fast check
-        return b"".join([_pack(verdict, command) for verdict, (command, _) in zip(verdicts, proposals, strict=True)])
+        packed = [_pack(verdict, command) for verdict, (command, _) in zip(verdicts, proposals, strict=True)]
+        return b"".join(packed), step is not None and step.in_transaction
 
     async def discard(self) -> None:
         """Has the store drop its uncommitted work, if it may have any."""
@@ -96,6 +99,12 @@ def _pack(verdict: Verdict, command: bytes) -> bytes:
         return _VERDICT.pack(lib.RAFTIFY_VERDICT_REWRITE, len(verdict)) + verdict
     if isinstance(verdict, Reply):
         return _VERDICT.pack(lib.RAFTIFY_VERDICT_REPLY, len(verdict.result)) + verdict.result
+    if isinstance(verdict, Immediate):
+        if isinstance(verdict.outcome, Reply):
+            kind, data = lib.RAFTIFY_VERDICT_REPLY_IMMEDIATELY, verdict.outcome.result
+        else:
+            kind, data = lib.RAFTIFY_VERDICT_REJECT_IMMEDIATELY, verdict.outcome.to_text().encode("utf-8", "replace")
+        return _VERDICT.pack(kind, len(data)) + data
     if isinstance(verdict, Fragment):
         return _VERDICT.pack(lib.RAFTIFY_VERDICT_FRAGMENT, len(verdict.data)) + verdict.data
     if isinstance(verdict, QuotaExceeded):

@@ -63,8 +63,10 @@ class Replies:
             self._sent_state_size = self.state_size
             self._call_library(lib.raftify_report_state_size, self.state_size)
 
-    def prepared(self, request: int, verdicts: bytes) -> None:
-        self._answer(lib.raftify_prepare_done, request, verdicts, len(verdicts))
+    def prepared(self, request: int, answer: tuple[bytes, bool]) -> None:
+        verdicts, in_transaction = answer
+        done = lib.raftify_prepare_done_in_transaction if in_transaction else lib.raftify_prepare_done
+        self._answer(done, request, verdicts, len(verdicts))
 
     def wake_waiting(self) -> None:
         """Asks for the commands that are waiting in the prepare step."""

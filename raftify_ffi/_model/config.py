@@ -51,6 +51,7 @@ _PYTHON_ONLY_SETTINGS: Final = ("on_apply_error", "replace_lost_voters", "shutdo
 _MIN_SILENT_ELECTIONS: Final = 10
 #: The default election timeout, in ticks.
 _DEFAULT_ELECTION_TICKS: Final = 10
+DEFAULT_DRAIN_TIMEOUT_S: Final = 5.0
 
 APPLY_ERROR_POLICIES: Final = ("reply", "stop")
 
@@ -73,6 +74,8 @@ class Config:
         tick_interval: The length of a tick, the unit of time in `RaftConfig`.
         request_timeout: The default deadline of a call.
         conf_change_request_timeout: The default deadline of membership changes and leadership transfers.
+        drain_timeout: How long a leader waits for the open SQL transaction before it stops or transfers leadership.
+            The default is 5 seconds.
         hung_write: How long a disk write may take before it counts as hung, and a leader steps down.
         hung_program: How long the application may leave its node's work unprocessed before a leader transfers
             leadership to another voter.
@@ -162,6 +165,7 @@ class Config:
         shutdown_snapshot_timeout: Duration = 20.0,
         verify_interval: Duration = 1.0,
         log_cache_size: Size | None = None,
+        drain_timeout: Duration | None = None,
     ) -> None:
         if raft_config is not None and not isinstance(raft_config, RaftConfig):
             raise invalid("raft_config", raft_config, "must be a RaftConfig")
@@ -195,6 +199,7 @@ class Config:
         self.disk_quota: int | None = _bytes("disk_quota", disk_quota)
         self.state_quota: int | None = _bytes("state_quota", state_quota)
         self.enforce_state_quota = enforce_state_quota
+        self.drain_timeout: float | None = _or_default("drain_timeout", drain_timeout)
         self.hung_write: float | None = _or_default("hung_write", hung_write)
         self.hung_program: float | None = _or_default("hung_program", hung_program)
         self.replace_lost_voters: float | None = _or_default("replace_lost_voters", replace_lost_voters)

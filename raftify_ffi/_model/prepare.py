@@ -6,7 +6,7 @@ import enum
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from .._errors import InvalidArgument
+from .._errors import InvalidArgument, Refused
 
 #: The first library format that has the prepare step and the state quota.
 PREPARE_FORMAT: Final = 2
@@ -34,12 +34,23 @@ class PrepareBatch(NamedTuple):
     waiting: int
     #: Has the waiting commands offered again, ahead of newer ones. It can be called at any time on the node's loop.
     wake: Callable[[], None]
+    #: Whether the leader waits for the open transaction to end, so that all other commands must get `WAIT`.
+    draining: bool = False
 
 
 class Reply(NamedTuple):
     """A result for a command that is not logged. A delayed copy of the command must be harmless."""
 
     result: bytes
+
+
+class Immediate(NamedTuple):
+    """A result or rejection that does not wait for a majority (S36, transactions).
+
+    The command must prove that its caller has received a `Reply` in the same open transaction.
+    """
+
+    outcome: Reply | Refused
 
 
 class Fragment(NamedTuple):
@@ -65,7 +76,7 @@ WAIT: Final = Hold.WAIT
 FULL: Final = Hold.FULL
 
 #: Bytes are logged in place of the command. An exception rejects the command, and is raised to its caller.
-Verdict = bytes | Fragment | Reply | Exception | Hold
+Verdict = bytes | Fragment | Reply | Immediate | Exception | Hold
 
 
 def quota_bytes(quota: object) -> int:

@@ -103,6 +103,11 @@ class Quota(ABC):
 class Prepare(ABC):
     """Lets the leader check or rewrite commands before they are logged, from library format 2 on (S27, prepare step)."""
 
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction stays open for later batches. A planned change of leader waits for it (S36)."""
+        return False
+
     @abstractmethod
     def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
         """Returns one verdict for each command."""

@@ -34,7 +34,7 @@ from .._ffi.library import lib
 from .._ffi.logs import LEVEL_POLL_INTERVAL_S, hand_over, level_name, loggers_of
 from .._ffi.pointer import Pointer
 from .._ffi.timeouts import milliseconds
-from .._model.config import Config
+from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config
 from .._model.events import event_from_json
 from .._model.native_config import checked
 from .._model.reentrancy import as_store
@@ -410,6 +410,13 @@ class RunningNode(NodeCalls):
 
     # ---- shutdown
     # --------------------------------------------------------------------------------------------------------
+
+    @property
+    def drain_timeout(self) -> float:
+        """How long a stop may wait for the open transaction."""
+        if self._store.prepare_step is None:
+            return 0.0
+        return DEFAULT_DRAIN_TIMEOUT_S if self._config.drain_timeout is None else self._config.drain_timeout
 
     def close_gracefully(self, snapshot_limit: float, limit: float | None) -> None:
         """Takes the final snapshot of a `Replicated` class, and then asks the engine to stop the node. Thread-safe."""

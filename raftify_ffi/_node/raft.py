@@ -224,6 +224,9 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         With a `Replicated` store, the node first takes a snapshot, so that the next start replays nothing. That takes
         at most `Config.shutdown_snapshot_timeout`, or `timeout` if you pass a shorter one.
 
+        An SQL leader first waits for the open transaction, for at most `Config.drain_timeout`. The default `timeout` is
+        `request_timeout` plus that time.
+
         Closing is idempotent. Inside a method of the store, this only requests the shutdown and returns immediately,
         because the node cannot stop until that method returns.
         """
@@ -233,6 +236,8 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         if node is None or node.is_over or node.bridge.home_is_gone():
             return
         node.bridge.check()
+        if timeout is DEFAULT and limit is not None:
+            limit += node.drain_timeout
         snapshot_limit = self.config.shutdown_snapshot_timeout
         if timeout is not DEFAULT and limit is not None:
             snapshot_limit = min(snapshot_limit, limit)

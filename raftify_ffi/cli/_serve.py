@@ -18,6 +18,7 @@ from . import _arguments, _cluster, _decode
 from ._endpoints import DEFAULT_ADDR
 from ._exit import CliError, ExitCode
 from ._import import parse_peers
+from ._options import Seconds
 from ._quota import Size
 from ._serve_logs import logging_to_stderr
 from ._serve_options import IdOrHostname, ServeCommand, id_from_hostname, read_config
@@ -93,6 +94,11 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     help="With --sql: a function that defines SQL functions, aggregates and collations on each connection.",
 )
 @click.option(
+    "--drain-timeout",
+    type=Seconds(min=0),
+    help="With --sql: how long a leader waits for the open transaction before it stops or transfers leadership.  [default: 5]",
+)
+@click.option(
     "--http",
     metavar="HOST:PORT",
     help="Serve /metrics, /healthz, /readyz and a read-only status page here, without authentication or TLS.  [default: off]",
@@ -120,6 +126,7 @@ def _serve(
     sql: bool,
     sql_settings: dict[str, Any],
     on_connect: str | None,
+    drain_timeout: float | None,
     http: str | None,
     log_level: str,
     log_format: str,
@@ -159,6 +166,8 @@ def _serve(
             node_id = id_from_hostname(parse_peers(peers) or config.initial_peers or {})
         if log_dir is not None:
             config.log_dir = log_dir
+        if drain_timeout is not None:
+            config.drain_timeout = drain_timeout
         config.tls = _cluster.chosen_tls(config.tls)
         if not peers and not config.initial_peers:
             _check_default_peers(config.log_dir, node_id)

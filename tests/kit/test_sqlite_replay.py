@@ -341,7 +341,10 @@ async def test_transactions_stay_strictly_serializable_while_leaders_change(
 ) -> None:
     """Even seeds have one writer, which must see no error. Odd ones have three, and cancel some of their calls."""
     choices, writers, clock = random.Random(seed), 1 + 2 * (seed % 2), itertools.count()
-    cluster = await raft_cluster(lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=NEVER_S / 120))
+    # Some transactions finish within this drain timeout, and the others are replayed.
+    cluster = await raft_cluster(
+        lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=NEVER_S / 120), drain_timeout=0.02
+    )
     runs: list[Run] = []
     delayed: list[Send] = []
     faults: set[asyncio.Task[Any]] = set()

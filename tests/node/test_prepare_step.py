@@ -34,6 +34,7 @@ class Names:
         self.offered: list[bytes] = []
         self.locked = False
         self.discards = 0
+        self.in_transaction = False
 
     def prepare(self, batch: PrepareBatch) -> list[Verdict]:
         taken = list(self.names)

@@ -7,7 +7,7 @@ with a statement that its caller saw fail.
   there for the write lock, and hold back the commit of another transaction (`write_gate.py`).
 - A statement is safe to repeat, because the leader knows its number.
 - `BEGIN` is never repeated under the same id. A delayed copy could reopen the transaction on a later leader, with other
-  data than its caller has seen.
+  data than its caller has seen. Later requests carry the token from its reply, so they cannot run on such a copy.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from ..._client.client import RaftServiceClient
 from ..._errors import Closed, RaftError, RaftTimeout, Refused, ResultLost, plain_copy
 from ..._model.background import spawn
 from ..._util.cancel_scope import CancelScope, shielded, within_seconds
-from .format import CANCEL_PREFIX, ID_BYTES, NO_RESULTS, Action, Begin, write_request
+from .format import CANCEL_PREFIX, ID_BYTES, NO_RESULTS, Action, Begin, split_token, write_request
 from .limits import HEARTBEAT_INTERVAL_S
 from .write_gate import WriteGate, remaining
 
@@ -126,6 +126,7 @@ class Attempt:
         self._caller = caller
         self._gate = gate
         self._id = os.urandom(ID_BYTES)
+        self._token: bytes | None = None
         self._requests = 0
         #: Whether the leader may have it open, or waiting to begin.
         self.is_open = False
@@ -204,9 +205,11 @@ class Attempt:
             self.is_open = self._is_admitted = True
             while True:
                 self._requests = 1
-                request = write_request(self._id, 1, Action.BEGIN, first, options)
+                request = write_request(self._id, 1, Action.BEGIN, first, options, token=b"")
                 try:
-                    return await caller.propose(request, remaining(limit, started), once=False)
+                    reply = await caller.propose(request, remaining(limit, started), once=False)
+                    self._token, answer = split_token(reply)
+                    return answer
                 except RaftError as error:
                     if isinstance(error, Refused) and error.code == "sqlite3.ProgrammingError":
                         raise _needs_format_2() from None
@@ -220,7 +223,7 @@ class Attempt:
         if self._interruption is not None:
             raise self._interruption
         self._requests += 1
-        request = write_request(self._id, self._requests, action, command)
+        request = write_request(self._id, self._requests, action, command, token=self._token)
         if action not in _LOGGED_ACTIONS:
             self._is_running = True
             try:

@@ -63,6 +63,9 @@ _SESSION_QUERY_PREFIX: Final = b"\xc1Q"
 #: Followed by the id of a transaction or a `SessionQuery`.
 CANCEL_PREFIX: Final = b"\xc1X"
 ID_BYTES: Final = 16
+#: Starts the reply to a `BEGIN` that has asked for a token. The token and the answer follow.
+TOKEN_PREFIX: Final = b"\xc1K"
+TOKEN_BYTES: Final = 8
 
 #: The error code for a command that an older leader logged after format 2 was activated. It is safe to retry.
 NOT_PREPARED: Final = "raftify.sql_not_prepared"
@@ -142,6 +145,9 @@ class Request(msgspec.Struct, array_like=True):
     action: Action
     command: bytes
     begin: Begin | None = None
+    #: What the reply to `BEGIN` contained, as proof that the client has received it. An empty token in `BEGIN` asks for
+    #: one. Release 0.2.0 neither writes nor reads this field.
+    token: bytes | None = None
 
     @property
     def is_autocommit(self) -> bool:
@@ -298,8 +304,18 @@ def with_header(command: bytes, count: int) -> bytes:
     return _PAIR_WITH_HEADER + command[1:] if count == 1 else joined([(command, count)], _HEADER_BYTES)
 
 
-def write_request(id: bytes, number: int, action: Action, command: bytes = b"", begin: Begin | None = None) -> bytes:
-    return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, begin))
+def write_request(
+    id: bytes, number: int, action: Action, command: bytes = b"", begin: Begin | None = None, token: bytes | None = None
+) -> bytes:
+    return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, begin, token))
+
+
+def split_token(reply: bytes) -> tuple[bytes | None, bytes]:
+    """Returns the token in the reply to `BEGIN`, if there is one, and the answer."""
+    if not reply.startswith(TOKEN_PREFIX):
+        return None, reply
+    end = len(TOKEN_PREFIX) + TOKEN_BYTES
+    return reply[len(TOKEN_PREFIX) : end], reply[end:]
 
 
 def write_query(sql: Any, parameters: Any, seconds: float | None) -> bytes:

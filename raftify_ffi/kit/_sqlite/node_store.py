@@ -223,6 +223,10 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
     def state_size(self) -> int:
         return 0 if self.opened is None else self.opened.size_bytes
 
+    @property
+    def in_transaction(self) -> bool:
+        return self.opened is not None and self.opened.leader.in_transaction
+
     def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
         return self._database.leader.prepare(batch)
 

@@ -5,12 +5,14 @@ Invariants:
 - A transaction exists only in this leader's memory until its commit is logged. A request for an unknown transaction
   therefore means that it was rolled back.
 - A transaction begins only in a round that logs nothing, because applying an entry ends it.
+- A majority confirms the replies to `BEGIN` and to the commit, but not those to the statements in between (S36).
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
+import os
 import time
 from abc import ABC, abstractmethod
 from collections import OrderedDict
@@ -21,10 +23,10 @@ from typing import Final, Generic, TypeVar
 from msgspec.structs import replace
 
 from ..._errors import Refused
-from ..._model.prepare import WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
+from ..._model.prepare import WAIT, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
 from ..._model.store_interface import Host
 from ..._util.escape import escape
-from .format import NO_RESULTS, Action, Begin, Request, database_locked, read_request
+from .format import NO_RESULTS, TOKEN_BYTES, TOKEN_PREFIX, Action, Begin, Request, database_locked, read_request
 from .limits import LimitExceeded, WriteLimits
 
 #: A batch takes no more writes after this long, so that the earlier ones are not delayed.
@@ -54,6 +56,8 @@ class OpenTransaction:
     #: The number of its last request, and the verdict for a retry of it.
     number: int = 1
     verdict: Verdict = _DONE
+    #: Distinguishes it from a transaction that another copy of its `BEGIN` has opened.
+    token: bytes = field(default_factory=lambda: os.urandom(TOKEN_BYTES))
     began: float = field(default_factory=time.monotonic)
     #: Whether the node has logged that it blocks other writers.
     is_reported: bool = False
@@ -77,6 +81,10 @@ class WriteLock(ABC, Generic[T]):
         self._wake_at = math.inf
         self._notice_timer: asyncio.TimerHandle | None = None
         self._notice = ""
+
+    @property
+    def in_transaction(self) -> bool:
+        return self._open is not None
 
     @abstractmethod
     def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]: ...
@@ -155,7 +163,7 @@ class WriteLock(ABC, Generic[T]):
             elif started >= tx.heartbeat_deadline:
                 self._abort(f"its client sent no heartbeat for {self._limits.heartbeat_timeout:.3g} seconds")
         verdicts = list(first)
-        must_wait, has_logged = batch.waiting > 0, bytes in map(type, first)
+        must_wait, has_logged = batch.waiting > 0 or batch.draining, bytes in map(type, first)
         for proposal, request in zip(batch.proposals[len(first) :], requests[len(first) :]):
             if verdicts and isinstance(verdicts[-1], Fragment):
                 verdicts += [WAIT] * (len(requests) - len(verdicts))
@@ -232,12 +240,13 @@ class WriteLock(ABC, Generic[T]):
         if isinstance(begun, Refused):
             return begun
         self._open = begun
-        if not request.command:
-            return _DONE
-        deadline = min(time.monotonic() + BATCH_TIME_LIMIT_S, proposal.deadline or math.inf)
-        statement = replace(request, action=Action.RUN)
-        begun.verdict = self._step(begun, statement, Proposal(proposal.command, deadline), batch)
+        if request.command:
+            deadline = min(time.monotonic() + BATCH_TIME_LIMIT_S, proposal.deadline or math.inf)
+            statement = replace(request, action=Action.RUN)
+            begun.verdict = self._step(begun, statement, Proposal(proposal.command, deadline), batch)
         if isinstance(begun.verdict, Reply):
+            if request.token is not None:
+                begun.verdict = Reply(TOKEN_PREFIX + begun.token + begun.verdict.result)
             return begun.verdict
         if self._open is not None:
             self._abort("its first statement failed")
@@ -267,17 +276,20 @@ class WriteLock(ABC, Generic[T]):
             self._end("its caller asked for it", request.id)  # its BEGIN may still be waiting
             return _DONE
         if tx is not None and tx.id == request.id:
-            if request.number <= tx.number and request.action is not Action.HEARTBEAT:
+            if request.token and request.token != tx.token:
+                self._abort(_LEADER_CHANGED)
+            elif request.number <= tx.number and request.action is not Action.HEARTBEAT:
                 return tx.verdict
-            if time.monotonic() >= tx.idle_deadline:
+            elif time.monotonic() >= tx.idle_deadline:
                 self._abort_idle()
             elif request.action is Action.HEARTBEAT:
                 return _DONE
-            elif request.number > tx.number + 1:  # a delayed copy of its BEGIN has reopened it, without its changes
+            elif request.number > tx.number + 1:  # a delayed copy of an older client's BEGIN has reopened it
                 self._abort(_LEADER_CHANGED)
             else:
                 tx.number, tx.idle_deadline = request.number, math.inf
-                tx.verdict = self._step(tx, request, proposal, batch)
-                return tx.verdict
+                verdict = tx.verdict = self._step(tx, request, proposal, batch)
+                is_confirmed = request.token and request.action is Action.RUN and self._open is tx
+                return Immediate(verdict) if is_confirmed and isinstance(verdict, (Reply, Refused)) else verdict
         reason = self._ended.get(request.id, _LEADER_CHANGED)
         return LimitExceeded(f"the transaction was rolled back, because {reason}; run it again from the start")

@@ -1,0 +1,113 @@
+"""Which requests an SQL transaction sends, and which of them wait for a majority."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from cluster import one_node
+from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
+
+from raftify_ffi import RaftConfig, RaftTimeout, Refused
+from raftify_ffi.kit import SqliteStore
+from raftify_ffi.kit._sqlite import attempts, write_lock
+from raftify_ffi.kit._sqlite.format import Action, Request
+from raftify_ffi.kit._sqlite.pages import leader as page_leader
+from raftify_ffi.testing import RaftClusters
+
+NEVER_S = 3600.0
+SCHEMA = "CREATE TABLE t (id INTEGER PRIMARY KEY, v); CREATE TABLE child (id REFERENCES t); INSERT INTO t VALUES (1, 0)"
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", NEVER_S)
+    for module in (write_lock, page_leader):
+        monkeypatch.setattr(module, "BATCH_TIME_LIMIT_S", NEVER_S)
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+async def test_a_deposed_leader_runs_the_statements_of_its_open_transaction_but_commits_nothing(
+    raft_cluster: RaftClusters, tmp_path: Path, has_written: bool
+) -> None:
+    cluster = await raft_cluster(
+        lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=NEVER_S),
+        raft_config=RaftConfig(election_tick=40, check_quorum=False),  # so that it does not step down
+    )
+    old, (follower, _) = cluster.leader, cluster.followers
+    db = SqliteStore.on(old.raft)
+    await db.executescript(SCHEMA)
+    tx = await db.begin()
+    with cluster.partition([old]):
+        await SqliteStore.on(follower.raft).execute("UPDATE t SET v = 'new'", timeout=TIMEOUT_S)
+        assert await tx.query("SELECT v FROM t") == [(0,)]
+        with pytest.raises(Refused, match="UNIQUE") as failed:
+            await tx.execute("INSERT INTO t VALUES (1, 0)")
+        assert failed.value.committed is False and tx.active
+        if has_written:
+            assert (await tx.execute("UPDATE t SET v = v + 1")).rowcount == 1
+        commit = asyncio.create_task(tx.commit(timeout=TIMEOUT_S))
+        assert not (await asyncio.wait([commit], timeout=0.2))[0]
+        for call in (db.begin(timeout=0.2), db.query("SELECT v FROM t", timeout=0.2)):
+            with pytest.raises(RaftTimeout):
+                await call
+    with pytest.raises(Refused, match="different result"):
+        await commit
+    assert await db.query("SELECT v FROM t") == [("new",)]
+
+
+async def test_a_statement_is_not_run_on_another_copy_of_its_begin(tmp_path: Path) -> None:
+    begins: list[Send] = []
+
+    async def network(request: Request, send: Send) -> bytes:
+        begins.extend([send] * (request.action is Action.BEGIN))
+        return await send()
+
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft, connect(raft.addr) as client:
+        db, session, leader = SqliteStore.on(client), session_of(client), raft.store._node.opened.leader
+        await db.executescript(SCHEMA)
+        intercept(client, network)
+        assert await session.execute("UPDATE t SET v = v + 1 RETURNING v", begins=True) == [(1,)]
+        await leader.discard()
+        await SqliteStore.on(raft).execute("UPDATE t SET v = 10")
+        leader._ended.clear()
+        await begins[0]()
+        with pytest.raises(Refused, match="different result"):
+            await session.commit()
+        assert await db.query("SELECT v FROM t") == [(10,)]
+
+
+async def test_an_autocommit_write_is_one_request_unless_it_fails_or_must_wait(tmp_path: Path) -> None:
+    sent: list[str] = []
+    is_waiting = asyncio.Event()
+
+    async def network(request: Request, send: Send) -> bytes:
+        sent.append(request.action.name)
+        if request.action is Action.BEGIN:
+            is_waiting.set()
+        return await send()
+
+    store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
+    async with one_node(tmp_path, store) as raft, connect(raft.addr) as client:
+        db, session = SqliteStore.on(client), session_of(client)
+        await db.executescript(SCHEMA)
+        intercept(client, network)
+        assert (await session.execute("INSERT INTO t VALUES (5, 0)")).lastrowid == 5
+        assert await session.execute("UPDATE t SET v = last_insert_rowid() + changes() RETURNING v") == [(6,), (6,)]
+        assert await session.execute("SELECT changes()") == [(2,)]
+        await session.execute("INSERT INTO child VALUES (99)")
+        assert sent == ["COMMIT"] * 3
+
+        async with SqliteStore.on(raft).begin() as tx:
+            waiting = asyncio.create_task(session.execute("UPDATE t SET v = v + 1"))
+            await is_waiting.wait()
+            await tx.execute("UPDATE t SET v = 10")
+        assert (await waiting).rowcount == 2 and sent[3:] == ["COMMIT", "BEGIN", "COMMIT"]
+
+        await session.execute("PRAGMA foreign_keys = ON")
+        with pytest.raises(Refused, match="FOREIGN KEY"):
+            await session.execute("INSERT INTO child VALUES (98)")
+        (large,) = await session.execute("INSERT INTO child VALUES (1) RETURNING zeroblob(100000)")
+        assert large == (bytes(100_000),)
+        assert await db.query("SELECT * FROM t, child") == [(1, 11, 99), (1, 11, 1), (5, 11, 99), (5, 11, 1)]
