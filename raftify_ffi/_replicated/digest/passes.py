@@ -39,20 +39,24 @@ class ClassDigests:
         self._started = 0.0
 
     def abandon_pass(self) -> None:
-        """Called when the state has been replaced."""
-        self._walk = None
+        """Drops the walk and all its references to the state."""
+        if self._walk is not None:
+            self._walk.close()
+        self._walk, self._last_slice = None, DigestSlice(b"")
 
     async def digest(self, interface: Interface, state: Any, cursor: bytes) -> StateDigest:
         """Hashes the next slice. Commands must wait until this returns."""
         if cursor.startswith(FINER_PREFIX):
             return self._last_slice.finer(cursor)
         self._started = time.thread_time()
+        if not cursor or (self._walk is not None and cursor[1:] != self._chain):
+            self.abandon_pass()
         # The walk is only put back after a complete slice, so that an exception ends this node's pass.
         walk, self._walk = self._walk, None
         if not cursor:
             # In every library format, objects hold the fields of the newest one.
             walk, self._chain, self._is_sorting = StateWalk(interface.in_format(NEWEST_FORMAT), state), b"", False
-        elif walk is None or cursor[1:] != self._chain:
+        elif walk is None:
             return StateDigest(None)
         self._last_slice = DigestSlice(cursor)
         has_more = True
@@ -67,6 +71,7 @@ class ClassDigests:
         self._chain = short_hash(b"".join([self._chain, *(part.hash for part in parts)]))
         seconds = time.thread_time() - self._started + _SLICE_OVERHEAD_S
         if not has_more:
+            walk.close()
             return StateDigest(parts, b"", 1.0, seconds)
         self._walk = walk
         return StateDigest(parts, (_SORT if self._is_sorting else _HASH) + self._chain, walk.progress, seconds)

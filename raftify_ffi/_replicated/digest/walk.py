@@ -133,6 +133,11 @@ class StateWalk:
         self._entries = hashed.entries(self._field)
         self._room: float = _SLICE_WEIGHT
 
+    def close(self) -> None:
+        """Breaks the reference cycles of this walk, which would keep a replaced state in memory."""
+        self.steps.close()
+        self.begin_slice(DigestSlice(b""))
+
     def _walk(self) -> Steps:
         for field, fetch in self._fields.items():
             self._field, self._entries = field, self._slice.entries(field)
