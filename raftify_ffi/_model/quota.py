@@ -14,9 +14,11 @@ from typing import Final
 WARNING_FRACTION: Final = 0.8
 #: The commands that ask for headroom may exceed a quota by this fraction of it.
 HEADROOM_FRACTION: Final = 1 / 8
-#: The memory that a node needs besides its state: the interpreter, the log cache, buffers and the kit's change history.
-_NODE_OVERHEAD_BYTES: Final = 128 << 20
-#: A follower that installs a snapshot holds two states. The third share covers fragmentation and estimation errors.
+#: The memory that a small node needs besides its state: the interpreter, thread stacks, buffers and the kit's change
+#: history. `tests/faults/test_small_nodes.py` measures this figure and the next.
+_NODE_OVERHEAD_BYTES: Final = 160 << 20
+#: A follower that installs a snapshot holds two states, each with its headroom. The rest covers fragmentation, and the
+#: buffers that grow with the memory.
 _MEMORY_PER_STATE_BYTE: Final = 3
 #: With very little memory, the state still gets this fraction of it.
 _MIN_STATE_FRACTION: Final = 1 / 16

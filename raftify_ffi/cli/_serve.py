@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -11,6 +10,7 @@ from click.core import ParameterSource
 
 from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
+from .._model.memory import local_members
 from .._model.paths import expand_path
 from .._model.quota import default_disk_quota, default_quota
 from .._model.store_kind import KIT_STORE, SQL_STORE
@@ -177,7 +177,7 @@ def _serve(
         if state_quota is not None:
             config.state_quota = state_quota
         elif config.state_quota is None:
-            members = _local_members(nodes or config.initial_peers or {}, node_id)
+            members = local_members(nodes or config.initial_peers or {}, node_id)
             directories = [database.parent, database.parent.with_name(f"node-{node_id}")]
             config.state_quota = default_disk_quota(directories, members) if sql else default_quota(members)
         store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
@@ -201,12 +201,6 @@ def _database_path(log_dir: str, node_id: int, sql: bool) -> Path:
     if sql:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     return directory / "data.db"
-
-
-def _local_members(nodes: Mapping[int, str], node_id: int) -> int:
-    """Returns how many members run on this node's host, and therefore share its memory and disk."""
-    hosts = {member: str(addr).rpartition(":")[0] for member, addr in nodes.items()}
-    return max(1, list(hosts.values()).count(hosts.get(node_id, "")))
 
 
 def _check_default_peers(log_dir: str, node_id: int) -> None:

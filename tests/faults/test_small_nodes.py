@@ -1,0 +1,142 @@
+"""Nodes with little memory and default settings survive at their quota. Run with `-s` to see their peak memory.
+
+`NODE_MEMORY_MB=256,512` selects the memory limits.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+from limited_nodes import SERVE, TIMEOUT_S, LimitedNodes
+from msgspec import msgpack
+from polling import eventually
+
+from raftify_ffi import BlockingClient, QuotaExceeded, Refused, connect_blocking, kit
+
+pytestmark = [
+    pytest.mark.deep,
+    pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux"),
+]
+
+MEMORY_MB = [int(one) for one in os.environ.get("NODE_MEMORY_MB", "256").split(",")]
+#: Adds the data with this number to the state.
+Write = Callable[[BlockingClient, int], object]
+SHOP = """
+import sys
+from dataclasses import dataclass
+
+from raftify_ffi import Config, Replicated, command, kit, run
+
+
+@dataclass(frozen=True)
+class Order:
+    customer: str
+    items: tuple[int, ...]
+
+
+class Shop(Replicated):
+    orders: dict[str, Order]
+    dicts: kit.Dicts
+
+    def __init__(self) -> None:
+        self.orders, self.dicts = {}, kit.Dicts()
+
+    @command
+    def add(self, first: int, customers: list[str]) -> None:
+        for number, customer in enumerate(customers, first):
+            self.orders[f"order-{number}"] = Order(customer, (number, number + 1))
+
+
+run(Shop(), node_id=int(sys.argv[1]), config=Config.from_toml("node.toml"))
+"""
+
+
+def small_keys(client: BlockingClient, number: int) -> None:
+    keys = (f"session:{(number * 5000 + key) * 2654435761 % 2**32:032x}" for key in range(5000))
+    kit.on(client).within(TIMEOUT_S).dict("sessions").update(dict.fromkeys(keys, "x" * 40), ttl=3600)
+
+
+def large_values(client: BlockingClient, number: int) -> None:
+    shared = kit.on(client).within(TIMEOUT_S)
+    shared.dict("pages").update({f"{number}:{key}": os.urandom(20_000) for key in range(25)})
+    shared.dict("files").set(str(number), os.urandom(500_000))
+
+
+def jobs(client: BlockingClient, number: int) -> None:
+    arguments = {"queue": "mail", "jobs": [(msgpack.encode(os.urandom(200)), 0, 0.0, 5)] * 2000}
+    client.propose(msgpack.encode(["Queues", 1, "put_all", arguments, ["queues"]]), timeout=TIMEOUT_S)
+
+
+def leases(client: BlockingClient, number: int) -> None:
+    def claim(name: str) -> None:
+        arguments = {"name": f"group/{name}", "owner": name, "ttl": 3600.0, "value": "x" * 2000}
+        client.propose(msgpack.encode(["Leases", 1, "claim", arguments, ["leases"]]), timeout=TIMEOUT_S)
+
+    with ThreadPoolExecutor(50) as threads:
+        list(threads.map(claim, (f"{number}-{lease}" for lease in range(500))))
+
+
+def records(client: BlockingClient, number: int) -> None:
+    arguments = {"first": number * 2000, "customers": [f"customer-{one}" for one in range(2000)]}
+    client.propose(msgpack.encode(["Shop", 1, "add", arguments]), timeout=TIMEOUT_S)
+
+
+def churn(client: BlockingClient, megabytes: int) -> None:
+    """Fills the log cache and the change history, without growing the state."""
+    for _ in range(megabytes * 2):
+        arguments = {"name": "churn", "values": {"key": msgpack.encode(bytes(1 << 19))}, "versions": {}, "ttls": {}}
+        client.propose(msgpack.encode(["Dicts", 1, "write", arguments, ["dicts"]]), timeout=TIMEOUT_S)
+
+
+def accepts_writes(client: BlockingClient) -> bool:
+    with suppress(Refused):
+        churn(client, 1)
+        return True
+    return False
+
+
+@pytest.mark.parametrize("memory_mb", MEMORY_MB)
+@pytest.mark.parametrize("write", [small_keys, large_values, jobs, leases, records])
+def test_a_node_at_its_quota_survives_a_snapshot_a_catch_up_and_a_restart(
+    tmp_path: Path, memory_mb: int, write: Write
+) -> None:
+    with ExitStack() as stack:
+        nodes = LimitedNodes(tmp_path, memory_mb, ["-c", SHOP] if write is records else SERVE, stack)
+        client = stack.enter_context(connect_blocking(*nodes.addrs.values()))
+        with nodes.phase("idle"):
+            eventually("the initial state", lambda: accepts_writes(client), TIMEOUT_S)
+            quota = client.status().quota.limit
+        with nodes.phase(f"filled to {quota >> 20} MiB and the headroom"):
+            client.set_state_quota(quota * 9 // 8, timeout=TIMEOUT_S)
+            with suppress(QuotaExceeded):
+                for number in count():
+                    write(client, number)
+            assert client.status().quota.size > quota
+        leader = client.status().leader_id
+        follower, other = (one for one in nodes.addrs if one != leader)
+        direct = stack.enter_context(connect_blocking(nodes.addrs[leader]))
+        with nodes.phase("snapshots"):
+            churn(direct, 20)
+            for node_id in nodes.addrs:
+                nodes.snapshot(node_id)
+        with nodes.phase("catch-up"):
+            # The follower keeps its state, and misses more entries than the leader can have in flight.
+            nodes.processes[follower].interrupt(signal.SIGSTOP)
+            churn(direct, min(memory_mb // 16, 64) + 16)
+            nodes.snapshot(leader)
+            nodes.processes[follower].interrupt(signal.SIGCONT)
+            installed = nodes.wait_for_index(follower, direct.status().applied_index).snapshot_index
+            assert installed == nodes.wait_for_index(leader, 0).snapshot_index
+        with nodes.phase("restart"):
+            churn(direct, 20)
+            nodes.processes[other].kill()
+            nodes.start(other)
+            nodes.wait_for_index(other, direct.status().applied_index)
