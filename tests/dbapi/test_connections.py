@@ -425,6 +425,6 @@ def test_executemany_may_exceed_the_size_of_a_command(db: dbapi.Connection) -> N
     assert db.execute("SELECT count(*), sum(length(v) > 9) FROM t").fetchall() == [(len(rows), 17)]
     db.rollback()
     db.isolation_level = None
-    with pytest.raises(sqlite3.IntegrityError):
-        db.executemany("INSERT INTO t VALUES (?, ?)", [*rows[17:], rows[17]])
+    with pytest.raises(sqlite3.IntegrityError):  # in the last of several batches
+        db.executemany("INSERT INTO t VALUES (:id, :v)", [{"id": id, "v": v} for id, v in [*rows[14:], rows[-1]]])
     assert db.execute("SELECT count(*) FROM t").fetchall() == [(0,)]

@@ -26,6 +26,7 @@ from ..._errors import Closed, RaftError, Refused
 from ..._model.tls import TlsConfig
 from ..._util.cancel_scope import CancelScope
 from .attempts import cancel_sql, mark_retryable, was_lost
+from .batches import execute_in_batches
 from .calls import calls_of
 from .database import Database
 from .dumps import quoted
@@ -317,7 +318,7 @@ class Session:
             tx, result = await self._lock(_first_command(sql, rows))
         try:
             if result is None:
-                result = await tx.executemany(sql, rows, timeout=self.settings.statement_timeout)
+                result = await execute_in_batches(tx, sql, rows, self.settings.statement_timeout)
         except Refused as error:
             if error.code == "sqlite3.IntegrityError":
                 self._changes, self._has_written = 0, True

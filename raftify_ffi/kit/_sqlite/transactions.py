@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
-from typing import Any, Final, TypeVar
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from typing import Any, TypeVar
 
 from ..._client.blocking import BlockingClient, threads_of
 from ..._client.caller import Caller, Cluster, caller_of
@@ -24,21 +24,6 @@ from .scripts import located_statements, naming_lines
 from .write_gate import WriteGate, remaining
 
 T = TypeVar("T")
-
-#: The most that one request of `executemany` holds. The size is well below the default `max_proposal_size`.
-_MAX_REQUEST_ROWS: Final = 10_000
-_MAX_REQUEST_BYTES: Final = 4 << 20
-
-
-def _commands(sql: str, rows: Sequence[Parameters]) -> Iterator[bytes]:
-    """Encodes the runs of a statement as one or more commands, each on demand, so that the transaction is not idle."""
-    if len(rows) <= _MAX_REQUEST_ROWS:
-        command = write_command([(sql, rows)])
-        if len(command) <= _MAX_REQUEST_BYTES or len(rows) <= 1:
-            yield command
-            return
-    yield from _commands(sql, rows[: len(rows) // 2])
-    yield from _commands(sql, rows[len(rows) // 2 :])
 
 
 class SqlTransaction:
@@ -103,14 +88,8 @@ class SqlTransaction:
         return await self.execute(sql, parameters, timeout=timeout)
 
     async def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
-        """Runs a statement once for each row of parameters. Many rows are sent in several requests."""
-        commands, limit, started = _commands(sql, list(rows)), self._caller.limit(timeout), time.monotonic()
-        result = read_answers(await self._send(Action.RUN, next(commands), timeout))[0]
-        for command in commands:
-            part = read_answers(await self._send(Action.RUN, command, remaining(limit, started)))[0]
-            result.extend(part)
-            result.rowcount, result.lastrowid = result.rowcount + part.rowcount, None
-        return result
+        """Runs a statement once for each row of parameters."""
+        return read_answers(await self._send(Action.RUN, write_command([(sql, rows)]), timeout))[0]
 
     async def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
         """Runs the statements of a script in this transaction, and stops at the first error."""
@@ -231,7 +210,7 @@ class BlockingSqlTransaction:
             self.rollback()
 
     def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
-        """Runs a statement once for each row of parameters. Many rows are sent in several requests."""
+        """Runs a statement once for each row of parameters."""
         taken = list(rows)  # run the caller's iterator on this thread
         return self._run("executemany()", lambda tx: tx.executemany(sql, taken, timeout=timeout))
 
