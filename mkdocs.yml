@@ -44,6 +44,7 @@ nav:
       - kit/timers.md
       - kit/dicts.md
       - kit/watches.md
+      - kit/caches.md
       - kit/rate-limits.md
       - kit/channels.md
       - kit/embedding.md
@@ -72,6 +73,8 @@ nav:
           - operations/membership.md
           - operations/failover.md
           - operations/quota.md
+          - operations/prefix-quotas.md
+          - operations/headroom.md
           - operations/recovery.md
           - operations/verify.md
   - Reference:

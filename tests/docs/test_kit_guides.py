@@ -119,6 +119,15 @@ def test_the_guides_to_channels_and_rate_limits_do_what_they_say(service: Servic
         service.type(command)
 
 
+def test_the_guides_to_caches_and_prefix_quotas_do_what_they_say(service: Service) -> None:
+    (block,) = of("caches.md")["save"]
+    with service.start("pages.py", block.text) as program:
+        program.wait_for_line("cached: /blog /contact", PATIENCE)
+    (block,) = blocks_of("operations", "prefix-quotas.md")
+    *_, listing = map(service.type, block.text.splitlines())
+    assert "shop" in listing
+
+
 def test_the_guide_to_locks_does_what_it_says(service: Service) -> None:
     guide = of("locks.md")
     assert guide.keys() == {"save", "in a program", "run beside the service"}

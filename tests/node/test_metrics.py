@@ -201,11 +201,13 @@ from raftify_ffi import Config, RaftError, TlsConfig, kit, run
 
 async def main(raft):
     await kit.on(raft).queue('a "quoted" \\\\ name').put("a letter")
+    await kit.on(raft).counter("shop:visits").add()
     while True:
         with contextlib.suppress(RaftError):
             await kit.on(raft).counter("ticks").add()
             if raft.status.leader_id != 1:
                 await raft.transfer_leader(1)
+            await kit.on(raft).set_prefix_quota("shop", "1MB")
         await asyncio.sleep(0.1)
 
 nodes = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}

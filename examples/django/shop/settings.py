@@ -4,7 +4,11 @@ KIT_URL = "raftify://127.0.0.1:7011/{}?node=127.0.0.1:7012&node=127.0.0.1:7013"
 DATABASES = {"default": {"ENGINE": "raftify_ffi.contrib.django.db", "NAME": SQL_URL}}
 
 CACHES = {
-    "default": {"BACKEND": "raftify_ffi.contrib.django.RaftifyCache", "LOCATION": KIT_URL.format("cache")},
+    "default": {
+        "BACKEND": "raftify_ffi.contrib.django.RaftifyCache",
+        "LOCATION": KIT_URL.format("cache"),
+        "OPTIONS": {"MAX_SIZE": "64MiB"},
+    },
     "sessions": {"BACKEND": "raftify_ffi.contrib.django.RaftifyCache", "LOCATION": KIT_URL.format("sessions")},
 }
 SESSION_ENGINE = "raftify_ffi.contrib.django.sessions"
