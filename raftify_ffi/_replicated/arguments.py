@@ -15,6 +15,10 @@ from .codec.compare import identical, loss
 from .codec.validation import check_shape
 from .codec.values import has_offsets, is_exact
 
+#: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
+#: take long enough for the leader to count as hung.
+MAX_COMMAND_ITEMS: Final = 250_000
+
 _encode: Final = msgpack.Encoder().encode
 _values_of: Final = msgspec.structs.astuple
 _Parameter: Final = inspect.Parameter

@@ -11,9 +11,9 @@ from typing import Annotated, Any, ClassVar, Final
 from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
+from .._replicated.arguments import MAX_COMMAND_ITEMS
 from .._replicated.formats import Added, Removed
 from .._replicated.replicated import declared_fields_only
-from .._replicated.size.command_cost import MAX_COMMAND_ITEMS
 from .._replicated.table.field import pieces
 from .._replicated.table.ordered import GroupedTable, StoredGroups, in_order
 from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length

@@ -13,10 +13,11 @@ from msgspec import msgpack
 from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, Replicated, command, kit
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
+from raftify_ffi._replicated.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.size import admission
-from raftify_ffi._replicated.size.command_cost import MAX_COMMAND_ITEMS, cost_of
+from raftify_ffi._replicated.size.command_cost import cost_of
 from raftify_ffi.kit import Dicts, SharedState
 from raftify_ffi.testing import RaftClusters
 

@@ -17,9 +17,10 @@ from ..._errors import QuotaExceeded, Refused
 from ..._model.call_format import read_call, split_headroom
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..._model.quota import node_memory
+from ..arguments import MAX_COMMAND_ITEMS
 from ..formats import HEADROOM_FORMAT
 from ..part_paths import Place
-from .command_cost import MAX_COMMAND_ITEMS, MAX_EXPANSION, cost_of, kit_growth
+from .command_cost import MAX_EXPANSION, cost_of, kit_growth
 from .limits import Limit
 
 if TYPE_CHECKING:

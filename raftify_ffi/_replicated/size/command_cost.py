@@ -9,10 +9,6 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec import msgpack
 
-#: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
-#: take long enough for the leader to count as hung.
-MAX_COMMAND_ITEMS: Final = 250_000
-
 # The memory of decoded values in CPython, apart from their data. Every value also has a slot in its container.
 _SLOT_BYTES: Final = 8
 _NUMBER_BYTES: Final = 32

@@ -7,7 +7,7 @@ from typing import Generic
 
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
-from ..._replicated.size.command_cost import MAX_COMMAND_ITEMS
+from ..._replicated.arguments import MAX_COMMAND_ITEMS
 from .._common.errors import WrongType
 from .._common.typed import V, ValueCodec
 from .._common.values import text_of
