@@ -38,7 +38,8 @@ from ._leases.listing import Listing
 from ._leases.partition import Partition
 from ._leases.state import ANY, Claimant, Holder, LeaseInfo
 from ._limiters.handles import Limiter
-from ._limiters.state import LimiterInfo, Limits
+from ._limiters.listing import limiters_in_use
+from ._limiters.state import LimiterInfo
 from ._limiters.waiters import Waiters
 from ._prefixes import PrefixQuotas, PrefixUsage
 from ._queues.calls import QueueCalls
@@ -332,7 +333,7 @@ class Shared:
     ) -> list[LimiterInfo]:
         """Returns a page of the rate limiters that do not have their full burst, like `list_locks`."""
         stored, limit = self._names.stored, page_size("list_limiters()", limit)
-        found = await self._part("limits").call(Limits.limit_page, stored(prefix), stored(after), limit)
+        found = await limiters_in_use(self._part("limits"), stored(prefix), stored(after), limit)
         return [replace(one, name=self._names.local(one.name)) for one in found]
 
     # ---- publish and subscribe ---------------------------------------------------------------------------------------

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from types import SimpleNamespace
 
 import pytest
 from cluster import free_addrs
@@ -9,7 +10,7 @@ from polling import until
 
 from raftify_ffi import Closed, InvalidArgument, Refused, Replicated, kit
 from raftify_ffi._replicated import machine
-from raftify_ffi.kit._limiters import waiters
+from raftify_ffi.kit._limiters import listing, waiters
 from raftify_ffi.kit._limiters.schedule import permits_behind
 
 pytestmark = pytest.mark.smoke
@@ -143,6 +144,33 @@ async def test_closing_the_client_cancels_the_reservations_of_its_waiters(cluste
                 await asyncio.sleep(0.01)
         assert [type(one) for one in await waits].count(Closed) == 10
         assert [one.reserved for one in await other.list_limiters()] == [0]
+
+
+def test_a_scan_reads_only_its_own_limits_even_if_they_are_idle(limits):
+    for name in "abcde":
+        limits.take(name, HOURLY if name in "be" else 1.0, 1)
+    limits.raft.now += 5
+    pages = [limits.limit_scan("", after, 2) for after in (None, "b", "d", "e")]
+    found = [([one.name for one in page], after) for page, after in pages]
+    assert found == [(["b"], "b"), ([], "d"), (["e"], "e"), ([], None)]
+
+
+@pytest.mark.parametrize("is_older_release", [False, True])
+async def test_a_listing_continues_past_idle_limiters(cluster, monkeypatch, is_older_release):
+    monkeypatch.setattr(listing, "_LIMITERS_PER_QUERY", 2)
+    if is_older_release:
+        scan = kit.Limits.limit_scan
+        monkeypatch.setattr(listing, "Limits", SimpleNamespace(limit_scan=scan, limit_page=kit.Limits.limit_page))
+        monkeypatch.delattr(kit.Limits, "limit_scan")
+    async with kit.connect(cluster.addrs[1]) as shared:
+        for name in "abcdefgh":
+            await shared.limiter(name, HOURLY if name in "aefh" else 1e6).allows()
+
+        async def names(**options):
+            return "".join(one.name for one in await shared.list_limiters(**options))
+
+        await until(names, lambda found: found == "aefh")
+        assert [await names(limit=2), await names(after="a", limit=2), await names(after="h")] == ["ae", "ef", ""]
 
 
 class OwnLimits(kit.Limits):

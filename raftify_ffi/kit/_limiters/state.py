@@ -258,9 +258,20 @@ class Limits(Replicated):
     @query
     def limit_page(self, start: str, after: str | None, limit: PageSize) -> list[LimiterInfo]:
         """Returns the limits in use whose names begin with `start` and follow `after`, sorted by name."""
+        in_use = ((one.name, one) for one in self._in_use(self.free.limits(start, after)))
+        return list(page_of(in_use, limit).values())
+
+    @query
+    def limit_scan(self, start: str, after: str | None, limit: PageSize) -> tuple[list[LimiterInfo], str | None]:
+        """Like `limit_page`, but idle limits count towards `limit` too, which bounds its cost. It also returns the
+        `after` of the next call, or None at the end.
+        """
+        page = page_of(self.free.limits(start, after), limit)
+        return list(self._in_use(page.items())), next(reversed(page), None)
+
+    def _in_use(self, limits: Iterable[tuple[str, Limit]]) -> Iterator[LimiterInfo]:
         now = max(self._now_ns(), int(time.time() * _NS_PER_SECOND))
-        in_use = ((name, one) for name, one in self.free.limits(start, after) if one[0] > now)
-        return [_info(name, free - now, setting) for name, (free, setting) in page_of(in_use, limit).items()]
+        return (_info(name, free - now, setting) for name, (free, setting) in limits if free > now)
 
 
 def _info(name: str, full_in: int, setting: Setting | None) -> LimiterInfo:
