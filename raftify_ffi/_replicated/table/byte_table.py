@@ -7,6 +7,7 @@ one reference for dozens of entries. A page is searched without being decoded:
 
 Keys and values are escaped, so that they contain no `START`. Encoded entries sort like their keys. A new entry is appended
 to its page, because finding its place would take most of the time of a write. Scans and splits sort the page instead.
+A search runs backwards, which skips more of a typical page.
 
 Where pages begin and end differs between nodes. Nothing that a caller can observe may depend on it.
 """
@@ -122,7 +123,7 @@ class ByteTable(Packed):
     def get(self, key: bytes) -> bytes | None:
         number = bisect_right(self._bounds, key)
         page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
-        if (at := page.find(head)) < 0:
+        if (at := page.rfind(head)) < 0:
             return None
         at += len(head)
         stored = page[at : page.find(_START, at)]
@@ -166,7 +167,7 @@ class ByteTable(Packed):
         """Sets a key, and returns its previous value. If there is one, the key gets `merge(previous, value)`."""
         number = bisect_right(self._bounds, key)
         page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
-        if (start := page.find(head)) < 0:
+        if (start := page.rfind(head)) < 0:
             old = None
             start = end = -2
             self._length += 1
@@ -191,7 +192,7 @@ class ByteTable(Packed):
         """Removes a key if it exists, and returns its value."""
         number = bisect_right(self._bounds, key)
         page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
-        if (start := page.find(head)) < 0:
+        if (start := page.rfind(head)) < 0:
             return None
         end = page.find(_START, start + 2)
         stored = page[start + len(head) : end]
