@@ -64,29 +64,30 @@ def own_sizes(cls: type[Any]) -> list[Callable[[Any], int]]:
 def size_reader(state: Replicated) -> Callable[[Replicated], int] | None:
     """Returns a function that adds up the size of any state of this class, or None if it has fields that need a walk."""
     try:
-        terms = [(attrgetter(".".join(path)) if path else _same, function) for path, function in _terms(state, ())]
+        terms = list(_terms(state, ""))
     except _NeedsWalk:
         return None
-    return lambda state: sum([function(find(state)) for find, function in terms])
+    return lambda state: sum([term(state) for term in terms])
 
 
 class _NeedsWalk(Exception):
     pass
 
 
-def _same(state: Replicated) -> Replicated:
-    return state
-
-
-def _terms(part: Replicated, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Callable[[Any], int]]]:
-    """Yields the path to each object that has a size, and the function that reads it."""
+def _terms(part: Replicated, path: str) -> Iterator[Callable[[Any], int]]:
+    """Yields the functions that read each size from the whole state. `path` is empty, or ends with a dot."""
     layout = layout_of(type(part))
-    yield from ((path, function) for function in own_sizes(type(part)))
+    for own_size in own_sizes(type(part)):
+        yield _applied_to(attrgetter(path[:-1]), own_size) if path else own_size
     for name in layout.attributes - unmeasured(type(part)):
         value = vars(part).get(name)
         if isinstance(value, (Packed, Sizes)):
-            yield (*path, name), attrgetter("size")
+            yield attrgetter(f"{path}{name}.size")
         elif isinstance(value, Replicated):
-            yield from _terms(value, (*path, name))
+            yield from _terms(value, f"{path}{name}.")
         elif name in layout.parts or (name in layout.fields and layout.fields[name].annotation not in (int, float)):
             raise _NeedsWalk
+
+
+def _applied_to(find: Callable[[Any], Any], own_size: Callable[[Any], int]) -> Callable[[Any], int]:
+    return lambda state: own_size(find(state))

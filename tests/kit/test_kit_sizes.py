@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import tracemalloc
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 from machines import Replica
 
-from raftify_ffi import command
-from raftify_ffi._replicated.counted_size import size_reader
+from raftify_ffi import Replicated, Table, command
+from raftify_ffi._replicated.size import estimate
 from raftify_ffi.kit import SharedState
+from raftify_ffi.kit._dicts import state as dicts_state
 from raftify_ffi.kit._queues.messages import New, Taker
 from raftify_ffi.kit._queues.schedule import Times
 from raftify_ffi.kit._queues.zones import Zone
@@ -42,9 +42,12 @@ ITEMS: dict[str, Callable[[SharedState, Callable[[], str], bytes], object]] = {
     "timer": lambda state, name, data: state.queues.every(name(), 60.0, "a:queue", data),
     "cron timer": set_cron,
     "limit": lambda state, name, data: state.limits.reserve_permits(name(), 1e-6, 1, [(1, None)] * 2),
+    "key": lambda state, name, data: state.dicts.write("a:dict", {name(): data}, {}, {}),
+    "dict": lambda state, name, data: state.dicts.write(name(), {"key": data}, {}, {}),
+    "member": lambda state, name, data: state.sets.add("a:set", [name().encode()]),
+    "counter": lambda state, name, data: state.counters.add(name(), 1),
     "message": lambda state, name, data: state._channels.publish_messages([(name(), data)]),
 }
-PARTS = ("leases", "queues", "limits", "_channels")
 
 
 class Filled(SharedState):
@@ -54,26 +57,88 @@ class Filled(SharedState):
             ITEMS[item](self, lambda: f"a:{number}".ljust(min(length, 900)), b"x" * length)  # noqa: B023
 
 
-def exact_size(state: Any) -> int:
-    readers = [(size_reader(part), part) for part in map(vars(state).get, PARTS)]
-    return sum(read(part) for read, part in readers)
-
-
 @pytest.mark.parametrize("length", [20, 3000])
 @pytest.mark.parametrize(("item", "format"), [*((item, 3) for item in ITEMS), ("job", 1), ("taken job", 1)])
-async def test_the_size_is_close_to_the_memory_and_survives_a_restart(item: str, format: int, length: int) -> None:
+async def test_the_size_is_close_to_the_memory_and_survives_a_restart(
+    item: str, format: int, length: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(estimate, "SizeWalk")
+    monkeypatch.setattr(dicts_state, "_MAX_KEPT_CHANGES", 1)  # the history is bounded, and does not count
     replica = Replica(Filled, format=format)
     ITEMS[item](SharedState(), lambda: "warm up", b"")
+    empty = replica.machine.state_size()
     tracemalloc.start()
     try:
         replica.call(Filled.fill, item, length)
         allocated, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    size = exact_size(replica.state)
+    size = replica.machine.state_size() - empty
     assert 0.65 < size / allocated < 3.5
     assert replica.state._usage("b:") == 0
     usage = replica.state._usage("a:")
     assert usage == 0 if item == "message" else 0.25 * size < usage <= size
     await replica.restart()
-    assert (exact_size(replica.state), replica.state._usage("a:")) == (size, usage)
+    assert (replica.machine.state_size() - empty, replica.state._usage("a:")) == (size, usage)
+
+
+class Texts(Replicated):
+    texts: Table[int, str]
+    count: int
+
+    def __init__(self) -> None:
+        self.texts, self.count = Table(), 0
+
+    @command
+    def append(self, length: int) -> None:
+        self.count += 1
+        self.texts[self.count] = "x" * length
+
+    @command
+    def reset(self) -> None:
+        self.texts = Table()
+
+
+def test_the_size_of_a_class_with_only_tables_is_current_after_each_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(estimate, "SizeWalk")
+    replica = Replica(Texts)
+    empty = replica.machine.state_size()
+    replica.call(Texts.append, 1_000_000)
+    assert 1_000_000 < replica.machine.state_size() - empty < 1_001_000
+    replica.call(Texts.reset)
+    assert replica.machine.state_size() == empty > 0
+
+
+class WithNotes(SharedState):
+    notes: list[str]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.notes = []
+
+    @command
+    def note(self, length: int) -> None:
+        self.notes.append("x" * length)
+        self.queues.put("queue", bytes(length))
+
+
+def test_a_plain_field_beside_the_kit_is_walked() -> None:
+    replica = Replica(WithNotes, format=3)
+    replica.call(WithNotes.note, 1_000_000)
+    replica.machine.size.advance(60)
+    assert 2_000_000 < replica.machine.state_size() < 2_100_000
+
+
+class Careless(SharedState):
+    @command
+    def lose_counters(self) -> None:
+        self.counters = None  # type: ignore[assignment]
+        self.queues.put("queue", bytes(1_000_000))
+
+
+def test_a_state_that_has_lost_a_part_is_walked() -> None:
+    replica = Replica(Careless, format=3)
+    replica.machine.state_size()
+    replica.call(Careless.lose_counters)
+    replica.machine.size.advance(60)
+    assert 1_000_000 < replica.machine.state_size() < 1_100_000

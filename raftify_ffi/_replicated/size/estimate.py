@@ -1,8 +1,11 @@
 """Estimates the size of a class's state for the quota (S28, state quota).
 
-The estimate is the result of the last walk (`walk.py`), plus the growth that the commands since then are expected
-to have caused. Like an incremental garbage collector, the walk is paced by the commands: the closer the state is to
-the quota, the more of it each command pays for. If the quota is not enforced, only commands that grow the state pay.
+The kit, and any class whose data is all in tables and in the kit's parts, knows its exact size (`counted_size.py`).
+
+For other classes, the estimate is the result of the last walk (`walk.py`), plus the growth that the commands since then
+are expected to have caused. Like an incremental garbage collector, the walk is paced by the commands: the closer the
+state is to the quota, the more of it each command pays for. If the quota is not enforced, only commands that grow the
+state pay.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from time import monotonic
 from typing import Final
 
 from ..._apply.load import LoadMeter
+from ..counted_size import size_reader
 from ..replicated import Replicated
 from .walk import OBJECTS_PER_STEP, SizeWalk
 
@@ -36,6 +40,8 @@ _MAX_UNSEEN_FRACTION: Final = 1 / 8
 _BENEFIT_OF_DOUBT: Final = 0.02
 #: The memory that a new item of a container typically needs, apart from its data.
 _NEW_ITEM_BYTES: Final = 96
+#: The counted size of a state without entries.
+_EMPTY_STATE_BYTES: Final = 1000
 _NO_LIMIT_BYTES: Final = 1 << 63
 #: The assumed size of an object in a snapshot, until the restored state has been walked.
 _SNAPSHOT_BYTES_PER_OBJECT: Final = 16
@@ -56,6 +62,9 @@ class StateSize:
         self._load = LoadMeter()
         #: Set when the state has changed.
         self.changed = asyncio.Event()
+        #: The class of the state, which changes with its version, and the function that reads its counted size.
+        self._class: type[Replicated] | None = None
+        self._read: Callable[[Replicated], int] | None = None
         self.reset(0)
 
     def reset(self, snapshot_bytes: int) -> None:
@@ -90,6 +99,8 @@ class StateSize:
         if written == self._measured_at:
             return self._measured
         self.changed.set()
+        if self._count():
+            return self._measured
         last_walk, expected = self._last_walk, self._expected_growth()
         weight = 1 if self.is_enforced else min(1, expected / (written - self._measured_at))
         self._debt += (written - self._paced_at) * weight * self._steps_per_byte
@@ -110,6 +121,19 @@ class StateSize:
         if limit is not None and self._measured < limit <= estimate < limit * (1 + _BENEFIT_OF_DOUBT):
             return limit - 1  # the leader then admits one command at a time, until the walk has decided
         return estimate
+
+    def _count(self) -> bool:
+        """Reads the exact size. Returns False if the state needs a walk."""
+        if type(state := self._state()) is not self._class:
+            self._class, self._read = type(state), size_reader(state)
+        if self._read is None:
+            return False
+        try:
+            self._measured = _EMPTY_STATE_BYTES + self._read(state)
+        except AttributeError:  # a command has stored something else in place of a part
+            return False
+        self._measured_at, self.is_guess, self._walk = self.written, False, None
+        return True
 
     def _may_reach_limit(self, growth: int) -> bool:
         """A cheap walk is worthwhile even without enforcement, because the engine may begin that before we learn of it."""
@@ -158,6 +182,8 @@ class StateSize:
 
     def advance(self, seconds: float, steps: float = inf) -> float:
         """Continues the walk until either limit is reached or it is complete. Returns the seconds that it took."""
+        if self._count():
+            return 0.0
         begun = monotonic()
         # If a step raises, the next call starts a new walk.
         running, self._walk = self._walk, None

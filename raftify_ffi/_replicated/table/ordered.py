@@ -211,6 +211,10 @@ class GroupedTable(Packed):
         return len(self._items)
 
     @property
+    def group_count(self) -> int:
+        return len(self._counts)
+
+    @property
     def size(self) -> int:
         return self._counts.size + self._items.size
 

@@ -29,6 +29,9 @@ _HEADER: Final = struct.Struct("<Q")
 _HEADER_WITH_DEADLINE: Final = struct.Struct("<Qd")
 #: The shortest TTL. It keeps deadlines above 0, which stands for no deadline.
 _MIN_TTL_S: Final = 1e-9
+#: The memory for an entry of `fresh`, and for a dict's entry in `Dicts.versions`.
+_FRESH_TTL_BYTES: Final = 300
+_DICT_BYTES: Final = 200
 
 
 class Item(NamedTuple):
@@ -79,7 +82,7 @@ class Items(Replicated):
     _deadlines: Annotated[ByteTable, Derived(ByteTable)]
 
     def _own_size(self) -> int:
-        return 300 * len(self.fresh)
+        return _FRESH_TTL_BYTES * len(self.fresh) + _DICT_BYTES * self.groups.group_count
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 

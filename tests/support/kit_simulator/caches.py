@@ -47,7 +47,8 @@ class Caches:
         self.were_near: set[str] = set()
         self.users: list[tuple[Client, asyncio.Task]] = []
         self._ages = count()
-        self.cluster.enforce_quota(self.random.choice([6000, 12_000, 10**6]))
+        empty = self.cluster.nodes[0].machine.state_size()
+        self.cluster.enforce_quota(empty + self.random.choice([6000, 12_000, 10**6]))
         self.cluster.observers.append(self._observe)
         self.cluster.judges.append(self._check_verdict)
         world.settled.append(lambda: all(self._size(name) <= most for name, most in self.max_sizes.items()))

@@ -24,7 +24,6 @@ from raftify_ffi._node.alarm_clock import keep_time
 from raftify_ffi._node.eviction import evict_caches
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.machine import Machine
-from raftify_ffi._replicated.size.estimate import StateSize
 from raftify_ffi._replicated.state_id import QUERY_NAME, unwrap_query
 from raftify_ffi._util.cancel_scope import CancelScope
 from raftify_ffi.kit import SharedState
@@ -72,16 +71,6 @@ def run_now(coroutine):
             coroutine.send(None)
     except StopIteration as stop:
         return stop.value
-
-
-class CountedSize(StateSize):
-    """The size that the kit counts. A walk is paced by the real clock, so a seed would not repeat its run."""
-
-    def estimate(self) -> int:
-        return self._state()._usage("")
-
-    async def catch_up(self) -> None:
-        pass
 
 
 class Node(Process):
@@ -206,7 +195,6 @@ class Cluster:
     def enforce_quota(self, quota: int) -> None:
         self.quota = quota
         for node in self.nodes:
-            node.machine.size.__class__ = CountedSize
             node.machine.size.set_limit(quota, True)
 
     def judge(self, data: bytes, offer_again: Callable[[], None]) -> Verdict:

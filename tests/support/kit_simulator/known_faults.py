@@ -103,6 +103,9 @@ KNOWN_FAULTS = {
         "renew was rejected at the quota",
         [(frees_space, "return signature.frees_space", "return signature.frees_space and call.name != 'renew'")],
     ),
+    "released_claim_keeps_its_size": KnownFault(
+        Locks, "after a recount", [(kit.Leases._leave, "claim.value, -1)", "claim.value, 0)")]
+    ),
     "channel_skips_after_full_reply": KnownFault(
         Channels,
         "skipped without notice|the last message",

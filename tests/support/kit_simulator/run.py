@@ -142,6 +142,8 @@ async def _simulate(world: World, workload_class) -> None:
     await world.eventually(has_expired, 90, "everything expires, and the idle cluster writes no more entries")
     await world.eventually(lambda: all(check() for check in world.settled), 10, "every watcher has the last value")
     assert _contents(state) == _contents(cluster.nodes[1].machine.state), "the restored replica differs"
+    cluster.nodes[1].restore_from(cluster.nodes[0])
+    world.check_sizes()
 
 
 def _contents(part: object) -> dict[str, object]:

@@ -125,8 +125,14 @@ class World:
             self.loop.after_turns(self.random.randrange(6), self.cancel, process, self.random.choice(calls))
 
     def after_entry(self) -> None:
+        self.check_sizes()
         if not self.is_healed and self.random.random() < self.profile.depose_chance:
             self._outage(self.random.uniform(0, 0.05))
+
+    def check_sizes(self) -> None:
+        """The first node has counted every change, and the second has recounted its entries at each restore."""
+        counted, recounted = (node.machine.state_size() for node in self.cluster.nodes)
+        assert counted == recounted, f"the state's size is {counted}, but {recounted} after a recount"
 
     def _outage(self, seconds: float) -> None:
         if self.cluster.leader is not None:
