@@ -340,6 +340,38 @@ async def test_a_cluster_switches_once_every_node_is_upgraded(
     assert_same_pages(*tmp_path.glob("?.db"))
 
 
+async def test_the_switch_rebuilds_indexes_that_another_sqlite_has_computed(
+    raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    script = """
+        CREATE TABLE t (v, g AS (v + 1000)); CREATE INDEX virtual ON t (g); CREATE INDEX "an expression" ON t (v + 1000);
+        CREATE INDEX partial ON t (v) WHERE v > 1000; CREATE TABLE u (v); CREATE UNIQUE INDEX conflict ON u (v % 1000);
+        INSERT INTO t VALUES (1), (3); INSERT INTO u VALUES (1), (3)
+    """
+    with monkeypatch.context() as older:
+        older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+        cluster = await raft_cluster(stores(tmp_path))
+    await SqliteStore.on(cluster.leader.raft).executescript(script, timeout=TIMEOUT_S)
+    await cluster.settle()
+    for one in cluster.nodes:
+        await one.stop()
+    for one in cluster.nodes:
+        with closing(
+            sqlite3.connect(tmp_path / f"{one.id}.db")
+        ) as file:  # as if the expressions gave other results now
+            file.executescript("PRAGMA writable_schema = ON; UPDATE sqlite_master SET sql = replace(sql, '1000', '2')")
+    await asyncio.gather(*(one.start() for one in cluster.nodes))
+    await until(lambda: all(has_switched(one.raft) for one in cluster.nodes))
+    db = SqliteStore.on(cluster.nodes[0].raft)
+    await db.execute("INSERT INTO t VALUES (5)", timeout=TIMEOUT_S)
+    for condition in ("g = 5", "v + 2 = 5", "v > 2 AND v < 4"):
+        assert await db.query(f"SELECT v FROM t WHERE {condition}", timeout=TIMEOUT_S) == [(3,)]
+    assert "UNIQUE constraint failed" in caplog.text and 'run REINDEX main."conflict"' in caplog.text
+    await db.execute("DROP INDEX conflict", timeout=TIMEOUT_S)
+    await cluster.settle()
+    assert_same_pages(*tmp_path.glob("?.db"))
+
+
 async def test_a_node_without_the_copy_of_the_switch_cannot_be_recovered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -142,6 +142,9 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
                     await self._open_pages(None if is_empty else lambda database: database.adopt(index))
                 else:
                     await self._open_statements()
+            if isinstance(self.opened, PageDatabase) and not is_empty:
+                for warning in await self.opened.reindex():
+                    self.host.warn(warning)
         except Exception as error:  # it must stop this node, and not become the entry's outcome
             raise LocalFault(f"cannot convert {self._path}: {error}") from error
         if not is_empty:

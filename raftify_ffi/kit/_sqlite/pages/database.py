@@ -29,6 +29,7 @@ from .functions import UserFunctions
 from .leader import PageLeader
 from .native import Applied, Connection, Damaged, Database, NeedsThread, Snapshot
 from .reader import PageReader
+from .reindex import rebuild_computed_indexes
 
 C = TypeVar("C", bound=Connection)
 
@@ -86,6 +87,11 @@ class PageDatabase(OpenDatabase):
         except BaseException:
             database.close()
             raise
+
+    async def reindex(self) -> list[str]:
+        """Completes the conversion of a statement-based file, and returns warnings."""
+        with self.watchdog.watching(self._writer, lambda: "stopping" if self.leader.is_interrupted else ""):
+            return await self.file.on_thread(partial(rebuild_computed_indexes, self.file, self._writer))
 
     def _prepared(self, connection: C) -> C:
         try:
