@@ -143,6 +143,8 @@ def replicates_pages() -> bool:
 
 def begin(plain: PlainSqlite) -> None:
     """Begins a transaction as a cluster does: `last_insert_rowid()` is 0, and `changes()` is 0, or 1 with statements."""
+    if replicates_pages():  # otherwise SQLite plans with the statistics of an ANALYZE that was rolled back
+        plain.execute("PRAGMA writable_schema = RESET")
     plain.execute("BEGIN")
     plain.execute("REPLACE INTO temp.start (rowid) VALUES (0)")
     if replicates_pages():
