@@ -1122,6 +1122,7 @@ struct raftify_config *raftify_config_new(void);
  *   max_proposal_size             16777216   maximum size of a command; must match on all nodes
  *   max_pending_proposals         100000     limit on pending proposals and reads on this node
  *   max_pending_bytes             268435456  limit on their total size
+ *   max_reply_bytes               268435456  limit on bytes of results that clients have not read
  *   max_unapplied_entries         1000000    limit on entries committed but not yet applied here
  *   max_inflight_bytes            67108864   limit on bytes of entries in flight to one peer
  *   verify_results                false      nodes also compare the bytes of results
@@ -1453,6 +1454,9 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * library, for the node and for each peer that has announced it. With TLS, "certificate_expires" is when the
  * node's certificate or one of its intermediates expires, in seconds since 1970, and "certificate_renewal_due" is
  * when the warnings about that begin.
+ *
+ * "replies" has the "size" in bytes of the results that clients have not read yet, and its "limit" (max_reply_bytes).
+ * Of the results that did not fit, "delayed" counts those of queries, and "dropped" those of commands.
  *
  * "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
  * lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for
@@ -1900,7 +1904,8 @@ raftify_status raftify_apply_told_packed(struct raftify_node *node,
  *   is waiting for it any more.
  * failed: 0 if `data` is the answer. Otherwise `data` is a UTF-8 error message for the query's sender.
  * data, len: copied; may be NULL if len is 0. An answer is limited to 64 MiB minus 64 bytes. If it is
- *   larger, the query fails with RAFTIFY_ERR_RESULT_LOST.
+ *   larger, the query fails with RAFTIFY_ERR_RESULT_LOST. If max_reply_bytes has no room for it now, the
+ *   query is repeated later with a new token.
  * error: optional; receives an error object on failure.
  * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
  *   Since: ABI 1.
@@ -1911,6 +1916,25 @@ raftify_status raftify_answer(struct raftify_node *node,
                               const uint8_t *data,
                               size_t len,
                               struct raftify_error **error);
+
+/**
+ * Delivers the result of one `wanted` command before its APPLY is answered. Use it for large results, which would
+ * otherwise all be in memory until the batch ends. The answer to the APPLY must have no outcome for this command.
+ *
+ * request: the record's token.
+ * index: the index of the command's entry.
+ * data, len: copied; may be NULL if len is 0. If unread replies leave no room for it in max_reply_bytes, the
+ *   command's caller gets RAFTIFY_ERR_RESULT_LOST.
+ * error: optional; receives an error object on failure.
+ * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
+ *   Since: ABI 1.
+ */
+raftify_status raftify_apply_result(struct raftify_node *node,
+                                    uint64_t request,
+                                    uint64_t index,
+                                    const uint8_t *data,
+                                    size_t len,
+                                    struct raftify_error **error);
 
 /**
  * Writes the next chunk of the state in response to SNAPSHOT. Chunks can have any size, but 64 KiB or

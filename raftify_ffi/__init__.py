@@ -148,7 +148,7 @@ if TYPE_CHECKING:
     )
     from ._model.peers import InitialRole, Peer, Peers
     from ._model.raft_config import RaftConfig, ReadOnlyOption
-    from ._model.status import LibraryFormat, PeerStatus, QuotaStatus, Role, SnapshotInfo, Status, Versions
+    from ._model.status import LibraryFormat, PeerStatus, QuotaStatus, ReplyStatus, Role, SnapshotInfo, Status, Versions
     from ._model.store import Applied, StateMachine
     from ._model.ticket import ClusterJoinTicket
     from ._model.tls import TlsConfig
@@ -232,7 +232,16 @@ _EXPORTS: Final = {
     ),
     "_model.peers": ("InitialRole", "Peer", "Peers"),
     "_model.raft_config": ("RaftConfig", "ReadOnlyOption"),
-    "_model.status": ("LibraryFormat", "PeerStatus", "QuotaStatus", "Role", "SnapshotInfo", "Status", "Versions"),
+    "_model.status": (
+        "LibraryFormat",
+        "PeerStatus",
+        "QuotaStatus",
+        "ReplyStatus",
+        "Role",
+        "SnapshotInfo",
+        "Status",
+        "Versions",
+    ),
     "_model.store": ("Applied", "StateMachine"),
     "_model.ticket": ("ClusterJoinTicket",),
     "_model.tls": ("TlsConfig",),
@@ -335,6 +344,7 @@ __all__ = [
     "RepairStatus",
     "ReplacedState",
     "Replicated",
+    "ReplyStatus",
     "RestoreError",
     "ResultLost",
     "Role",

@@ -151,7 +151,8 @@ pub unsafe extern "C" fn raftify_apply_told_packed(
 ///   is waiting for it any more.
 /// failed: 0 if `data` is the answer. Otherwise `data` is a UTF-8 error message for the query's sender.
 /// data, len: copied; may be NULL if len is 0. An answer is limited to 64 MiB minus 64 bytes. If it is
-///   larger, the query fails with RAFTIFY_ERR_RESULT_LOST.
+///   larger, the query fails with RAFTIFY_ERR_RESULT_LOST. If max_reply_bytes has no room for it now, the
+///   query is repeated later with a new token.
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
 ///   Since: ABI 1.
@@ -165,7 +166,41 @@ pub unsafe extern "C" fn raftify_answer(
     error: *mut *mut ErrorObject,
 ) -> raftify_status {
     // SAFETY: every pointer is NULL or as the preface of the header demands.
-    unsafe { call(node, error, |node| node.node().answer_query(token, outcome(failed, slice(data, len, "data")?))) }
+    unsafe {
+        call(node, error, |node| match (failed, slice(data, len, "data")?) {
+            (0, result) => node.node().query_result(token, result),
+            (_, message) => node.node().answer_query(token, outcome(failed, message)),
+        })
+    }
+}
+
+/// Delivers the result of one `wanted` command before its APPLY is answered. Use it for large results, which would
+/// otherwise all be in memory until the batch ends. The answer to the APPLY must have no outcome for this command.
+///
+/// request: the record's token.
+/// index: the index of the command's entry.
+/// data, len: copied; may be NULL if len is 0. If unread replies leave no room for it in max_reply_bytes, the
+///   command's caller gets RAFTIFY_ERR_RESULT_LOST.
+/// error: optional; receives an error object on failure.
+/// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
+///   Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_apply_result(
+    node: *mut NodeHandle,
+    request: u64,
+    index: u64,
+    data: *const u8,
+    len: usize,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        call(node, error, |node| {
+            let result = slice(data, len, "data")?;
+            node.open().check(request, Kind::Apply)?;
+            node.node().command_result(request, index, result)
+        })
+    }
 }
 
 /// Writes the next chunk of the state in response to SNAPSHOT. Chunks can have any size, but 64 KiB or

@@ -105,6 +105,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   max_proposal_size             16777216   maximum size of a command; must match on all nodes
 ///   max_pending_proposals         100000     limit on pending proposals and reads on this node
 ///   max_pending_bytes             268435456  limit on their total size
+///   max_reply_bytes               268435456  limit on bytes of results that clients have not read
 ///   max_unapplied_entries         1000000    limit on entries committed but not yet applied here
 ///   max_inflight_bytes            67108864   limit on bytes of entries in flight to one peer
 ///   verify_results                false      nodes also compare the bytes of results

@@ -236,6 +236,9 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// node's certificate or one of its intermediates expires, in seconds since 1970, and "certificate_renewal_due" is
 /// when the warnings about that begin.
 ///
+/// "replies" has the "size" in bytes of the results that clients have not read yet, and its "limit" (max_reply_bytes).
+/// Of the results that did not fit, "delayed" counts those of queries, and "dropped" those of commands.
+///
 /// "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
 /// lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for
 /// values above the last bound. "seconds" is the sum of all values.

@@ -176,6 +176,8 @@ impl Entry {
 pub(crate) enum Payload {
     None,
     Bytes(Vec<u8>),
+    /// A query's result, which all its watchers share.
+    Shared(bytes::Bytes),
     /// Bytes stored in a vector of words, so that a table of entries is aligned. The second field is the length in
     /// bytes.
     Words(Vec<u64>, usize),
@@ -186,6 +188,7 @@ impl Payload {
         match self {
             Payload::None => (std::ptr::null(), 0),
             Payload::Bytes(bytes) => (bytes.as_ptr(), bytes.len()),
+            Payload::Shared(bytes) => (bytes.as_ptr(), bytes.len()),
             Payload::Words(words, len) => (words.as_ptr().cast(), *len),
         }
     }
@@ -264,7 +267,7 @@ impl Record {
             }
             Reply::Answered { data, index, digest } => {
                 (record.index, record.term, record.count) = (index, digest, 1);
-                Payload::Bytes(data.into())
+                Payload::Shared(data)
             }
             Reply::Ticket(ticket) => Payload::text(json!(ticket).to_string()),
             Reply::Cluster(state) => Payload::text(json::cluster(&state).to_string()),

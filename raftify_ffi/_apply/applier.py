@@ -68,6 +68,10 @@ from .snapshotter import Snapshotter
 
 #: How many exceptions are kept for local proposers to look up.
 _MAX_KEPT_EXCEPTIONS: Final = 1024
+#: Once a batch has collected `_MAX_BATCH_RESULT_BYTES` of results above `_SMALL_RESULT_BYTES`, it passes the next ones
+#: to the library immediately. Small commands can have large results, and thousands of them would not fit in memory.
+_SMALL_RESULT_BYTES: Final = 1024
+_MAX_BATCH_RESULT_BYTES: Final = 1 << 20
 _pack_outcome: Final = OUTCOME.pack
 
 
@@ -323,7 +327,7 @@ class Applier:
             apply = self._spans.around(apply, table, monotonic() - begun)
         #: The outcomes that the library asked for.
         outcomes: list[bytes] = []
-        token = 0
+        token = result_bytes = 0
         #: The current run of `propose_many` results: the function that appends to it, the next expected token, and the
         #: token one past its end. These are locals because a method call per result would slow proposals by 3%.
         run, proposer = self._run, self._waiters.pending.pop
@@ -372,8 +376,15 @@ class Applier:
                         except asyncio.InvalidStateError:
                             pass  # the proposer was cancelled
                     elif wanted:
-                        outcomes.append(_pack_outcome(index, 0, len(result)))
-                        outcomes.append(result)
+                        size = len(result)
+                        if (
+                            size > _SMALL_RESULT_BYTES
+                            and (result_bytes := result_bytes + size) > _MAX_BATCH_RESULT_BYTES
+                        ):
+                            self._replies.result(request, index, result)
+                        else:
+                            outcomes.append(_pack_outcome(index, 0, size))
+                            outcomes.append(result)
                 entries += 1
                 # A stop request or a waiting reader can only appear after an await or an exception, which sets `limit`
                 # to 0, or after this thread was blocked, in which case the time slice has expired.

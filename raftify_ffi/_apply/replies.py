@@ -76,6 +76,10 @@ class Replies:
         """Reports a batch as applied. `outcomes` holds the outcomes that the library asked for."""
         self._answer(lib.raftify_apply_told_packed, request, outcomes, len(outcomes))
 
+    def result(self, request: int, index: int, result: bytes) -> None:
+        """Delivers the result of one command of a batch that is still being applied."""
+        self._call_library(lib.raftify_apply_result, request, index, result, len(result))
+
     def applied_soon(self, request: int, outcomes: bytes) -> None:
         """Like `applied`, but deferred to the next loop iteration. For batches with no requested outcomes.
 

@@ -82,10 +82,14 @@ class Queue:
         """
         unpack, cast, append, proposer = ffi.unpack, ffi.cast, records.append, pending.pop
         count = lib.raftify_queue_drain(self.raw, self._events, _MAX_BATCH_EVENTS)
+        copied, payload = 0, b""
         for token, index, term, data, size, source, kind, status, number, version in _EVENT_STRUCT.iter_unpack(
             self._view[: count * _EVENT_STRUCT.size]
         ):
-            payload = unpack(cast(_CHAR_POINTER, data), size) if size else b""
+            if not size:
+                copied, payload = 0, b""
+            elif data != copied:  # the watchers of one result share its buffer, and so they share one copy
+                copied, payload = data, unpack(cast(_CHAR_POINTER, data), size)
             if kind == _EVENT_COMPLETION and status == 0 and not (number or records):
                 try:
                     proposer(token).set_result(payload)

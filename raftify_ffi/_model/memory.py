@@ -10,6 +10,7 @@ _BUFFERS: Final = {
     "log_cache_size": (64, 64 << 20),
     "max_inflight_bytes": (16, 64 << 20),
     "max_pending_bytes": (8, 256 << 20),
+    "max_reply_bytes": (8, 256 << 20),
     "max_uncommitted_size": (8, 256 << 20),
 }
 

@@ -92,6 +92,20 @@ class QuotaStatus:
 
 
 @dataclass(frozen=True)
+class ReplyStatus:
+    """The results that a node holds until its clients have read them."""
+
+    #: Their total size in bytes.
+    size: int
+    #: The setting `max_reply_bytes`.
+    limit: int
+    #: The number of query results that did not fit, so that their query ran again later.
+    delayed: int = 0
+    #: The number of command results that did not fit, and were dropped.
+    dropped: int = 0
+
+
+@dataclass(frozen=True)
 class Status:
     """A node's state at one point in time. `raftify_cli debug node` shows the same fields."""
 
@@ -140,6 +154,8 @@ class Status:
     certificate_renewal_due: int | None = None
     #: A condition that the store reports. For SQL, it names a transaction that has held the write lock for seconds.
     store_notice: str | None = None
+    #: The results that clients have not read yet. None if the node is not running, or is too old to report them.
+    replies: ReplyStatus | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""
@@ -158,6 +174,7 @@ class Status:
             "certificate_expires",
             "certificate_renewal_due",
             "store_notice",
+            "replies",
         ):
             if facts[name] is None:
                 del facts[name]
@@ -200,6 +217,7 @@ class Status:
             certificate_expires=facts.get("certificate_expires"),
             certificate_renewal_due=facts.get("certificate_renewal_due"),
             store_notice=facts.get("store_notice"),
+            replies=_replies(facts.get("replies")),
         )
 
 
@@ -219,6 +237,10 @@ def _format(facts: Mapping[str, Any] | None) -> LibraryFormat | None:
 
 def _quota(facts: Mapping[str, Any] | None) -> QuotaStatus | None:
     return None if facts is None else QuotaStatus(facts["size"], facts["limit"], facts["enforced"])
+
+
+def _replies(facts: Mapping[str, Any] | None) -> ReplyStatus | None:
+    return None if facts is None else ReplyStatus(facts["size"], facts["limit"], facts["delayed"], facts["dropped"])
 
 
 _PEER_KEYS = tuple(field.name for field in dataclasses.fields(PeerStatus))

@@ -119,6 +119,21 @@ def metrics_of(
         page.add_one("state_size_bytes", "gauge", "The size of the state, as the quota counts it.", quota.size)
         if quota.limit is not None:
             page.add_one("state_quota_bytes", "gauge", "The cluster's state quota.", quota.limit)
+    if (replies := status.replies) is not None:
+        page.add_one("reply_bytes", "gauge", "The size of the results that clients have not read yet.", replies.size)
+        page.add_one("reply_limit_bytes", "gauge", "The setting max_reply_bytes.", replies.limit)
+        page.add_one(
+            "delayed_results_total",
+            "counter",
+            "Number of query results that exceeded the reply budget.",
+            replies.delayed,
+        )
+        page.add_one(
+            "dropped_results_total",
+            "counter",
+            "Number of command results that exceeded the reply budget.",
+            replies.dropped,
+        )
     if disk is not None:
         page.add_one("disk_size_bytes", "gauge", "The size of the file system with the node's directory.", disk.size)
         page.add_one("disk_free_bytes", "gauge", "The space that is available on that file system.", disk.free)

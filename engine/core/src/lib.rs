@@ -164,6 +164,8 @@ pub struct Core {
     pub certificate_expires: Option<u64>,
     /// Set by the driver, and only shown in the status.
     pub certificate_renewal_due: Option<u64>,
+    /// Set by the driver, and only shown in the status.
+    pub reply_budget: Option<types::reply_budget::ReplyBudget>,
     /// A non-fatal storage problem that the driver has reported.
     storage_error: Option<String>,
     out: Actions,
@@ -262,7 +264,7 @@ impl Core {
             self.consensus.tick(&self.local.config, self.program.is_held_back(), &mut self.rng);
         }
         self.tick_requests();
-        self.queries.cancel_abandoned(&mut self.requests, &mut self.out);
+        self.queries.tick(&self.local, &mut self.requests, &mut self.out);
         for (node, answer) in self.prepare.keepalives(&self.local) {
             self.forwards.answer(&self.local, &mut self.out, node, answer);
         }

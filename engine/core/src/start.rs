@@ -246,6 +246,7 @@ impl Core {
             own_address,
             certificate_expires: None,
             certificate_renewal_due: None,
+            reply_budget: None,
             storage_error: None,
             out: Actions::default(),
         };

@@ -135,6 +135,7 @@ impl Core {
             release: Some(RELEASE.to_owned()),
             certificate_expires: self.certificate_expires,
             certificate_renewal_due: self.certificate_renewal_due,
+            replies: self.reply_budget.as_ref().map(|budget| budget.status()),
         }
     }
 }

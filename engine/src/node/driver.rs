@@ -34,6 +34,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::LOG_DIR;
 use crate::log::DirectoryLock;
 use crate::machine::MachineRequest;
+use crate::reply_budget::{Account, Charge};
 use crate::request::{Completion, Token};
 use crate::status::{Event, Role};
 use crate::sys::locks::lock;
@@ -79,6 +80,10 @@ struct Driver {
     /// answer back.
     waiters: HashMap<Token, AnswerSlot>,
     next_token: Token,
+    /// The account for the queries of this node's own application.
+    local_account: Account,
+    /// The charges for this turn's command results. The clients' accounts have taken over by the end of the turn.
+    charges: Vec<Charge>,
     joins: HashMap<Token, AbortHandle>,
     /// The lanes (connections) to each peer that are up. A peer counts as connected when both are.
     lanes: BTreeMap<NodeId, Vec<Lane>>,
@@ -171,6 +176,7 @@ impl Driver {
         let (net, incoming) = mpsc::unbounded_channel();
         let config = TransportConfig {
             tls: opened.tls.clone(),
+            replies: shared.replies.clone(),
             elsewhere: options.peers.clone().unwrap_or_default(),
             ..TransportConfig::new(options.node_id, options.raft_addr.clone(), &options.config)
         };
@@ -190,7 +196,7 @@ impl Driver {
                 member.addr.clone_from(&addr);
             }
         }
-        let core = Core::new(CoreOptions {
+        let mut core = Core::new(CoreOptions {
             config: options.config.clone(),
             node_id: options.node_id,
             addr: addr.clone(),
@@ -209,6 +215,8 @@ impl Driver {
             now: 0,
         })
         .map_err(|error| of_directory(&options, error))?;
+        core.reply_budget = Some(shared.replies.clone());
+        let local_account = shared.replies.local_account();
         let (log_dir, lock) = (directory(&options).join(LOG_DIR), opened.lock.upgrade());
         memory::begin(log_dir, lock, opened.diverged_at, opened.outcomes.clone(), core.digest_notes()).await?;
         let name = format!("raft-{}", options.node_id);
@@ -235,6 +243,8 @@ impl Driver {
             options,
             waiters: HashMap::new(),
             next_token: FIRST_INTERNAL_TOKEN,
+            local_account,
+            charges: Vec::new(),
             joins: HashMap::new(),
             lanes: BTreeMap::new(),
             uncalled: Vec::new(),
@@ -340,6 +350,7 @@ impl Driver {
             });
             // The streams get their receive budget back once their frames have been handled.
             drop(permits);
+            self.charges.clear();
             frames.clear();
             // Inputs are left over only if the turn panicked.
             left.extend(unseen);

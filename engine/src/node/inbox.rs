@@ -17,6 +17,7 @@ use crate::core::SnapshotFile;
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::machine::{MachineAnswer, Outcome};
+use crate::reply_budget::Charge;
 use crate::request::{Completion, Request, Ticket, Timeout, Token};
 
 /// An input to the driver from its own process.
@@ -51,8 +52,12 @@ pub(crate) enum Input {
         error: Error,
     },
     Answer(MachineAnswer),
+    /// An answer with a result that counts against the reply budget.
+    ChargedAnswer(MachineAnswer, Option<Charge>),
     /// The state machine's answer to the query with this number.
-    QueryAnswered(u64, Outcome),
+    QueryAnswered(u64, Outcome, Option<Charge>),
+    /// A client has read a reply, so the reply budget may have room for a waiting query.
+    RepliesRead,
     /// The state machine has written its entire state, or failed to (with the reason).
     SnapshotWhole {
         id: u64,
@@ -153,6 +158,7 @@ impl Inbox {
             input,
             Input::Close(_)
                 | Input::Answer(_)
+                | Input::ChargedAnswer(..)
                 | Input::QueryAnswered(..)
                 | Input::SnapshotWhole { .. }
                 | Input::SnapshotDone { .. }
@@ -172,7 +178,10 @@ impl Inbox {
             self.door.taken(requests, bytes);
             return Err(Error::not_done(
                 ErrorCode::Overloaded,
-                format!("this node already has {queued} queued requests with {queued_bytes} bytes; try again later"),
+                format!(
+                    "this node already has {queued} queued requests with {queued_bytes} bytes, which exceeds \
+                     max_pending_proposals or max_pending_bytes; try again later"
+                ),
             ));
         }
         self.send(input).inspect_err(|_| self.door.taken(requests, bytes))

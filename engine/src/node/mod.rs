@@ -40,8 +40,9 @@ use tokio::sync::mpsc;
 
 use crate::config::Config;
 use crate::error::{Error, ErrorCode, Result};
-use crate::machine::{MachineAnswer, Outcome};
-use crate::request::{Request, Ticket, Timeout, Token};
+use crate::machine::{EarlyResult, MachineAnswer, Outcome};
+use crate::reply_budget::ResultKind;
+use crate::request::{Request, Ticket, Timeout, Token, MAX_ANSWER};
 use crate::status::Status;
 use crate::sys::locks::lock;
 use crate::sys::runtime::Runtime;
@@ -76,7 +77,7 @@ impl Node {
 
     fn start_with(runtime: &Runtime, opened: Opened, options: NodeOptions, sink: Arc<dyn Sink>) -> Result<Node> {
         let (inbox, outbox) = mpsc::unbounded_channel();
-        let shared = Arc::new(NodeShared::new(&options, &opened));
+        let shared = Arc::new(NodeShared::new(&options, &opened, inbox.clone()));
         let (config, held_index) = (options.config.clone(), opened.log.last_index);
         let (tell, told) = std::sync::mpsc::channel();
         let parts = driver::Parts {
@@ -213,8 +214,33 @@ impl Node {
 
     /// Delivers the state machine's reply to query `id`. Does nothing if the caller is gone or has timed out.
     pub fn answer_query(&self, id: u64, outcome: Outcome) -> Result<()> {
+        match outcome {
+            Ok(result) => self.query_result(id, result),
+            failure => self.check_process().and_then(|()| self.0.inbox.send(Input::QueryAnswered(id, failure, None))),
+        }
+    }
+
+    /// Delivers the result of query `id`. If the reply budget has no room for it, it is not copied, and the query
+    /// is repeated later.
+    pub fn query_result(&self, id: u64, result: impl AsRef<[u8]> + Into<Vec<u8>>) -> Result<()> {
         self.check_process()?;
-        self.0.inbox.send(Input::QueryAnswered(id, outcome))
+        let bytes = result.as_ref().len();
+        let admitted = (bytes <= MAX_ANSWER).then(|| self.0.shared.replies.admit(result, ResultKind::Query));
+        self.0.inbox.send(match admitted.flatten() {
+            Some((result, charge)) => Input::QueryAnswered(id, Ok(result), charge),
+            None => Input::Answer(MachineAnswer::QueryResultDropped { id, bytes }),
+        })
+    }
+
+    /// Delivers the result of the command at `index`, ahead of the answer to its batch `id`. If the reply budget has no
+    /// room for it, it is not copied, and its caller gets `ResultLost`.
+    pub fn command_result(&self, id: u64, index: u64, result: &[u8]) -> Result<()> {
+        self.check_process()?;
+        let (result, charge) = match self.0.shared.replies.admit(result, ResultKind::Command) {
+            Some((result, charge)) => (EarlyResult::Kept(result), charge),
+            None => (EarlyResult::dropped(result), None),
+        };
+        self.0.inbox.send(Input::ChargedAnswer(MachineAnswer::EarlyResult { id, index, result }, charge))
     }
 
     /// Writes the next chunk of state for snapshot request `id`. May block on the disk.

@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
 
+use tokio::sync::mpsc;
+
 use super::durations::Histograms;
-use super::inbox::Door;
+use super::inbox::{Door, Input};
 use super::open::Opened;
 use super::options::NodeOptions;
 use super::snapshot_io::SnapshotFiles;
+use crate::reply_budget::ReplyBudget;
 use crate::request::Token;
 use crate::status::{Role, Status};
 
@@ -19,12 +22,13 @@ pub(crate) struct NodeShared {
     pub durations: Arc<Histograms>,
     pub files: SnapshotFiles,
     pub door: Arc<Door>,
+    pub replies: ReplyBudget,
     pub ended: Mutex<bool>,
     pub end: Condvar,
 }
 
 impl NodeShared {
-    pub(super) fn new(options: &NodeOptions, opened: &Opened) -> Self {
+    pub(super) fn new(options: &NodeOptions, opened: &Opened, inbox: mpsc::UnboundedSender<Input>) -> Self {
         let status = Status {
             node_id: options.node_id,
             addr: options.raft_addr.clone(),
@@ -52,12 +56,14 @@ impl NodeShared {
             release: None,
             certificate_expires: None,
             certificate_renewal_due: None,
+            replies: None,
         };
         NodeShared {
             status: Mutex::new(status),
             durations: Arc::default(),
             files: SnapshotFiles::new(opened.snapshots.clone()),
             door: Arc::default(),
+            replies: ReplyBudget::new(options.config.max_reply_bytes, move || drop(inbox.send(Input::RepliesRead))),
             ended: Mutex::new(false),
             end: Condvar::new(),
         }

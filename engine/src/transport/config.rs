@@ -10,6 +10,7 @@ use super::tls::Tls;
 use crate::cluster::NodeId;
 use crate::config::Config;
 use crate::error::ErrorCode;
+use crate::reply_budget::ReplyBudget;
 use crate::wire::StreamKind;
 
 /// One of the two streams that carry messages to a peer.
@@ -50,12 +51,13 @@ pub struct TransportConfig {
     /// Limit in bytes for each peer's bulk lane, on each side: for what is queued to be sent, and
     /// for what was received and is still held by the driver.
     pub max_inflight_bytes: usize,
+    pub replies: ReplyBudget,
     pub connect_timeout: Duration,
     /// Handshake timeout. A new stream that has not sent its `Hello` by then is closed.
     pub hello_timeout: Duration,
     /// Idle time before a keepalive ping. The connection is closed if the ping gets no reply within the same time.
     pub keepalive: Duration,
-    /// A snapshot transfer that makes no progress for this long is aborted. So is the stream of a client that does
+    /// A snapshot transfer that makes no progress for this long is aborted. So is the connection of a client that does
     /// not read its replies.
     pub snapshot_stall: Duration,
     pub max_connections: usize,
@@ -78,6 +80,7 @@ impl TransportConfig {
             max_frame: proposal.saturating_mul(4).max(64 << 20).min(u32::MAX as usize - 1024),
             max_call: proposal.saturating_add(1 << 20),
             max_inflight_bytes: usize::try_from(config.max_inflight_bytes).unwrap_or(usize::MAX),
+            replies: ReplyBudget::new(config.max_reply_bytes, || {}),
             connect_timeout: Duration::from_secs(2),
             hello_timeout: Duration::from_secs(5),
             keepalive: Duration::from_secs(5),

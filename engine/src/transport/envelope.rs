@@ -91,9 +91,14 @@ impl Decoder for Open {
     }
 }
 
-pub(super) fn seal(parts: &[Bytes], dst: &mut impl BufMut) {
+/// Writes the [`OVERHEAD`] bytes that precede a message.
+pub(super) fn put_header(parts: &[Bytes], dst: &mut impl BufMut) {
     dst.put_u8(FORMAT);
     dst.put_u32_le(parts.iter().fold(0, |crc, part| checksum::crc32c_append(crc, part)));
+}
+
+pub(super) fn seal(parts: &[Bytes], dst: &mut impl BufMut) {
+    put_header(parts, dst);
     parts.iter().for_each(|part| dst.put_slice(part));
 }
 

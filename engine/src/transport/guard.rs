@@ -1,5 +1,5 @@
-//! Closes an accepted connection when the node stops, when the other side stays silent, or when there is no slot
-//! for it.
+//! Closes an accepted connection when the node stops, when the other side stays silent or does not read its
+//! replies, or when there is no slot for it.
 
 use std::future::Future;
 use std::io;
@@ -13,6 +13,7 @@ use tokio::time::{Instant, Sleep};
 
 use super::access::Caller;
 use super::connection_limiter::{ConnectionSlot, SpareSlot};
+use super::rpc::reply_body::ClientUsage;
 use super::service::TransportShared;
 
 /// Length in bytes of HTTP/2's preface, which a connection must send before anything else.
@@ -32,6 +33,11 @@ pub struct Guard {
     spare: Option<Pin<Box<Sleep>>>,
     slot: ConnectionSlot,
     caller: Arc<Caller>,
+    client: Arc<ClientUsage>,
+    /// The next check of whether the client reads its replies, the interval of these checks, and the last finding.
+    stall_check: Pin<Box<Sleep>>,
+    stall_interval: Duration,
+    read_progress: Option<u64>,
 }
 
 /// The facts about its connection that every request carries.
@@ -39,6 +45,7 @@ pub struct Guard {
 pub struct Accepted {
     pub standing: SpareSlot,
     pub caller: Arc<Caller>,
+    pub client: Arc<ClientUsage>,
 }
 
 impl Guard {
@@ -54,11 +61,19 @@ impl Guard {
             spare: slot.standing.waits().then(|| Box::pin(tokio::time::sleep(patience))),
             slot,
             caller: Arc::new(caller),
+            client: ClientUsage::new(&shared.config.replies, &shared.calls),
+            stall_check: Box::pin(tokio::time::sleep(shared.config.snapshot_stall)),
+            stall_interval: shared.config.snapshot_stall,
+            read_progress: None,
         }
     }
 
     pub fn accepted(&self) -> Accepted {
-        Accepted { standing: self.slot.standing.clone(), caller: Arc::clone(&self.caller) }
+        Accepted {
+            standing: self.slot.standing.clone(),
+            caller: Arc::clone(&self.caller),
+            client: Arc::clone(&self.client),
+        }
     }
 
     /// Checks the connection before a read. An error ends the connection.
@@ -68,6 +83,15 @@ impl Guard {
             // fail.
             self.stopped = Box::pin(std::future::ready(()));
             return Err(io::Error::new(ErrorKind::ConnectionAborted, "the node is closing"));
+        }
+        // Only the end of the connection frees the slices of a result that HTTP/2 has already taken.
+        while self.stall_check.as_mut().poll(cx).is_ready() {
+            let progress = self.client.read_progress();
+            if progress.is_some() && progress == self.read_progress {
+                return Err(io::Error::new(ErrorKind::TimedOut, "the client is not reading its replies"));
+            }
+            self.read_progress = progress;
+            self.stall_check.as_mut().reset(Instant::now() + self.stall_interval);
         }
         if !self.slot.standing.waits() {
             self.spare = None;

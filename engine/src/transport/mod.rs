@@ -23,10 +23,11 @@
 //!
 //! - `connection_limiter`: the number of connections.
 //! - `access`: the requests that a certificate's role allows.
-//! - `rpc::limited_body`: the size of client calls, individually and in total, and the bytes that a peer sends before
-//!   its handshake is accepted.
+//! - `rpc::limited_body`: the size of a client's call, and the bytes that a peer sends before its handshake is
+//!   accepted.
+//! - `rpc::call_budget`: the total size of the calls in flight.
 //! - `rpc::calls_service`: the calls on a client's stream.
-//! - `rpc::answer_stream`: the replies that a client has not read.
+//! - `rpc::encoded_answer` and `rpc::answer_stream`: the replies that a client has not read.
 //! - `service`: the number of streams, and the bytes of a peer's frames that the driver holds.
 //! - `peer::limits`: the memory that a peer's message uses once decoded.
 

@@ -16,8 +16,9 @@ use tokio::sync::{mpsc, oneshot, watch, Notify, OwnedSemaphorePermit, Semaphore}
 use tokio::time::timeout;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::StreamExt as _;
 use tonic::body::Body;
-use tonic::codec::Codec;
+use tonic::codec::Decoder;
 use tonic::server::{Grpc, NamedService};
 use tonic::{Response, Status, Streaming};
 use tower::Service;
@@ -27,22 +28,24 @@ use super::config::{
     refuse, Lane, TransportConfig, BACKUP, CALL, CALLS, CONTROL_BYTES, PEER, SERVICE, SMALL, SNAPSHOT,
 };
 use super::connection_limiter::SpareSlot;
-use super::envelope::{Envelope, OVERHEAD};
+use super::envelope::{Envelope, Open, OVERHEAD};
 use super::guard::Accepted;
 use super::host_names::HostNames;
 use super::incoming::{Incoming, Permit};
 use super::peer::limits;
 use super::peer::snapshot::{self, SnapshotIntake};
 use super::rejection_log::RejectionLog;
-use super::rpc::answer_budget::{BookedBytes, Sending};
 use super::rpc::backup;
+use super::rpc::call_budget::{CallBudget, PER_CALL};
 use super::rpc::calls_codec::MembersWire;
 use super::rpc::calls_service::calls;
-use super::rpc::codec::{decode_call, encode_answer};
+use super::rpc::codec::decode_call;
+use super::rpc::encoded_answer::EncodedAnswer;
 use super::rpc::gate::Gate;
 use super::rpc::home_cluster::{NodeCluster, CLUSTER};
-use super::rpc::limited_body::{overloaded, LimitedBody, PER_CALL};
+use super::rpc::limited_body::LimitedBody;
 use super::rpc::raftify_py;
+use super::rpc::reply_body::{respond, Framing};
 use super::tls::{Dialling, News};
 use crate::cluster::{NodeId, Uid};
 use crate::error::{ErrorCode, Result};
@@ -65,9 +68,7 @@ pub struct TransportShared {
     pub intake: Arc<dyn SnapshotIntake>,
     pub stop: watch::Receiver<bool>,
     streams: Arc<Semaphore>,
-    /// The byte budget for all calls, and the share of it that one stream's replies may use.
-    pub(super) calls: Arc<Semaphore>,
-    pub(super) answers_share: usize,
+    pub(super) calls: Arc<CallBudget>,
     /// The slots for call streams. Each stream may hold one message that is not yet charged to the budget.
     pub(super) call_streams: Arc<Semaphore>,
     /// The member list for clients.
@@ -98,10 +99,9 @@ impl TransportShared {
         intake: Arc<dyn SnapshotIntake>,
         stop: watch::Receiver<bool>,
     ) -> Self {
-        let calls = bytes_budget(config.max_inflight_bytes.max(config.max_call.saturating_mul(2)));
+        let calls = CallBudget::new(config.max_inflight_bytes.max(config.max_call.saturating_mul(2)));
         TransportShared {
             streams: Arc::new(Semaphore::new(config.max_streams.min(Semaphore::MAX_PERMITS))),
-            answers_share: calls.available_permits() / 2,
             calls,
             call_streams: Arc::new(Semaphore::new(config.max_connections.min(Semaphore::MAX_PERMITS))),
             members: watch::Sender::default(),
@@ -262,9 +262,12 @@ impl Service<http::Request<Body>> for RaftService {
                 },
                 path => match path.strip_prefix(raftify_py::METHODS).map(str::to_owned) {
                     Some(method) => {
-                        let answer =
-                            |gate: Gate, message| async move { raftify_py::answer(&gate, &method, message).await };
-                        unary(shared, from, request, raftify_py::Bare, answer).await
+                        let answer = |gate: Gate, message| async move {
+                            raftify_py::answer(&gate, &method, message).await.map(|bytes| vec![bytes])
+                        };
+                        unary(shared, from, request, (raftify_py::Bare, Framing::Bare), answer)
+                            .await
+                            .unwrap_or_else(Status::into_http)
                     }
                     None => Status::unimplemented("no such method").into_http(),
                 },
@@ -329,7 +332,7 @@ impl Service<tonic::Request<Streaming<Bytes>>> for StreamService {
 
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
         let (answers, body) = mpsc::channel(4);
-        if let Some((open, Accepted { standing, caller }, slot)) = self.held.take() {
+        if let Some((open, Accepted { standing, caller, .. }, slot)) = self.held.take() {
             let accepted = Inbound {
                 shared: Arc::clone(&self.shared),
                 stream: request.into_inner(),
@@ -466,76 +469,48 @@ pub(super) fn refuse_spare(shared: &TransportShared, from: &Accepted) -> Option<
 }
 
 async fn call(shared: Arc<TransportShared>, from: Accepted, request: http::Request<Body>) -> HttpAnswer {
-    let answer = |gate: Gate, message| async move { Ok(Bytes::from(encode_answer(&answer(&gate, message).await))) };
-    unary(shared, from, request, Envelope::default(), answer).await
+    let answer = |gate: Gate, message| async move {
+        let answer = answer(&gate, message).await;
+        let EncodedAnswer { head, tail } = EncodedAnswer::new(&gate.account, answer);
+        Ok(vec![head.into(), tail])
+    };
+    unary(shared, from, request, (Open, Framing::Envelope), answer).await.unwrap_or_else(Status::into_http)
 }
 
-/// Serves a call that has its own HTTP/2 stream. `answer` maps the request message to the response.
-async fn unary<C, F, A>(
+/// Serves a call that has its own HTTP/2 stream. `answer` maps the request message to the pieces of the response.
+async fn unary<D, F, A>(
     shared: Arc<TransportShared>,
     from: Accepted,
     request: http::Request<Body>,
-    codec: C,
+    (decoder, framing): (D, Framing),
     answer: F,
-) -> HttpAnswer
+) -> Result<HttpAnswer, Status>
 where
-    C: Codec<Encode = Bytes, Decode = Bytes> + Send + 'static,
+    D: Decoder<Item = Bytes, Error = Status> + Send + 'static,
     F: FnOnce(Gate, Bytes) -> A + Send + 'static,
-    A: Future<Output = Result<Bytes, Status>> + Send + 'static,
+    A: Future<Output = Result<Vec<Bytes>, Status>> + Send + 'static,
 {
     if let Some(refused) = refuse_spare(&shared, &from) {
-        return refused;
+        return Ok(refused);
     }
-    let Ok(place) = Arc::clone(&shared.calls).try_acquire_many_owned(PER_CALL) else {
-        return overloaded().into_http();
-    };
-    let slot = Arc::new(OnceLock::new());
-    let limit = shared.config.max_call;
-    let budget = Arc::clone(&shared.calls);
-    let request = request
-        .map(|body| LimitedBody::call(body, limit.saturating_add(OVERHEAD), budget, Arc::clone(&slot), CALL_ARRIVES));
-    // The request's budget is held until the reply is ready, and the reply's budget until it has been sent.
-    let held = Arc::new(BookedBytes { _place: place, answer: OnceLock::new() });
-    let service = CallService {
-        gate: Gate { shared, caller: from.caller },
-        held: Arc::clone(&held),
-        _slot: slot,
-        answer: Some(answer),
-    };
-    let answer =
-        Grpc::new(codec).max_decoding_message_size(limit.saturating_add(OVERHEAD)).unary(service, request).await;
-    answer.map(|body| Body::new(Sending { body, _held: held }))
-}
-
-struct CallService<F> {
-    gate: Gate,
-    held: Arc<BookedBytes>,
-    _slot: Arc<OnceLock<OwnedSemaphorePermit>>,
-    answer: Option<F>,
-}
-
-impl<F, A> Service<tonic::Request<Bytes>> for CallService<F>
-where
-    F: FnOnce(Gate, Bytes) -> A + Send + 'static,
-    A: Future<Output = Result<Bytes, Status>> + Send + 'static,
-{
-    type Response = Response<Bytes>;
-    type Error = Status;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Bytes>, Status>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
-        let (gate, held, answer) = (self.gate.clone(), Arc::clone(&self.held), self.answer.take());
-        Box::pin(async move {
-            let answer = answer.ok_or_else(|| Status::internal("served already"))?;
-            let answer = answer(gate.clone(), request.into_inner()).await?;
-            held.answers(&gate.shared.calls, answer.len());
-            Ok(Response::new(answer))
-        })
-    }
+    let Accepted { caller, client, .. } = from;
+    // The call's fixed cost is held until the reply has been sent, and the size of its body until the reply is ready.
+    let call_permit = client.unary_calls.take(PER_CALL).map_err(|error| refuse(error.code, &error.message))?;
+    let body_permit = Arc::new(OnceLock::new());
+    let limit = shared.config.max_call.saturating_add(OVERHEAD);
+    let share = Arc::clone(&client.unary_calls);
+    let body = LimitedBody::call(request.into_body(), limit, share, Arc::clone(&body_permit), CALL_ARRIVES);
+    let mut messages = Streaming::new_request(decoder, body, None, Some(limit));
+    let message = messages.message().await?.ok_or_else(|| Status::internal("the call has no message"))?;
+    messages.trailers().await?;
+    drop(messages);
+    let pieces = answer(Gate { shared, caller, account: client.replies.clone() }, message).await?;
+    drop(body_permit);
+    let reply = tokio_stream::once(pieces).map(move |pieces| {
+        let _held = &call_permit;
+        Ok(pieces)
+    });
+    Ok(respond(client, framing, reply))
 }
 
 async fn answer(gate: &Gate, message: Bytes) -> Result<Reply> {

@@ -225,7 +225,43 @@ pub(crate) fn verified_after(since: u64) -> impl Fn(u64) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::test_cores::lone_leader;
-    use crate::types::machine::MachineRequest;
+    use crate::types::error::{Committed, ErrorCode};
+    use crate::types::machine::{EarlyResult, MachineAnswer, MachineRequest};
+    use crate::types::request::Reply;
+
+    #[test]
+    fn an_early_result_reaches_its_caller_and_is_compared_like_any_other() {
+        let results = [b"first".to_vec(), b"second".to_vec(), b"third".to_vec()];
+        let digest_after = |is_early: bool| {
+            let mut core = lone_leader();
+            core.propose((1..=3).map(|token| (token, "x".into())).collect(), None);
+            let batch = loop {
+                let mut actions = core.poll();
+                match actions.machine.pop() {
+                    Some(MachineRequest::Apply(batch)) => break batch,
+                    _ => core.written(actions.writes.last().unwrap().number),
+                }
+            };
+            std::sync::Arc::make_mut(&mut core.local.cluster).verify_results_after = 1;
+            core.pipeline.result_digest.restored(batch.entries[0].index - 1, Some(0));
+            let mut outcomes: Vec<_> = batch.entries.iter().map(|e| e.index).zip(results.clone().map(Ok)).collect();
+            if is_early {
+                let early = [EarlyResult::Kept(results[1].clone()), EarlyResult::dropped(&results[2])];
+                for ((index, _), result) in outcomes.drain(1..).zip(early) {
+                    core.machine_answer(MachineAnswer::EarlyResult { id: batch.id, index, result });
+                }
+                let told: Vec<_> = core.poll().completions.into_iter().map(|told| told.result).collect();
+                let [Ok(Reply::Applied { data, .. }), Err(lost)] = told.as_slice() else { panic!("{told:?}") };
+                assert_eq!((data, lost.code, lost.committed), (&results[1], ErrorCode::ResultLost, Committed::Yes));
+            }
+            let left = outcomes.len();
+            core.machine_answer(MachineAnswer::Applied { id: batch.id, outcomes });
+            assert_eq!(core.poll().completions.len(), left);
+            core.pipeline.result_digest.notes()
+        };
+        assert_eq!(digest_after(true).events.len(), 4, "the initial sum and three results");
+        assert_eq!(digest_after(true).events, digest_after(false).events);
+    }
 
     #[test]
     fn a_batch_is_bounded_by_its_entries_and_its_bytes_and_a_large_one_goes_alone() {

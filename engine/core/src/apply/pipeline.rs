@@ -28,8 +28,9 @@ use crate::switch::precedes_switch;
 use crate::types::entry::Entry;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::log_state::SnapshotMeta;
-use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest, Outcome};
+use crate::types::machine::{ApplyBatch, EarlyResult, MachineAnswer, MachineRequest, Outcome};
 use crate::types::machine_version::knows;
+use crate::types::reply_budget::result_dropped;
 use crate::types::request::Reply;
 use crate::{Actions, Core, Fetch};
 
@@ -44,6 +45,8 @@ enum Outstanding {
         /// Whether the batch activates a state machine version. The state machine's side does not know which
         /// request is waiting for that.
         sets_version: bool,
+        /// The digests of the early results that nodes compare, by index.
+        early_digests: BTreeMap<u64, u64>,
     },
     /// A snapshot to restore. `meta` identifies the file, and is kept here because the log may reference
     /// another snapshot before this one is restored.
@@ -419,7 +422,14 @@ impl ApplyPipeline {
             batch.version = local.cluster.machine_version_at(index).number;
         }
         batch.format = (local.config.format > 1).then(|| local.cluster.format_at(index).number);
-        self.outstanding.push_back(Outstanding::Apply { id, last_index, wanted, named, sets_version });
+        self.outstanding.push_back(Outstanding::Apply {
+            id,
+            last_index,
+            wanted,
+            named,
+            sets_version,
+            early_digests: BTreeMap::new(),
+        });
         out.machine.push(MachineRequest::Apply(batch));
         Ok(true)
     }
@@ -471,7 +481,9 @@ impl ApplyPipeline {
         mut outcomes: Vec<(u64, Outcome)>,
         told: bool,
     ) -> Result<Option<bool>, Error> {
-        let Some(Outstanding::Apply { last_index, wanted, named, sets_version, .. }) = self.take_answered(id) else {
+        let Some(Outstanding::Apply { last_index, wanted, named, sets_version, early_digests, .. }) =
+            self.take_answered(id)
+        else {
             return Err(out_of_turn(id));
         };
         let told = told && !sets_version;
@@ -479,7 +491,7 @@ impl ApplyPipeline {
         // Watches differ from node to node, so they must be excluded from the comparison of outcomes.
         let changed = changed_answers(&mut outcomes);
         requests.watches.applied(changed.as_deref().map_or(Changed::All, Changed::Answers));
-        self.add_to_digest(local, &outcomes, last_index);
+        self.add_to_digest(local, &outcomes, early_digests, last_index);
         let rejected_version = sets_version.then(|| outcomes.iter().any(|(_, outcome)| outcome.is_err()));
         for (index, term, name) in named {
             self.keep_outcome(snapshots, requests, index, term, name, &outcomes);
@@ -517,10 +529,55 @@ impl ApplyPipeline {
         let found = outcomes.binary_search_by_key(&index, |(at, _)| *at).ok().and_then(|at| outcomes.get(at));
         let outcome = found.map_or_else(|| Ok(Vec::new()), |(_, outcome)| outcome.clone());
         self.sessions.record_result(index, name, Some(&outcome));
-        snapshots.record_result(index, name, &outcome);
+        snapshots.record_result(index, name, Some(&outcome));
         for request in self.duplicates.remove(&index).unwrap_or_default() {
             requests.complete(request, applied_reply(index, term, outcome.clone()));
         }
+    }
+
+    /// Passes on the result of one command of batch `id`, so that the state machine need not keep it until the batch
+    /// ends.
+    fn take_early_result(
+        &mut self,
+        local: &Local,
+        snapshots: &mut Snapshots,
+        requests: &mut Requests,
+        (id, index): (u64, u64),
+        result: EarlyResult,
+    ) -> Result<(), Error> {
+        let batch = self.outstanding.iter_mut().find(|o| matches!(o, Outstanding::Apply { id: own, .. } if *own == id));
+        let Some(Outstanding::Apply { last_index, wanted, named, early_digests, .. }) = batch else {
+            return Err(out_of_turn(id));
+        };
+        if verified_after(local.cluster.verify_results_after)(index) && self.applied < index && index <= *last_index {
+            let digest = match &result {
+                EarlyResult::Kept(data) => result_digest::digest(Ok(data)),
+                EarlyResult::Dropped { digest, .. } => *digest,
+            };
+            early_digests.insert(index, digest);
+        }
+        let wanted = wanted.binary_search_by_key(&index, |(at, ..)| *at).ok().map(|at| wanted.remove(at));
+        let named = named.binary_search_by_key(&index, |(at, ..)| *at).ok().map(|at| named.remove(at));
+        let (outcome, bytes) = match result {
+            EarlyResult::Kept(data) => (Some(Ok(data)), 0),
+            EarlyResult::Dropped { bytes, .. } => (None, bytes),
+        };
+        let limit = usize::try_from(local.config.max_reply_bytes).unwrap_or(usize::MAX);
+        let reply = |term, outcome: Option<Outcome>| match outcome {
+            Some(outcome) => applied_reply(index, term, outcome),
+            None => Err(result_dropped(Committed::Yes, bytes, limit).with_index(index).lasting()),
+        };
+        if let Some((_, term, name)) = named {
+            self.sessions.record_result(index, name, outcome.as_ref());
+            snapshots.record_result(index, name, outcome.as_ref());
+            for request in self.duplicates.remove(&index).unwrap_or_default() {
+                requests.complete(request, reply(term, outcome.clone()));
+            }
+        }
+        if let Some((_, term, request)) = wanted {
+            requests.complete(request, reply(term, outcome));
+        }
+        Ok(())
     }
 
     /// Answers the requests that the table of sessions has decided.
@@ -550,14 +607,21 @@ impl ApplyPipeline {
 
     /// Adds the outcomes to the digest that nodes compare (S17 divergence). A raised exception always counts;
     /// returned bytes count only if the cluster verifies results.
-    fn add_to_digest(&mut self, local: &Local, outcomes: &[(u64, Outcome)], last_index: u64) {
+    fn add_to_digest(
+        &mut self,
+        local: &Local,
+        outcomes: &[(u64, Outcome)],
+        mut digests: BTreeMap<u64, u64>,
+        last_index: u64,
+    ) {
         let verified = verified_after(local.cluster.verify_results_after);
-        for (index, outcome) in outcomes.iter().filter(|(index, _)| *index <= last_index) {
-            match outcome {
-                Err(_) => self.result_digest.add(*index, result_digest::digest(Err(()))),
-                Ok(bytes) if verified(*index) => self.result_digest.add(*index, result_digest::digest(Ok(bytes))),
-                Ok(_) => {}
-            }
+        let compared =
+            |(index, outcome): &&(u64, Outcome)| *index <= last_index && (outcome.is_err() || verified(*index));
+        for (index, outcome) in outcomes.iter().filter(compared) {
+            digests.insert(*index, result_digest::digest(outcome.as_deref().map_err(drop)));
+        }
+        for (index, digest) in digests {
+            self.result_digest.add(index, digest);
         }
         self.result_digest.advance(last_index);
     }
@@ -642,6 +706,14 @@ impl Core {
                     self.reads.complete_applied_reads(&self.pipeline, &mut self.requests, &mut self.queries);
                 })
             }
+            MachineAnswer::EarlyResult { id, index, result } => {
+                let Core { local, pipeline, snapshots, requests, .. } = self;
+                pipeline.take_early_result(local, snapshots, requests, (id, index), result)
+            }
+            MachineAnswer::QueryResultDropped { id, bytes } => {
+                self.queries.result_dropped(&self.local, &self.pipeline, &mut self.requests, id, bytes);
+                Ok(())
+            }
             MachineAnswer::Restored { id } => self.pipeline.finish_restore(id).map(|index| {
                 self.requests.watches.applied(Changed::All);
                 self.divergence.restored();
@@ -714,7 +786,9 @@ fn not_applied_reply(index: u64, verdict: SessionVerdict) -> Result<Reply, Error
             return applied_reply(index, term, result.map(Vec::from))
         }
         SessionVerdict::Again(EarlierApply::Lost { index } | EarlierApply::Pending { index }) => {
-            let text = "an earlier attempt was applied, but its result is no longer stored";
+            let text =
+                "an earlier attempt was applied, but its result is no longer stored; a node keeps 16 MiB of results \
+                 for retries, and drops a reply that does not fit in max_reply_bytes";
             Error::new(ErrorCode::ResultLost, Committed::Yes, text).with_index(index).lasting()
         }
         SessionVerdict::Again(EarlierApply::Rejected(rejection)) => rejection.error().with_index(index),

@@ -31,6 +31,7 @@ pub(super) mod propose;
 pub(super) mod queries;
 #[cfg(test)]
 mod queries_tests;
+mod query_queue;
 pub(super) mod read_index;
 mod resend;
 #[cfg(test)]

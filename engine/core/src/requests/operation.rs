@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::own_session::{OnceCommand, OwnSession};
+use super::queries::PendingQuery;
 use crate::clock::Micros;
 use crate::log_cache::entry_context::EntryKind;
 use crate::membership::change::Change;
@@ -26,7 +27,7 @@ pub(crate) enum Operation {
     Admin(AdminCommand),
     Read,
     /// A linearizable query.
-    Query(Bytes),
+    Query(PendingQuery),
     /// Waits until the result of this query changes.
     Watch(Bytes),
     /// Waits until this node is a voter, or a learner if it asked to be one. While a leader is serving this
@@ -69,7 +70,7 @@ impl Operation {
     /// [`Watches`](super::watches::Watches).
     pub fn command_len(&self) -> u64 {
         match self {
-            Operation::Query(data)
+            Operation::Query(PendingQuery { data, .. })
             | Operation::Command(data)
             | Operation::InSession(_, data)
             | Operation::Once(OnceCommand { data, .. }) => data.len() as u64,

@@ -14,6 +14,8 @@ pub(crate) enum RequestState {
     Forwarded { term: u64 },
     /// The request's entry is in the log of the leader of this term, at this index.
     Appended { index: u64, term: u64, committed: bool },
+    /// The request's query is ready, and waits for its client's turn or for room in the reply budget.
+    Queued,
     /// The request's entry is applied, and the request waits for its effect.
     AwaitingEffect,
 }

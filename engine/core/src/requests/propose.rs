@@ -47,7 +47,9 @@ impl Requests {
     pub(crate) fn check_pending_limit(&self, local: &Local) -> Result<()> {
         let pending = self.pending.len().saturating_sub(self.watches.len()) as u64;
         if pending >= local.config.max_pending_proposals {
-            return overloaded(format!("{pending} requests are pending on this node"));
+            return overloaded(format!(
+                "{pending} requests are pending on this node, the limit of max_pending_proposals"
+            ));
         }
         Ok(())
     }
@@ -72,11 +74,16 @@ impl Requests {
         }
         self.check_pending_limit(local)?;
         if self.bytes.saturating_add(bytes) > config.max_pending_bytes {
-            return overloaded(format!("commands of {} bytes are pending on this node", self.bytes));
+            return overloaded(format!(
+                "commands of {} bytes are pending on this node, and max_pending_bytes is {}",
+                self.bytes, config.max_pending_bytes
+            ));
         }
         let behind = consensus.commit_index().saturating_sub(pipeline.applied());
         if behind > config.max_unapplied_entries {
-            return overloaded(format!("the state machine is {behind} entries behind"));
+            return overloaded(format!(
+                "the state machine is {behind} entries behind, more than max_unapplied_entries"
+            ));
         }
         Ok(())
     }
@@ -119,7 +126,11 @@ impl Requests {
         for request in refused {
             let error = Error::not_done(
                 ErrorCode::Overloaded,
-                format!("{} bytes are waiting for a majority to store them; try again later", self.uncommitted_bytes),
+                format!(
+                    "{} bytes are waiting for a majority to store them, and max_uncommitted_size is {most}; try again \
+                     later",
+                    self.uncommitted_bytes
+                ),
             );
             self.complete(request, Err(error));
         }

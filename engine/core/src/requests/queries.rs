@@ -13,16 +13,20 @@
 //! A query ends at its request's deadline (`Core::expire`), whatever the application does. A failed query is
 //! always reported as not committed. Once no caller waits for a query, the next tick cancels it in the application.
 //!
+//! Clients take turns (`query_queue`). A result that does not fit its client's share of the reply budget is dropped,
+//! and the query runs again once there is room for a result of that size.
+//!
 //! Invariant: the number and total size of the queries outstanding in the application are bounded. A result
 //! with no waiting caller only frees capacity.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::operation::Operation;
-use super::pending::RequestState;
+use super::pending::{Pending, RequestState};
 use super::propose::overloaded;
+use super::query_queue::{Admitted, QueryQueue};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::local::Local;
@@ -31,6 +35,7 @@ use crate::requests::Requests;
 use crate::types::checksum::crc64;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::{MachineQuery, Outcome};
+use crate::types::reply_budget::{Account, Reservation, ResultKind};
 use crate::types::request::{Query, Reply, Token, MAX_ANSWER};
 use crate::{Actions, Core};
 
@@ -40,6 +45,17 @@ const ASKED_BYTES: u64 = 64 << 20;
 /// How long to wait for the result of a watched query that the application has accepted, before treating it
 /// as lost.
 const LOST: Micros = 30_000_000;
+/// How long room stays reserved for a result. A slower query must not delay the queries of other clients.
+const RESERVATION_US: Micros = 1_000_000;
+
+/// A linearizable query that has no reply yet.
+#[derive(Debug)]
+pub(crate) struct PendingQuery {
+    pub data: Bytes,
+    account: Account,
+    /// The size of a result that was dropped, or 0.
+    last_size: usize,
+}
 
 /// The callers that wait for the answer to a query.
 pub(super) enum Asker {
@@ -54,6 +70,9 @@ pub(super) enum Asker {
 /// A query that is outstanding in the application.
 pub(super) struct Asked {
     asker: Asker,
+    /// The client whose turn it took.
+    account: Account,
+    reservation: Reservation,
     bytes: u64,
     /// When the query was passed to the application.
     pub at: Micros,
@@ -65,8 +84,9 @@ pub(super) struct Asked {
 #[derive(Default)]
 pub(crate) struct Queries {
     next_id: u64,
-    /// Queries that are ready for the application, oldest first.
-    ready: VecDeque<Asker>,
+    ready: QueryQueue,
+    /// The account of queries that name none.
+    default_account: Account,
     /// Outstanding queries by number. This includes those whose callers are gone, because they still use the
     /// application's memory.
     asked: BTreeMap<u64, Asked>,
@@ -75,10 +95,6 @@ pub(crate) struct Queries {
 }
 
 impl Queries {
-    pub(super) fn add(&mut self, asker: Asker) {
-        self.ready.push_back(asker);
-    }
-
     fn has_room(&self) -> bool {
         self.asked.len() < ASKED && self.bytes < ASKED_BYTES
     }
@@ -86,17 +102,13 @@ impl Queries {
     fn remove(&mut self, id: u64) -> Option<Asked> {
         let asked = self.asked.remove(&id)?;
         self.bytes = self.bytes.saturating_sub(asked.bytes);
+        self.ready.finished(&asked.account);
         Some(asked)
     }
 
     /// Drops ended requests if more than `limit` wait.
     pub fn forget(&mut self, limit: usize, pending: impl Fn(&u64) -> bool) {
-        if self.ready.len() > limit {
-            self.ready.retain(|asker| match asker {
-                Asker::Request(request) => pending(request),
-                Asker::Watchers(_) | Asker::Gone => true,
-            });
-        }
+        self.ready.forget(limit, pending);
     }
 
     /// Returns the number of outstanding queries.
@@ -110,6 +122,7 @@ pub(super) fn accept_query(
     local: &Local,
     requests: &mut Requests,
     reads: &mut PendingReads,
+    queries: &Queries,
     token: Token,
     query: Query,
     timeout: Option<Micros>,
@@ -117,26 +130,45 @@ pub(super) fn accept_query(
     if let Err(error) = requests.check_query(local, &query) {
         return requests.answer(token, Err(error));
     }
-    let Query { data, not_before, seen } = query;
+    let Query { data, not_before, seen, account } = query;
+    let account = account.unwrap_or_else(|| queries.default_account.clone());
     let Some(seen) = seen else {
         requests.query_count = requests.query_count.saturating_add(1);
-        return reads.accept_read(local, requests, token, Operation::Query(data), timeout);
+        return reads.accept_read(
+            local,
+            requests,
+            token,
+            Operation::Query(PendingQuery { data, account, last_size: 0 }),
+            timeout,
+        );
     };
-    requests.watches.add(&data, requests.pending.next(), seen, not_before, local.now);
+    requests.watches.add(&data, requests.pending.next(), account, seen, not_before, local.now);
     requests.accept(local, token, Operation::Watch(data), timeout);
+}
+
+fn too_large(bytes: usize) -> Error {
+    let text = format!(
+        "the query result is {bytes} bytes, which exceeds the limit of {MAX_ANSWER}; request less data at a time"
+    );
+    Error::not_done(ErrorCode::ResultLost, text).lasting()
+}
+
+pub(super) fn size_of_result(answer: &Result<Reply>) -> usize {
+    match answer {
+        Ok(Reply::Answered { data, .. }) => data.len(),
+        _ => 0,
+    }
+}
+
+/// Charges an answer to its client. Returns `None` if the client's share of the reply budget has no room for it.
+pub(super) fn charged(account: &Account, answer: Result<Reply>) -> Option<Result<Reply>> {
+    let Ok(Reply::Answered { data, index, digest }) = answer else { return Some(answer) };
+    Some(Ok(Reply::Answered { data: account.hold(data, ResultKind::Query)?, index, digest }))
 }
 
 fn answer_to_query(pipeline: &ApplyPipeline, outcome: Outcome) -> Result<Reply> {
     match outcome {
-        Ok(data) if data.len() > MAX_ANSWER => Err(Error::not_done(
-            ErrorCode::ResultLost,
-            format!(
-                "the query result is {} bytes, which exceeds the limit of {MAX_ANSWER}; request less data \
-                 at a time",
-                data.len()
-            ),
-        )
-        .lasting()),
+        Ok(data) if data.len() > MAX_ANSWER => Err(too_large(data.len())),
         Ok(data) => {
             // The result may reflect any state up to the last entry passed to the application.
             let index = pipeline.next_to_apply().saturating_sub(1);
@@ -164,7 +196,10 @@ impl Requests {
         }
         self.check_pending_limit(local)?;
         if self.bytes.saturating_add(bytes) > local.config.max_pending_bytes {
-            return overloaded(format!("requests of {} bytes are pending on this node", self.bytes));
+            return overloaded(format!(
+                "requests of {} bytes are pending on this node, and max_pending_bytes is {}",
+                self.bytes, local.config.max_pending_bytes
+            ));
         }
         Ok(())
     }
@@ -173,16 +208,16 @@ impl Requests {
 impl Queries {
     /// Queues a query for the application once its read has completed. Returns false if the request is not a
     /// query.
-    pub(super) fn queue_query(&mut self, requests: &Requests, request: u64) -> bool {
+    pub(super) fn queue_query(&mut self, requests: &mut Requests, request: u64) -> bool {
         if requests.query_count == 0 {
             return false;
         }
-        let pending = requests.pending.get(request);
-        let is_query = pending.is_some_and(|pending| matches!(pending.operation, Operation::Query(_)));
-        if is_query {
-            self.add(Asker::Request(request));
-        }
-        is_query
+        let Some(Pending { operation: Operation::Query(query), state, .. }) = requests.pending.get_mut(request) else {
+            return false;
+        };
+        *state = RequestState::Queued;
+        self.ready.push(&query.account, request);
+        true
     }
 
     /// Passes ready queries to the application, up to the limits.
@@ -194,63 +229,94 @@ impl Queries {
         out: &mut Actions,
         follows_log: bool,
     ) {
+        let (applied, at) = (pipeline.applied_index(), local.now);
+        let Requests { pending, watches, .. } = requests;
         if follows_log && local.failed.is_none() {
-            self.ready
-                .extend(requests.watches.poll(pipeline.applied_index(), local.now).into_iter().map(Asker::Watchers));
+            watches.poll(applied, at, &mut self.ready);
         }
+        self.ready.begin_round();
         while self.has_room() {
-            let Some(asker) = self.ready.pop_front() else { return };
-            let data = match &asker {
-                Asker::Request(request) => match requests.pending.get_mut(*request) {
-                    Some(pending) => {
-                        let Operation::Query(data) = &pending.operation else { continue };
-                        pending.state = RequestState::AwaitingEffect;
-                        data.clone()
-                    }
-                    None => continue, // its deadline has passed, or its caller has gone
-                },
-                Asker::Watchers(query) if !requests.watches.is_watched(query) => {
-                    requests.watches.ask_again(query);
-                    continue;
-                }
-                Asker::Watchers(query) => query.clone(),
-                Asker::Gone => continue,
+            let last_size = |request| match &pending.get(request)?.operation {
+                Operation::Query(query) => Some(query.last_size),
+                Operation::Watch(query) => watches.needs_run(query, request, applied, at),
+                _ => None,
             };
-            let (bytes, at) = (data.len() as u64, local.now);
-            let (applied, changes) = (pipeline.applied_index(), requests.watches.changes);
-            self.next_id = self.next_id.saturating_add(1);
-            self.bytes = self.bytes.saturating_add(bytes);
-            let id = self.next_id;
-            let is_watched = matches!(asker, Asker::Watchers(_));
-            if is_watched {
-                requests.watches.asks(&data, id);
-            }
-            self.asked.insert(id, Asked { asker, bytes, at, applied, changes });
-            out.queries.push(MachineQuery { id, data, is_watched });
+            let Some(Admitted { request, account, reservation }) = self.ready.pop(last_size) else { return };
+            let id = self.next_id.saturating_add(1);
+            let (asker, data) = match pending.get_mut(request) {
+                Some(Pending { operation: Operation::Query(query), state, .. }) => {
+                    *state = RequestState::AwaitingEffect;
+                    (Asker::Request(request), query.data.clone())
+                }
+                Some(Pending { operation: Operation::Watch(query), .. }) => {
+                    watches.asks(query, request, id, at);
+                    (Asker::Watchers(query.clone()), query.clone())
+                }
+                _ => continue, // `last_size` admits nothing else
+            };
+            let (bytes, changes) = (data.len() as u64, watches.changes);
+            (self.next_id, self.bytes) = (id, self.bytes.saturating_add(bytes));
+            out.queries.push(MachineQuery { id, data, is_watched: matches!(asker, Asker::Watchers(_)) });
+            self.asked.insert(id, Asked { asker, account, reservation, bytes, at, applied, changes });
         }
     }
 
-    pub(crate) fn query_answered(
+    fn deliver(
         &mut self,
         local: &Local,
         pipeline: &ApplyPipeline,
         requests: &mut Requests,
         id: u64,
-        outcome: Outcome,
+        answer: Result<Reply>,
     ) {
         let Some(asked) = self.remove(id) else { return };
-        let answer = answer_to_query(pipeline, outcome);
+        let size = size_of_result(&answer);
+        asked.account.observe(size);
         match &asked.asker {
-            Asker::Request(request) => requests.complete(*request, answer),
+            Asker::Request(request) => match charged(&asked.account, answer) {
+                Some(answer) => requests.complete(*request, answer),
+                None => self.run_again(requests, *request, size),
+            },
             Asker::Watchers(query) => requests.tell_watchers(local, pipeline, query, id, &asked, answer),
             Asker::Gone => {}
         }
     }
 
-    /// Cancels the outstanding queries that no caller waits for. They count against the limits until the
-    /// application has answered them or seen the cancellation.
-    pub(crate) fn cancel_abandoned(&mut self, requests: &mut Requests, out: &mut Actions) {
+    /// Handles a result of `size` bytes that was dropped before it reached the core.
+    pub(crate) fn result_dropped(
+        &mut self,
+        local: &Local,
+        pipeline: &ApplyPipeline,
+        requests: &mut Requests,
+        id: u64,
+        size: usize,
+    ) {
+        if size > MAX_ANSWER {
+            return self.deliver(local, pipeline, requests, id, Err(too_large(size)));
+        }
+        let Some(asked) = self.remove(id) else { return };
+        asked.account.observe(size);
+        match &asked.asker {
+            Asker::Request(request) => self.run_again(requests, *request, size),
+            Asker::Watchers(query) => requests.watches.result_dropped(query, id, size),
+            Asker::Gone => {}
+        }
+    }
+
+    fn run_again(&mut self, requests: &mut Requests, request: u64, size: usize) {
+        if let Some(Pending { operation: Operation::Query(query), state, .. }) = requests.pending.get_mut(request) {
+            (*state, query.last_size) = (RequestState::Queued, size);
+            self.ready.push_front(&query.account, request);
+        }
+    }
+
+    /// Ends old reservations, and cancels the outstanding queries that no caller waits for. Those count against the
+    /// limits until the application has answered them or seen the cancellation.
+    pub(crate) fn tick(&mut self, local: &Local, requests: &mut Requests, out: &mut Actions) {
         for (id, asked) in &mut self.asked {
+            if local.now.saturating_sub(asked.at) > RESERVATION_US {
+                asked.reservation = Reservation::default();
+            }
             match &asked.asker {
                 Asker::Request(request) if !requests.pending.contains(*request) => {}
                 Asker::Watchers(query) if !requests.watches.is_watched(query) => requests.watches.ask_again(query),
@@ -279,7 +345,8 @@ impl Queries {
 impl Core {
     /// Handles the application's result for this query. The result is dropped if no caller is waiting for it.
     pub fn query_answered(&mut self, id: u64, outcome: Outcome) {
-        self.queries.query_answered(&self.local, &self.pipeline, &mut self.requests, id, outcome);
+        let answer = answer_to_query(&self.pipeline, outcome);
+        self.queries.deliver(&self.local, &self.pipeline, &mut self.requests, id, answer);
     }
 
     /// Records that the application has received everything sent to it. Cancelled queries no longer use

@@ -1,6 +1,7 @@
 use super::*;
 use crate::test_cores::{leader, lone_leader, sent};
 use crate::types::machine::{MachineAnswer, MachineQuery, MachineRequest, Outcome};
+use crate::types::reply_budget::{Account, ReplyBudget};
 use crate::types::request::Request;
 use crate::types::request::{Query, MAX_ANSWER};
 
@@ -141,7 +142,7 @@ fn a_query_is_cancelled_once_when_its_caller_leaves_withdraws_or_times_out() {
 
 #[test]
 fn a_watched_query_is_cancelled_with_its_last_watcher_and_runs_again_for_the_next() {
-    let watch = || Request::Query(Query { data: "slow".into(), not_before: 0, seen: Some(0) });
+    let watch = || Request::Query(Query { data: "slow".into(), not_before: 0, seen: Some(0), account: None });
     let mut core = asked_leader();
     core.submit(1, watch(), None);
     core.submit(2, watch(), None);
@@ -155,6 +156,92 @@ fn a_watched_query_is_cancelled_with_its_last_watcher_and_runs_again_for_the_nex
     core.begin_turn(2_000_000, 1);
     let said = serve(&mut core);
     assert_eq!((said.told.len(), said.queries.len()), (0, 1), "the new watcher gets a run of its own");
+}
+
+fn question_of(account: &Account, data: &'static str, seen: Option<u64>) -> Request {
+    Request::Query(Query { data: data.into(), not_before: 0, seen, account: Some(account.clone()) })
+}
+
+/// Answers every query with a result of this size until the core asks no more. Returns the number of runs, and the
+/// replies, which stay charged until they are dropped.
+fn answer_all(core: &mut Core, size: usize) -> (usize, Vec<(Token, Result<Reply>)>) {
+    let (mut runs, mut told) = (0, Vec::new());
+    core.begin_turn(core.local.now + 100_000, 1);
+    loop {
+        let said = serve(core);
+        told.extend(said.told);
+        if said.queries.is_empty() {
+            return (runs, told);
+        }
+        runs += said.queries.len();
+        said.queries.iter().for_each(|query| core.query_answered(query.id, Ok(vec![0; size])));
+    }
+}
+
+#[test]
+fn a_client_with_many_queries_does_not_keep_another_waiting() {
+    let (mut core, budget) = (asked_leader(), ReplyBudget::new(1 << 20, || {}));
+    let (greedy, other) = (budget.account(), budget.account());
+    (1..=2000).for_each(|token| core.submit(token, question_of(&greedy, "slow", None), None));
+    assert_eq!(serve(&mut core).queries.len(), super::query_queue::CLIENT_QUERIES);
+    core.submit(0, question_of(&other, "quick", None), None);
+    assert!(matches!(serve(&mut core).queries.as_slice(), [query] if query.data == "quick"));
+}
+
+#[test]
+fn queries_wait_until_their_client_has_read_its_replies_and_run_at_most_twice() {
+    for size in [100_000, 5_000_000] {
+        let (mut core, budget) = (asked_leader(), ReplyBudget::new(1 << 20, || {}));
+        let (greedy, other) = (budget.account(), budget.account());
+        (1..=20).for_each(|token| core.submit(token, question_of(&greedy, "large", None), None));
+        let (mut runs, mut answered) = (0, 0);
+        while answered < 20 {
+            let (more, unread) = answer_all(&mut core, size);
+            assert!(!unread.is_empty() && unread.iter().all(|(_, reply)| reply.is_ok()));
+            assert!(budget.status().size as usize <= size.max(1 << 19));
+            (runs, answered) = (runs + more, answered + unread.len());
+            core.submit(0, question_of(&other, "medium", None), None);
+            assert!(matches!(answer_all(&mut core, 10_000), (1, told) if told.len() == 1));
+        }
+        assert!(runs < 40, "{runs}");
+    }
+}
+
+#[test]
+fn a_query_that_times_out_in_the_queue_names_the_setting() {
+    let (mut core, account) = (asked_leader(), ReplyBudget::new(1000, || {}).account());
+    (1..=2).for_each(|token| core.submit(token, question_of(&account, "large", None), Some(500_000)));
+    let _unread = answer_all(&mut core, 10_000);
+    core.begin_turn(2_000_000, 1);
+    core.expire();
+    let told = serve(&mut core).told;
+    assert!(matches!(told.as_slice(), [(2, Err(error))] if error.message.contains("max_reply_bytes")), "{told:?}");
+}
+
+#[test]
+fn watchers_share_one_result_and_one_that_does_not_read_gets_it_later() {
+    let (mut core, budget) = (asked_leader(), ReplyBudget::new(1 << 20, || {}));
+    let (slow, other) = (budget.account(), budget.account());
+    core.submit(0, question_of(&slow, "large", None), None);
+    let unread = answer_all(&mut core, 300_000);
+    core.submit(1, question_of(&slow, "news", Some(0)), None);
+    (2..=600).for_each(|token| core.submit(token, question_of(&other, "news", Some(0)), None));
+    let (runs, told) = answer_all(&mut core, 100_000);
+    assert_eq!((runs, told.len(), budget.status().size), (1, 599, 400_000));
+    assert_eq!(answer_all(&mut core, 100_000).0, 0, "the slow client still has no room");
+    drop((unread, told));
+    assert!(matches!(answer_all(&mut core, 100_000), (1, told) if matches!(told.as_slice(), [(1, Ok(_))])));
+}
+
+#[test]
+fn a_query_whose_result_was_dropped_on_its_way_runs_again() {
+    for seen in [None, Some(0)] {
+        let mut core = asked_leader();
+        core.submit(1, question_of(&Account::default(), "large", seen), None);
+        let id = serve(&mut core).queries[0].id;
+        core.machine_answer(MachineAnswer::QueryResultDropped { id, bytes: 10_000 });
+        assert!(matches!(answer_all(&mut core, 10_000), (1, told) if matches!(told.as_slice(), [(1, Ok(_))])));
+    }
 }
 
 #[test]

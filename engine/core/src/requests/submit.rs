@@ -73,7 +73,7 @@ impl Core {
                 Err(error) => self.requests.answer(token, Err(error)),
             },
             Request::Query(query) => {
-                accept_query(&self.local, &mut self.requests, &mut self.reads, token, query, timeout)
+                accept_query(&self.local, &mut self.requests, &mut self.reads, &self.queries, token, query, timeout)
             }
             Request::ReserveId { addr } => match (!addr.is_empty()).then(|| address::dialable("addr", &addr, false)) {
                 Some(Err(error)) => self.requests.answer(token, Err(error)),

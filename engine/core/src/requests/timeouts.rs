@@ -52,11 +52,16 @@ fn why_late(pending: &Pending, committed: Committed) -> &'static str {
         (Operation::Query(_), _) if pending.state == RequestState::AwaitingEffect => {
             "this node's application received it, but has not replied"
         }
+        (Operation::Query(_), _) if pending.state == RequestState::Queued => {
+            "it waited behind other queries, or for room for its result in max_reply_bytes; send fewer or smaller \
+             queries at a time, or raise that setting"
+        }
         (Operation::Read | Operation::Query(_), _) => {
             "the leader has not confirmed it, or this node has not applied the confirmed index yet"
         }
         (Operation::Watch(_), _) => {
-            "this node's application has not replied, or has not reached the index that the caller last saw"
+            "this node's application has not replied, has not reached the index that the caller last saw, or has no \
+             room for the result in max_reply_bytes"
         }
         (Operation::Snapshot, _) => "the state machine has not produced it yet, or it is still being written",
         (Operation::BecomeMember { .. }, _) => "this node is not a voter yet (or a learner, if it asked to be one)",

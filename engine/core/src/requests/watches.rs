@@ -15,6 +15,9 @@
 //!   ms. A single query is therefore cheap whenever it runs, and a thousand are batched. There is no pause
 //!   after a few quick queries that each served a watcher, since those cost no more than ordinary requests.
 //!
+//! A scan queues each watcher that needs a result with its own client, and the first whose turn comes runs the query.
+//! All watchers share that result, except those whose client has no room for it. They wait for a later run.
+//!
 //! Invariants:
 //! - A caller never gets a result from a state older than its `not_before`.
 //! - A node that is not following the log answers no watches, because its state may be stale. Its clients are
@@ -29,12 +32,14 @@ use bytes::Bytes;
 
 use super::operation::Operation;
 use super::propose::overloaded;
-use super::queries::Asked;
+use super::queries::{charged, size_of_result, Asked};
+use super::query_queue::QueryQueue;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::local::Local;
 use crate::requests::Requests;
 use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::reply_budget::Account;
 use crate::types::request::{Reply, Token};
 use crate::Core;
 
@@ -76,6 +81,16 @@ struct Watcher {
     seen: u64,
     /// The index that the state has to have applied.
     not_before: u64,
+    account: Account,
+    /// Since when the watcher has been in its client's queue.
+    queued: Option<Micros>,
+}
+
+impl Watcher {
+    /// Whether the caller may lack the current result. `current` is its digest, if that is known.
+    fn is_due(&self, applied: u64, current: Option<u64>) -> bool {
+        self.not_before <= applied && current != Some(self.seen)
+    }
 }
 
 /// A watched query.
@@ -90,6 +105,8 @@ struct Watched {
     overtaken: bool,
     /// The digest of the last result, and the change count of the state that it came from.
     known: Option<(u64, u64)>,
+    /// The size of the last result, in bytes.
+    size: usize,
     /// When a watcher was last notified of a new result.
     told: Option<Micros>,
 }
@@ -107,8 +124,13 @@ impl Watched {
 
     /// Whether the query must be rerun, because a watcher's result may be out of date.
     fn is_due(&self, applied: u64, changes: u64) -> bool {
-        let has = |watcher: &Watcher| self.known == Some((watcher.seen, changes));
-        self.asked.is_none() && self.watchers.values().any(|watcher| watcher.not_before <= applied && !has(watcher))
+        let current = self.current(changes);
+        self.asked.is_none() && self.watchers.values().any(|watcher| watcher.is_due(applied, current))
+    }
+
+    /// Returns the digest of the last result, unless that may be out of date.
+    fn current(&self, changes: u64) -> Option<u64> {
+        self.known.filter(|(_, at)| *at == changes).map(|(digest, _)| digest)
     }
 
     /// Whether a watcher is waiting for an index that has not been applied yet.
@@ -157,7 +179,8 @@ impl Watches {
     pub fn check(&self, bytes: u64) -> Result<()> {
         if self.watchers >= MAX_WATCHERS || self.bytes.saturating_add(bytes) > MAX_WATCHED_BYTES {
             return overloaded(format!(
-                "this node already has {} watches, with {} bytes of queries",
+                "this node already has {} watches, with {} bytes of queries, and the limits are {MAX_WATCHERS} and \
+                 {MAX_WATCHED_BYTES}",
                 self.watchers, self.bytes
             ));
         }
@@ -169,13 +192,13 @@ impl Watches {
         query.len() <= KEPT_BYTES && self.queries.len() <= KEPT
     }
 
-    pub fn add(&mut self, query: &Bytes, request: u64, seen: u64, not_before: u64, now: Micros) {
+    pub fn add(&mut self, query: &Bytes, request: u64, account: Account, seen: u64, not_before: u64, now: Micros) {
         // If the query was not kept, a watcher may have been notified just now.
         let told = (!self.keeps(query)).then_some(now);
         self.watchers = self.watchers.saturating_add(1);
         self.bytes = self.bytes.saturating_add(query.len() as u64);
         let watched = self.queries.entry(query.clone()).or_insert_with(|| Watched { told, ..Watched::default() });
-        watched.watchers.insert(request, Watcher { seen, not_before });
+        watched.watchers.insert(request, Watcher { seen, not_before, account, queued: None });
         self.look_soon_at(query);
     }
 
@@ -210,9 +233,39 @@ impl Watches {
         self.look_soon_at(query);
     }
 
-    /// Records the number of the query's new run.
-    pub fn asks(&mut self, query: &Bytes, id: u64) {
+    /// Schedules the query to run again, because the reply budget had no room for the result of run `id`.
+    pub fn result_dropped(&mut self, query: &Bytes, id: u64, size: usize) {
+        if let Some(watched) = self.queries.get_mut(query).filter(|watched| watched.id == id) {
+            watched.size = size;
+            self.ask_again(query);
+        }
+    }
+
+    /// Returns the size of the last result if the query must run now for this queued watcher. Otherwise the watcher
+    /// leaves the queue.
+    pub fn needs_run(&mut self, query: &Bytes, request: u64, applied: u64, now: Micros) -> Option<usize> {
+        let watched = self.queries.get_mut(query)?;
+        let (current, is_paused) = (watched.current(self.changes), watched.paused_until(now).is_some());
+        let watcher = watched.watchers.get_mut(&request)?;
+        let is_due = watched.asked.is_none() && watcher.is_due(applied, current);
+        if is_due && !is_paused {
+            return Some(watched.size);
+        }
+        watcher.queued = None;
+        if is_due {
+            self.look_soon_at(query);
+        }
+        None
+    }
+
+    /// Records that run `id` of the query starts, in the turn of this watcher.
+    pub fn asks(&mut self, query: &Bytes, request: u64, id: u64, now: Micros) {
         let Some(watched) = self.queries.get_mut(query) else { return };
+        if let Some(watcher) = watched.watchers.get_mut(&request) {
+            watcher.queued = None;
+        }
+        watched.asked = Some(now);
+        self.asked = self.asked.saturating_add(1);
         self.by_id.remove(&watched.id);
         self.by_id.insert(id, query.clone());
         (watched.id, watched.overtaken) = (id, false);
@@ -259,18 +312,31 @@ impl Watches {
         }
     }
 
-    /// Returns whether a query must be run now. If not, records whether the next scan must visit it.
-    fn look_at(&mut self, query: &Bytes, watched: &mut Watched, applied: u64, now: Micros) -> bool {
+    /// Queues the watchers of a query that must run now, and returns whether there were any. If the query need not
+    /// run yet, records whether the next scan must visit it.
+    fn look_at(
+        &mut self,
+        query: &Bytes,
+        watched: &mut Watched,
+        applied: u64,
+        now: Micros,
+        queue: &mut QueryQueue,
+    ) -> bool {
+        if watched.is_early(applied) {
+            self.suspects.insert(query.clone());
+        }
         if !watched.is_due(applied, self.changes) {
-            if watched.is_early(applied) {
-                self.suspects.insert(query.clone());
-            }
             return false;
         }
         let Some(later) = watched.paused_until(now) else {
-            watched.asked = Some(now);
-            self.asked = self.asked.saturating_add(1);
-            return true;
+            let (current, mut has_queued) = (watched.current(self.changes), false);
+            for (request, watcher) in &mut watched.watchers {
+                if watcher.queued.is_none() && watcher.is_due(applied, current) {
+                    (watcher.queued, has_queued) = (Some(now), true);
+                    queue.push(&watcher.account, *request);
+                }
+            }
+            return has_queued;
         };
         self.suspects.insert(query.clone());
         self.due = Some(self.due.map_or(later, |due| due.min(later)));
@@ -282,10 +348,10 @@ impl Watches {
         Some(self.due?.max(self.rests_until()))
     }
 
-    /// Scans the queries whose results may have changed, if that is due, and returns the ones to run.
-    pub fn poll(&mut self, applied: u64, now: Micros) -> Vec<Bytes> {
+    /// Scans the queries whose results may have changed, if that is due, and queues those that must run.
+    pub(super) fn poll(&mut self, applied: u64, now: Micros, queue: &mut QueryQueue) {
         if self.next_poll().is_none_or(|due| due > now) {
-            return Vec::new();
+            return;
         }
         (self.due, self.looked_at) = (None, Some(now));
         let (all, suspects, mut queries) = (take(&mut self.all), take(&mut self.suspects), take(&mut self.queries));
@@ -298,22 +364,18 @@ impl Watches {
                 is_needed
             });
         }
-        let mut due = Vec::new();
+        let mut due = 0usize;
         if all {
             for (query, watched) in &mut queries {
-                if self.look_at(query, watched, applied, now) {
-                    due.push(query.clone());
-                }
+                due = due.saturating_add(self.look_at(query, watched, applied, now, queue).into());
             }
         } else {
             for query in suspects {
-                if queries.get_mut(&query).is_some_and(|watched| self.look_at(&query, watched, applied, now)) {
-                    due.push(query);
-                }
+                let Some(watched) = queries.get_mut(&query) else { continue };
+                due = due.saturating_add(self.look_at(&query, watched, applied, now, queue).into());
             }
         }
-        (self.queries, self.was_heavy) = (queries, due.len() > LIGHT_QUERIES);
-        due
+        (self.queries, self.was_heavy) = (queries, due > LIGHT_QUERIES);
     }
 }
 
@@ -341,14 +403,17 @@ impl Requests {
         };
         self.watches.was_heavy |= watched.known.is_some_and(|(before, _)| Some(before) == digest);
         watched.known = digest.map(|digest| (digest, if watched.overtaken { OLD } else { asked.changes }));
-        let waits = |watcher: &Watcher| watcher.not_before <= asked.applied && Some(watcher.seen) != digest;
+        watched.size = size_of_result(&answer);
+        let waits = |watcher: &Watcher| watcher.is_due(asked.applied, digest);
         let told = watched.watchers.iter().filter(|(_, watcher)| waits(watcher));
-        let told: Vec<u64> = told.map(|(request, _)| *request).collect();
+        let told: Vec<_> = told
+            .filter_map(|(request, watcher)| Some((*request, charged(&watcher.account, answer.clone())?)))
+            .collect();
         if !told.is_empty() {
             watched.told = Some(local.now);
         }
-        for request in told {
-            self.complete(request, answer.clone());
+        for (request, answer) in told {
+            self.complete(request, answer);
         }
         // The state may have changed since the query started.
         let is_suspect = |watched: &Watched| watched.is_due(applied, changes) || watched.is_early(applied);
@@ -368,8 +433,8 @@ impl Requests {
     ) -> Option<Reply> {
         let Operation::Watch(query) = &self.pending.get(request)?.operation else { return None };
         let watched = self.watches.queries.get(query)?;
-        let answers = watched.asked.is_none_or(|at| local.now.saturating_sub(at) < PROMPT);
-        let Watcher { seen, not_before } = watched.watchers.get(&request)?;
+        let Watcher { seen, not_before, queued, .. } = watched.watchers.get(&request)?;
+        let answers = queued.or(watched.asked).is_none_or(|at| local.now.saturating_sub(at) < PROMPT);
         let current = follows_log && *not_before <= pipeline.applied_index();
         (answers && current && watched.known.is_some()).then(|| Reply::Answered {
             data: Bytes::new(),

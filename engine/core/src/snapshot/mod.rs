@@ -137,9 +137,9 @@ impl Snapshots {
 
     /// Notes the outcome of a command for the snapshot being made, if that snapshot contains the
     /// command.
-    pub fn record_result(&mut self, index: u64, name: CommandName, outcome: &Outcome) {
+    pub fn record_result(&mut self, index: u64, name: CommandName, outcome: Option<&Outcome>) {
         if let Some(making) = self.making.as_mut().filter(|making| index <= making.index) {
-            making.sessions.record_result(index, name, Some(outcome));
+            making.sessions.record_result(index, name, outcome);
         }
     }
 

@@ -144,6 +144,8 @@ settings! {
     max_pending_proposals: u64 = 100_000, number;
     /// The maximum total size of pending proposals and reads, in bytes.
     max_pending_bytes: u64 = 256 << 20, number;
+    /// The maximum total size of the results that clients have not read yet, in bytes. One more result may exceed it.
+    max_reply_bytes: u64 = 256 << 20, number;
     /// The maximum number of committed entries that this node has not applied yet. Above this, proposals fail
     /// with `Overloaded` (S14, two applied cursors).
     max_unapplied_entries: u64 = 1_000_000, number;
@@ -490,6 +492,7 @@ impl Config {
         }
         for (name, value) in [
             ("max_pending_proposals", self.max_pending_proposals),
+            ("max_reply_bytes", self.max_reply_bytes),
             ("max_unapplied_entries", self.max_unapplied_entries),
             ("max_committed_size_per_ready", self.max_committed_size_per_ready),
         ] {

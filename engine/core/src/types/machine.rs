@@ -165,6 +165,23 @@ pub struct MachineQuery {
 /// and text).
 pub type Outcome = Result<Vec<u8>, String>;
 
+/// The result of one command of a batch that is still being applied.
+#[derive(Debug)]
+pub enum EarlyResult {
+    Kept(Vec<u8>),
+    /// The reply budget had no room for it. Nodes still compare its digest (S17, divergence).
+    Dropped {
+        bytes: usize,
+        digest: u64,
+    },
+}
+
+impl EarlyResult {
+    pub fn dropped(result: &[u8]) -> Self {
+        EarlyResult::Dropped { bytes: result.len(), digest: crate::divergence::result_digest::digest(Ok(result)) }
+    }
+}
+
 /// The state machine's answer to the request with the same id.
 #[derive(Debug)]
 pub enum MachineAnswer {
@@ -182,6 +199,17 @@ pub enum MachineAnswer {
     AppliedAndTold {
         id: u64,
         outcomes: Vec<(u64, Outcome)>,
+    },
+    /// The result of the `wanted` command at `index`, ahead of the answer to its batch, which then omits it.
+    EarlyResult {
+        id: u64,
+        index: u64,
+        result: EarlyResult,
+    },
+    /// The reply budget had no room for the result of this query.
+    QueryResultDropped {
+        id: u64,
+        bytes: usize,
     },
     /// One verdict for each command of a [`PrepareBatch`], in order.
     Prepared {

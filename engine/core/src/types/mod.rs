@@ -18,6 +18,7 @@ pub mod memory;
 pub mod prepare;
 pub mod protobuf_fields;
 pub mod raft_message;
+pub mod reply_budget;
 pub mod request;
 pub mod roll_call;
 pub mod shared_buffer;

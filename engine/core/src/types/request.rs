@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::error::Error;
 use crate::types::machine_version::MachineVersion;
+use crate::types::reply_budget::Account;
 pub use crate::AdminCommand;
 
 /// Identifies a pending request. The caller chooses it, and the completion carries it.
@@ -75,6 +76,8 @@ pub struct Query {
     /// The digest of the result that the caller already has. If set, the query is a watch, and the reply
     /// comes once the result changes. Otherwise the query is linearizable (S16, reads).
     pub seen: Option<u64>,
+    /// The account that pays for the result. The node that receives the query sets it.
+    pub account: Option<Account>,
 }
 
 /// The maximum size of a query result, in bytes. It fits into one wire response, including the overhead.

@@ -94,6 +94,22 @@ pub struct Status {
     /// When the warnings about that expiry begin. `None` without TLS, and in the status of an older node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_renewal_due: Option<u64>,
+    /// The results that wait for clients. `None` in the status of an older node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replies: Option<ReplyStatus>,
+}
+
+/// The use of a node's reply budget.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct ReplyStatus {
+    /// The bytes of results that clients have not read yet.
+    pub size: u64,
+    /// The setting `max_reply_bytes`.
+    pub limit: u64,
+    /// The number of query results that did not fit, so that their query ran again later.
+    pub delayed: u64,
+    /// The number of command results that did not fit, and were dropped.
+    pub dropped: u64,
 }
 
 /// The versions of the state machine, as a node knows them (S22, versions).

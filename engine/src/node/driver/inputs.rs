@@ -27,7 +27,10 @@ impl Driver {
                 self.core.propose_once(proposals, timeout);
             }
             Input::Withdraw(tokens) => self.core.withdraw(&tokens.into_iter().collect()),
-            Input::Request { token, request, timeout } => {
+            Input::Request { token, mut request, timeout } => {
+                if let Request::Query(query) = &mut request {
+                    query.account = Some(self.local_account.clone());
+                }
                 self.shared.door.taken(1, request.command_bytes() as u64);
                 let timeout = self.timeout(timeout, self.default_timeout(&request));
                 self.core.submit(token, request, timeout);
@@ -50,7 +53,12 @@ impl Driver {
                 }
                 self.core.machine_answer(answer);
             }
-            Input::QueryAnswered(id, outcome) => self.core.query_answered(id, outcome),
+            Input::ChargedAnswer(answer, charge) => {
+                self.core.machine_answer(answer);
+                self.charges.extend(charge);
+            }
+            Input::QueryAnswered(id, outcome, _charge) => self.core.query_answered(id, outcome),
+            Input::RepliesRead => {}
             Input::SnapshotWhole { id, result } => {
                 let sessions = self.core.snapshot_sessions(id);
                 let result = result.and_then(|()| sessions.ok_or_else(|| "the caller is no longer waiting".into()));

@@ -212,6 +212,7 @@ mod tests {
             release: None,
             certificate_expires: None,
             certificate_renewal_due: None,
+            replies: None,
         }
     }
 

@@ -50,8 +50,8 @@ async fn driver(core: Core, dir: &tempfile::TempDir) -> (Driver, mpsc::Unbounded
         machine_applied: None,
     };
     let opened = open::open(&options).unwrap();
-    let shared = Arc::new(NodeShared::new(&options, &opened));
     let (inbox, outbox) = mpsc::unbounded_channel();
+    let shared = Arc::new(NodeShared::new(&options, &opened, inbox.clone()));
     let blocking_jobs = Runtime::new().unwrap().blocking_jobs();
     let parts = Parts { options, opened, blocking_jobs, inbox, outbox, shared, sink: Arc::new(Caller::default()) };
     let (mut driver, outbox, _) = Driver::start(parts).await.unwrap();

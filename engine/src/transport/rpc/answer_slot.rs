@@ -1,8 +1,9 @@
 //! Carries one reply from the driver back to the client.
 
-use tokio::sync::{oneshot, OwnedSemaphorePermit};
+use tokio::sync::oneshot;
 
 use super::answer_stream::AnswerStream;
+use super::call_budget::CallPermit;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::Reply;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ struct Numbered {
     stream: Arc<AnswerStream>,
     number: u64,
     /// The call's budget permit. `None` once the reply has been sent.
-    booked: Option<OwnedSemaphorePermit>,
+    booked: Option<CallPermit>,
 }
 
 impl From<oneshot::Sender<Result<Reply>>> for AnswerSlot {
@@ -34,11 +35,7 @@ impl From<oneshot::Sender<Result<Reply>>> for AnswerSlot {
 }
 
 impl AnswerSlot {
-    pub(in crate::transport) fn numbered(
-        stream: &Arc<AnswerStream>,
-        number: u64,
-        booked: OwnedSemaphorePermit,
-    ) -> Self {
+    pub(in crate::transport) fn numbered(stream: &Arc<AnswerStream>, number: u64, booked: CallPermit) -> Self {
         AnswerSlot(Way::Numbered(Numbered { stream: Arc::clone(stream), number, booked: Some(booked) }))
     }
 
@@ -56,7 +53,7 @@ impl AnswerSlot {
             Way::Alone(to) => to.send(answer),
             Way::Numbered(mut one) => match one.booked.take() {
                 Some(booked) if one.stream.awaits(one.number) => {
-                    one.stream.answer(one.number, &answer, Some(booked));
+                    one.stream.answer(one.number, answer, Some(booked));
                     Ok(())
                 }
                 _ => Err(answer),
@@ -70,7 +67,7 @@ impl Drop for Numbered {
     /// dropped.
     fn drop(&mut self) {
         if let Some(booked) = self.booked.take() {
-            self.stream.answer(self.number, &Err(unanswered()), Some(booked));
+            self.stream.answer(self.number, Err(unanswered()), Some(booked));
         }
     }
 }

@@ -1,8 +1,7 @@
 //! The queue of replies for a client whose calls all share one stream.
 //!
 //! Queued replies are batched into one message when HTTP/2 has room. Replies that the client has not read stay here
-//! and count against the byte budget for calls. One stream can use at most half of that budget, so that it cannot
-//! starve other clients.
+//! and keep their share of the budgets for calls and replies. Large results are referenced, not copied.
 
 use std::collections::{HashSet, VecDeque};
 use std::pin::Pin;
@@ -11,14 +10,15 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use prost::Message as _;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::time::sleep;
 use tokio_stream::Stream;
 use tonic::Status;
 
-use super::calls_codec::numbered_answer;
+use super::call_budget::CallPermit;
+use super::encoded_answer::EncodedAnswer;
 use crate::error::Result;
+use crate::reply_budget::Account;
 use crate::request::Reply;
 use crate::sys::locks::lock;
 use crate::transport::config::OPEN_CALLS;
@@ -28,11 +28,36 @@ const FILLED: usize = 256 << 10;
 /// Stop reading calls from a client when its unread replies exceed this many bytes.
 const UNREAD: usize = 1 << 20;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct AnswerMessage {
-    bytes: BytesMut,
-    /// The budget permits that its replies hold.
-    booked: Option<OwnedSemaphorePermit>,
+    /// The message is `pieces`, followed by `end`.
+    pieces: Vec<Bytes>,
+    end: BytesMut,
+    bytes: usize,
+    /// The permits of its calls.
+    booked: Option<CallPermit>,
+}
+
+impl AnswerMessage {
+    fn push(&mut self, answer: EncodedAnswer, booked: Option<CallPermit>) {
+        self.bytes = self.bytes.saturating_add(answer.bytes());
+        self.end.extend_from_slice(&answer.head);
+        if !answer.tail.is_empty() {
+            self.pieces.extend([self.end.split().freeze(), answer.tail]);
+        }
+        match (&mut self.booked, booked) {
+            (Some(all), Some(booked)) => all.merge(booked),
+            (None, booked) => self.booked = booked,
+            (Some(_), None) => {}
+        }
+    }
+
+    fn into_pieces(mut self) -> Vec<Bytes> {
+        if !self.end.is_empty() {
+            self.pieces.push(self.end.freeze());
+        }
+        self.pieces
+    }
 }
 
 #[derive(Debug, Default)]
@@ -54,9 +79,7 @@ pub struct AnswerStream {
     state: Mutex<State>,
     /// Notified whenever HTTP/2 takes a message, and when the client disconnects.
     taken: Notify,
-    budget: Arc<Semaphore>,
-    /// The most bytes of the budget that unread answers of this stream may take.
-    share: usize,
+    account: Account,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -70,8 +93,8 @@ pub enum NotOpened {
 
 impl AnswerStream {
     /// `slot` counts this stream against the limit on call streams from all clients.
-    pub fn new(budget: Arc<Semaphore>, share: usize, slot: OwnedSemaphorePermit) -> Arc<Self> {
-        Arc::new(AnswerStream { state: Mutex::default(), taken: Notify::new(), budget, share, _slot: slot })
+    pub fn new(account: Account, slot: OwnedSemaphorePermit) -> Arc<Self> {
+        Arc::new(AnswerStream { state: Mutex::default(), taken: Notify::new(), account, _slot: slot })
     }
 
     /// Notes that the client waits for the answer with this number.
@@ -100,27 +123,18 @@ impl AnswerStream {
 
     /// Queues a reply, unless the client has stopped waiting for it. `booked` is the call's budget permit, which is
     /// released when HTTP/2 takes the reply.
-    pub fn answer(&self, number: u64, answer: &Result<Reply>, booked: Option<OwnedSemaphorePermit>) {
+    pub fn answer(&self, number: u64, answer: Result<Reply>, booked: Option<CallPermit>) {
         let mut state = lock(&self.state);
         if !state.open.remove(&number) {
             return;
         }
-        let wire = numbered_answer(number, answer);
-        let bytes = wire.encoded_len();
-        let more = bytes.saturating_sub(booked.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
-        let more = if more == 0 { None } else { self.book(more, &state) };
-        state.unread = state.unread.saturating_add(bytes);
-        if state.messages.back().is_none_or(|last| last.bytes.len().saturating_add(bytes) > FILLED) {
-            state.messages.push_back(AnswerMessage { bytes: BytesMut::with_capacity(bytes), booked: None });
+        let answer = EncodedAnswer::new(&self.account, answer).numbered(number);
+        state.unread = state.unread.saturating_add(answer.bytes());
+        if state.messages.back().is_none_or(|last| last.bytes.saturating_add(answer.bytes()) > FILLED) {
+            state.messages.push_back(AnswerMessage::default());
         }
         if let Some(message) = state.messages.back_mut() {
-            wire.encode_raw(&mut message.bytes);
-            for share in [booked, more].into_iter().flatten() {
-                match &mut message.booked {
-                    Some(all) => all.merge(share),
-                    none => *none = Some(share),
-                }
-            }
+            message.push(answer, booked);
         }
         let waker = state.waker.take();
         drop(state);
@@ -134,14 +148,6 @@ impl AnswerStream {
         let waker = state.waker.take();
         drop(state);
         waker.into_iter().for_each(Waker::wake);
-    }
-
-    /// Reserves budget for a large reply. The reply is sent even if it exceeds the remaining budget, in which case
-    /// it takes what remains, up to this stream's share.
-    fn book(&self, bytes: usize, state: &State) -> Option<OwnedSemaphorePermit> {
-        let left = self.share.saturating_sub(state.unread).min(self.budget.available_permits());
-        let bytes = u32::try_from(bytes.min(left)).unwrap_or(u32::MAX);
-        Arc::clone(&self.budget).try_acquire_many_owned(bytes).ok()
     }
 
     /// Waits until the client has read most of its answers.
@@ -188,17 +194,17 @@ impl AnswerStream {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    fn poll_message(&self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+    fn poll_message(&self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<Bytes>, Status>>> {
         let mut state = lock(&self.state);
         if let Some(message) = state.members.take() {
-            return Poll::Ready(Some(Ok(message)));
+            return Poll::Ready(Some(Ok(vec![message])));
         }
         if let Some(message) = state.messages.pop_front() {
-            state.unread = state.unread.saturating_sub(message.bytes.len());
+            state.unread = state.unread.saturating_sub(message.bytes);
             state.messages_taken = state.messages_taken.wrapping_add(1);
             drop(state);
             self.taken.notify_one();
-            return Poll::Ready(Some(Ok(message.bytes.freeze())));
+            return Poll::Ready(Some(Ok(message.into_pieces())));
         }
         let finished = state.open.is_empty();
         match &mut state.over {
@@ -231,7 +237,7 @@ impl AnswerStream {
 pub struct AnswersBody(pub Arc<AnswerStream>);
 
 impl Stream for AnswersBody {
-    type Item = Result<Bytes, Status>;
+    type Item = Result<Vec<Bytes>, Status>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.0.poll_message(cx)
@@ -248,21 +254,25 @@ impl Drop for AnswersBody {
 mod tests {
     use super::*;
     use crate::error::ErrorCode;
+    use crate::reply_budget::ReplyBudget;
+    use crate::transport::rpc::call_budget::CallBudget;
     use crate::transport::rpc::calls_codec::decode_answers;
 
     const BUDGET: usize = 100 << 20;
 
-    fn stream() -> (Arc<Semaphore>, Arc<AnswerStream>) {
-        let budget = Arc::new(Semaphore::new(BUDGET));
-        let slot = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        (Arc::clone(&budget), AnswerStream::new(budget, BUDGET / 2, slot))
+    fn stream() -> (ReplyBudget, Arc<AnswerStream>) {
+        let budget = ReplyBudget::new(BUDGET as u64, || {});
+        let slot = Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().unwrap();
+        let stream = AnswerStream::new(budget.account(), slot);
+        (budget, stream)
     }
 
     fn taken(stream: &AnswerStream) -> Poll<Option<Result<Vec<u64>, String>>> {
         stream.poll_message(&mut Context::from_waker(Waker::noop())).map(|message| {
             message.map(|message| {
                 let mut numbers = Vec::new();
-                decode_answers(&message.map_err(|s| s.message().to_owned())?, &mut |n, _| numbers.push(n)).unwrap();
+                decode_answers(&message.map_err(|s| s.message().to_owned())?.concat(), &mut |n, _| numbers.push(n))
+                    .unwrap();
                 Ok(numbers)
             })
         })
@@ -279,14 +289,14 @@ mod tests {
         assert_eq!(stream.open(3), Err(NotOpened::Twice));
         stream.withdrawn(2);
         for number in [4, 2, 1, 1, 9] {
-            stream.answer(number, &result(10), None);
+            stream.answer(number, result(10), None);
         }
         assert_eq!(taken(&stream), Poll::Ready(Some(Ok(vec![4, 1]))));
         assert_eq!(taken(&stream), Poll::Pending);
         // The client has said everything, and gets its last answer.
         stream.end(Ok(()));
         assert_eq!(taken(&stream), Poll::Pending);
-        stream.answer(3, &result(10), None);
+        stream.answer(3, result(10), None);
         assert_eq!(taken(&stream), Poll::Ready(Some(Ok(vec![3]))));
         assert_eq!(taken(&stream), Poll::Ready(None));
     }
@@ -297,7 +307,7 @@ mod tests {
         stream.name_members(Bytes::from_static(b"old"));
         stream.name_members(Bytes::from_static(b"new"));
         let next = || stream.poll_message(&mut Context::from_waker(Waker::noop()));
-        assert!(matches!(next(), Poll::Ready(Some(Ok(message))) if message == "new"));
+        assert!(matches!(next(), Poll::Ready(Some(Ok(message))) if message == ["new"]));
         assert!(next().is_pending());
     }
 
@@ -320,19 +330,18 @@ mod tests {
     }
 
     #[test]
-    fn unread_answers_take_half_of_the_budget_at_most_until_they_are_read_or_the_client_is_gone() {
-        let (budget, stream) = stream();
-        for number in 0..10 {
+    fn unread_answers_are_charged_until_they_are_read_or_the_client_is_gone() {
+        let ((replies, stream), calls) = (stream(), CallBudget::new(BUDGET));
+        let share = calls.share();
+        for number in 0..5 {
             stream.open(number).unwrap();
-            let booked = Arc::clone(&budget).try_acquire_many_owned(1024).unwrap();
-            stream.answer(number, &result(10 << 20), Some(booked));
+            stream.answer(number, result(10 << 20), Some(share.take(1024).unwrap()));
         }
-        let left = budget.available_permits();
-        assert!((BUDGET * 2 / 5..BUDGET * 3 / 5).contains(&left), "{left}");
+        assert_eq!((replies.status().size, calls.free()), (50 << 20, BUDGET - 5 * 1024));
         assert_eq!(taken(&stream), Poll::Ready(Some(Ok(vec![0]))));
-        assert!(budget.available_permits() > left);
+        assert_eq!((replies.status().size, calls.free()), (40 << 20, BUDGET - 4 * 1024));
         drop(AnswersBody(Arc::clone(&stream)));
-        assert_eq!(budget.available_permits(), BUDGET);
+        assert_eq!((replies.status().size, calls.free()), (0, BUDGET));
     }
 
     #[test]
@@ -340,7 +349,7 @@ mod tests {
         crate::transport::tests::run(async {
             let (_, stream) = stream();
             stream.open(1).unwrap();
-            stream.answer(1, &result(UNREAD), None);
+            stream.answer(1, result(UNREAD), None);
             tokio::select! {
                 biased;
                 () = stream.room() => panic!("there is room"),
@@ -359,12 +368,12 @@ mod tests {
     fn an_answer_too_large_for_any_message_says_so() {
         let (_, stream) = stream();
         stream.open(1).unwrap();
-        stream.answer(1, &result(64 << 20), None);
+        stream.answer(1, result(64 << 20), None);
         let Poll::Ready(Some(Ok(message))) = stream.poll_message(&mut Context::from_waker(Waker::noop())) else {
             panic!("no answer")
         };
         let mut codes = Vec::new();
-        decode_answers(&message, &mut |_, answer| codes.push(answer.unwrap().unwrap_err().code)).unwrap();
+        decode_answers(&message.concat(), &mut |_, answer| codes.push(answer.unwrap().unwrap_err().code)).unwrap();
         assert_eq!(codes, [ErrorCode::ResultLost]);
     }
 }

@@ -110,7 +110,8 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
 
 /// Sends a backup. The inner error is a local failure, to be reported to the client.
 async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status> {
-    let gate = Gate { shared: Arc::clone(&stream.shared), caller: Arc::clone(&stream.caller) };
+    let account = stream.shared.config.replies.account();
+    let gate = Gate { shared: Arc::clone(&stream.shared), caller: Arc::clone(&stream.caller), account };
     let Ok(_place) = Arc::clone(&stream.shared.backups).try_acquire_owned() else {
         let text = format!("this node is already sending {MOST} backups; use another member, or try again later");
         return Ok(Err(Error::not_done(ErrorCode::Overloaded, text)));

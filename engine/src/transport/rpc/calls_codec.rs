@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::encoding::decode_varint;
 use prost::Message;
 
-use super::codec::{answer_to_wire, call_to_wire, decode_answer, decode_call, AnswerWire, CallWire};
+use super::codec::{call_to_wire, decode_answer, decode_call, AnswerWire, CallWire};
 use crate::error::Result;
 use crate::protobuf_fields::{walk, Malformed};
 use crate::request::{Reply, Request, Timeout};
@@ -38,7 +38,7 @@ struct NumberedCall {
 
 /// A message to a client, with all available replies in any order.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(in crate::transport) struct AnswersWire {
+struct AnswersWire {
     #[prost(message, repeated, tag = "1")]
     answers: Vec<NumberedAnswer>,
     #[prost(message, optional, tag = "2")]
@@ -103,11 +103,6 @@ pub fn encode_numbered(number: u64, request: &Request, timeout: Option<std::time
 /// Encodes a message that withdraws one call.
 pub fn encode_withdrawal(number: u64) -> Bytes {
     CallsWire { calls: vec![NumberedCall { number, call: None, withdrawn: true }] }.encode_to_vec().into()
-}
-
-/// Returns a message with one answer.
-pub(in crate::transport) fn numbered_answer(number: u64, answer: &Result<Reply>) -> AnswersWire {
-    AnswersWire { answers: vec![NumberedAnswer { number, answer: Some(answer_to_wire(answer)) }], members: None }
 }
 
 /// Encodes a message that carries the member list.
@@ -237,7 +232,10 @@ mod tests {
         fn answers_arrive_in_order_as_they_were(sent: Vec<(u64, Vec<u8>)>) {
             let sent: Vec<(u64, Result<Reply>)> =
                 sent.into_iter().map(|(n, data)| (n, Ok(Reply::Applied { index: n, term: 1, data }))).collect();
-            let message: Vec<u8> = sent.iter().flat_map(|(n, answer)| numbered_answer(*n, answer).encode_to_vec()).collect();
+            let encode = |(number, answer): &(u64, Result<Reply>)| {
+                NumberedAnswer { number: *number, answer: Some(crate::transport::rpc::codec::answer_to_wire(answer)) }
+            };
+            let message = AnswersWire { answers: sent.iter().map(encode).collect(), members: None }.encode_to_vec();
             let sent: Vec<_> = sent.into_iter().map(|(n, answer)| (n, Ok(answer))).collect();
             prop_assert_eq!(answers(&message).unwrap(), sent);
         }

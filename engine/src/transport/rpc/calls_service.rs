@@ -4,25 +4,22 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::body::Body;
-use tonic::server::Grpc;
-use tonic::{Response, Status, Streaming};
-use tower::Service;
+use tonic::{Status, Streaming};
 
 use super::answer_slot::AnswerSlot;
 use super::answer_stream::{AnswerStream, AnswersBody, NotOpened};
+use super::call_budget::{CallShare, PER_CALL};
 use super::calls_codec::{decode_calls, encode_members, Said};
 use super::gate::Gate;
-use super::limited_body::{overloaded, PER_CALL};
+use super::reply_body::{respond, Framing};
 use crate::error::{Error, ErrorCode, Result};
 use crate::protobuf_fields::Malformed;
 use crate::request::{Request, Timeout};
 use crate::transport::config::{refuse, CALLS_MESSAGE, OPEN_CALLS};
-use crate::transport::envelope::{Envelope, OVERHEAD};
+use crate::transport::envelope::{Open, OVERHEAD};
 use crate::transport::guard::Accepted;
 use crate::transport::service::{refuse_spare, HttpAnswer, TransportShared};
 
@@ -38,35 +35,17 @@ pub async fn calls(shared: Arc<TransportShared>, from: Accepted, request: http::
     let Ok(slot) = Arc::clone(&shared.call_streams).try_acquire_owned() else {
         return refuse(ErrorCode::Overloaded, "this node has reached its limit of call streams").into_http();
     };
-    let service = CallsService { gate: Gate { shared, caller: from.caller }, slot: Some(slot) };
-    Grpc::new(Envelope::default())
-        .max_decoding_message_size(CALLS_MESSAGE.saturating_add(OVERHEAD))
-        .streaming(service, request)
-        .await
-}
-
-struct CallsService {
-    gate: Gate,
-    slot: Option<OwnedSemaphorePermit>,
-}
-
-impl Service<tonic::Request<Streaming<Bytes>>> for CallsService {
-    type Response = Response<AnswersBody>;
-    type Error = Status;
-    type Future = std::future::Ready<Result<Self::Response, Status>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
-        let Some(slot) = self.slot.take() else { return std::future::ready(Err(Status::internal("served already"))) };
-        let shared = &self.gate.shared;
-        let answers = AnswerStream::new(Arc::clone(&shared.calls), shared.answers_share, slot);
-        let reader = CallReader { gate: self.gate.clone(), calls: request.into_inner(), answers: Arc::clone(&answers) };
-        tokio::spawn(reader.run());
-        std::future::ready(Ok(Response::new(AnswersBody(answers))))
-    }
+    let Accepted { caller, client, .. } = from;
+    let limit = Some(CALLS_MESSAGE.saturating_add(OVERHEAD));
+    let answers = AnswerStream::new(client.replies.clone(), slot);
+    let reader = CallReader {
+        share: shared.calls.share(),
+        gate: Gate { shared, caller, account: client.replies.clone() },
+        calls: Streaming::new_request(Open, request.into_body(), None, limit),
+        answers: Arc::clone(&answers),
+    };
+    tokio::spawn(reader.run());
+    respond(client, Framing::Envelope, AnswersBody(answers))
 }
 
 /// Sends the member list to a client, initially and after each change.
@@ -88,6 +67,7 @@ async fn name_members(shared: &TransportShared, answers: &AnswerStream) -> Infal
 }
 
 struct CallReader {
+    share: Arc<CallShare>,
     gate: Gate,
     calls: Streaming<Bytes>,
     answers: Arc<AnswerStream>,
@@ -95,7 +75,7 @@ struct CallReader {
 
 impl CallReader {
     async fn run(mut self) {
-        let Gate { shared, caller } = self.gate.clone();
+        let Gate { shared, caller, .. } = self.gate.clone();
         let mut stop = shared.stop.clone();
         let (answers, stall) = (Arc::clone(&self.answers), shared.config.snapshot_stall);
         answers.end(tokio::select! {
@@ -125,7 +105,7 @@ impl CallReader {
     /// Returning an error ends the stream.
     fn take(&self, number: u64, bytes: usize, call: Result<(Request, Timeout)>) -> Result<(), Malformed> {
         let refuse = |error| {
-            self.answers.answer(number, &Err(error), None);
+            self.answers.answer(number, Err(error), None);
             Ok(())
         };
         match self.answers.open(number) {
@@ -140,9 +120,9 @@ impl CallReader {
             Ok(call) => call,
             Err(error) => return refuse(error),
         };
-        let share = u32::try_from(bytes).unwrap_or(u32::MAX).saturating_add(PER_CALL);
-        let Ok(booked) = Arc::clone(&self.gate.shared.calls).try_acquire_many_owned(share) else {
-            return refuse(Error::not_done(ErrorCode::Overloaded, overloaded().message()));
+        let booked = match self.share.take(bytes.saturating_add(PER_CALL)) {
+            Ok(booked) => booked,
+            Err(error) => return refuse(error),
         };
         // If the driver has ended, dropping the slot answers the call.
         self.gate.submit(request, timeout, AnswerSlot::numbered(&self.answers, number, booked));

@@ -384,7 +384,7 @@ fn request_to_wire(request: &Request) -> RequestWire {
         Request::OpenSession => RequestWire::OpenSession(()),
         Request::CloseSession(session) => RequestWire::CloseSession(*session),
         Request::Read => RequestWire::Read(()),
-        Request::Query(Query { data, not_before, seen }) => {
+        Request::Query(Query { data, not_before, seen, .. }) => {
             RequestWire::Query(QueryWire { data: data.to_vec(), not_before: *not_before, seen: *seen })
         }
         Request::ReserveId { addr } => RequestWire::ReserveId(addr.clone()),
@@ -444,7 +444,7 @@ fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Re
         RequestWire::CloseSession(session) => Request::CloseSession(session),
         RequestWire::Read(()) => Request::Read,
         RequestWire::Query(QueryWire { data, not_before, seen }) => {
-            Request::Query(Query { data: data.into(), not_before, seen })
+            Request::Query(Query { data: data.into(), not_before, seen, account: None })
         }
         RequestWire::ReserveId(addr) => Request::ReserveId { addr },
         RequestWire::Join(JoinWire { id, addr, directory, learner, versions, format }) => {
@@ -629,8 +629,9 @@ pub(in crate::transport) mod tests {
             Just(Request::OpenSession),
             any::<u64>().prop_map(Request::CloseSession),
             Just(Request::Read),
-            (any::<Vec<u8>>(), any::<u64>(), any::<Option<u64>>())
-                .prop_map(|(data, not_before, seen)| Request::Query(Query { data: data.into(), not_before, seen })),
+            (any::<Vec<u8>>(), any::<u64>(), any::<Option<u64>>()).prop_map(|(data, not_before, seen)| Request::Query(
+                Query { data: data.into(), not_before, seen, account: None }
+            )),
             any::<String>().prop_map(|addr| Request::ReserveId { addr }),
             (any::<u64>(), any::<String>(), any::<Vec<u8>>(), any::<bool>(), prop::collection::vec(1..9u32, 0..4))
                 .prop_map(|(id, addr, directory, learner, numbers)| {

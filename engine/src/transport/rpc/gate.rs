@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 
 use super::answer_slot::{unanswered, AnswerSlot};
 use crate::error::{Error, ErrorCode, Result};
+use crate::reply_budget::Account;
 use crate::request::{Reply, Request, Timeout};
 use crate::transport::access::{Action, Caller};
 use crate::transport::incoming::Incoming;
@@ -17,11 +18,15 @@ use crate::transport::service::TransportShared;
 pub struct Gate {
     pub shared: Arc<TransportShared>,
     pub caller: Arc<Caller>,
+    pub account: Account,
 }
 
 impl Gate {
     /// Passes a request to the driver, or answers it with a denial. Returns false if the driver has ended.
-    pub fn submit(&self, request: Request, timeout: Timeout, answer: AnswerSlot) -> bool {
+    pub fn submit(&self, mut request: Request, timeout: Timeout, answer: AnswerSlot) -> bool {
+        if let Request::Query(query) = &mut request {
+            query.account = Some(self.account.clone());
+        }
         match self.caller.authorize(&self.shared, Action::Request(&request)) {
             Ok(()) => self.shared.incoming.send(Incoming::Call { request, timeout, answer }).is_ok(),
             Err(denied) => {

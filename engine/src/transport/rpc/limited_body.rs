@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tonic::Status;
 
+use super::call_budget::{CallPermit, CallShare};
 use crate::error::ErrorCode;
 use crate::transport::config::refuse;
 
@@ -25,15 +25,7 @@ use crate::transport::config::refuse;
 pub const GREETING: usize = 64 << 10;
 /// Length in bytes of gRPC's prefix of a message: whether the message is compressed, and its
 /// length.
-const PREFIX: usize = 5;
-/// A fixed cost in bytes, charged for each call as soon as its headers arrive. This also bounds the number of empty
-/// or stalled calls.
-pub const PER_CALL: u32 = 1024;
-
-/// Returns the rejection for a call that does not fit in the remaining budget.
-pub fn overloaded() -> Status {
-    refuse(ErrorCode::Overloaded, "this node has reached its memory limit for client calls; try again later")
-}
+pub const PREFIX: usize = 5;
 
 /// The rule that decides which bytes may pass.
 pub enum Rule {
@@ -41,7 +33,7 @@ pub enum Rule {
     Greeting(Arc<AtomicBool>),
     /// One message of at most `max` bytes may pass. Its bytes are taken from the budget, and are
     /// given back when the slot is dropped.
-    Call { max: usize, budget: Arc<Semaphore>, slot: Arc<OnceLock<OwnedSemaphorePermit>> },
+    Call { max: usize, budget: Arc<CallShare>, slot: Arc<OnceLock<CallPermit>> },
 }
 
 pub struct LimitedBody {
@@ -62,8 +54,8 @@ impl LimitedBody {
     pub fn call(
         inner: tonic::body::Body,
         max: usize,
-        budget: Arc<Semaphore>,
-        slot: Arc<OnceLock<OwnedSemaphorePermit>>,
+        budget: Arc<CallShare>,
+        slot: Arc<OnceLock<CallPermit>>,
         within: Duration,
     ) -> Self {
         Self::new(inner, Rule::Call { max, budget, slot }, Some(Box::pin(tokio::time::sleep(within))))
@@ -113,8 +105,7 @@ impl LimitedBody {
                 ),
             )),
             Rule::Call { budget, slot, .. } => {
-                let cost = u32::try_from(length).unwrap_or(u32::MAX);
-                let permit = Arc::clone(budget).try_acquire_many_owned(cost).map_err(|_| overloaded())?;
+                let permit = budget.take(length).map_err(|error| refuse(error.code, &error.message))?;
                 let _ = slot.set(permit);
                 Ok(())
             }
@@ -160,6 +151,7 @@ impl http_body::Body for LimitedBody {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::rpc::call_budget::CallBudget;
 
     /// Returns the prefix that gRPC puts before a message of so many bytes.
     fn prefix(length: usize) -> Vec<u8> {
@@ -195,12 +187,7 @@ mod tests {
         limited.admit(&vec![0; 2 * GREETING]).unwrap();
     }
 
-    fn call(
-        budget: &Arc<Semaphore>,
-        slot: &Arc<OnceLock<OwnedSemaphorePermit>>,
-        within: Duration,
-        body: Silent,
-    ) -> LimitedBody {
+    fn call(budget: &Arc<CallShare>, slot: &Arc<OnceLock<CallPermit>>, within: Duration, body: Silent) -> LimitedBody {
         let body = tonic::body::Body::new(body);
         LimitedBody::call(body, 1000, Arc::clone(budget), Arc::clone(slot), within)
     }
@@ -220,7 +207,8 @@ mod tests {
     #[test]
     fn a_call_is_one_message_that_is_booked_as_a_whole_until_it_is_answered() {
         crate::transport::tests::run(async {
-            let budget = Arc::new(Semaphore::new(1500));
+            let all = CallBudget::new(1500);
+            let budget = all.share();
             for (story, bytes, refused) in [
                 ("one message", [prefix(1000), vec![0; 1000]].concat(), None),
                 ("more than is taken", prefix(1001), Some(ErrorCode::ProposalTooLarge)),
@@ -229,7 +217,7 @@ mod tests {
                 let mut limited = call(&budget, &Arc::default(), Duration::from_secs(60), Silent);
                 assert_eq!(code(limited.admit(&bytes)), refused, "{story}");
                 drop(limited);
-                assert_eq!(budget.available_permits(), 1500, "{story}");
+                assert_eq!(all.free(), 1500, "{story}");
             }
             let slot = Arc::default();
             let mut first = call(&budget, &slot, Duration::from_secs(60), Silent);
@@ -247,7 +235,7 @@ mod tests {
     #[test]
     fn a_call_that_does_not_go_on_is_given_up() {
         crate::transport::tests::run(async {
-            let mut limited = call(&Arc::new(Semaphore::new(1)), &Arc::default(), Duration::ZERO, Silent);
+            let mut limited = call(&CallBudget::new(1).share(), &Arc::default(), Duration::ZERO, Silent);
             let end = std::future::poll_fn(|cx| http_body::Body::poll_frame(Pin::new(&mut limited), cx)).await;
             let refused = end.and_then(Result::err).map(Err);
             assert_eq!(refused.and_then(code), Some(ErrorCode::ConnectionFailed));

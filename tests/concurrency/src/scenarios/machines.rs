@@ -98,7 +98,10 @@ impl Answers for Answered {
             | MachineAnswer::Prepared { id, .. }
             | MachineAnswer::Digested { id, .. }
             | MachineAnswer::Failed { id, .. } => self.note(id),
-            MachineAnswer::Wake | MachineAnswer::StateSize(_) => Ok(()),
+            MachineAnswer::EarlyResult { .. }
+            | MachineAnswer::QueryResultDropped { .. }
+            | MachineAnswer::Wake
+            | MachineAnswer::StateSize(_) => Ok(()),
         }
     }
 
