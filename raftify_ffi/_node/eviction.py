@@ -49,4 +49,4 @@ async def _evict(caller: Caller, machine: Machine) -> None:
                 internal_call(machine, names, type(part).evict_cached_keys, limit.start, excess), DEFAULT
             )
             await machine.size.catch_up()
-            limits.check_caches(limits.of(prefix))
+            limits.after_eviction(prefix)

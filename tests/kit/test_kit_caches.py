@@ -4,25 +4,34 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from itertools import pairwise
+from itertools import count, pairwise
+from types import SimpleNamespace
 
 import pytest
 import released
 from cluster import STABLE_LEADER
 from machines import Replica
+from msgspec import msgpack
 from processes import free_ports
 
 from raftify_ffi import InvalidArgument, QuotaExceeded, Refused, Replicated, kit
 from raftify_ffi._model.call_format import headroom_prefix
+from raftify_ffi._model.store import placed
 from raftify_ffi._node import eviction
 from raftify_ffi._replicated.calls import Path, beginning_of
+from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import signature_of
+from raftify_ffi._replicated.size import limits
 from raftify_ffi.kit import Dicts, SharedState
 from raftify_ffi.kit._dicts import caches
 from raftify_ffi.testing import RaftClusters
 
 QUOTA = 1_000_000
 VALUE = bytes(10_000)
+
+
+def call(method, *arguments) -> bytes:
+    return beginning_of("Dicts", 1, method.name) + signature_of(method).write(arguments, {}) + Path(("dicts",)).data
 
 
 def test_a_cache_evicts_the_keys_that_were_written_longest_ago() -> None:
@@ -59,15 +68,40 @@ def test_a_large_dict_becomes_a_cache_in_bounded_steps(monkeypatch: pytest.Monke
 
 
 def test_only_a_node_can_evict_and_only_format_3_knows_the_headroom() -> None:
-    def call(method, *arguments) -> bytes:
-        return beginning_of("Dicts", 1, method.name) + signature_of(method).write(arguments, {}) + Path(("dicts",)).data
-
     with pytest.raises(Refused, match="has no command"):
         Replica(SharedState, format=3).apply(call(Dicts.evict_cached_keys, "", 1))
     write = headroom_prefix(100) + call(Dicts.write, "d", {"key": b""}, {}, {})
     Replica(SharedState, format=3).apply(write)
     with pytest.raises(Refused, match="must be encoded as"):
         Replica(SharedState, format=2).apply(write)
+
+
+def test_the_size_of_a_large_prefix_is_not_read_for_each_command(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr(limits, "time", clock)
+    machine, indexes = Machine(SharedState()), count(1)
+
+    def apply(entry: bytes) -> int:
+        machine.apply(entry, placed(1, False, 3)(next(indexes), 1, 0.0))
+        return getattr(machine.limits.of("shop"), "size", 0)
+
+    def write(key: str, data: bytes | None) -> int:
+        return apply(call(Dicts.write, "shop:d", {key: data}, {}, {}))
+
+    apply(machine.first)
+    apply(msgpack.encode(["PrefixQuotas", 1, "set_prefix_quota", {"prefix": "shop", "quota": QUOTA}, ["_quotas"]]))
+    assert machine.room() == QUOTA
+    first = write("large", bytes(10 * QUOTA))
+    assert machine.room() == 0, "between two readings, every command counts towards the prefix"
+    assert write("small", b"1") == first > 10 * QUOTA
+    assert (second := write("medium", VALUE)) > first + len(VALUE)
+    assert write("large", None) == second
+    machine.limits.after_eviction("shop")
+    assert write("small", None) < 2 * len(VALUE)
+    third = write("large", bytes(10 * QUOTA))
+    assert write("large", None) == third
+    clock.monotonic = lambda: 1.0
+    assert machine.limits.of("shop").size < 2 * len(VALUE)
 
 
 async def fill(write: Callable[[str], Awaitable[object]]) -> tuple[int, str]:
@@ -87,7 +121,7 @@ class Site(Replicated):
         self.dicts, self.notes = Dicts(), []
 
 
-@pytest.mark.parametrize(("cls", "nodes"), [(SharedState, 3), (Site, 1)])
+@pytest.mark.parametrize(("cls", "nodes"), [(SharedState, 3), pytest.param(Site, 1, marks=pytest.mark.deep)])
 async def test_caches_give_way_before_the_quota_rejects_a_write(raft_cluster: RaftClusters, cls, nodes: int) -> None:
     cluster = await raft_cluster(cls, nodes=nodes, state_quota=QUOTA, raft_config=STABLE_LEADER)
     async with kit.connect(*cluster.addrs.values()) as connection:
@@ -205,6 +239,7 @@ async def test_limits_apply_to_the_state_of_a_repair(raft_cluster: RaftClusters)
         await shared.counter("shop:visits").add()
 
 
+@pytest.mark.deep
 async def test_limits_and_the_order_of_eviction_are_part_of_a_backup(raft_cluster: RaftClusters, tmp_path) -> None:
     raft = (await raft_cluster(SharedState, nodes=1)).leader.raft
     shared = kit.on(raft).within(60)

@@ -27,6 +27,10 @@ _READ_INTERVAL_FACTOR: Final = 100
 _MIN_READ_INTERVAL_S: Final = 0.005
 #: The most that a prefix is assumed to grow for each byte of the applied commands.
 _GROWTH_PER_BYTE: Final = 8
+#: Reading the size of a prefix takes time in proportion to that size. So verdicts reuse a reading until the prefix may
+#: have grown by this fraction. Deletes have no such bound, so the reading also expires, after about 15 times its cost.
+_READING_TOLERANCE: Final = 1 / 256
+_READING_LIFETIME_S_PER_BYTE: Final = 1e-9
 
 
 class Evicting(Protocol):
@@ -110,6 +114,8 @@ class Limits:
         #: The `changed_at` of those quotas.
         self._changed_at = 0
         self._next_read_at = 0.0
+        #: By prefix: its last size, and `StateSize.written` and the time when that was read.
+        self._readings: dict[str, tuple[int, int, float]] = {}
 
     @property
     def prefixes(self) -> Prefixes | None:
@@ -119,13 +125,22 @@ class Limits:
         return prefixes if view is not None and (prefixes := view(state)).changed_at else None
 
     def of(self, prefix: str) -> Limit | None:
-        """Reads a limit with its current size. Returns None if there is no such limit."""
+        """Returns a limit with its size, or None if there is no such limit."""
         if not prefix:
             size = self._machine.size
             return Limit("", size.limit, size.estimate()) if size.limit is not None and size.is_enforced else None
         if (prefixes := self.prefixes) is None or (quota := prefixes.limits.get(prefix)) is None:
             return None
-        return Limit(prefix, quota, prefixes.size(prefix))
+        return Limit(prefix, quota, self._recent_size(prefixes, prefix))
+
+    def _recent_size(self, prefixes: Prefixes, prefix: str) -> int:
+        written, now = self._machine.size.written, time.monotonic()
+        size, written_then, read_at = self._readings.get(prefix, (0, 0, 0.0))
+        may_have_grown = _GROWTH_PER_BYTE * (written - written_then) > size * _READING_TOLERANCE
+        if may_have_grown or now >= read_at + size * _READING_LIFETIME_S_PER_BYTE:
+            size = prefixes.size(prefix)
+            self._readings[prefix] = size, written, time.monotonic()
+        return size
 
     def room(self) -> int | None:
         """Returns the least room that any prefix may have left. It also notices when caches should give way.
@@ -138,7 +153,7 @@ class Limits:
             return None
         if prefixes.changed_at != self._changed_at:
             self._full_at = {limit: self._full_at.get(limit, 0) for limit in prefixes.limits.items()}
-            self._changed_at, self._next_read_at = prefixes.changed_at, 0.0
+            self._changed_at, self._next_read_at, self._readings = prefixes.changed_at, 0.0, {}
         if not self._full_at:
             return None
         growth, now = _GROWTH_PER_BYTE * self._machine.size.written, time.monotonic()
@@ -151,7 +166,12 @@ class Limits:
 
     def forget_sizes(self) -> None:
         """Called when the state has been replaced."""
-        self._full_at, self._changed_at = {}, 0
+        self._full_at, self._changed_at, self._readings = {}, 0, {}
+
+    def after_eviction(self, prefix: str) -> None:
+        """Asks for another eviction if the limit still needs one."""
+        self._readings.clear()
+        self.check_caches(self.of(prefix))
 
     # ---- eviction ----------------------------------------------------------------------------------------------------
 
