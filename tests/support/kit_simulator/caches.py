@@ -10,6 +10,7 @@ from msgspec import msgpack
 
 from raftify_ffi import QuotaExceeded, Refused
 from raftify_ffi._model.call_format import split_headroom
+from raftify_ffi._replicated.formats import HEADROOM_FORMAT
 
 from .cluster import Entry, decode
 from .limits import limit
@@ -153,9 +154,12 @@ class Caches:
         if name not in ("write", "write_each"):
             assert verdict is data or (name == "limit_cache" and arguments["max_size"]), f"{name} was held back"
             return
+        if percent and self.cluster.format < HEADROOM_FORMAT:
+            assert verdict is data, "a call that this format cannot read must be logged, and fail there"
+            return
         limits = self._limits(arguments["name"].partition(":")[0])
         reached = [prefix for prefix, size, quota in limits if size >= quota]
-        spent = [prefix for prefix, size, quota in limits if size >= quota * (1 + percent / 800)]
+        spent = [prefix for prefix, size, quota in limits if size >= quota + quota * percent // 800]
         adds_nothing = is_accepted(self.cluster.state, part, name, arguments)
         if verdict is data:
             assert not spent or adds_nothing is not False, f"a write was accepted above the quota of {spent}"
@@ -171,12 +175,18 @@ class Caches:
 
     def start(self, client: Client) -> None:
         self.users += [(client, client.spawn(self._user(client))) for _ in range(2)]
-        name = self.random.choice(CACHES)
+        name, shrunk = self.random.choice(CACHES), self.world.profile.limits
+        if "_replicated.timed.MAX_ALARMS_PER_COMMAND" in shrunk:
+            return  # a key then expires a few commands before it is deleted, which is what wakes its watch
 
         def expected() -> dict[str, object]:
             return {key: msgpack.decode(value.data) for key, value in self.dicts[name].items()}
 
-        Watcher(self.world, client, "a cache", client.shared.dict(name).watch(), expected)
+        keys, key = client.shared.dict(name), self.random.choice(KEYS)
+        Watcher(self.world, client, "a cached key", keys.watch(key), lambda: expected().get(key))
+        # A shortened history is smaller than one of these values, so a watch of the dict could never catch up.
+        if not any(one.startswith("kit._dicts.state.") for one in shrunk):
+            Watcher(self.world, client, "a cache", keys.watch(), expected)
 
     async def _user(self, client: Client) -> None:
         while not self.world.is_healed:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from raftify_ffi import kit
 from raftify_ffi._client.abandoned_batches import AbandonedBatches
 from raftify_ffi._replicated.size.frees_space import frees_space
-from raftify_ffi._replicated.size.limits import Limits
+from raftify_ffi._replicated.size.limits import Limit, Limits
 from raftify_ffi._util import cancel_scope
 from raftify_ffi.kit._common.renewal import Renewal
 from raftify_ffi.kit._common.tracker import StateTracker
@@ -127,7 +127,9 @@ KNOWN_FAULTS = {
         Caches, "an older key was not evicted", [(caches._position, "item.version.to_bytes", "(0).to_bytes")]
     ),
     "restored_cache_has_no_index": KnownFault(
-        Caches, "replicas? differ|the watch of", [(caches.Caches.rebuild, "self.record(name, key, None, item)", "pass")]
+        Caches,
+        "replicas? differ|after a recount",
+        [(caches.Caches.rebuild, "self.record(name, key, None, item)", "pass")],
     ),
     "another_prefix_gives_way": KnownFault(
         Caches, "another prefix has given way", [(caches.Caches.oldest, "self._indexed(prefix)", "self._indexed('')")]
@@ -135,8 +137,8 @@ KNOWN_FAULTS = {
     "write_does_not_wait_for_eviction": KnownFault(
         Caches, "before the caches had given way", [(Limits.make_room, "return True", "return False")]
     ),
-    "prefix_room_ignores_recent_writes": KnownFault(
-        Caches, "accepted above the quota", [(Limits.room, "_GROWTH_PER_BYTE *", "0 *")]
+    "every_write_gets_the_headroom": KnownFault(
+        Caches, "accepted above the quota", [(Limit.has_room, "headroom_percent / 100", "1")]
     ),
     "renewals_end_after_an_error": KnownFault(
         Groups, "a group lists each member", [(keeper.Keeper._renew_in_background, "log_failure(", _GIVE_UP)]
