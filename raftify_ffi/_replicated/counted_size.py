@@ -18,23 +18,23 @@ from .table.byte_table import Packed
 class Sizes:
     """The bytes that some plain containers need, by the name of a queue or a lease."""
 
-    __slots__ = ("_by_name", "size")
+    __slots__ = ("by_name", "size")
 
     def __init__(self) -> None:
-        self._by_name: dict[str, int] = {}
+        self.by_name: dict[str, int] = {}
         self.size = 0
 
     def add(self, name: str, size: int) -> None:
         """Adds bytes, or subtracts them if `size` is negative."""
         self.size += size
-        if total := self._by_name.pop(name, 0) + size:
-            self._by_name[name] = total
+        if total := self.by_name.pop(name, 0) + size:
+            self.by_name[name] = total
 
     def size_with_prefix(self, prefix: str) -> int:
-        return sum([size for name, size in self._by_name.items() if name.startswith(prefix)])
+        return sum([size for name, size in self.by_name.items() if name.startswith(prefix)])
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Sizes) and self._by_name == other._by_name
+        return isinstance(other, Sizes) and self.by_name == other.by_name
 
     __hash__ = None  # type: ignore[assignment]
 
