@@ -56,7 +56,8 @@ async def test_a_member_whose_lease_ends_at_the_quota_warns_and_rejoins(raft_clu
     raft, shared = cluster[1].raft, kit.on(cluster[1].raft)
     members = shared.group("web").watch()
     async with shared.group("web", "a", ttl=2):
-        await shared.dict("uploads").set("large", bytes(2_000_000))
+        await shared.dict("uploads").set("large", bytes(500_000))
+        await raft.set_state_quota(100_000)
         with pytest.raises(QuotaExceeded):
             while True:
                 await shared.counter("writes").add()
