@@ -14,7 +14,6 @@ from .._model.quota import format_size
 from .._util.escape import escape_json
 from . import _calls, _options, _paging, _render, _service, _values
 from ._exit import CliError
-from ._quota import Size
 
 if TYPE_CHECKING:
     from ..kit import Shared
@@ -189,8 +188,8 @@ def _watch(addr: str, name: str, key: str | None, prefix: str, count: int | None
 @_options.sentence_option
 @_options.any_node
 @click.argument("name", metavar="DICT")
-@click.option("--max-size", type=Size("none"), help="Set the limit, such as 64MiB. With none, DICT stops evicting.")
-def _cache(addr: str, name: str, max_size: int | None, output: str) -> None:
+@click.option("--max-size", metavar="SIZE", help="Set the limit, such as 64MiB. With none, DICT stops evicting.")
+def _cache(addr: str, name: str, max_size: str | None, output: str) -> None:
     """Show whether DICT is a cache, and its size. A cache evicts the keys that were written longest ago:
 
     raftify_cli dict cache pages --max-size 64MiB
@@ -198,7 +197,7 @@ def _cache(addr: str, name: str, max_size: int | None, output: str) -> None:
 
     async def work(shared: Shared) -> Any:
         if max_size is not None:
-            await shared.dict(name).set_max_size(max_size or None)
+            await shared.dict(name).set_max_size(None if max_size.strip().lower() == "none" else max_size)
         return await shared.dict(name).cache_info()
 
     if (info := _service.ask(addr, work)) is None:

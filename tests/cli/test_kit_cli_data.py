@@ -241,4 +241,5 @@ async def test_prefixes_and_caches_are_limited_and_listed(
     assert "invalid" in await cli.fails(ExitCode.USAGE, "quota", "set", "ADDR", "1MB", "--prefix", "")
     assert await cli.says("dict", "cache", "ADDR", "blog:pages") == "the dict blog:pages is not a cache"
     assert "uses 5.0 KiB of 1.0 MiB" in await cli.says("dict", "cache", "ADDR", "blog:pages", "--max-size", "1MiB")
+    assert "not '0'" in await cli.fails(ExitCode.USAGE, "dict", "cache", "ADDR", "blog:pages", "--max-size", "0")
     assert "not a cache" in await cli.says("dict", "cache", "ADDR", "blog:pages", "--max-size", "none")
