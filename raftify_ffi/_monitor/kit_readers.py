@@ -53,7 +53,7 @@ def _read_leases(part: Leases, overview: Overview, prefix: str) -> Iterator[None
 def _read_prefixes(state: SharedState, overview: Overview, _: str) -> Iterator[None]:
     """Sorts the prefixes by the share of their quota that they use, and those without one by size."""
     rows = []
-    for usage in state._raftify_prefixes().scan():
+    for usage in state.__raftify_prefixes__().scan():
         if usage is not None:
             rows.append(PrefixRow(usage.prefix, usage.size, usage.quota))
         yield

@@ -38,7 +38,7 @@ class SharedState(Replicated):
         parts = (self.leases, self.queues, self.dicts, self.counters, self.sets, self.limits)
         return sum(part._usage(prefix) for part in parts)
 
-    def _raftify_prefixes(self) -> Prefixes:
+    def __raftify_prefixes__(self) -> Prefixes:
         return Prefixes(self._quotas, self._usage, self._name_page)
 
     def _name_page(self, part: str, after: str | None, limit: int) -> list[str]:
@@ -54,4 +54,4 @@ class SharedState(Replicated):
     @query
     def prefix_usage(self) -> list[PrefixUsage]:
         """Returns the prefixes that have a quota, and then others that are in use."""
-        return [one for one in self._raftify_prefixes().scan() if one is not None]
+        return [one for one in self.__raftify_prefixes__().scan() if one is not None]

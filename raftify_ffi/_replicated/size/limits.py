@@ -43,7 +43,7 @@ class Evicting(Protocol):
 
 
 class Prefixes(Protocol):
-    """What the method `_raftify_prefixes` of a state returns, if it has one."""
+    """What the method `__raftify_prefixes__` of a state returns, if it has one."""
 
     @property
     def changed_at(self) -> int:
@@ -121,7 +121,7 @@ class Limits:
     def prefixes(self) -> Prefixes | None:
         """None unless a prefix has had a limit."""
         state = self._machine.state
-        view: Callable[[Any], Prefixes] | None = getattr(type(state), "_raftify_prefixes", None)
+        view: Callable[[Any], Prefixes] | None = getattr(type(state), "__raftify_prefixes__", None)
         return prefixes if view is not None and (prefixes := view(state)).changed_at else None
 
     def of(self, prefix: str) -> Limit | None:

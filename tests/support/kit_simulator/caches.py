@@ -139,7 +139,7 @@ class Caches:
         found = [("", self.cluster.nodes[0].machine.state_size(), self.cluster.quota)]
         for prefix in prefixes:
             size, names = (
-                self.cluster.state._raftify_prefixes().size(prefix),
+                self.cluster.state.__raftify_prefixes__().size(prefix),
                 [one for one in DICTS if one.startswith(prefix)],
             )
             values = [value for name in names for value in self.dicts[name].values()]
