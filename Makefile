@@ -127,6 +127,7 @@ lock: $(TOOLS) ## lock the dependencies of the tests and of the documentation si
 	$(COMPILE) packaging/site/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/site/requirements.txt
 	$(COMPILE) tests/integrations/build-constraints.in $(UPGRADE) --universal --generate-hashes \
 		--output-file tests/integrations/build-constraints.txt
+	$(COMPILE) tests/integrations/optuna.in $(UPGRADE) --universal --generate-hashes --output-file tests/integrations/optuna.txt
 
 # $(call install_locked,BIN,FILE). pip is upgraded first: the one bundled with Python 3.10 or 3.11 takes three times as long.
 install_locked = sed -n '/^pip==/,/[^\\]$$/p' $(2) >$(1)/../pip.txt; \
@@ -277,6 +278,7 @@ test-integrations: $(INSTALLED) ## run the integrated frameworks' own test suite
 	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations kombu
 	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations celery
 	$(BIN)/python tests/integrations/web_suites.py $(CARGO_TARGET_DIR)/integrations
+	$(BIN)/pytest -q tests/integrations/test_applications.py
 
 .PHONY: test-raftify-py
 test-raftify-py: $(INSTALLED) ## build raftify-py 0.1.67 and run its client programs against current nodes
@@ -396,7 +398,7 @@ $(DEPLOY_TOOLS):
 deep-slow: export PATH := $(BIN):$(PATH):$(DEPLOY_TOOLS)/bin
 deep-slow: $(INSTALLED) $(DEPLOY_TOOLS) ## the tests that take too long for `make test`
 	cargo test $(RUST) --lib $(PLAIN) -- --ignored storage::
-	$(PYTEST) -m deep $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES))
+	$(PYTEST) -m deep $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES) tests/integrations)
 
 deep-seeds: SEED := $(shell date +%s)
 deep-seeds: $(INSTALLED) ## both simulators, the property tests and the model checker with fresh seeds (SEED=n repeats a run)
