@@ -78,6 +78,7 @@ def jobs(client: BlockingClient, number: int) -> None:
 def leases(client: BlockingClient, number: int) -> None:
     def claim(name: str) -> None:
         arguments = {"name": f"group/{name}", "owner": name, "ttl": 3600.0, "value": "x" * 2000}
+        arguments |= {"room": 1, "together": 1, "wait": True}
         client.propose(msgpack.encode(["Leases", 1, "claim", arguments, ["leases"]]), timeout=TIMEOUT_S)
 
     with ThreadPoolExecutor(50) as threads:

@@ -53,6 +53,7 @@ async def test_a_restore_frees_the_replaced_state_immediately(slices: int) -> No
         for _ in range(slices):
             if not (cursor := (await machine.digest(cursor)).next):
                 break
+    machine.size.advance(60, steps=1)
     machine.restore(empty)
     assert tracemalloc.get_traced_memory()[0] - before < MIB
 

@@ -282,6 +282,29 @@ def test_growth_during_a_walk_is_not_counted_twice_near_the_quota(
     assert 600_000 < size.estimate() < 610_000
 
 
+class Bank(Replicated):
+    accounts: dict[str, Account]
+
+    def __init__(self) -> None:
+        self.accounts = {}
+
+    @command
+    def open(self, count: int) -> None:
+        for number in range(len(self.accounts), len(self.accounts) + count):
+            self.accounts[f"account-{number}"] = Account(f"owner-{number}", [number + 0.5] * 20)
+
+
+def test_the_estimate_follows_a_bulk_load_that_outruns_the_walks(monkeypatch: pytest.MonkeyPatch) -> None:
+    replica = Replica(Bank)
+    size = replica.machine.size
+    for _ in range(2):
+        replica.call(Bank.open, 2000)
+        size.advance(60)
+    monkeypatch.setattr(size, "advance", lambda *_: 0.0)
+    replica.call(Bank.open, 20_000)
+    assert 0.8 < size.estimate() / size_of(replica.state) < 1.25
+
+
 def test_marks_do_not_change_the_version_hash() -> None:
     def digest(frees_space: bool) -> bytes:
         class Marked(Replicated):

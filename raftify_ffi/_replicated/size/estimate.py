@@ -40,6 +40,8 @@ _MAX_UNSEEN_FRACTION: Final = 1 / 8
 _BENEFIT_OF_DOUBT: Final = 0.02
 #: The memory that a new item of a container typically needs, apart from its data.
 _NEW_ITEM_BYTES: Final = 96
+#: The same figure is measured whenever the main containers have gained this many items between two walks.
+_MIN_SAMPLE_ITEMS: Final = 1000
 #: The counted size of a state without entries.
 _EMPTY_STATE_BYTES: Final = 1000
 _NO_LIMIT_BYTES: Final = 1 << 63
@@ -59,6 +61,8 @@ class StateSize:
         self.is_enforced = False
         #: Brings those two up to date. The node sets it.
         self.refresh_limit: Callable[[], None] = lambda: None
+        #: The running walk.
+        self._walk: SizeWalk | None = None
         self._load = LoadMeter()
         #: Set when the state has changed.
         self.changed = asyncio.Event()
@@ -78,8 +82,12 @@ class StateSize:
         #: That walk, the index at its start, and the average length of the commands before it.
         self._last_walk: SizeWalk | None = None
         self._measured_index, self._usual_length = 0, 0.0
-        #: The running walk, and the same figures for it.
-        self._walk: SizeWalk | None = None
+        #: What a new item has cost between the last two walks, or 0 if too few were added.
+        self._item_bytes = 0.0
+        if self._walk is not None:
+            self._walk.steps.close()  # its reference cycle would keep the replaced state in memory
+        #: The same figures for the running walk.
+        self._walk = None
         self._found_steps = self._started_at = self._started_index = 0
         #: `written` in the middle of the last walk, the bytes since the one before, and the growth for each of them.
         self._seen_at, self._recent_written, self._growth = 0, 0, 1.0
@@ -152,7 +160,7 @@ class StateSize:
             return int(observed)
         commands, added = max(1, self._index() - self._measured_index), self._last_walk.added_items
         data = max(0, written - commands * COMMAND_OVERHEAD_BYTES)
-        from_new_items = added * _NEW_ITEM_BYTES + data * min(added / commands, 1)
+        from_new_items = max(added * _NEW_ITEM_BYTES + data * min(added / commands, 1), added * self._item_bytes)
         from_longer_commands = min(data, written - 2 * commands * self._usual_length)
         return int(max(observed, from_new_items, from_longer_commands))
 
@@ -204,6 +212,8 @@ class StateSize:
     def _finish(self, walk: SizeWalk) -> None:
         seen_at = (self._started_at + self.written) // 2
         if not self.is_guess:
+            added = 0 if self._last_walk is None else walk.watched_items - self._last_walk.watched_items
+            self._item_bytes = max(0, walk.size - self._measured) / added if added >= _MIN_SAMPLE_ITEMS else 0.0
             if (commands := self._started_index - self._measured_index) > 0:
                 self._usual_length = (self._started_at - self._measured_at) / commands
             self._recent_written = seen_at - self._seen_at

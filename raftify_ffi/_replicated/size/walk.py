@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import enum
 from collections import deque
-from collections.abc import Iterator, Sequence, Sized
+from collections.abc import Generator, Iterator, Sequence, Sized
 from itertools import chain, compress, islice, repeat
 from operator import is_, is_not, itemgetter, methodcaller
 from sys import getrefcount, getsizeof
@@ -76,7 +76,7 @@ class SizeWalk:
         self.is_copying = False
         #: The containers in fields and the large ones, and their total length when they were visited.
         self._watched: list[Sized] = []
-        self._watched_items = 0
+        self.watched_items = 0
         self._visited = 0
         #: The shared values of the current block and the large containers, by id. Holding them keeps the ids unique.
         self._seen: dict[int, Any] = {}
@@ -87,9 +87,9 @@ class SizeWalk:
     @property
     def added_items(self) -> int:
         """How many items the main containers have gained since they were visited. It is negative if they have shrunk."""
-        return sum(map(len, self._watched)) - self._watched_items
+        return sum(map(len, self._watched)) - self.watched_items
 
-    def _walk(self, state: Replicated) -> Iterator[None]:
+    def _walk(self, state: Replicated) -> Generator[None, None, None]:
         yield from self._column([state], 0)
         self._seen, self._entered, self._large_values = {}, {}, set()
 
@@ -154,7 +154,7 @@ class SizeWalk:
     def _watch(self, containers: list[Any]) -> None:
         if len(containers) == 1 and len(self._watched) < _MAX_WATCHED_CONTAINERS:
             self._watched += containers
-            self._watched_items += len(containers[0])
+            self.watched_items += len(containers[0])
 
     def _containers(self, base: type, containers: list[Any], depth: int) -> Iterator[None]:
         items, (own, slot) = sum(map(len, containers)), _CONTAINER_BYTES[base]
