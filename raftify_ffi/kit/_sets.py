@@ -24,6 +24,9 @@ from ._common.values import text_of, value_of, written
 
 #: The longest key in UTF-8, with its MessagePack header.
 _MAX_MEMBER_BYTES: Final = 4 * MAX_KEY_CHARS + 5
+#: The most bytes of members in one command, each with its header. It fits the default `max_proposal_size`.
+_MAX_BATCH_BYTES: Final = 15 << 20
+_MEMBER_HEADER_BYTES: Final = 3
 
 #: No value, the previous member and the next one.
 _Links = tuple[None, bytes | None, bytes | None]
@@ -124,6 +127,17 @@ class Sets(Replicated):
 Member = str | int | bytes
 
 
+def _batches(members: list[bytes]) -> Iterator[list[bytes]]:
+    """Splits members into as few commands as the limits allow. Without members, there is one empty command."""
+    start = size = 0
+    for index, member in enumerate(members):
+        size += len(member) + _MEMBER_HEADER_BYTES
+        if index > start and (index - start == MAX_COMMAND_ITEMS or size > _MAX_BATCH_BYTES):
+            yield members[start:index]
+            start, size = index, len(member) + _MEMBER_HEADER_BYTES
+    yield members[start:]
+
+
 class Set:
     """A shared set of strings, integers or bytes."""
 
@@ -140,9 +154,9 @@ class Set:
         return await self._change(Sets.discard, members)
 
     async def _change(self, method: Any, members: tuple[Member, ...]) -> int:
-        encoded, total = [*map(_member, members)], 0
-        for start in range(0, len(encoded) or 1, MAX_COMMAND_ITEMS):
-            total += await self._place.call(method, self.name, encoded[start : start + MAX_COMMAND_ITEMS])
+        total = 0
+        for batch in _batches([*map(_member, members)]):
+            total += await self._place.call(method, self.name, batch)
         return total
 
     async def has(self, member: Member) -> bool:

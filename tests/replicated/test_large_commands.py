@@ -17,8 +17,8 @@ from raftify_ffi._replicated.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.size import admission
-from raftify_ffi._replicated.size.command_cost import cost_of
-from raftify_ffi.kit import Dicts, SharedState
+from raftify_ffi._replicated.size.command_cost import cost_of, kit_memory
+from raftify_ffi.kit import Dicts, SharedState, _sets
 from raftify_ffi.testing import RaftClusters
 
 MIB = 1 << 20
@@ -156,9 +156,10 @@ def test_the_item_limit_covers_overridden_commands_but_not_the_applications_own(
     assert outcomes(machine_of(Samples(), None), *commands) == ["too_many", "logged", "logged"]
 
 
-def test_a_rejected_command_is_not_decoded() -> None:
-    machine = machine_of(Samples(), 10 * MIB)
-    commands = call("Samples", "add", rows=[[]] * 3_000_000), call("Samples", "remove", groups=[[]] * 700_000)
+def test_a_rejected_command_is_not_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "_AFFORDABLE_BYTES", 2 * MIB)
+    machine = machine_of(Samples(), MIB)
+    commands = call("Samples", "add", rows=[[]] * 200_000), call("Samples", "remove", groups=[[]] * 70_000)
     tracemalloc.start()
     try:
         assert outcomes(machine, *commands, full=True) == ["quota", "quota"]
@@ -171,7 +172,7 @@ def test_without_a_quota_only_a_command_that_exceeds_the_memory_is_rejected(monk
     monkeypatch.setattr(admission, "node_memory", lambda: 64 * MIB)
     machine = machine_of(Samples(), None)
     machine.size.set_limit(MIB, is_enforced=False)
-    commands = call("Samples", "add", rows=[[]] * 100_000), call("Samples", "remove", groups=[[]] * 200_000)
+    commands = call("Samples", "add", rows=[[]] * 100_000), call("Samples", "remove", groups=[[]] * 400_000)
     assert outcomes(machine, *commands) == ["logged", "raftify.too_large"]
 
 
@@ -194,6 +195,48 @@ def test_the_quota_counts_what_the_commands_of_a_batch_would_add() -> None:
 def test_the_copies_of_a_long_name_are_counted() -> None:
     machine, values = machine_of(SharedState(), 4 * MIB), dict.fromkeys(map(str, range(10_000)), b"1")
     assert outcomes(machine, write(values, ttl=5), write(values, "n" * 1000, ttl=5)) == ["logged", "quota"]
+
+
+KEYS = [f"{number:05}" for number in range(1500)]
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [
+        write(dict.fromkeys(KEYS, b"1"), ttl=5),
+        call("Sets", "add", "sets", name="s", members=[key.encode() for key in KEYS]),
+        call("Queues", "put_jobs", "queues", queue="q", jobs=[((b"1", 0, 5, 5), 5, key) for key in KEYS]),
+        call("Queues", "take_all", "queues", queue="q", takers=[(key, 5, 5) for key in KEYS]),
+        call("Limits", "reserve_permits", "limits", name="l", rate=1, burst=1, requests=[(1, None)] * len(KEYS)),
+        call("Channels", "publish_messages", "_channels", messages=[(key, b"1") for key in KEYS]),
+    ],
+    ids=["write", "add", "put_jobs", "take_all", "reserve_permits", "publish_messages"],
+)
+def test_the_estimate_covers_most_of_the_memory_that_a_command_needs_while_it_runs(entry: bytes) -> None:
+    machine = machine_of(SharedState(), None)
+    tracemalloc.start()
+    try:
+        machine.apply(entry, placed(1, False, NEWEST_FORMAT)(2, 1, 0.0))
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 1.5 * kit_memory(cost_of(entry))
+
+
+def test_a_command_that_fits_the_quota_but_not_the_memory_is_rejected() -> None:
+    entry = write({f"{number:06}": b"1" for number in range(100_000)}, ttl=5)
+    assert outcomes(machine_of(SharedState(), 32 * MIB), entry) == ["quota"]
+    assert outcomes(machine_of(SharedState(), 64 * MIB), entry) == ["logged"]
+
+
+async def test_a_set_splits_members_that_exceed_the_size_of_a_command(
+    raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_sets, "_MAX_BATCH_BYTES", 90_000)
+    cluster = await raft_cluster(SharedState, nodes=1, max_proposal_size=100_000)
+    shared, members = kit.on(cluster.leader.raft).within(60).set("s"), [f"{number:01000}" for number in range(300)]
+    assert (await shared.add(*members), await shared.add(), await shared.discard(*members[1:])) == (300, 0, 299)
+    assert await shared.size() == 1
 
 
 def test_a_large_command_that_is_no_call_is_logged_and_fails_there() -> None:

@@ -20,7 +20,7 @@ from ..._model.quota import node_memory
 from ..arguments import MAX_COMMAND_ITEMS
 from ..formats import HEADROOM_FORMAT
 from ..part_paths import Place
-from .command_cost import MAX_EXPANSION, cost_of, kit_growth
+from .command_cost import MAX_EXPANSION, cost_of, kit_growth, kit_memory
 from .limits import Limit
 
 if TYPE_CHECKING:
@@ -28,8 +28,10 @@ if TYPE_CHECKING:
 
 #: A shorter call is not priced. It is accepted until the state has reached its quota.
 LARGE_CALL_BYTES: Final = 64 << 10
-#: Every node can decode a call that needs this much memory, however small its quota is.
-_AFFORDABLE_BYTES: Final = 32 << 20
+#: Every node can run a call that needs this much memory, however small its quota is.
+_AFFORDABLE_BYTES: Final = 64 << 20
+#: A call may use the memory that a node reserves for installing a snapshot, as a multiple of the quota.
+_AFFORDABLE_PER_QUOTA_BYTE: Final = 1.5
 #: What a small call may add to the state, besides its length.
 _ENTRY_OVERHEAD_BYTES: Final = 100
 _KIT_PACKAGE: Final = "raftify_ffi.kit."
@@ -94,7 +96,9 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
         return 0  # running it gives the caller the right error, before any argument is decoded
     size, where = machine.size, f"{call.cls[:100]}.{call.name[:100]}"
     quota = size.limit if size.is_enforced else None
-    max_memory = max(_AFFORDABLE_BYTES, node_memory() // 2 if quota is None else quota)
+    max_memory = max(
+        _AFFORDABLE_BYTES, node_memory() // 2 if quota is None else int(quota * _AFFORDABLE_PER_QUOTA_BYTE)
+    )
     is_of_kit = any(call.name in vars(base) and base.__module__.startswith(_KIT_PACKAGE) for base in target.cls.__mro__)
     if not is_of_kit and len(entry) * MAX_EXPANSION <= min(room, max_memory):
         return len(entry)
@@ -108,8 +112,8 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
             code="too_many",
             data={"limit": MAX_COMMAND_ITEMS},
         )
-    growth = kit_growth(call.arguments, cost) if is_of_kit else cost.memory
-    if max(cost.memory, growth) <= max_memory:
+    memory, growth = (kit_memory(cost), kit_growth(call.arguments, cost)) if is_of_kit else (cost.memory, cost.memory)
+    if max(memory, growth) <= max_memory:
         return growth
     problem = f"one call to {where} needs more than {max_memory:,} bytes of memory"
     if quota is None:

@@ -24,6 +24,8 @@ _SET_ENTRY_BYTES: Final = 48
 MAX_EXPANSION: Final = _SLOT_BYTES + _SET_BYTES + _SET_ENTRY_BYTES
 #: What a value takes in the kit's tables, apart from its encoding.
 _STORED_VALUE_BYTES: Final = 16
+#: What a command of the kit allocates for each value while it runs: results, changes, and TTLs that have not started.
+_WORKING_VALUE_BYTES: Final = 128
 
 
 class Cost(NamedTuple):
@@ -93,6 +95,11 @@ def cost_of(entry: bytes, max_items: float = inf, max_memory: float = inf, has_s
             at += header + length
             memory += own_memory + length
     return Cost(items, values, memory)
+
+
+def kit_memory(cost: Cost) -> int:
+    """Returns the memory that a call to the kit needs while it runs."""
+    return cost.memory + cost.values * _WORKING_VALUE_BYTES
 
 
 class _Named(msgspec.Struct):
