@@ -72,6 +72,7 @@ nav:
           - operations/upgrading.md
           - operations/membership.md
           - operations/failover.md
+          - operations/memory.md
           - operations/quota.md
           - operations/prefix-quotas.md
           - operations/headroom.md
