@@ -297,9 +297,13 @@ class Bank(Replicated):
 def test_the_estimate_follows_a_bulk_load_that_outruns_the_walks(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = Replica(Bank)
     size = replica.machine.size
-    for _ in range(2):
-        replica.call(Bank.open, 2000)
-        size.advance(60)
+    size.set_limit(1 << 30, True)
+    size.advance(60)
+    monkeypatch.setattr(estimate, "_SLICE_S", 0)
+    monkeypatch.setattr(estimate, "_MAX_SLICE_S", 0)
+    replica.call(Bank.open, 1000)
+    for _ in range(3):
+        size.estimate()
     monkeypatch.setattr(size, "advance", lambda *_: 0.0)
     replica.call(Bank.open, 20_000)
     assert 0.8 < size.estimate() / size_of(replica.state) < 1.25

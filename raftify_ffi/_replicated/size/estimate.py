@@ -113,7 +113,7 @@ class StateSize:
         weight = 1 if self.is_enforced else min(1, expected / (written - self._measured_at))
         self._debt += (written - self._paced_at) * weight * self._steps_per_byte
         self._paced_at = written
-        if self._may_reach_limit(expected):
+        if self._may_reach_limit(expected) or self._needs_sample():
             self.advance(inf, _DECIDING_STEPS)
         elif self._debt >= 1:
             self.advance(_MAX_SLICE_S, self._debt)
@@ -142,6 +142,12 @@ class StateSize:
             return False
         self._measured_at, self.is_guess, self._walk = self.written, False, None
         return True
+
+    def _needs_sample(self) -> bool:
+        """Whether the main containers have doubled with items of unknown size. The last walk's pace is then too slow."""
+        if not self.is_enforced or self._item_bytes or (walk := self._last_walk) is None:
+            return False
+        return walk.added_items >= max(_MIN_SAMPLE_ITEMS, walk.watched_items)
 
     def _may_reach_limit(self, growth: int) -> bool:
         """A cheap walk is worthwhile even without enforcement, because the engine may begin that before we learn of it."""
