@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import mmap
-from contextlib import suppress
 from typing import Final
 
 #: Enough for a thread's stack, a chunk and the objects that are decoded from one row.
@@ -26,11 +25,3 @@ def reserve(size: int = _RESERVE_BYTES) -> mmap.mmap:
 def check_headroom() -> None:
     """Raises `MemoryError` shortly before small allocations fail, which would abort the engine or hang a new thread."""
     reserve(_HEADROOM_BYTES).close()
-
-
-def release_free_memory() -> None:
-    """Returns a restore's freed buffers to the system. glibc would keep them."""
-    with suppress(ImportError, AttributeError, OSError):  # no ctypes, or another C library
-        import ctypes
-
-        ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(0))

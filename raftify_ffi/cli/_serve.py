@@ -14,6 +14,7 @@ from .._model.memory import local_members
 from .._model.paths import expand_path
 from .._model.quota import default_disk_quota, default_quota
 from .._model.store_kind import KIT_STORE, SQL_STORE
+from .._util.allocator import unmap_large_buffers
 from . import _arguments, _cluster, _decode
 from ._endpoints import DEFAULT_ADDR
 from ._exit import CliError, ExitCode
@@ -181,6 +182,7 @@ def _serve(
             directories = [database.parent, database.parent.with_name(f"node-{node_id}")]
             config.state_quota = default_disk_quota(directories, members) if sql else default_quota(members)
         store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
+        unmap_large_buffers()
         run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
 
 

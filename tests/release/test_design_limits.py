@@ -20,8 +20,8 @@ MAX_PRIVATE_ATTRIBUTE_USES = 210
 #: The modules that may use each kind of interpreter internals.
 MODULES_USING = {
     "ctypes": [
+        "_util/allocator.py",
         "_util/collector.py",
-        "_util/restore_memory.py",
         "kit/_sqlite/statements/budget.py",
         "testing/_clock.py",
     ],
