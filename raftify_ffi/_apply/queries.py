@@ -49,6 +49,9 @@ class Queries:
         self._called = False
         #: The tasks of async queries, and the futures of queries on threads, by token.
         self._running: dict[int, asyncio.Future[Any]] = {}
+        #: The futures of queries on threads, by query. The state cannot change before such a future is done, so an
+        #: equal query shares its result instead of building a copy.
+        self._shared: dict[bytes, asyncio.Future[Any]] = {}
 
     def put(self, token: int, data: bytes) -> None:
         """Accepts a query from the library. It is answered immediately unless a store method is in progress."""
@@ -59,7 +62,11 @@ class Queries:
     def cancel(self, token: int) -> None:
         """Drops a query that no caller is waiting for, or cancels it if it has started."""
         self._waiting.pop(token, None)
-        if (running := self._running.get(token)) is not None:
+        if (running := self._running.get(token)) is None:
+            return
+        if any(future is running and other != token for other, future in self._running.items()):
+            del self._running[token]
+        else:
             running.cancel()
 
     def _serve(self, _: object = None) -> None:
@@ -87,11 +94,11 @@ class Queries:
         try:
             if threads is None:
                 answer = query(data)
-            else:
+            elif (answer := self._shared.get(data)) is None or answer.done():
                 answer = threads.run(partial(query, data), partial(name_of_call, data), ("", data))
             if threads is not None and isinstance(answer, asyncio.Future):
-                self._running[token] = answer
-                answer.add_done_callback(partial(self._ended, token))
+                self._running[token] = self._shared[data] = answer
+                answer.add_done_callback(partial(self._ended, token, data))
             elif inspect.isawaitable(answer):
                 task = self._running[token] = self._loop.create_task(self._finish(token, answer))
                 task.add_done_callback(partial(self._task_ended, token, answer))
@@ -104,9 +111,10 @@ class Queries:
             # Any client can send a query, so `sys.exit()` in one must not end the process.
             self._failed(token, error)
 
-    def _ended(self, token: int, answer: asyncio.Future[Any]) -> None:
-        del self._running[token]
-        if answer.cancelled():
+    def _ended(self, token: int, query: bytes, answer: asyncio.Future[Any]) -> None:
+        if self._shared.get(query) is answer:
+            del self._shared[query]
+        if self._running.pop(token, None) is None or answer.cancelled():
             return
         try:
             self._answered(token, answer.result())

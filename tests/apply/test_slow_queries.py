@@ -204,6 +204,27 @@ async def test_queries_that_are_asked_together_do_not_wait_for_a_long_one_among_
                 gate.opened.clear()
 
 
+async def test_equal_queries_of_clients_share_one_run_even_if_the_first_caller_leaves(
+    tmp_path: Path, gate: Gate
+) -> None:
+    async with one_node(tmp_path, Purse()) as raft, RaftServiceClient.connect(raft.addr) as client:
+        calls = client.within(PATIENCE)
+        await calls.call(Purse.put, 1)
+        async with RaftServiceClient.connect(raft.addr) as leaving:
+            first = asyncio.create_task(leaving.within(PATIENCE).call(Purse.slow))
+            await gate.wait_for()
+            others = asyncio.gather(*(calls.call(Purse.slow) for _ in range(20)))
+            for _ in range(2):  # the second one is certainly sent after the others
+                assert await calls.call(Purse.count) == 1
+            first.cancel()
+        assert await calls.call(Purse.count) == 1
+        gate.opened.set()
+        assert await others == [[1, 1]] * 20
+        assert not gate.begun.acquire(blocking=False)
+        await calls.call(Purse.put, 1)
+        assert await calls.call(Purse.slow) == [2, 2]
+
+
 async def test_queries_that_never_end_are_no_more_than_a_few(tmp_path: Path, gate: Gate) -> None:
     async with one_node(tmp_path, Purse(), hung_program=0.1) as raft:
         for number in range(8):
