@@ -102,7 +102,7 @@ async def test_a_transaction_that_outlasts_the_drain_timeout_is_rolled_back(
         assert lost.value.retryable and await db.query("SELECT * FROM t") == []
 
 
-@pytest.mark.parametrize("from_client", [True])
+@pytest.mark.parametrize("from_client", [True, False])
 async def test_the_only_node_stops_after_its_open_transaction(
     tmp_path: Path, batches: list[PrepareBatch], from_client: bool
 ) -> None:

@@ -478,6 +478,7 @@ impl Driver {
             BeforeClose::Transfer => Instant::now() + patience,
             BeforeClose::Nothing => Instant::now(),
         };
+        self.shared.door.close();
         (self.draining, self.retiring) = (None, Some((until, rest.saturating_sub(began.elapsed()))));
     }
 

@@ -120,6 +120,8 @@ pub(crate) struct Door {
     queued: AtomicU64,
     queued_bytes: AtomicU64,
     closing: AtomicBool,
+    /// Whether the state machine's last verdicts left a transaction open (S36, transactions).
+    in_transaction: AtomicBool,
 }
 
 impl Door {
@@ -152,6 +154,9 @@ impl Inbox {
     }
 
     pub(crate) fn send(&self, input: Input) -> Result<()> {
+        if let Input::Answer(MachineAnswer::Prepared { in_transaction, .. }) = &input {
+            self.door.in_transaction.store(*in_transaction, Ordering::Release);
+        }
         // A closing node still accepts its state machine's answers, so that the proposer learns the outcome
         // of an applied command.
         let answer = matches!(
@@ -191,7 +196,10 @@ impl Inbox {
     pub(crate) fn close(&self, timeout: Duration) {
         // The send fails only if the node has already stopped.
         let _ = self.send(Input::Close(timeout));
-        self.door.close();
+        // The open transaction may be this node's own. The driver closes the door once it has drained.
+        if !self.door.in_transaction.load(Ordering::Acquire) {
+            self.door.close();
+        }
     }
 }
 
