@@ -6,6 +6,7 @@ import asyncio
 import logging
 import random
 import sqlite3
+import time
 from collections.abc import Awaitable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -36,6 +37,7 @@ from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
 from raftify_ffi.cli import _app
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import Database, SqliteStore
+from raftify_ffi.kit._sqlite.pages.native import Writer
 from raftify_ffi.testing import Cluster, RaftClusters
 
 TIMEOUT_S = 120.0
@@ -90,6 +92,26 @@ async def test_a_transaction_may_exceed_the_size_of_an_entry(raft_cluster: RaftC
     assert await db.query("SELECT count(*), sum(length(v)) FROM t", timeout=TIMEOUT_S) == [(207, 800_003)]
     await cluster.settle()
     assert_same_pages(*tmp_path.glob("?.db"))
+
+
+async def test_a_commit_continues_while_its_client_is_between_two_attempts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def slow_entry(writer: Writer, next_entry: Any = Writer.next_entry) -> Any:
+        time.sleep(0.01)  # the fragments outlast the client's first attempt
+        return next_entry(writer)
+
+    monkeypatch.setattr(Writer, "next_entry", slow_entry)
+    store = SqliteStore(tmp_path / "data.db", idle_timeout=TIMEOUT_S)
+    async with (
+        one_node(tmp_path, store, max_proposal_size=64 << 10) as raft,
+        RaftServiceClient.connect(raft.addr) as client,
+    ):
+        db = SqliteStore.on(client)
+        async with db.begin(timeout=TIMEOUT_S) as tx:
+            await tx.execute("CREATE TABLE t AS SELECT randomblob(6e6) AS v", timeout=TIMEOUT_S)
+            sample = await tx.execute("SELECT substr(v, -16) FROM t", timeout=TIMEOUT_S)  # a replay would differ
+        assert await db.query("SELECT substr(v, -16) FROM t", timeout=TIMEOUT_S) == sample
 
 
 async def test_an_entry_for_other_pages_is_a_local_fault(tmp_path: Path) -> None:

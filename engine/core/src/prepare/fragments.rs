@@ -8,7 +8,6 @@ use super::held::Ticket;
 use super::PrepareStep;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::local::Local;
-use crate::requests::Requests;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::prepare::{PrepareMode, PrepareVerdict};
 use crate::Actions;
@@ -66,14 +65,11 @@ impl PrepareStep {
 
     /// Discards a command that will not complete, for example because its deadline has passed. If this returns true, the
     /// caller must append an empty fragment.
-    pub(super) fn discard_abandoned(
-        &mut self,
-        pipeline: &mut ApplyPipeline,
-        requests: &Requests,
-        out: &mut Actions,
-    ) -> bool {
+    ///
+    /// It continues while no request waits for it, because a client may be between two attempts.
+    pub(super) fn discard_abandoned(&mut self, pipeline: &mut ApplyPipeline, out: &mut Actions) -> bool {
         let Some(Spanning { ticket, .. }) = self.spanning.filter(|_| self.round.is_none()) else { return false };
-        if ticket.is_some_and(|ticket| self.held.is_awaited(ticket, requests, self.term)) {
+        if ticket.is_some_and(|ticket| self.held.get(ticket).is_some()) {
             return false;
         }
         self.discard_round(pipeline, out);

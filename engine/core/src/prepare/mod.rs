@@ -259,7 +259,7 @@ impl Core {
         self.deliver_held_answers();
         if self.takes_proposals() {
             self.finish_round();
-            if self.prepare.discard_abandoned(&mut self.pipeline, &self.requests, &mut self.out) {
+            if self.prepare.discard_abandoned(&mut self.pipeline, &mut self.out) {
                 let mut entries = self.own_entries();
                 entries.push(EntryKind::Fragment, Vec::new());
                 self.append_own(entries);
