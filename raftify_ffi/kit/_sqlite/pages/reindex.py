@@ -31,7 +31,8 @@ def rebuild_computed_indexes(file: PageFile, writer: Writer) -> list[str]:
         names = writer.execute(_COMPUTED_INDEXES).fetchall()
     except _FAILURES as error:
         return [_warning("REINDEX", error)]
-    applied, warnings = file.database.status().applied, []
+    applied = file.database.status().applied
+    warnings: list[str] = []
     for (name,) in names:
         for entry in _entries(writer, f"REINDEX main.{quoted(name)}", warnings):
             file.apply([(applied, entry)])
