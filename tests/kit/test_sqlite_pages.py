@@ -37,6 +37,7 @@ from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
 from raftify_ffi.cli import _app
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import Database, SqliteStore
+from raftify_ffi.kit._sqlite.pages.database import PageDatabase
 from raftify_ffi.kit._sqlite.pages.native import Writer
 from raftify_ffi.testing import Cluster, RaftClusters
 
@@ -362,8 +363,13 @@ async def test_a_cluster_switches_once_every_node_is_upgraded(
     assert_same_pages(*tmp_path.glob("?.db"))
 
 
+@pytest.mark.parametrize("crashes", [False, True])
 async def test_the_switch_rebuilds_indexes_that_another_sqlite_has_computed(
-    raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    raft_cluster: RaftClusters,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    crashes: bool,
 ) -> None:
     script = """
         CREATE TABLE t (v, g AS (v + 1000)); CREATE INDEX virtual ON t (g); CREATE INDEX "an expression" ON t (v + 1000);
@@ -382,6 +388,18 @@ async def test_the_switch_rebuilds_indexes_that_another_sqlite_has_computed(
             sqlite3.connect(tmp_path / f"{one.id}.db")
         ) as file:  # as if the expressions gave other results now
             file.executescript("PRAGMA writable_schema = ON; UPDATE sqlite_master SET sql = replace(sql, '1000', '2')")
+    if crashes:
+        rebuilding = []
+
+        async def hang(database: object) -> None:
+            rebuilding.append(database)
+            await asyncio.Event().wait()
+
+        with monkeypatch.context() as stalled:
+            stalled.setattr(PageDatabase, "reindex", hang)
+            await asyncio.gather(*(one.start() for one in cluster.nodes))
+            await until(lambda: len(rebuilding) == len(cluster.nodes))
+            await asyncio.gather(*(one.kill() for one in cluster.nodes))
     await asyncio.gather(*(one.start() for one in cluster.nodes))
     await until(lambda: all(has_switched(one.raft) for one in cluster.nodes))
     db = SqliteStore.on(cluster.nodes[0].raft)

@@ -30,6 +30,7 @@ from .limits import WriteLimits
 from .open_database import OpenDatabase
 from .pages import native
 from .pages.database import OnConnect, PageDatabase, failing, try_on_connect
+from .pages.reindex import is_at_switch, mark_switch
 from .queries import Queries
 from .watches import Watches
 
@@ -91,6 +92,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         if self._on_connect is not None and not has_pages:
             await in_thread(partial(try_on_connect, self._on_connect, self._limits))
         await (self._open_pages() if has_pages else self._open_statements())
+        await self._reindex_if_at_switch()
         self._is_open = True
         self._on_opened(self)
         return self._database.applied_index
@@ -99,6 +101,11 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         self.opened = await PageDatabase.open(
             self._path, self._limits, self.watched, self._on_connect, self.host, convert
         )
+
+    async def _reindex_if_at_switch(self) -> None:
+        if isinstance(opened := self.opened, PageDatabase) and is_at_switch(self._path, opened.applied_index):
+            for warning in await opened.reindex():
+                self.host.warn(warning)
 
     async def _open_statements(self) -> None:
         from .statements.database import StatementDatabase
@@ -136,15 +143,15 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         if self._has_pages and not is_empty:
             raise self._other_mode()
         try:
+            if not is_empty:
+                await in_thread(partial(mark_switch, self._path, index))
             with self._holding_queries():
                 await self._leave_mode(clear=is_empty)
                 if version == SQL_PAGES_VERSION:
                     await self._open_pages(None if is_empty else lambda database: database.adopt(index))
                 else:
                     await self._open_statements()
-            if isinstance(self.opened, PageDatabase) and not is_empty:
-                for warning in await self.opened.reindex():
-                    self.host.warn(warning)
+            await self._reindex_if_at_switch()
         except Exception as error:  # it must stop this node, and not become the entry's outcome
             raise LocalFault(f"cannot convert {self._path}: {error}") from error
         if not is_empty:

@@ -6,7 +6,10 @@ node changes only its own file here, before the leader's is copied to the others
 
 from __future__ import annotations
 
+import glob
+import os
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
 from ...._errors import Refused, StorageError
@@ -22,7 +25,30 @@ _COMPUTED_INDEXES: Final = """
     WHERE t.type = 'table' AND t.rootpage
     AND (i.partial OR c.cid = -2 OR c.cid IN (SELECT cid FROM pragma_table_xinfo(t.name) WHERE hidden = 2))
 """
+#: An empty file beside the database has this suffix, followed by the log index of the switch.
+_MARKER: Final = "-switch-"
 _FAILURES: Final = (Refused, Stopped, StorageError)
+
+
+def mark_switch(path: Path, index: int) -> None:
+    """Records on disk that the file at `path` is converted at this log index."""
+    Path(f"{path}{_MARKER}{index}").touch(0o600)
+    directory = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
+
+
+def is_at_switch(path: Path, applied: int) -> bool:
+    """Returns whether the file has applied nothing since its conversion, so that the rebuild may be incomplete.
+
+    Deletes the marker otherwise. Deleting it after the rebuild would be too early, because those writes are not synced.
+    """
+    current = Path(f"{path}{_MARKER}{applied}")
+    for marker in set(path.parent.glob(f"{glob.escape(path.name)}{_MARKER}*")) - {current}:
+        marker.unlink()
+    return current.exists()
 
 
 def rebuild_computed_indexes(file: PageFile, writer: Writer) -> list[str]:
