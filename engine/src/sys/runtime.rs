@@ -17,7 +17,7 @@
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, ThreadId};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
@@ -32,10 +32,10 @@ const PATIENCE: Duration = Duration::from_millis(5);
 
 pub(crate) type Job = Box<dyn FnOnce() + Send>;
 
-/// Set once the thread has left its loop. Unlike a join, waiting for this flag can time out.
+/// Set to the thread that has shut the runtime down. Unlike a join, waiting for it can time out.
 #[derive(Default)]
 struct Ended {
-    flag: Mutex<bool>,
+    by: Mutex<Option<ThreadId>>,
     changed: Condvar,
 }
 
@@ -68,7 +68,7 @@ impl Reactor {
 struct RuntimeShared {
     reactor: Handoff<Reactor>,
     ended: Ended,
-    /// The thread currently running the tasks, and the watchdog thread.
+    /// The thread that was last started to run the tasks, and the watchdog thread.
     threads: Mutex<[Option<JoinHandle<()>>; 2]>,
 }
 
@@ -83,7 +83,7 @@ impl RuntimeShared {
                 }
                 None => {
                     reactor.keep().runtime.shutdown_background();
-                    *lock(&self.ended.flag) = true;
+                    *lock(&self.ended.by) = Some(std::thread::current().id());
                     self.ended.changed.notify_all();
                 }
             }
@@ -195,23 +195,23 @@ impl Runtime {
         // If the deadline overflows, wait without one.
         let deadline = Instant::now().checked_add(timeout);
         let shared = &self.0.shared;
-        let mut ended = lock(&shared.ended.flag);
-        while !*ended {
+        let mut ended = lock(&shared.ended.by);
+        while ended.is_none() {
             let left = deadline.map_or(timeout, |deadline| deadline.saturating_duration_since(Instant::now()));
             if left.is_zero() {
                 return false;
             }
             ended = shared.ended.changed.wait_timeout(ended, left).unwrap_or_else(PoisonError::into_inner).0;
         }
+        let ended_by = *ended;
         drop(ended);
-        let threads = std::mem::take(&mut *lock(&shared.threads));
-        for thread in threads.into_iter().flatten() {
-            if thread.thread().id() != std::thread::current().id() {
-                // The thread has left its loop, so the join returns immediately. Its tasks have already reported
-                // any panic.
-                let _ = thread.join();
-            }
-        }
+        // Both joins return immediately, and the tasks have already reported any panic. The watchdog comes first,
+        // because it may still be recording the thread that it has started.
+        let watchdog = lock(&shared.threads)[1].take();
+        let _ = watchdog.map(JoinHandle::join);
+        // Any other thread may hang in a job.
+        let driver = lock(&shared.threads)[0].take().filter(|thread| Some(thread.thread().id()) == ended_by);
+        let _ = driver.map(JoinHandle::join);
         true
     }
 }
@@ -273,6 +273,25 @@ mod tests {
     }
 
     #[test]
+    fn shutdown_does_not_wait_for_a_job_on_the_replacement_thread() {
+        let runtime = Runtime::new().unwrap();
+        let blocking_jobs = runtime.blocking_jobs();
+        let (second_started, wait_for_second) = channel();
+        let (first_ended, wait_for_first) = channel();
+        let (_release, hang) = channel::<()>();
+        blocking_jobs.run(Box::new(move || {
+            wait_for_second.recv().unwrap();
+            first_ended.send(()).unwrap();
+        }));
+        blocking_jobs.run(Box::new(move || {
+            second_started.send(()).unwrap();
+            let _ = hang.recv();
+        }));
+        wait_for_first.recv_timeout(ENOUGH).unwrap();
+        assert!(runtime.shutdown(ENOUGH));
+    }
+
+    #[test]
     fn a_thread_that_is_late_takes_its_seat_again_or_finds_it_taken() {
         let runtime = Runtime::new().unwrap();
         let blocking_jobs = runtime.blocking_jobs();
@@ -300,8 +319,8 @@ mod tests {
         assert!(answers(&runtime));
         let shared = Arc::clone(&runtime.0.shared);
         drop(runtime);
-        let ended = lock(&shared.ended.flag);
-        let (ended, _) = shared.ended.changed.wait_timeout_while(ended, ENOUGH, |ended| !*ended).unwrap();
-        assert!(*ended);
+        let ended = lock(&shared.ended.by);
+        let (ended, _) = shared.ended.changed.wait_timeout_while(ended, ENOUGH, |by| by.is_none()).unwrap();
+        assert!(ended.is_some());
     }
 }
