@@ -95,7 +95,8 @@ class Query:
         try:
             self.result = self._context.run(self._work, self.has_seen_all)
         except BaseException as error:
-            self.error = error
+            if not self.is_given_up:  # the traceback would keep the discarded result in a reference cycle
+                self.error = error
         self.seconds = time.monotonic() - self.begun
         self.has_ended = True
 
@@ -326,7 +327,7 @@ class QueryThreads:
         if not thread.is_left or thread.number != number:
             return
         thread.has_ended()  # consume the signal, so that the next batch is waited for
-        thread.is_left, query = False, thread.query
+        thread.is_left, query, thread.query = False, thread.query, None  # an idle thread must not keep a result
         if self.is_stopped:
             thread.begin(None)
         else:

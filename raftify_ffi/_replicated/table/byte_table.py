@@ -163,8 +163,12 @@ class ByteTable(Packed):
 
     # ---- writing -----------------------------------------------------------------------------------------------------
 
-    def put(self, key: bytes, value: bytes = b"", merge: Callable[[bytes, bytes], bytes] | None = None) -> bytes | None:
-        """Sets a key, and returns its previous value. If there is one, the key gets `merge(previous, value)`."""
+    def put(
+        self, key: bytes, value: bytes = b"", merge: Callable[[bytes, bytes], bytes] | None = None, header: bytes = b""
+    ) -> bytes | None:
+        """Sets a key to `header + value`, and returns its previous value. If there is one, and `merge` is given, the key
+        gets `merge(previous, value)` instead.
+        """
         number = bisect_right(self._bounds, key)
         page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
         if (start := page.rfind(head)) < 0:
@@ -175,8 +179,7 @@ class ByteTable(Packed):
             end = page.find(_START, start + 2)
             stored = page[start + len(head) : end]
             old = self._pop_large(number, key) if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
-            if merge:
-                value = merge(old, value)
+        value = merge(old, value) if merge and old is not None else header + value
         if len(value) <= _MAX_INLINE_BYTES:
             stored = value.replace(ESCAPED_BYTE, _ESCAPE)
         else:

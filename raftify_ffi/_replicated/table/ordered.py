@@ -11,6 +11,7 @@ equal.
 from __future__ import annotations
 
 import copy
+import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
@@ -49,11 +50,11 @@ def _position_after(position: bytes) -> bytes:
 
 
 def _at_old_position(old: bytes, new: bytes) -> bytes:
-    return old[:POSITION_BYTES] + new[POSITION_BYTES:]
+    return old[:POSITION_BYTES] + new
 
 
 def _with_sum(old: bytes, new: bytes) -> bytes:
-    return b"%b%x" % (old[:POSITION_BYTES], int(old[POSITION_BYTES:], 16) + int(new[POSITION_BYTES:], 16))
+    return b"%b%x" % (old[:POSITION_BYTES], int(old[POSITION_BYTES:], 16) + int(new, 16))
 
 
 class _Positioned(ByteTable):
@@ -73,11 +74,11 @@ class _Positioned(ByteTable):
         self.next_position = state[1]
 
     def set(self, key: bytes, value: bytes, merge: _Merge | None = _at_old_position) -> bytes | None:
-        """Sets a key, and returns its previous value. Without `merge`, the key moves to the end."""
-        old = self.put(key, self.next_position + value, merge)
+        """Sets a key, and returns its previous position and value. Without `merge`, the key moves to the end."""
+        old = self.put(key, value, merge, self.next_position)
         if old is None or merge is None:
             self.next_position = _position_after(self.next_position)
-        return old and old[POSITION_BYTES:]
+        return old
 
     def advance(self) -> None:
         self.next_position = _position_after(self.next_position)
@@ -265,11 +266,11 @@ class GroupedTable(Packed):
 
     # ---- writing -----------------------------------------------------------------------------------------------------
 
-    def put(self, name: str, key: bytes, value: bytes) -> bytes | None:
-        """Sets a key, and returns its previous value."""
+    def put(self, name: str, key: bytes, value: bytes, length: int = sys.maxsize // 2) -> bytes | None:
+        """Sets a key, and returns up to `length` bytes of its previous value."""
         if (old := self._items.set(_prefix(name) + key, value)) is None:
             self._counts.set(encode_text(name), b"1", _with_sum)
-        return old
+        return old and old[POSITION_BYTES : POSITION_BYTES + length]
 
     def update(self, name: str, items: Iterable[tuple[bytes, bytes]]) -> int:
         """Sets keys, and returns how many of them are new."""

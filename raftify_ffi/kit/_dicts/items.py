@@ -128,7 +128,7 @@ class Items(Replicated):
     def put(self, name: str, key: str, data: bytes, version: int, keeps_ttl: bool = False) -> None:
         # If `data` is not bytes, this raises before anything has changed.
         new = _record(data, version, self.deadline(name, key) or 0.0 if keeps_ttl else 0.0)
-        old = self.groups.put(name, encode_text(key), new)
+        old = self.groups.put(name, encode_text(key), new, _HEADER_WITH_DEADLINE.size)
         if old is not None and not keeps_ttl and (self.fresh or old[0] & 1):
             self._forget_ttl(name, key, old)
 

@@ -31,7 +31,7 @@ def _limit_in(entry: bytes) -> Limit:
 
 def _at_old_positions(old: bytes, new: bytes) -> bytes:
     kept = POSITION_BYTES if old.startswith(_NO_POSITION, POSITION_BYTES) else _POSITIONS_BYTES
-    return old[:kept] + new[kept:]
+    return old[:kept] + new[kept - POSITION_BYTES :]
 
 
 class LimitTable(OrderedTable[K, V]):
@@ -57,7 +57,7 @@ class LimitTable(OrderedTable[K, V]):
         old = table.set(
             encode_text(name), (table.next_position if setting else _NO_POSITION) + value, _at_old_positions
         )
-        if setting and old and old.startswith(_NO_POSITION):
+        if setting and old and old.startswith(_NO_POSITION, POSITION_BYTES):
             table.advance()
 
     def __setitem__(self, name: str, free: Any) -> None:
