@@ -534,8 +534,11 @@ class Applier:
 
     def _machine_failed(self, request: int, index: int, method: str, error: BaseException) -> NoReturn:
         """Stops the node because its store has failed. Always raises."""
-        then = "; fix the cause and restart the node, which then applies the command again" if method == "apply" else ""
-        reason = f"{method} failed at index {index}: {text_of(error)}{then}".encode("utf-8", "replace")
+        cause, remedy = text_of(error), "fix the cause"
+        if isinstance(error, MemoryError) and not error.args:
+            cause, remedy = f"{cause}the node has run out of memory", "give it more memory"
+        then = f"; {remedy} and restart the node, which then applies the command again" if method == "apply" else ""
+        reason = f"{method} failed at index {index}: {cause}{then}".encode("utf-8", "replace")
         if not self._replies.machine_failed(request, index, reason) and isinstance(error, Closed):
             raise MachineStopped from error  # the store failed only because the node had already stopped
         self.fault, self.fault_told = error, True

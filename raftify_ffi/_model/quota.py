@@ -22,21 +22,59 @@ _NODE_OVERHEAD_BYTES: Final = 160 << 20
 _MEMORY_PER_STATE_BYTE: Final = 3
 #: With very little memory, the state still gets this fraction of it.
 _MIN_STATE_FRACTION: Final = 1 / 16
+#: With less memory than this, `serve` saves memory on its threads.
+SMALL_NODE_BYTES: Final = 2 << 30
+#: Every node can run a call that needs this much memory, however small its quota is.
+MIN_AFFORDABLE_BYTES: Final = 64 << 20
+#: A call may use the memory that a node reserves for installing a snapshot, as a multiple of the quota.
+_AFFORDABLE_PER_QUOTA_BYTE: Final = 1.5
+#: The leader holds many copies of its largest commands: in its connections, its log, and the state machine.
+#: The minimum fits a channel's largest message.
+_QUOTA_PER_COMMAND_BYTE: Final = 12
+_MIN_PROPOSAL_BYTES: Final = 2 << 20
 #: A member that receives a database holds up to four copies of it. The fifth share is for its log and its WAL.
 _DISK_PER_STATE_BYTE: Final = 5
 
 
 def node_memory(local_members: int = 1) -> int:
     """Returns the memory that this process may use, if that many members share its machine."""
-    shared = min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *cgroup_limits()])
     rlimits = (resource.getrlimit(which)[0] for which in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
-    return min([shared // local_members, *(limit for limit in rlimits if limit > 0)])
+    return min([_resident_limit() // local_members, *(limit for limit in rlimits if limit > 0)])
+
+
+def _resident_limit() -> int:
+    return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *cgroup_limits()])
+
+
+def memory_in_use() -> tuple[int, int] | None:
+    """Returns what this process uses of its tightest memory limit, and that limit. None if the system does not tell."""
+    try:
+        pages = Path("/proc/self/statm").read_bytes().split()
+    except OSError:
+        return None
+    mapped, resident, of_files, _, _, data = (int(count) * os.sysconf("SC_PAGE_SIZE") for count in pages[:6])
+    usages = [
+        (resident - of_files, _resident_limit()),
+        (data, resource.getrlimit(resource.RLIMIT_DATA)[0]),
+        (mapped, resource.getrlimit(resource.RLIMIT_AS)[0]),
+    ]
+    return min((usage for usage in usages if usage[1] > 0), key=lambda usage: usage[1] - usage[0])
 
 
 def default_quota(local_members: int = 1) -> int:
     """Returns the size of state that this process can hold, if that many members share its machine."""
     memory = node_memory(local_members)
     return max((memory - _NODE_OVERHEAD_BYTES) // _MEMORY_PER_STATE_BYTE, int(memory * _MIN_STATE_FRACTION))
+
+
+def affordable_memory(quota: int) -> int:
+    """Returns the memory that one call may need on a node that can hold this quota."""
+    return max(MIN_AFFORDABLE_BYTES, int(quota * _AFFORDABLE_PER_QUOTA_BYTE))
+
+
+def affordable_proposal_size(local_members: int = 1) -> int:
+    """Returns the size of the commands that a node of the kit can handle, however many of them clients send."""
+    return max(_MIN_PROPOSAL_BYTES, default_quota(local_members) // _QUOTA_PER_COMMAND_BYTE)
 
 
 def default_disk_quota(directories: Sequence[Path], local_members: int = 1) -> int:

@@ -107,6 +107,8 @@ TIMER_QUEUE_FORMAT: Final = 2
 TIMER_CLEANUP_FORMAT: Final = 2
 #: A timer that replaces another keeps a firing that is due, and waits for an unfinished job if it must not overlap.
 TIMER_REPLACEMENT_FORMAT: Final = 2
+#: At a quota, a timer skips its firings while its last job is stored.
+TIMER_THROTTLE_FORMAT: Final = 3
 #: A periodic timer has a minimum interval.
 MIN_TIMER_INTERVAL_FORMAT: Final = 2
 #: The firings of a cron timer may be more than 3,000 days apart.

@@ -14,6 +14,7 @@ from .context import RUNNING
 from .description import base_names, description_of, description_of_part, queries_of, query_at
 from .methods import Query
 from .part_paths import PartMethod, Place
+from .query_memory import release_result
 from .replicated import LIBRARY
 from .signature import Signature
 from .state_id import result_prefix, unwrap_query
@@ -40,6 +41,7 @@ def run_query(
         raise
     finally:
         RUNNING.asks = False
+        release_result()
     machine.forget_strays()  # no command runs until the result is ready
     return answer
 

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import threading
 from contextlib import suppress
 from typing import Final
 
 # The parameters of `mallopt`.
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 _LARGE_BUFFER_BYTES: Final = 2 << 20
+_SMALL_STACK_BYTES: Final = 2 << 20
 
 
 def release_free_memory() -> None:
@@ -31,3 +34,14 @@ def unmap_large_buffers() -> None:
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(_M_MMAP_THRESHOLD, _LARGE_BUFFER_BYTES)
         mallopt(_M_TRIM_THRESHOLD, 2 * _LARGE_BUFFER_BYTES)
+
+
+def use_small_threads() -> None:
+    """Gives the threads that start from now on a small stack, and no heap of their own. A thread's heap stays mapped at
+    its peak size, and `RLIMIT_DATA` counts that and the whole stack.
+    """
+    threading.stack_size(_SMALL_STACK_BYTES)
+    with suppress(ImportError, AttributeError, OSError):
+        import ctypes
+
+        ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)

@@ -12,9 +12,9 @@ from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
 from .._model.memory import local_members
 from .._model.paths import expand_path
-from .._model.quota import default_disk_quota, default_quota
+from .._model.quota import SMALL_NODE_BYTES, affordable_proposal_size, default_disk_quota, default_quota, node_memory
 from .._model.store_kind import KIT_STORE, SQL_STORE
-from .._util.allocator import unmap_large_buffers
+from .._util.allocator import unmap_large_buffers, use_small_threads
 from . import _arguments, _cluster, _decode
 from ._endpoints import DEFAULT_ADDR
 from ._exit import CliError, ExitCode
@@ -175,14 +175,18 @@ def _serve(
             peers = (_DEFAULT_PEERS,)
         nodes = parse_peers(peers)
         database = _database_path(config.log_dir, node_id, sql)
+        members = local_members(nodes or config.initial_peers or {}, node_id)
+        if not sql and "max_proposal_size" not in file:
+            config.max_proposal_size = min(config.max_proposal_size, affordable_proposal_size(members))
         if state_quota is not None:
             config.state_quota = state_quota
         elif config.state_quota is None:
-            members = local_members(nodes or config.initial_peers or {}, node_id)
             directories = [database.parent, database.parent.with_name(f"node-{node_id}")]
             config.state_quota = default_disk_quota(directories, members) if sql else default_quota(members)
         store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
         unmap_large_buffers()
+        if not sql and node_memory(members) < SMALL_NODE_BYTES:
+            use_small_threads()
         run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
 
 

@@ -8,11 +8,12 @@ from itertools import groupby, repeat
 from operator import itemgetter
 from typing import Annotated, Any, ClassVar, Final
 
-from .. import Replicated, command, query
+from .. import ProposalTooLarge, Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
 from .._replicated.arguments import MAX_COMMAND_ITEMS
 from .._replicated.formats import Added, Removed
+from .._replicated.query_memory import reserve_result
 from .._replicated.replicated import declared_fields_only
 from .._replicated.table.field import pieces
 from .._replicated.table.ordered import GroupedTable, StoredGroups, in_order
@@ -110,7 +111,9 @@ class Sets(Replicated):
     @query
     def contents(self, name: str) -> list[bytes]:
         """Returns the members in insertion order."""
-        return [member for member, _ in self.members.groups.items(name)]
+        table = self.members.groups
+        reserve_result(f"the set {name[:100]!r}", table.count(name), table.size_of(name))
+        return [member for member, _ in table.items(name)]
 
     @query
     def set_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
@@ -154,10 +157,16 @@ class Set:
         return await self._change(Sets.discard, members)
 
     async def _change(self, method: Any, members: tuple[Member, ...]) -> int:
-        total = 0
-        for batch in _batches([*map(_member, members)]):
-            total += await self._place.call(method, self.name, batch)
-        return total
+        return sum([await self._send(method, batch) for batch in _batches([*map(_member, members)])])
+
+    async def _send(self, method: Any, batch: list[bytes]) -> int:
+        try:
+            count: int = await self._place.call(method, self.name, batch)
+        except ProposalTooLarge:  # the nodes have a lower limit than the default
+            if not (half := len(batch) // 2):
+                raise
+            count = await self._send(method, batch[:half]) + await self._send(method, batch[half:])
+        return count
 
     async def has(self, member: Member) -> bool:
         """Returns whether the set contains `member`."""

@@ -6,12 +6,14 @@ import asyncio
 import os
 import random
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import pytest
 from cluster import STABLE_LEADER
+from polling import until
 
-from raftify_ffi import QuotaExceeded, Refused, kit
+from raftify_ffi import ProposalTooLarge, QuotaExceeded, Refused, kit
 from raftify_ffi.kit import SharedState, _sets
 from raftify_ffi.kit._dicts import stored
 from raftify_ffi.testing import Cluster, RaftClusters
@@ -106,6 +108,37 @@ async def test_one_large_call_is_split_or_rejected_before_it_is_logged(
             await shared.dict("d").update(dict.fromkeys("abc", 1))
         assert (caught.value.code, await shared.dict("d").size()) == ("too_many", 0)
         assert (await shared.set("s").add(*"abcab"), await shared.set("s").discard(*"xbcac")) == (3, 3)
+
+
+async def test_a_set_splits_its_calls_to_fit_a_lower_max_proposal_size(raft_cluster: RaftClusters) -> None:
+    cluster = await raft_cluster(SharedState, nodes=1, max_proposal_size=20_000)
+    async with kit.connect(*cluster.addrs.values()).within(60) as shared:
+        members = [f"{number:03000}" for number in range(30)]
+        assert (await shared.set("s").add(*members), await shared.set("s").discard(*members[1:])) == (30, 29)
+        with pytest.raises(ProposalTooLarge, match="max_proposal_size"):
+            await shared.set("s").add("x" * 30_000)
+
+
+@pytest.mark.parametrize("prefix", ["", "app"])
+async def test_at_a_quota_a_timer_keeps_only_one_job(raft_cluster: RaftClusters, prefix: str) -> None:
+    cluster = await raft_cluster(SharedState, nodes=1)
+    raft = cluster.leader.raft
+    async with kit.connect(*cluster.addrs.values()).within(60) as shared:
+        queue, clock = shared.queue("app:fired"), shared.queue("clock")
+        await shared.timers.every("large", 0.01, queue="app:fired", value=bytes(10_000))
+        await shared.timers.every("clock", 0.01, queue="clock")
+        set_quota = partial(shared.set_prefix_quota, prefix) if prefix else raft.set_state_quota
+        await set_quota(5000)
+        await until(lambda: raft.store.queues._throttled_timers)
+        await queue.purge()
+        job = await queue.take(timeout=60)  # it still fires, so that it can start a cleanup
+        await job.dead_letter()
+        for _ in range(5):
+            await (await clock.take(timeout=60)).done()
+        counts = await queue.counts()
+        assert (counts.waiting, counts.dead) == (0, 1)
+        await set_quota(10_000_000)
+        assert (await queue.take(timeout=60)).number > job.number
 
 
 async def disturb(cluster: Cluster[SharedState], rng: random.Random) -> None:

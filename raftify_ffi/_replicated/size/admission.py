@@ -16,9 +16,10 @@ import msgspec
 from ..._errors import QuotaExceeded, Refused
 from ..._model.call_format import read_call, split_headroom
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
-from ..._model.quota import node_memory
+from ..._model.quota import MIN_AFFORDABLE_BYTES, affordable_memory, node_memory
 from ..arguments import MAX_COMMAND_ITEMS
 from ..formats import HEADROOM_FORMAT
+from ..free_memory import check_free_memory
 from ..part_paths import Place
 from .command_cost import MAX_EXPANSION, cost_of, kit_growth, kit_memory
 from .limits import Limit
@@ -28,10 +29,8 @@ if TYPE_CHECKING:
 
 #: A shorter call is not priced. It is accepted until the state has reached its quota.
 LARGE_CALL_BYTES: Final = 64 << 10
-#: Every node can run a call that needs this much memory, however small its quota is.
-_AFFORDABLE_BYTES: Final = 64 << 20
-#: A call may use the memory that a node reserves for installing a snapshot, as a multiple of the quota.
-_AFFORDABLE_PER_QUOTA_BYTE: Final = 1.5
+#: The copies of an accepted command that the leader has yet to make, for its followers and its state machine.
+_ENTRY_COPIES: Final = 4
 #: What a small call may add to the state, besides its length.
 _ENTRY_OVERHEAD_BYTES: Final = 100
 _KIT_PACKAGE: Final = "raftify_ffi.kit."
@@ -48,7 +47,7 @@ def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bo
         try:
             growth = checked_growth(machine, call, inf if cluster is None else cluster.quota - cluster.size)
         except (Refused, QuotaExceeded) as error:
-            return error
+            return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
         prefix = prefixes and prefixes.of_call(call)
         limits = [limit for limit in (limit_of(prefix) if prefix else None, cluster) if limit is not None]
         if not all(limit.has_room(growth + limit.pending) for limit in limits) and is_exempt(call):
@@ -96,9 +95,7 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
         return 0  # running it gives the caller the right error, before any argument is decoded
     size, where = machine.size, f"{call.cls[:100]}.{call.name[:100]}"
     quota = size.limit if size.is_enforced else None
-    max_memory = max(
-        _AFFORDABLE_BYTES, node_memory() // 2 if quota is None else int(quota * _AFFORDABLE_PER_QUOTA_BYTE)
-    )
+    max_memory = max(MIN_AFFORDABLE_BYTES, node_memory() // 2) if quota is None else affordable_memory(quota)
     is_of_kit = any(call.name in vars(base) and base.__module__.startswith(_KIT_PACKAGE) for base in target.cls.__mro__)
     if not is_of_kit and len(entry) * MAX_EXPANSION <= min(room, max_memory):
         return len(entry)
@@ -114,6 +111,7 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
         )
     memory, growth = (kit_memory(cost), kit_growth(call.arguments, cost)) if is_of_kit else (cost.memory, cost.memory)
     if max(memory, growth) <= max_memory:
+        check_free_memory(f"one call to {where}", memory + _ENTRY_COPIES * len(entry))
         return growth
     problem = f"one call to {where} needs more than {max_memory:,} bytes of memory"
     if quota is None:

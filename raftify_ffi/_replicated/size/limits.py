@@ -116,6 +116,8 @@ class Limits:
         self._next_read_at = 0.0
         #: By prefix: its last size, and `StateSize.written` and the time when that was read.
         self._readings: dict[str, tuple[int, int, float]] = {}
+        self._reached: list[str] = []
+        self._reached_until = 0.0
 
     @property
     def prefixes(self) -> Prefixes | None:
@@ -163,6 +165,15 @@ class Limits:
             self._full_at[prefix, quota] = growth + max(0, quota - limit.size)
             self._next_read_at = now + max(_MIN_READ_INTERVAL_S, _READ_INTERVAL_FACTOR * (time.monotonic() - now))
         return max(0, min(self._full_at.values()) - growth)
+
+    def reached(self) -> list[str]:
+        """Returns `Limit.start` for each limit that has no room. The result is reused if it was slow to compute."""
+        if (now := time.monotonic()) >= self._reached_until:
+            prefixes = self.prefixes
+            limits = map(self.of, ("", *(prefixes.limits if prefixes else ())))
+            self._reached = [limit.start for limit in limits if limit is not None and not limit.has_room(0)]
+            self._reached_until = now + _READ_INTERVAL_FACTOR * (time.monotonic() - now)
+        return self._reached
 
     def forget_sizes(self) -> None:
         """Called when the state has been replaced."""

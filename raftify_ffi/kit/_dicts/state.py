@@ -34,6 +34,7 @@ from ..._replicated.formats import (
     added_in,
     internal_in,
 )
+from ..._replicated.query_memory import reserve_result
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
@@ -612,6 +613,7 @@ class Dicts(Timed):
     @query
     def contents(self, name: str) -> Contents:
         """Returns a whole dict, which is empty if it does not exist."""
+        reserve_result(f"the dict {name[:_QUOTED_CHARS]!r}", self.items.count(name), self.items.groups.size_of(name))
         return Contents(self.items.contents(name), self.newest(name))
 
     @query
@@ -659,6 +661,7 @@ class Dicts(Timed):
     @query
     def names(self) -> list[str]:
         """Returns the names of all dicts."""
+        reserve_result("the names of all dicts", self.items.groups.group_count, 0)
         return [name for name, _ in self.items.groups.scan_names()]
 
     @query

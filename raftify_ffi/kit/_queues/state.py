@@ -21,9 +21,12 @@ from ..._replicated.formats import (
     QUEUE_GROUP_FORMAT,
     SORTED_DEAD_LETTERS_FORMAT,
     TIMER_QUEUE_FORMAT,
+    TIMER_THROTTLE_FORMAT,
     Added,
     added_in,
+    internal_in,
 )
+from ..._replicated.query_memory import reserve_result
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
@@ -75,8 +78,10 @@ class Queues(Dispatcher):
 
     #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("is_called", "head", "listener"))
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("_throttled_timers",)
 
     _recent_keys: Annotated[RecentKeys, Added(2, RecentKeys)]
+    _throttled_timers: Annotated[list[str], Added(TIMER_THROTTLE_FORMAT, list)]
 
     # ---- for producers -----------------------------------------------------------------------------------------------
 
@@ -137,7 +142,17 @@ class Queues(Dispatcher):
         last = self._find_job(timer.queue, timer.job)
         if last is not None and not last.taken and last.data == timer.data:
             return timer.job  # the previous job is still waiting, and covers this firing too
+        if last is not None and timer.queue.startswith(tuple(self._throttled_timers)):
+            return timer.job
         return self._put(timer.queue, New(timer.data, timer.priority, 0.0, timer.attempts))
+
+    @internal_in(TIMER_THROTTLE_FORMAT)
+    @command(frees_space=True)
+    def throttle_timers(self, prefixes: list[str]) -> None:
+        """Makes the timers of the queues whose names start with one of these skip their firings while their last job is
+        stored. Only the leader proposes this, for the quotas that have been reached.
+        """
+        self._throttled_timers = prefixes
 
     def _may_still_run(self, queue: str, number: int) -> bool:
         return self._job_in(queue, number, TAKEN, WAITING, DELAYED) is not None
@@ -398,7 +413,12 @@ class Queues(Dispatcher):
             jobs = self._scan_jobs(queue, DEAD, 0)
         else:
             jobs = filter(None, (self._find_job(queue, number) for number in self.dead.keys(queue)))
-        return [Dead(job.number, job.data, job.taken, job.reason) for job in islice(jobs, most)]
+        found, size, reserved = list[Dead](), 0, 0
+        for job in islice(jobs, most):
+            found.append(Dead(job.number, job.data, job.taken, job.reason))
+            if (size := size + len(job.data) + len(job.reason)) > reserved + _MAX_REPLY_BYTES:
+                reserve_result("the dead letters", len(found), reserved := size)
+        return found
 
     @query
     def job_page(

@@ -26,6 +26,7 @@ from ..._replicated.formats import (
     Derived,
     added_in,
 )
+from ..._replicated.query_memory import reserve_result
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex
 from .._common.values import Seconds
@@ -360,6 +361,7 @@ class Timers(Timed):
 
     @query
     def all_timers(self) -> dict[str, Timer]:
+        reserve_result("all timers", len(self.timers), sum(len(timer.data) for timer in self.timers.values()))
         return dict(sorted(self.timers.items()))
 
     @query

@@ -15,7 +15,7 @@ ACCEPTED = {
     "sets": "discard",
     "leases": "renew release break_lease",
     "queues": "take take_all take_from_queues leave leave_queues renew renew_jobs done done_all fail revive remove "
-    "purge_jobs delete cancel_timer done_late dead_letter_job expire_queue",
+    "purge_jobs delete cancel_timer done_late dead_letter_job expire_queue throttle_timers",
     "limits": "cancel_permits reset_limit",
     "_channels": "delete_messages",
     "_quotas": "set_prefix_quota",

@@ -1,0 +1,65 @@
+"""Bounds the memory of the queries that return a whole collection, before they build their results.
+
+A process builds one large result at a time. That costs no throughput, because such queries hold the GIL.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from typing import Final
+
+from .._errors import Refused
+from .._model.quota import MIN_AFFORDABLE_BYTES, affordable_memory, default_quota
+from .context import RUNNING
+from .free_memory import check_free_memory
+
+#: A result is built, encoded, and decoded again to validate it. That takes this much for each item and each byte.
+_ITEM_BYTES: Final = 450
+_BYTES_PER_BYTE: Final = 4
+#: A result that needs less memory does not wait for others.
+_LARGE_RESULT_BYTES: Final = 4 << 20
+#: An application's query can keep its turn indefinitely.
+_MAX_WAIT_S: Final = 60
+
+_turn = threading.Lock()
+
+
+def _after_fork() -> None:
+    global _turn
+    _turn = threading.Lock()
+
+
+os.register_at_fork(after_in_child=_after_fork)
+
+
+def reserve_result(what: str, items: int, size: int) -> None:
+    """Waits until the running query may build a result of that many items and bytes. Raises `Refused` if this node
+    cannot afford it. In a command it does nothing, because the outcome must be the same on every node.
+    """
+    needed = items * _ITEM_BYTES + size * _BYTES_PER_BYTE
+    if needed < _LARGE_RESULT_BYTES or not RUNNING.asks:
+        return
+    if needed > MIN_AFFORDABLE_BYTES and needed > (limit := affordable_memory(default_quota())):
+        raise Refused(
+            f"reading {what} in one call needs about {needed:,} bytes of memory, but the limit is {limit:,} on this "
+            "node; read it in pages, or give the nodes more memory",
+            code="raftify.too_large",
+            data={"limit": limit},
+        )
+    if RUNNING.turn is None:
+        if not _turn.acquire(timeout=_MAX_WAIT_S):
+            raise Refused(
+                f"reading {what} has waited for other large reads, and the limit is {_MAX_WAIT_S} s; try again, or read "
+                "it in pages",
+                code="raftify.given_up",
+            )
+        RUNNING.turn = _turn
+    check_free_memory(f"reading {what}", needed)
+
+
+def release_result() -> None:
+    """Ends the turn of the running query, if it has one."""
+    if (turn := RUNNING.turn) is not None:
+        RUNNING.turn = None
+        turn.release()

@@ -1,0 +1,180 @@
+"""Reads of whole collections are priced before they run, and large values are not copied needlessly."""
+
+from __future__ import annotations
+
+import gc
+import sys
+import threading
+import tracemalloc
+import weakref
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec import msgpack
+from processes import Process, free_ports, run_command
+
+from raftify_ffi import ProposalTooLarge, Refused, Replicated, command, kit, query
+from raftify_ffi._apply.query_threads import Query
+from raftify_ffi._model.prepare import PrepareBatch, Proposal
+from raftify_ffi._model.store import placed
+from raftify_ffi._replicated import free_memory, query_memory
+from raftify_ffi._replicated.formats import NEWEST_FORMAT
+from raftify_ffi._replicated.machine import Machine
+from raftify_ffi.kit import Dicts, Queues, Sets
+
+MIB = 1 << 20
+BEGUN, RELEASED = threading.Event(), threading.Event()
+
+
+class Shop(Replicated):
+    dicts: Dicts
+    sets: Sets
+    queues: Queues
+
+    def __init__(self) -> None:
+        self.dicts, self.sets, self.queues = Dicts(), Sets(), Queues()
+
+    @command
+    def fill(self) -> None:
+        self.dicts.write("d", {"a": b"a" * MIB, "b": b"b" * MIB}, {}, {})
+        self.sets.add("s", [b"%09d" % number * 5000 for number in range(50)])
+        self.queues.every("t", 60.0, "q", b"t" * 2 * MIB)
+        self.queues.put("q", b"j" * 2 * MIB, attempts=1)
+        job = self.queues.take("q", "worker", 60.0)
+        self.queues.fail("q", job.number, job.token, "it failed")
+
+    @command
+    def count(self) -> int:
+        return len(self.dicts.contents("d").items)
+
+    @query
+    def slow_count(self) -> int:
+        count = len(self.dicts.contents("d").items) + len(self.sets.contents("s"))
+        BEGUN.set()
+        assert RELEASED.wait(60)
+        return count
+
+
+def call(cls: str, method: str, /, **arguments: Any) -> bytes:
+    return msgpack.encode([cls, 1, method, arguments, *([] if cls == "Shop" else [[cls.lower()]])])
+
+
+def apply(machine: Machine, entry: bytes) -> Any:
+    return msgpack.decode(machine.apply(entry, placed(1, False, NEWEST_FORMAT)(machine.index + 1, 1, 0.0)))
+
+
+@pytest.fixture
+def machine() -> Machine:
+    machine = Machine(Shop())
+    machine.apply(machine.first, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
+    apply(machine, call("Shop", "fill"))
+    return machine
+
+
+@pytest.fixture
+def no_collections() -> Iterator[None]:
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reads = [
+        call("Dicts", "contents", name="d"),
+        call("Dicts", "all_data", name="d"),
+        call("Sets", "contents", name="s"),
+        call("Queues", "dead_letters", queue="q", most=10),
+        call("Queues", "all_timers"),
+    ]
+    assert all(len(machine.query(read)) > 2 * MIB for read in reads)
+    monkeypatch.setattr(query_memory, "MIN_AFFORDABLE_BYTES", 0)
+    monkeypatch.setattr(query_memory, "affordable_memory", lambda _: 5_000_000)
+    for read in reads:
+        with pytest.raises(Refused, match="but the limit is 5,000,000") as caught:
+            machine.query(read)
+        assert caught.value.code == "raftify.too_large"
+    assert apply(machine, call("Shop", "count")) == 2
+
+
+def test_a_node_that_is_short_of_memory_rejects_only_large_calls(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writes = [
+        call("Dicts", "write", name="d", values={"a": bytes(size)}, versions={}, ttls={}) for size in (2 * MIB, MIB)
+    ]
+    batch = PrepareBatch([Proposal(write, None) for write in writes], 0.0, 1, NEWEST_FORMAT, False, 0, lambda: None)
+    assert machine.judge(batch, machine.frees_space) == writes
+    monkeypatch.setattr(free_memory, "memory_in_use", lambda: (330 * MIB, 400 * MIB))
+    large, small = machine.judge(batch, machine.frees_space)
+    assert (large.code, small) == ("raftify.low_memory", writes[1])
+    with pytest.raises(Refused, match="already uses 346,030,080 and the limit is 419,430,400"):
+        machine.query(call("Dicts", "contents", name="d"))
+    assert len(machine.query(call("Dicts", "get", name="d", key="a"))) > MIB
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the memory in use")
+def test_serve_adapts_to_a_memory_limit(tmp_path: Path) -> None:
+    addr = f"127.0.0.1:{free_ports(1)[0]}"
+    limited = ["sh", "-c", 'ulimit -d 262144 && exec "$@"', "sh", sys.executable]
+    script = "from raftify_ffi._model.quota import memory_in_use; a = bytes(100 << 20); print(*memory_in_use())"
+    used, limit = map(int, run_command([*limited, "-c", script], tmp_path).stdout.split())
+    assert 100 * MIB < used < limit == 256 * MIB
+    with Process([*limited, "-m", "raftify_ffi.cli", "serve", f"--peers=1={addr}"], tmp_path) as node:
+        node.wait_for_line("serves at", 60)
+        with kit.connect_blocking(addr) as shared:
+            files = shared.within(60).dict("files")
+            files.set("a", bytes(2_700_000))
+            with pytest.raises(ProposalTooLarge, match="max_proposal_size"):
+                files.set("a", bytes(2_900_000))
+
+
+def test_large_results_are_built_one_at_a_time(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(query_memory, "_MAX_WAIT_S", 0)
+    with ThreadPoolExecutor() as threads:
+        first = threads.submit(machine.query, call("Shop", "slow_count"))
+        try:
+            assert BEGUN.wait(60)
+            assert msgpack.decode(machine.query(call("Sets", "contents", name="small"))) == []
+            with pytest.raises(Refused, match="has waited for other large reads"):
+                machine.query(call("Sets", "contents", name="s"))
+        finally:
+            RELEASED.set()
+        assert msgpack.decode(first.result()) == 52
+    assert len(msgpack.decode(machine.query(call("Sets", "contents", name="s")))) == 50
+
+
+def test_overwriting_a_value_makes_three_copies_of_it(machine: Machine) -> None:
+    entry = call("Dicts", "write", name="d", values={"a": b"c" * MIB}, versions={}, ttls={})
+    tracemalloc.start()
+    try:
+        apply(machine, entry)
+        assert tracemalloc.get_traced_memory()[1] < 3.5 * MIB
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.usefixtures("no_collections")
+def test_an_abandoned_query_frees_its_result() -> None:
+    results = weakref.WeakSet[threading.Event]()
+
+    def work(ended: Any) -> None:
+        results.add(result := threading.Event())
+        ended()
+        del result
+
+    abandoned = Query(work, str, ("", b""))
+    assert abandoned.give_up()
+    abandoned.run()
+    assert (abandoned.has_ended, len(results)) == (True, 0)
+
+
+def test_a_rejection_does_not_refer_to_its_batch(machine: Machine) -> None:
+    entry = call("Sets", "add", name="s", members=[b""] * 300_000)
+    batch = PrepareBatch([Proposal(entry, None)], 0.0, 1, NEWEST_FORMAT, False, 0, lambda: None)
+    (verdict,) = machine.judge(batch, machine.frees_space)
+    assert (verdict.code, verdict.__traceback__) == ("too_many", None)
