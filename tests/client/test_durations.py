@@ -19,7 +19,7 @@ TIME_NAME = re.compile(r"(.*_)?(timeout|ttl|lease|delay|span|interval|seconds|re
 NOT_DURATIONS = re.compile(
     r".*\.(rate|progress|time|last_seen|uptime|left)|.*\.(LeaseLost|Leadership|Election)\.__init__\..*"
     r"|.*\.RaftConfig\.settings\..*|.*\.(Timed|Leases|Queues|Dicts|Limits|Channels)\..*"
-    r"|.*\.(hit_moving_window\.now|hit_sliding_window\.weight)"
+    r"|.*\.(hit_moving_window\.now|hit_sliding_window\.weight|with_headroom\.share)"
 )
 
 

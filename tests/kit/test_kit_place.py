@@ -52,6 +52,8 @@ async def test_a_missing_part_is_not_reported_as_an_older_release(kind):
 
 
 def test_every_described_feature_is_a_part_or_one_of_its_methods():
+    state = kit.SharedState()
+    parts = {type(part).__name__: type(part) for part in (state, *vars(state).values())}
     for name in upgrade._FEATURES:
         part, _, method = name.partition(".")
-        assert hasattr(getattr(kit, part), method or "__raftify__"), name
+        assert hasattr(parts[part], method or "__raftify__"), name

@@ -37,7 +37,7 @@ async def until_draining(tx: Any, batches: list[PrepareBatch]) -> None:
 
 
 async def run_cli(*arguments: str) -> None:
-    process = await asyncio.create_subprocess_exec(sys.executable, "-m", "raftify_ffi.cli", *arguments)
+    process = await asyncio.create_subprocess_exec(sys.executable, "-m", "raftify_ffi.cli", *arguments, cwd="/")
     assert await process.wait() == 0
 
 
