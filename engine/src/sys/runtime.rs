@@ -68,8 +68,9 @@ impl Reactor {
 struct RuntimeShared {
     reactor: Handoff<Reactor>,
     ended: Ended,
-    /// The thread that was last started to run the tasks, and the watchdog thread.
-    threads: Mutex<[Option<JoinHandle<()>>; 2]>,
+    /// The thread that was last started to run the tasks.
+    driver: Mutex<Option<JoinHandle<()>>>,
+    watchdog: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl RuntimeShared {
@@ -94,8 +95,7 @@ impl RuntimeShared {
     fn spawn_driver(self: &Arc<Self>) -> std::io::Result<()> {
         let shared = Arc::clone(self);
         let thread = threads::spawn("raftify-net", move || shared.drive())?;
-        let [driver, _] = &mut *lock(&self.threads);
-        *driver = Some(thread);
+        *lock(&self.driver) = Some(thread);
         Ok(())
     }
 
@@ -107,8 +107,7 @@ impl RuntimeShared {
             shared.reactor.watch(PATIENCE, || drop(shared.spawn_driver()));
         };
         let thread = threads::spawn("raftify-watch", watch)?;
-        let [_, watch] = &mut *lock(&self.threads);
-        *watch = Some(thread);
+        *lock(&self.watchdog) = Some(thread);
         Ok(())
     }
 }
@@ -166,7 +165,12 @@ impl Runtime {
         let (jobs, inbox) = mpsc::unbounded_channel();
         let (stop, stopped) = watch::channel(false);
         let reactor = Handoff::new(Reactor { runtime, jobs: inbox, stopped });
-        let shared = Arc::new(RuntimeShared { reactor, ended: Ended::default(), threads: Mutex::default() });
+        let shared = Arc::new(RuntimeShared {
+            reactor,
+            ended: Ended::default(),
+            driver: Mutex::default(),
+            watchdog: Mutex::default(),
+        });
         // If one of these fails, `stop` is dropped, which ends the threads that were started.
         shared.spawn_driver().map_err(failed)?;
         shared.watch().map_err(failed)?;
@@ -207,10 +211,10 @@ impl Runtime {
         drop(ended);
         // Both joins return immediately, and the tasks have already reported any panic. The watchdog comes first,
         // because it may still be recording the thread that it has started.
-        let watchdog = lock(&shared.threads)[1].take();
+        let watchdog = lock(&shared.watchdog).take();
         let _ = watchdog.map(JoinHandle::join);
         // Any other thread may hang in a job.
-        let driver = lock(&shared.threads)[0].take().filter(|thread| Some(thread.thread().id()) == ended_by);
+        let driver = lock(&shared.driver).take().filter(|thread| Some(thread.thread().id()) == ended_by);
         let _ = driver.map(JoinHandle::join);
         true
     }
