@@ -121,8 +121,8 @@ class Caller(ABC):
         """Calls a command or query of the cluster's `Replicated` class, or of the part that `path` selects.
 
         A command takes the route of its previous call. It is retried only after a refusal that proves that it did
-        not run. If a quota rejects it, it is sent again for `headroom` percent of the headroom. So a cluster that
-        does not support headroom is only asked for it while it is full.
+        not run. If a quota rejects it, it is retried with permission to use `headroom` percent of the headroom.
+        The first attempt omits that, because a cluster on an older release rejects it.
         """
         try:
             route: Route | None = self._routes.get(method if path is None else (method, path.data))

@@ -120,7 +120,7 @@ class Caches(Replicated):
             if len(caches) >= _MAX_CACHES:
                 raise Refused(
                     f"the cluster already has {_MAX_CACHES:,} caches, which is the limit; call set_max_size(None) on "
-                    "those that you no longer use",
+                    "the caches that you no longer use",
                     code="too_many",
                     data={"limit": _MAX_CACHES},
                 )
