@@ -135,7 +135,7 @@ impl World {
                 let rng = self.draws.machine(id);
                 let verdicts = match transactions.then(|| life.machine.transact(&batch, rng)).flatten() {
                     Some(verdicts) => verdicts,
-                    None => life.machine.prepare(&batch, mode, spans, rng),
+                    None => life.machine.prepare(&batch, mode, spans, transactions, rng),
                 };
                 let in_transaction = life.machine.transaction.is_open();
                 if batch.draining {

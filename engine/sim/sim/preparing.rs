@@ -11,6 +11,7 @@ use raftify_engine::{Committed, Error, ErrorCode, Rng};
 use super::clients::SCRIPTED;
 use super::fragments::fragment_count;
 use super::machine::{self, key, mix, Machine};
+use super::transactions::is_transactional;
 use super::world::{Retry, World};
 
 /// The quota of runs that have one. The size of the state rises above it and then starts again from 0.
@@ -31,6 +32,7 @@ impl Machine {
         batch: &PrepareBatch,
         mode: PrepareMode,
         spans: bool,
+        transactions: bool,
         rng: &mut Rng,
     ) -> Vec<PrepareVerdict> {
         if let Some(verdict) = self.continue_fragments(batch, rng) {
@@ -50,6 +52,7 @@ impl Machine {
                 // Like a UNIQUE constraint.
                 _ if self.commands.contains(&command) => PrepareVerdict::Reject(seen),
                 _ if may_fail && command % 23 == 5 => PrepareVerdict::Reply(seen.into()),
+                _ if transactions && is_transactional(command) => PrepareVerdict::Reply(seen.into()),
                 _ if may_fail && command % 3 == 1 && hash.is_multiple_of(2) => PrepareVerdict::Reject(seen),
                 _ if spans && fragment_count(command, batch.format) > 0 => {
                     waits = true;

@@ -28,6 +28,12 @@ pub fn is_statement(command: u64) -> bool {
     command.is_multiple_of(2)
 }
 
+/// Whether the command can begin a transaction, or succeed in one. Such a command is never logged, because a reply is
+/// not final and a delayed copy must be harmless (S27).
+pub fn is_transactional(command: u64) -> bool {
+    command < SCRIPTED && command % 11 == 4
+}
+
 impl Machine {
     /// Returns the verdicts if the batch begins or continues a transaction.
     pub fn transact(&mut self, batch: &PrepareBatch, rng: &mut Rng) -> Option<Vec<PrepareVerdict>> {
@@ -39,15 +45,17 @@ impl Machine {
         };
         if transaction.is_open() {
             transaction.batches -= 1;
-            let judge = |command: u64| match (is_statement(command), command.is_multiple_of(3)) {
+            let succeeds =
+                |command: u64| is_transactional(command) || (command >= SCRIPTED && !command.is_multiple_of(3));
+            let judge = |command: u64| match (is_statement(command), succeeds(command)) {
                 (false, _) => PrepareVerdict::Wait,
-                (true, false) => PrepareVerdict::Immediate(Ok(IMMEDIATE.into())),
-                (true, true) => PrepareVerdict::Immediate(Err(IMMEDIATE.into())),
+                (true, true) => PrepareVerdict::Immediate(Ok(IMMEDIATE.into())),
+                (true, false) => PrepareVerdict::Immediate(Err(IMMEDIATE.into())),
             };
             return Some(commands.into_iter().map(judge).collect());
         }
         assert!(!batch.draining, "VIOLATION: a leader drains a transaction that is not open (S36)");
-        let begins = transaction.is_requested || (first < SCRIPTED && first % 11 == 4);
+        let begins = transaction.is_requested || is_transactional(first);
         if !begins || batch.waiting > 0 || self.fragments.is_preparing() || self.commands.contains(&first) {
             return None;
         }
