@@ -488,6 +488,7 @@ impl Core {
         }
         if members_changed {
             self.peers.forget_outdated_addrs(&self.local, &before);
+            self.peers.introduce_new_members(&self.local, &mut self.out, &before);
         }
         if members_changed || before.incarnation != self.local.cluster.incarnation {
             self.peers.update_dialled_peers(&self.local, &mut self.out);

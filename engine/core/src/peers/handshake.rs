@@ -390,7 +390,8 @@ impl Core {
         } else if !matches!(verdict, Verdict::WrongNode) && !self.peers.is_known_rival(&self.local, hello.node_id) {
             self.peers.refuse_peer(&self.local, &mut self.out, hello.node_id, reason.clone());
         }
-        let members = if self.local.removed.is_some() { self.local.cluster.members().to_vec() } else { Vec::new() };
+        let names_members = verdict == Verdict::Accepted || self.local.removed.is_some();
+        let members = if names_members { self.peers.members_at_known_addrs(&self.local) } else { Vec::new() };
         let mut own = self.hello(hello.node_id);
         if Uid::from_bytes(&hello.incarnation).is_some_and(|theirs| self.local.cluster.was_recovered_from(theirs)) {
             // A node accepts its removal only from its own cluster. Respond on behalf of the lost cluster, so
@@ -417,7 +418,7 @@ impl Core {
             );
             return false;
         };
-        self.peers.learn_remaining_members(&self.local, &mut self.out, hello, &welcome.members);
+        self.peers.learn_members(&self.local, &mut self.out, hello, &welcome.members);
         let told_none = self.program.told_versions(&self.local).is_empty();
         self.program.hear_versions(&self.local, &mut self.out, hello);
         match Verdict::try_from(welcome.verdict) {

@@ -665,7 +665,7 @@ fn s11_who_names_no_directory_is_not_taken_for_one_that_the_entry_that_founds_na
 }
 
 #[test]
-fn s11_only_a_removed_node_of_ones_own_cluster_says_who_is_left() {
+fn s11_members_are_learned_only_from_the_same_cluster() {
     for (incarnation, learned) in [(INCARNATION, true), (Uid(78), false)] {
         let mut core = joined(1);
         let members = vec![Member { id: 8, addr: "h:8".into(), ..Member::default() }];
@@ -673,6 +673,26 @@ fn s11_only_a_removed_node_of_ones_own_cluster_says_who_is_left() {
         core.receive_welcome(2, &Welcome { verdict: Verdict::Later as i32, hello, members, ..Welcome::default() });
         assert_eq!(core.poll().peers.unwrap().contains_key(&8), learned, "{incarnation}");
     }
+}
+
+#[test]
+fn a_welcome_lists_the_members_only_for_an_accepted_peer() {
+    let mut core = joined(1);
+    let members = core.receive_hello(&Hello { addr: "moved:2".into(), ..member(2, 2) }).members;
+    let listed: Vec<_> = members.iter().map(|member| (member.id, member.addr.as_str())).collect();
+    assert_eq!(listed, [(1, "h:1"), (2, "moved:2"), (3, "h:3"), (4, core.local.addr.as_str())]);
+    assert_eq!(core.receive_hello(&stranger(8, None)).members, []);
+    assert_eq!(core.receive_hello(&stranger(8, Some(Uid(78)))).members, []);
+}
+
+#[test]
+fn a_member_that_has_moved_repeats_its_handshake_when_another_is_added() {
+    let mut core = joined(1);
+    core.receive_hello(&Hello { addr: "h:1".into(), ..member(1, 1) });
+    core.receive_hello(&Hello { addr: "moved:2".into(), ..member(2, 2) });
+    core.poll();
+    core.change_cluster(10, |cluster| cluster.put_member(Member { id: 8, addr: "h:8".into(), ..Member::default() }));
+    assert_eq!(core.poll().disconnect, [2]);
 }
 
 #[test]

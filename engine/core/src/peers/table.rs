@@ -88,7 +88,7 @@ pub(crate) struct PeerTable {
     /// started with are gone (seed 140873112).
     pub(crate) learned_addrs: BTreeMap<NodeId, String>,
     /// The unknown peers in the maps above, oldest first. They were learned from their own handshake or from
-    /// a removed node. Peers that have become members are removed lazily.
+    /// a `Welcome`. Peers that have become members are removed lazily.
     pub(crate) unknown: VecDeque<NodeId>,
     /// The members whose committed entries conflict with ours (S21, older copies).
     pub(crate) parted: BTreeSet<NodeId>,
@@ -147,18 +147,19 @@ impl PeerTable {
 }
 
 impl PeerTable {
-    /// Learns the remaining members from a removed node. Otherwise, a node whose known peers are all gone
-    /// would wait for them forever (found by seed 1007296).
+    /// Returns the members for a `Welcome`, with the newest addresses that this node knows.
+    pub(crate) fn members_at_known_addrs(&self, local: &Local) -> Vec<Member> {
+        let members = local.cluster.members().iter();
+        members.map(|m| Member { id: m.id, addr: self.addr_of(local, m.id), ..Member::default() }).collect()
+    }
+
+    /// Learns from a `Welcome` about the members that this node's log lacks. Otherwise, a node would wait forever
+    /// if all its known peers are gone (seed 1007296), or if it has moved and does not know the leader (seed
+    /// 1798353238).
     ///
-    /// A removed node's addresses may be stale. So a connected member keeps its address, and any other member
+    /// The peer's addresses may be stale. So a connected member keeps its address, and any other member
     /// that has sent a handshake must repeat it, which corrects its address (found by seed 166434615).
-    pub(crate) fn learn_remaining_members(
-        &mut self,
-        local: &Local,
-        out: &mut Actions,
-        hello: &Hello,
-        members: &[Member],
-    ) {
+    pub(crate) fn learn_members(&mut self, local: &Local, out: &mut Actions, hello: &Hello, members: &[Member]) {
         let ours = local.is_of_our_cluster(hello);
         let mut news = false;
         let own = local.id;
@@ -311,6 +312,17 @@ impl PeerTable {
         let moved =
             |id: &NodeId| before.member(*id).is_some_and(|b| cluster.member(*id).is_some_and(|m| m.addr != b.addr));
         self.learned_addrs.retain(|id, _| !cluster.is_removed(*id) && !moved(id));
+    }
+
+    /// Tells the members that have moved about a new member, by forcing a new handshake. The new member cannot
+    /// dial them, because the log still has their old addresses.
+    pub(crate) fn introduce_new_members(&self, local: &Local, out: &mut Actions, before: &ClusterState) {
+        let cluster = &local.cluster;
+        if cluster.members().iter().any(|m| before.member(m.id).is_none()) {
+            let has_moved = |m: &&Member| self.learned_addrs.get(&m.id).is_some_and(|addr| *addr != m.addr);
+            let known = cluster.members().iter().filter(|m| before.member(m.id).is_some());
+            out.disconnect.extend(known.filter(has_moved).map(|m| m.id));
+        }
     }
 
     /// Updates the peers to dial: the members, or the initial members as long as there are none, at

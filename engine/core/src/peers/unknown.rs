@@ -2,7 +2,7 @@
 //! nothing, so both the memory for unknown peers and the reports about them are limited.
 //!
 //! ```text
-//!  sends Hello, or a removed node names it ──► remembered, dialled ──(accepts our stream)──► stays ──(an entry adds it)──► a member
+//!  sends Hello, or a Welcome names it ──────► remembered, dialled ──(accepts our stream)──► stays ──(an entry adds it)──► a member
 //!                                                 └──(silent for a while, or others need its place)──► forgotten; it may connect again
 //! ```
 

@@ -144,8 +144,8 @@ pub struct Welcome {
     pub reason: String,
     #[prost(message, optional, tag = "3")]
     pub hello: Option<Hello>,
-    /// The last membership that a removed node knew. It helps a peer that knows none of these members and may
-    /// have been removed as well.
+    /// The ids and addresses of the members, if the peer is accepted or the responding node was removed. The peer
+    /// dials any that its own log lacks.
     #[prost(message, repeated, tag = "4")]
     pub members: Vec<Member>,
 }
