@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import os
 import threading
-from typing import Final
+from collections.abc import Callable, Iterable
+from typing import Final, TypeVar
 
 from .._errors import Refused
 from .._model.quota import MIN_AFFORDABLE_BYTES, affordable_memory, default_quota
 from .context import RUNNING
 from .free_memory import check_free_memory
+
+T = TypeVar("T")
 
 #: A result is built, encoded, and decoded again to validate it. That takes this much for each item and each byte.
 _ITEM_BYTES: Final = 450
@@ -56,6 +59,18 @@ def reserve_result(what: str, items: int, size: int) -> None:
             )
         RUNNING.turn = _turn
     check_free_memory(f"reading {what}", needed)
+
+
+def collect_result(what: str, items: Iterable[T], size_of: Callable[[T], int]) -> list[T]:
+    """Returns the items of a result whose size is not known in advance, and calls `reserve_result` as it grows."""
+    found, size, reserved = list[T](), 0, 0
+    for item in items:
+        found.append(item)
+        size += size_of(item)
+        if (needed := len(found) * _ITEM_BYTES + size * _BYTES_PER_BYTE) >= reserved + _LARGE_RESULT_BYTES:
+            reserve_result(what, len(found), size)
+            reserved = needed
+    return found
 
 
 def release_result() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import platform
 import sys
 import threading
 import tracemalloc
@@ -23,7 +24,7 @@ from raftify_ffi._model.store import placed
 from raftify_ffi._replicated import free_memory, query_memory
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.machine import Machine
-from raftify_ffi.kit import Dicts, Queues, Sets
+from raftify_ffi.kit import Dicts, Leases, Queues, Sets
 
 MIB = 1 << 20
 BEGUN, RELEASED = threading.Event(), threading.Event()
@@ -33,9 +34,10 @@ class Shop(Replicated):
     dicts: Dicts
     sets: Sets
     queues: Queues
+    leases: Leases
 
     def __init__(self) -> None:
-        self.dicts, self.sets, self.queues = Dicts(), Sets(), Queues()
+        self.dicts, self.sets, self.queues, self.leases = Dicts(), Sets(), Queues(), Leases()
 
     @command
     def fill(self) -> None:
@@ -45,6 +47,7 @@ class Shop(Replicated):
         self.queues.put("q", b"j" * 2 * MIB, attempts=1)
         job = self.queues.take("q", "worker", 60.0)
         self.queues.fail("q", job.number, job.token, "it failed")
+        self.leases.claim("group/g", "owner", 60.0, value="v" * 2 * MIB)
 
     @command
     def count(self) -> int:
@@ -90,6 +93,10 @@ def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(
         call("Sets", "contents", name="s"),
         call("Queues", "dead_letters", queue="q", most=10),
         call("Queues", "all_timers"),
+        call("Leases", "holders", name="group/g"),
+        call("Leases", "members", name="group/g"),
+        call("Leases", "claimants", name="", most=10),
+        call("Leases", "claimant_page", name="group/g", offset=0, limit=10),
     ]
     assert all(len(machine.query(read)) > 2 * MIB for read in reads)
     monkeypatch.setattr(query_memory, "MIN_AFFORDABLE_BYTES", 0)
@@ -131,6 +138,26 @@ def test_serve_adapts_to_a_memory_limit(tmp_path: Path) -> None:
             files.set("a", bytes(2_700_000))
             with pytest.raises(ProposalTooLarge, match="max_proposal_size"):
                 files.set("a", bytes(2_900_000))
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the heaps and the default stack are those of glibc")
+def test_small_threads_share_a_heap_and_map_little_memory(tmp_path: Path) -> None:
+    script = """
+import re, threading
+from raftify_ffi._util.allocator import use_small_threads
+
+def mapped():
+    return int(re.search(r"VmSize:\\s+(\\d+)", open("/proc/self/status").read())[1]) << 10
+
+use_small_threads()
+before, stop = mapped(), threading.Event()
+for _ in range(10):
+    threading.Thread(target=stop.wait).start()
+print(mapped() - before)
+stop.set()
+"""
+    # By default, each thread maps 8 MiB for its stack and 64 MiB for its heap.
+    assert int(run_command([sys.executable, "-c", script], tmp_path).stdout) < 10 * 3 * MIB
 
 
 def test_large_results_are_built_one_at_a_time(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ claims are granted in the same log entry.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import chain, islice
 from typing import Annotated, ClassVar, Final
@@ -22,6 +22,7 @@ from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.counted_size import Sizes, text_size
 from ..._replicated.formats import Added, Derived, added_in
+from ..._replicated.query_memory import collect_result
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.name_index import NameIndex
@@ -325,25 +326,28 @@ class Leases(Timed):
     def holders(self, name: str) -> list[Holder]:
         """Returns the holders of a lease, in order of arrival."""
         claims = (self.claims[owner] for owner in self.holding.keys(name))
-        return [Holder(claim.value, claim.token) for claim in claims]
+        holders = (Holder(claim.value, claim.token) for claim in claims)
+        return collect_result("the holders of a lease", holders, lambda holder: len(holder.value))
 
     @query
     def claimants(self, name: str = "", most: Annotated[int, Meta(ge=1)] = 10_000) -> list[Claimant]:
         """Returns all holders and waiters in order of arrival. A name such as `lock/report` or `report` limits the
         result to that lease."""
-        found = []
-        for owner, claim in self.claims.items():
-            if name in ("", claim.name, claim.name.partition("/")[2]):
-                found.append(Claimant(claim.name, claim.value, claim.token, self._left(owner)))
-                if len(found) == most:
-                    break
-        return found
+        owners = (
+            owner for owner, claim in self.claims.items() if name in ("", claim.name, claim.name.partition("/")[2])
+        )
+        return self._claimants(islice(owners, min(most, ANY)))
 
     @query
     def claimant_page(self, name: str, offset: Annotated[int, Meta(ge=0, le=ANY)], limit: PageSize) -> list[Claimant]:
         """Returns the holders and waiters of one lease in order of arrival, after the first `offset` ones."""
         owners = islice(chain(self.holding.keys(name), self.waiting.keys(name)), offset, offset + limit)
-        return [Claimant(name, self.claims[one].value, self.claims[one].token, self._left(one)) for one in owners]
+        return self._claimants(owners)
+
+    def _claimants(self, owners: Iterable[str]) -> list[Claimant]:
+        claims = ((owner, self.claims[owner]) for owner in owners)
+        found = (Claimant(claim.name, claim.value, claim.token, self._left(owner)) for owner, claim in claims)
+        return collect_result("the holders and waiters", found, lambda one: len(one.name) + len(one.value))
 
     @query
     def lease_page(self, kind: str, start: str, after: str | None, limit: PageSize) -> list[LeaseInfo]:
@@ -392,7 +396,8 @@ class Leases(Timed):
     @query
     def leader(self, name: str) -> str | None:
         """Returns the value of the lease's first holder, or None."""
-        return next(iter(self.members(name)), None)
+        owner = self.holding.first(name)
+        return None if owner is None else self.claims[owner].value
 
     @query
     def members(self, name: str) -> list[str]:

@@ -26,7 +26,7 @@ from ..._replicated.formats import (
     added_in,
     internal_in,
 )
-from ..._replicated.query_memory import reserve_result
+from ..._replicated.query_memory import collect_result
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
@@ -413,12 +413,8 @@ class Queues(Dispatcher):
             jobs = self._scan_jobs(queue, DEAD, 0)
         else:
             jobs = filter(None, (self._find_job(queue, number) for number in self.dead.keys(queue)))
-        found, size, reserved = list[Dead](), 0, 0
-        for job in islice(jobs, most):
-            found.append(Dead(job.number, job.data, job.taken, job.reason))
-            if (size := size + len(job.data) + len(job.reason)) > reserved + _MAX_REPLY_BYTES:
-                reserve_result("the dead letters", len(found), reserved := size)
-        return found
+        dead = (Dead(job.number, job.data, job.taken, job.reason) for job in islice(jobs, most))
+        return collect_result("the dead letters", dead, lambda one: len(one.data) + len(one.reason))
 
     @query
     def job_page(
@@ -448,7 +444,7 @@ class Queues(Dispatcher):
     @query
     def names(self) -> list[str]:
         """Returns the names of all queues."""
-        return list(self._known_queues())
+        return collect_result("the names of all queues", self._known_queues(), len)
 
     @query
     def queue_page(
