@@ -1,7 +1,7 @@
 """Makes every call of the kit at its largest legal size, first one at a time and then concurrently.
 
 Usage: careless_client.py SEED URL MAX_PROPOSAL_SIZE. It prints a JSON line for each kind of error, and a last one with
-the calls that it has made.
+the calls that it has made. The seeds 2N and 2N + 1 each make half of the calls one at a time.
 """
 
 from __future__ import annotations
@@ -211,7 +211,7 @@ class Careless:
         call, shared = self.call, self.shared
         lock, election = shared.lock(NAME), shared.election(NAME, value="v" * 1000)
         group, partition = shared.group(NAME), shared.partition("shards", map(str, range(300)))
-        await call(lock.acquire)
+        held = await call(lock.acquire)
         async with (
             self.background(WATCHERS, lock.acquire, timeout=None),
             self.background(WATCHERS, shared.barrier(NAME, WATCHERS + 1).wait),
@@ -224,7 +224,8 @@ class Careless:
             for method in (lock.holders, election.leader, group.members, shared.locks):
                 await call(method)
             await call(shared.list_locks, limit=MANY)
-        await call(lock.release)
+        if held is not None:
+            await call(lock.release)
         await call(shared.break_lock, f"semaphore/{NAME}")
 
     async def limiters(self) -> None:
@@ -254,8 +255,8 @@ async def main(seed: int, url: str) -> None:
             client.leases,
             client.limiters,
         ]
-        client.random.shuffle(parts)
-        for part in parts:
+        random.Random(seed // 2).shuffle(parts)
+        for part in parts[seed % 2 :: 2]:
             print(json.dumps({"part": part.__name__}), flush=True)
             await part()
         print(json.dumps({"part": "all"}), flush=True)
