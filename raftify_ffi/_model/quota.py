@@ -30,7 +30,7 @@ MIN_AFFORDABLE_BYTES: Final = 64 << 20
 _AFFORDABLE_PER_QUOTA_BYTE: Final = 1.5
 #: The leader holds many copies of its largest commands: in its connections, its log, and the state machine.
 #: The minimum fits a channel's largest message.
-_QUOTA_PER_COMMAND_BYTE: Final = 12
+_QUOTA_PER_COMMAND_BYTE: Final = 5
 _MIN_PROPOSAL_BYTES: Final = 2 << 20
 #: A member that receives a database holds up to four copies of it. The fifth share is for its log and its WAL.
 _DISK_PER_STATE_BYTE: Final = 5

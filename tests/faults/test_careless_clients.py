@@ -1,6 +1,6 @@
 """No request exhausts a node that has a hard memory limit. Run with `-s` to see the peak memory and the errors.
 
-`NODE_MEMORY_MB=256` selects the memory limit of the stress test.
+`NODE_MEMORY_MB=512` selects one memory limit for both seeds.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux"),
 ]
 
-MEMORY_MB = int(os.environ.get("NODE_MEMORY_MB", "400"))
 TIMEOUT_S = 120
 #: It counts towards the cluster's quota, but belongs to no prefix.
 CHANNEL_BUFFER_BYTES = 16 << 20
@@ -77,26 +76,27 @@ def public_calls() -> set[str]:
     return {method.__qualname__ for name, method in methods if not name.startswith("_")}
 
 
-@pytest.mark.parametrize("seed", [1, 2])
-def test_careless_clients_stop_neither_a_node_nor_another_client(tmp_path: Path, seed: int) -> None:
+@pytest.mark.parametrize(("seed", "memory_mb"), [(1, 400), (2, 256)])
+def test_careless_clients_stop_neither_a_node_nor_another_client(tmp_path: Path, seed: int, memory_mb: int) -> None:
     with ExitStack() as stack:
-        nodes = LimitedNodes(tmp_path, MEMORY_MB, SERVE, stack)
+        nodes = LimitedNodes(tmp_path, int(os.environ.get("NODE_MEMORY_MB", memory_mb)), SERVE, stack)
         addrs, stop = list(nodes.addrs.values()), threading.Event()
         client = stack.enter_context(connect_blocking(*addrs))
         shared = kit.on(client).within(TIMEOUT_S)
         shared.counter("up").add()
         quota = client.status().quota.limit
-        max_proposal_size = min(max(quota // 12, 2 << 20), 16 << 20)
         # Without quotas of their own, the careless clients would fill the cluster's, and new jobs would be rejected.
+        prefix_quota = (quota - CHANNEL_BUFFER_BYTES) // 3
         for number in range(2):
-            shared.set_prefix_quota(f"careless{number}", (quota - CHANNEL_BUFFER_BYTES) // 3)
+            shared.set_prefix_quota(f"careless{number}", prefix_quota)
+        largest_command = min(quota // 5, 16 << 20, prefix_quota)
         threads = stack.enter_context(ThreadPoolExecutor())
         worker, operator = threads.submit(work, addrs, stop), threads.submit(operate, addrs, tmp_path, stop)
         stack.callback(stop.set)
 
         def reports_of(number: int) -> list[dict[str, Any]]:
             url = f"raftify://{addrs[number]}/careless{number}?" + "&".join(f"node={addr}" for addr in addrs)
-            arguments = [str(2 * seed + number), url, str(max_proposal_size)]
+            arguments = [str(2 * seed + number), url, str(largest_command)]
             process = stack.enter_context(Process([sys.executable, str(PROGRAM), *arguments], tmp_path))
             reports = []
             while not reports or "called" not in reports[-1]:

@@ -125,19 +125,25 @@ def test_a_node_that_is_short_of_memory_rejects_only_large_calls(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the memory in use")
-def test_serve_adapts_to_a_memory_limit(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("settings", "limit_bytes"), [("", 32 * MIB // 5), ("max_proposal_size = 8_000_000", 8_000_000)]
+)
+def test_serve_adapts_to_a_memory_limit(tmp_path: Path, settings: str, limit_bytes: int) -> None:
+    (tmp_path / "node.toml").write_text(settings)
     addr = f"127.0.0.1:{free_ports(1)[0]}"
     limited = ["sh", "-c", 'ulimit -d 262144 && exec "$@"', "sh", sys.executable]
     script = "from raftify_ffi._model.quota import memory_in_use; a = bytes(100 << 20); print(*memory_in_use())"
     used, limit = map(int, run_command([*limited, "-c", script], tmp_path).stdout.split())
     assert 100 * MIB < used < limit == 256 * MIB
-    with Process([*limited, "-m", "raftify_ffi.cli", "serve", f"--peers=1={addr}"], tmp_path) as node:
+    with Process(
+        [*limited, "-m", "raftify_ffi.cli", "serve", "--config=node.toml", f"--peers=1={addr}"], tmp_path
+    ) as node:
         node.wait_for_line("serves at", 60)
         with kit.connect_blocking(addr) as shared:
             files = shared.within(60).dict("files")
-            files.set("a", bytes(2_700_000))
+            files.set("a", bytes(limit_bytes - 10_000))
             with pytest.raises(ProposalTooLarge, match="max_proposal_size"):
-                files.set("a", bytes(2_900_000))
+                files.set("a", bytes(limit_bytes + 10_000))
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the heaps and the default stack are those of glibc")

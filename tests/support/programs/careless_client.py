@@ -1,6 +1,6 @@
 """Makes every call of the kit at its largest legal size, first one at a time and then concurrently.
 
-Usage: careless_client.py SEED URL MAX_PROPOSAL_SIZE. It prints a JSON line for each kind of error, and a last one with
+Usage: careless_client.py SEED URL LARGEST_COMMAND. It prints a JSON line for each kind of error, and a last one with
 the calls that it has made. The seeds 2N and 2N + 1 each make half of the calls one at a time.
 """
 
