@@ -119,6 +119,7 @@ def test_an_idle_worker_reports_an_outage_and_reconnects(tmp_path: Path) -> None
         cluster.nodes[1].kill()
         worker.wait_for_line("Connection to broker lost", PATIENCE_S)
         cluster.start_node(1)
+        cluster.nodes[1].wait_for_line("serves at", PATIENCE_S)  # until then, `delay` fails fast
         assert app.signature("run").delay("after").get(PATIENCE_S) == "after"
 
 
