@@ -102,6 +102,21 @@ def test_a_dump_of_the_sqlite3_shell_loads_with_bom_and_crlf(
     assert contents(dbapi.connect(f"raftify://{addr}")) == contents(sqlite3.connect(old))
 
 
+def test_a_dump_of_a_recent_sqlite3_shell_loads(sql: Sql, addr: str) -> None:
+    dump = rb"""PRAGMA foreign_keys=OFF;
+BEGIN TRANSACTION;
+CREATE TABLE notes (body TEXT, day TEXT DEFAULT (date('now', 'localtime')));
+INSERT INTO notes VALUES(unistr('one\u000atwo'), '2026-01-02');
+CREATE INDEX by_day ON notes (date(day));
+COMMIT;
+"""
+    code, output = sql(stdin=dump, options=("--import=-",))
+    assert code == 0, output
+    with closing(dbapi.connect(f"raftify://{addr}", timeout=60, autocommit=True)) as db:
+        db.execute("INSERT INTO notes (body) VALUES ('three')")
+        assert db.execute("SELECT body, length(day) FROM notes").fetchall() == [("one\ntwo", 10), ("three", 10)]
+
+
 @pytest.mark.parametrize("how", ["stdin", "shell", "import", "dump"])
 @pytest.mark.parametrize("ending", [b"\r", b"\r\n"])
 def test_a_script_has_the_same_effect_with_any_line_ending(sql: Sql, addr: str, ending: bytes, how: str) -> None:

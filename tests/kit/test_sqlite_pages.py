@@ -196,6 +196,25 @@ def add(db):
 """
 
 
+LISTS_MODULES = """
+import sys
+
+def add(db):
+    db.create_function("modules", 0, lambda: " ".join(sys.modules))
+"""
+
+
+async def test_a_node_with_pages_does_not_load_the_statement_based_code(tmp_path: Path) -> None:
+    (tmp_path / "functions.py").write_text(LISTS_MODULES)
+    addrs = free_addrs(1)
+    with node(tmp_path, 1, addrs, "--on-connect", "functions:add"):
+        async with RaftServiceClient.connect(*addrs) as client:
+            db = SqliteStore.on(client)
+            await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+            [(modules,)] = await db.query("SELECT modules()", timeout=TIMEOUT_S)
+    assert "kit._sqlite.pages" in modules and "kit._sqlite.statements" not in modules
+
+
 async def test_serve_gives_each_connection_the_functions_of_on_connect(tmp_path: Path) -> None:
     (tmp_path / "functions.py").write_text(ON_CONNECT)
     addrs = free_addrs(1)

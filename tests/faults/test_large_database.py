@@ -1,0 +1,45 @@
+"""SQL nodes handle a database that is much larger than their memory. Run with `-s` to see their peak memory."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+from limited_nodes import LimitedNodes
+
+from raftify_ffi import dbapi
+
+pytestmark = [
+    pytest.mark.deep,
+    pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux"),
+]
+
+SERVE_SQL = ["-m", "raftify_ffi.cli", "serve", "--sql", "--config", "node.toml", "--id"]
+TIMEOUT_S = 600
+ROWS, BATCH_ROWS = 1_000_000, 50_000
+FILL = """
+WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)
+INSERT INTO t SELECT randomblob(100), zeroblob(900) FROM n
+"""
+
+
+def test_nodes_with_256_mib_index_a_table_of_1_gb() -> None:
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(TemporaryDirectory()))  # pytest would keep gigabytes
+        nodes = LimitedNodes(directory, 256, SERVE_SQL, stack)
+        first, *others = nodes.addrs.values()
+        url = f"raftify://{first}?" + "&".join(f"node={addr}" for addr in others)
+        db = stack.enter_context(closing(dbapi.connect(url, timeout=TIMEOUT_S, autocommit=True)))
+        with nodes.phase("fill"):
+            db.execute("CREATE TABLE t (key BLOB, body BLOB)")
+            for _ in range(ROWS // BATCH_ROWS):
+                db.execute(FILL, [BATCH_ROWS])
+        with nodes.phase("index"):
+            db.execute("CREATE INDEX by_key ON t (key)")
+            assert db.execute("SELECT count(key) FROM t INDEXED BY by_key").fetchall() == [(ROWS,)]
+            last_index = max(nodes.wait_for_index(node_id, 0).commit_index for node_id in nodes.addrs)
+            for node_id in nodes.addrs:
+                nodes.wait_for_index(node_id, last_index)
