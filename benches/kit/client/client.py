@@ -229,8 +229,8 @@ async def prepared(name: str, service: Service) -> None:
             if not left:
                 raise
             await asyncio.sleep(1)
-    for number in range(NAMES):
-        await service.set(str(number), bytes(120))
+    for first in range(0, NAMES, 50):
+        await asyncio.gather(*(service.set(str(number), bytes(120)) for number in range(first, first + 50)))
 
 
 async def main() -> None:
