@@ -323,9 +323,14 @@ impl Core {
     fn check_hello(&mut self, hello: &Hello) -> (Verdict, String) {
         let identity = self.peers.identify(&self.local, &self.consensus, hello);
         let mut verdict = self.act_on(hello, identity);
-        if verdict.0 == Verdict::Accepted {
-            let history = self.roll_calls.check_history(&self.local, &self.consensus, &mut self.peers, hello);
-            verdict = self.act_on(hello, history);
+        // A member that must retry is checked too. A roll call would otherwise record the start of an older copy,
+        // and replace the record that exposes it (seed 1798353430).
+        let is_recorded = self.local.cluster.recorded_directory(hello.node_id).is_some();
+        if verdict.0 == Verdict::Accepted || (verdict.0 == Verdict::Later && is_recorded) {
+            match self.roll_calls.check_history(&self.local, &self.consensus, &mut self.peers, hello) {
+                Finding::Accepted => {}
+                finding => verdict = self.act_on(hello, finding),
+            }
         }
         let others = [
             check_store(&self.local, hello),

@@ -130,7 +130,7 @@ fn present(local: &Local, consensus: &Consensus, peers: &PeerTable) -> Vec<Prese
             let accepted = local.config.accept_older_copy;
             return Some(Present { id, start: local.start, acknowledged, accepted, ..Present::default() });
         }
-        let info = peers.info(id).filter(|info| local.now.saturating_sub(info.at) <= patience)?;
+        let info = peers.info(id).filter(|info| !info.is_suspect && local.now.saturating_sub(info.at) <= patience)?;
         let matched = consensus.match_index(id);
         let past = info.past.as_ref()?;
         let (start, accepted) = (*past.starts.last()?, past.accepted);
@@ -210,15 +210,13 @@ impl RollCalls {
 
     /// Forces a new handshake with peers that turn out to be older copies, according to roll calls that
     /// arrived after their last handshake.
-    pub(crate) fn disconnect_older_copies(&self, local: &Local, peers: &PeerTable, out: &mut Actions) {
-        let lost = |past: &History, id: NodeId| self.newest_call(local, id).is_some_and(|call| past.has_lost(call));
-        let older: Vec<NodeId> = peers
-            .infos
-            .iter()
-            .filter(|(id, info)| info.past.as_ref().is_some_and(|past| lost(past, **id)))
-            .map(|(id, _)| *id)
-            .collect();
-        out.disconnect.extend(older);
+    pub(crate) fn disconnect_older_copies(&self, local: &Local, peers: &mut PeerTable, out: &mut Actions) {
+        for (id, info) in &mut peers.infos {
+            if info.past.as_ref().zip(self.newest_call(local, *id)).is_some_and(|(past, call)| past.has_lost(call)) {
+                info.is_suspect = true;
+                out.disconnect.push(*id);
+            }
+        }
     }
 
     pub(crate) fn is_to_be_called(&self, local: &Local, consensus: &Consensus, hello: &Hello) -> bool {

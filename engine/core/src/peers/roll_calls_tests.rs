@@ -88,6 +88,24 @@ fn s21_what_members_have_acknowledged_is_noted_now_and_then_while_there_is_more_
     assert_eq!(later(&mut core), [(1, 7, 12), (2, 20, 12)]);
 }
 
+/// A roll call that listed the copy would replace the record that exposes it.
+#[test]
+fn s21_no_roll_call_lists_an_older_copy() {
+    for (has_incarnation, greets_first) in [(true, false), (false, false), (true, true), (false, true)] {
+        let mut core = founded(3);
+        let incarnation = if has_incarnation { Uid(9).to_bytes() } else { Vec::new() };
+        let hello = Hello { incarnation, ..greeting(2, 21, vec![]) };
+        if greets_first {
+            assert_eq!(core.receive_hello(&hello).verdict, Verdict::Later as i32);
+        }
+        core.roll_calls.ahead.push_back(call(2, 20, 10, (3, 11)));
+        core.roll_calls.disconnect_older_copies(&core.local, &mut core.peers, &mut core.out);
+        assert_eq!(core.receive_hello(&hello).verdict, Verdict::WentBack as i32);
+        core.tick();
+        assert_eq!(calls(&core.poll().writes), [(1, 7, 10)], "{has_incarnation} {greets_first}");
+    }
+}
+
 /// The node hears of the call in a greeting, or in the answer to its own.
 #[test]
 fn s21_a_directory_that_lacks_what_another_log_says_of_it_stops_and_is_marked() {

@@ -38,6 +38,8 @@ pub(crate) struct PeerInfo {
     pub founder: bool,
     /// The peer's starts, and what it knew to be committed (S21, older copies).
     pub past: Option<History>,
+    /// Whether a roll call contradicts `past`. No roll call lists the peer until it passes another handshake.
+    pub is_suspect: bool,
     /// The state machine versions that the peer's application supports (S22, versions).
     pub versions: Vec<MachineVersion>,
     /// The library formats that the peer supports and requests (S24, library format).
@@ -200,6 +202,7 @@ impl PeerTable {
                 && !hello.removed
                 && hello.found.is_empty(),
             past: hello.history.as_deref().map(History::without_calls),
+            is_suspect: false,
             versions: machine_versions::kept(hello),
             formats: AnnouncedFormats::new(hello.format, hello.requested_format),
             digest_version: hello.digest_version,

@@ -156,7 +156,7 @@ impl Core {
             }
         }
         if called {
-            self.roll_calls.disconnect_older_copies(&self.local, &self.peers, &mut self.out);
+            self.roll_calls.disconnect_older_copies(&self.local, &mut self.peers, &mut self.out);
         }
     }
 }

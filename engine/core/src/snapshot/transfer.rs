@@ -189,7 +189,7 @@ impl Core {
         self.roll_calls.overwritten_from(0);
         self.program.overwritten_from(0);
         self.older_copies.settled();
-        self.roll_calls.disconnect_older_copies(&self.local, &self.peers, &mut self.out);
+        self.roll_calls.disconnect_older_copies(&self.local, &mut self.peers, &mut self.out);
         self.snapshots.put_off = false;
         self.snapshots.byte_stagger = ByteStagger::received(position(&self.local, self.consensus.leader_id()));
         if let Some(incarnation) = meta.cluster.incarnation() {
