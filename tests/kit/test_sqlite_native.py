@@ -303,6 +303,15 @@ LIMIT_SCHEMA = """
 """
 
 
+def parses_limit(plain: sqlite3.Connection) -> bool:
+    """Some builds report the option `ENABLE_UPDATE_DELETE_LIMIT`, although their parser lacks it."""
+    try:
+        plain.execute("DELETE FROM t LIMIT 0")
+    except sqlite3.OperationalError:
+        return False
+    return True
+
+
 @pytest.mark.parametrize("options", ["", "WITHOUT ROWID"])
 @pytest.mark.parametrize(
     ("sql", "parameters", "expected"),
@@ -336,8 +345,8 @@ def test_a_limit_works_with_returning_and_update_from(
     (rows,) = db.write((sql, parameters))
     assert (sorted(rows), rows.rowcount) == (expected, len(expected))
     with closing(sqlite3.connect(":memory:")) as plain:
-        if plain.execute("SELECT sqlite_compileoption_used('ENABLE_UPDATE_DELETE_LIMIT')").fetchone()[0]:
-            plain.executescript(LIMIT_SCHEMA.format(options))
+        plain.executescript(LIMIT_SCHEMA.format(options))
+        if parses_limit(plain):
             assert sorted(plain.execute(sql, parameters)) == expected
             assert plain.execute("SELECT * FROM t").fetchall() == db.query("SELECT * FROM t")
 
