@@ -146,7 +146,7 @@ def test_serve_adapts_to_a_memory_limit(tmp_path: Path, settings: str, limit_byt
                 files.set("a", bytes(limit_bytes + 10_000))
 
 
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the heaps and the default stack are those of glibc")
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the test measures glibc's heaps and default stack")
 def test_small_threads_share_a_heap_and_map_little_memory(tmp_path: Path) -> None:
     script = """
 import re, threading
