@@ -5,6 +5,7 @@ What the generators avoid is listed under "Differences from sqlite3" in docs/gui
 
 from __future__ import annotations
 
+import asyncio
 import collections
 import decimal
 import enum
@@ -19,7 +20,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import sqlalchemy as sa
 from sql_nodes import drop_all, serve
+from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftify_ffi import dbapi
 from raftify_ffi.kit._sqlite.like import CaseSensitiveLike
@@ -227,6 +230,79 @@ def test_generated_calls_have_the_outcomes_of_sqlite3(addr: str, tmp_path: Path,
             assert found == expected, "\n".join(calls[:number])
         for call in LAST_CALLS:
             assert ours.outcome(call) == theirs.outcome(call), call
+
+
+ROW_STATEMENTS = [sql for sql in STATEMENTS if sql.startswith(("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT *"))]
+ALL_ROWS = """
+SELECT 't', * FROM t UNION ALL SELECT 'keyed', * FROM keyed
+UNION ALL SELECT 'child', rowid, * FROM child UNION ALL SELECT 'strict_child', rowid, * FROM strict_child
+"""
+
+
+def run_on_model(model: sqlite3.Connection, sql: str) -> object:
+    try:
+        cursor = model.execute(sql)
+    except sqlite3.Error as error:
+        return repr(error)
+    return cursor.fetchall() if cursor.description else cursor.rowcount
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+async def test_cancelled_asyncio_transactions_have_the_outcomes_of_sqlite3(addr: str, seed: int) -> None:
+    drop_all(addr)
+    choices = random.Random(seed)
+    engine = create_async_engine(f"sqlite+raftify://{addr}?timeout=60")
+
+    async def transact(statements: list[str], outcomes: list[object], steps: asyncio.Queue[None]) -> None:
+        """Puts an item in `steps` before connecting, before each statement and before the commit."""
+        steps.put_nowait(None)
+        async with engine.connect() as connection:
+            for sql in statements:
+                steps.put_nowait(None)
+                try:
+                    result = await connection.exec_driver_sql(sql)
+                    outcomes.append(result.all() if result.returns_rows else result.rowcount)
+                except sa.exc.DBAPIError as error:
+                    outcomes.append(repr(error.orig))
+            steps.put_nowait(None)
+            await connection.commit()
+
+    def committed_rows() -> list[Any]:
+        with observer:
+            observer.execute("BEGIN IMMEDIATE")  # waits for a commit that is in flight
+            return observer.execute(ALL_ROWS).fetchall()
+
+    with (
+        closing(dbapi.connect(f"raftify://{addr}", timeout=60, check_same_thread=False)) as observer,
+        closing(sqlite3.connect(":memory:")) as model,
+    ):
+        observer.executescript(SCHEMA)
+        model.executescript(SCHEMA)
+        for _ in range(60):
+            statements = [sql.format(n=choices.randint(1, 6)) for sql in choices.choices(ROW_STATEMENTS, k=3)]
+            outcomes, steps = [], asyncio.Queue()
+            task = asyncio.create_task(transact(statements, outcomes, steps))
+            for _ in range(choices.randint(1, len(statements) + 2)):
+                await steps.get()
+            await asyncio.wait([task], timeout=choices.choice([0, 0, choices.random() * 0.005, None]))
+            task.cancel()
+            await asyncio.wait([task])
+
+            before = model.execute(ALL_ROWS).fetchall()
+            assert outcomes == [run_on_model(model, sql) for sql in statements[: len(outcomes)]], statements
+            after, found = model.execute(ALL_ROWS).fetchall(), await asyncio.to_thread(committed_rows)
+            if not task.cancelled():
+                task.result()
+                assert found == after, statements
+            elif len(outcomes) < len(statements):
+                assert found == before, statements
+            else:
+                assert found in (before, after), statements
+            if found == after:
+                model.commit()
+            else:
+                model.rollback()
+    await engine.dispose()
 
 
 OPERANDS = [
