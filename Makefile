@@ -67,15 +67,15 @@ dist: $(INSTALLED) ## build wheels, and archives for other languages, in dist/re
 demo: $(INSTALLED) ## run three nodes with a web page whose buttons kill them; Ctrl-C stops it
 	@$(BIN)/raftify_cli demo
 
-check: ## run the linters, the type checks and the tests that need no real node (5 minutes)
+check: ## run the linters, the type checks and the tests that need no real node
 	@MAKE=$(MAKE) .ci/gate check
 
-test: ## run everything CI runs, and write the passing commit to target/gate-passed (15 minutes)
+test: ## run everything CI runs, and write the passing commit to target/gate-passed
 	@MAKE=$(MAKE) .ci/gate test
 
 DEEP_PARTS := deep-newest deep-oldest deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging deep-languages \
 	deep-upgrades deep-integrations
-test-deep: ## run all deep-* parts, which `test` leaves out (90 minutes)
+test-deep: ## run all deep-* parts, which `test` leaves out
 	@MAKE=$(MAKE) .ci/gate deep $(DEEP_PARTS)
 
 bench: $(INSTALLED) ## compare proposals per second with other libraries, which it builds, in alternating windows
