@@ -63,7 +63,10 @@ def memory_in_use() -> tuple[int, int] | None:
 
 def default_quota(local_members: int = 1) -> int:
     """Returns the size of state that this process can hold, if that many members share its machine."""
-    memory = node_memory(local_members)
+    return quota_for_memory(node_memory(local_members))
+
+
+def quota_for_memory(memory: int) -> int:
     return max((memory - _NODE_OVERHEAD_BYTES) // _MEMORY_PER_STATE_BYTE, int(memory * _MIN_STATE_FRACTION))
 
 
@@ -72,9 +75,9 @@ def affordable_memory(quota: int) -> int:
     return max(MIN_AFFORDABLE_BYTES, int(quota * _AFFORDABLE_PER_QUOTA_BYTE))
 
 
-def affordable_proposal_size(local_members: int = 1) -> int:
+def affordable_proposal_size(quota: int) -> int:
     """Returns the size of the commands that a node of the kit can handle, however many of them clients send."""
-    return max(_MIN_PROPOSAL_BYTES, default_quota(local_members) // _QUOTA_PER_COMMAND_BYTE)
+    return max(_MIN_PROPOSAL_BYTES, quota // _QUOTA_PER_COMMAND_BYTE)
 
 
 def default_disk_quota(directories: Sequence[Path], local_members: int = 1) -> int:

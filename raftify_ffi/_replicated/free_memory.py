@@ -8,24 +8,30 @@ from __future__ import annotations
 from typing import Final
 
 from .._errors import Refused
-from .._model.quota import memory_in_use
+from .._model.quota import affordable_proposal_size, memory_in_use, quota_for_memory
 
 #: A call that needs less memory is never rejected, so that locks and jobs keep working.
 _LARGE_CALL_BYTES: Final = 8 << 20
-#: The memory that stays free for small calls, and for large ones that have been accepted or are still arriving.
-_RESERVE_FRACTION: Final = 1 / 6
-_MAX_RESERVE_BYTES: Final = 128 << 20
+#: A node receives two of its largest commands at a time, and copies each several times before it can reject it. So this
+#: many times their size must always be free. `tests/faults/test_small_nodes.py` measures the figure.
+_RESERVE_PER_COMMAND_BYTE: Final = 9
+_MAX_RESERVE_BYTES: Final = _RESERVE_PER_COMMAND_BYTE * (16 << 20)
 
 
-def check_free_memory(what: str, needed: int) -> None:
-    """Raises `Refused` unless the process can allocate that much now. Applying a command must never call this."""
+def check_free_memory(what: str, needed: int, copies_bytes: int = 0) -> None:
+    """Raises `Refused` unless the process can allocate that much now. Applying a command must never call this.
+
+    `copies_bytes` is the part of `needed` that holds copies of a command. It may use one command's half of the reserve.
+    """
     if needed < _LARGE_CALL_BYTES or (usage := memory_in_use()) is None:
         return
     used, limit = usage
-    if used + needed + min(limit * _RESERVE_FRACTION, _MAX_RESERVE_BYTES) > limit:
+    reserve = min(_RESERVE_PER_COMMAND_BYTE * affordable_proposal_size(quota_for_memory(limit)), _MAX_RESERVE_BYTES)
+    if used + needed + reserve - min(copies_bytes, reserve // 2) > limit:
         raise Refused(
-            f"{what} needs about {needed:,} bytes of memory, but the node already uses {used:,} and the limit is "
-            f"{limit:,}; try again later, use smaller calls, or give the nodes more memory",
+            f"{what} needs about {needed:,} bytes of memory, but the node already uses {used:,}, keeps {reserve:,} free "
+            f"for other calls, and the limit is {limit:,}; try again later, use smaller calls, or give the nodes more "
+            "memory",
             code="raftify.low_memory",
             data={"limit": limit},
         )

@@ -177,7 +177,7 @@ def _serve(
         database = _database_path(config.log_dir, node_id, sql)
         members = local_members(nodes or config.initial_peers or {}, node_id)
         if not sql and "max_proposal_size" not in file:
-            config.max_proposal_size = min(config.max_proposal_size, affordable_proposal_size(members))
+            config.max_proposal_size = min(config.max_proposal_size, affordable_proposal_size(default_quota(members)))
         if state_quota is not None:
             config.state_quota = state_quota
         elif config.state_quota is None:

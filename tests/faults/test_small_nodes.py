@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import sys
@@ -19,7 +20,7 @@ from limited_nodes import SERVE, TIMEOUT_S, LimitedNodes
 from msgspec import msgpack
 from polling import eventually
 
-from raftify_ffi import BlockingClient, QuotaExceeded, Refused, connect_blocking, kit
+from raftify_ffi import BlockingClient, Overloaded, QuotaExceeded, Refused, connect_blocking, kit
 
 pytestmark = [
     pytest.mark.deep,
@@ -141,3 +142,33 @@ def test_a_node_at_its_quota_survives_a_snapshot_a_catch_up_and_a_restart(
             nodes.processes[other].kill()
             nodes.start(other)
             nodes.wait_for_index(other, direct.status().applied_index)
+
+
+async def flood(addrs: list[str], value: bytes) -> None:
+    """Six clients each send the value three times, concurrently. It must not fit the quota."""
+
+    async def send(addr: str) -> None:
+        async with kit.connect(addr).within(TIMEOUT_S) as shared:
+            calls = (shared.dict(f"flood{number}").set("key", value) for number in range(3))
+            for outcome in await asyncio.gather(*calls, return_exceptions=True):
+                assert isinstance(outcome, (QuotaExceeded, Refused, Overloaded)), outcome
+
+    await asyncio.gather(*map(send, addrs * 2))
+
+
+@pytest.mark.parametrize("memory_mb", sorted({*MEMORY_MB, 400}))
+def test_a_node_at_its_quota_survives_a_flood_of_its_largest_commands(tmp_path: Path, memory_mb: int) -> None:
+    with ExitStack() as stack:
+        nodes = LimitedNodes(tmp_path, memory_mb, SERVE, stack)
+        client = stack.enter_context(connect_blocking(*nodes.addrs.values()))
+        eventually("the initial state", lambda: accepts_writes(client), TIMEOUT_S)
+        files = kit.on(client).within(TIMEOUT_S).dict("files")
+        value = bytes(min(client.status().quota.limit // 5, 16 << 20) - 1000)
+        with nodes.phase("filled"):
+            files.set("large", value)  # the connections between the nodes keep their buffers
+            with suppress(QuotaExceeded):
+                for number in count():
+                    large_values(client, number)
+        with nodes.phase("flood"):
+            asyncio.run(flood(list(nodes.addrs.values()), value))
+            assert files.get("large") == value

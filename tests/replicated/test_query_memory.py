@@ -119,9 +119,22 @@ def test_a_node_that_is_short_of_memory_rejects_only_large_calls(
     monkeypatch.setattr(free_memory, "memory_in_use", lambda: (330 * MIB, 400 * MIB))
     large, small = machine.judge(batch, machine.frees_space)
     assert (large.code, small) == ("raftify.low_memory", writes[1])
-    with pytest.raises(Refused, match="already uses 346,030,080 and the limit is 419,430,400"):
+    with pytest.raises(Refused, match=r"uses 346,030,080, keeps 150,994,944 free .* limit is 419,430,400"):
         machine.query(call("Dicts", "contents", name="d"))
     assert len(machine.query(call("Dicts", "get", name="d", key="a"))) > MIB
+
+
+@pytest.mark.parametrize(
+    ("limit_mb", "needed_mb", "copies_mb", "most_used_mb"),
+    [(256, 50, 0, 148), (400, 50, 0, 206), (400, 80, 64, 240), (1024, 50, 0, 830), (1024, 320, 256, 632)],
+)
+def test_a_large_call_leaves_room_for_two_of_the_largest_commands_to_arrive(
+    monkeypatch: pytest.MonkeyPatch, limit_mb: int, needed_mb: int, copies_mb: int, most_used_mb: int
+) -> None:
+    monkeypatch.setattr(free_memory, "memory_in_use", lambda: (most_used_mb * MIB, limit_mb * MIB))
+    free_memory.check_free_memory("a call", needed_mb * MIB, copies_mb * MIB)
+    with pytest.raises(Refused, match="a call needs about"):
+        free_memory.check_free_memory("a call", (needed_mb + 1) * MIB, copies_mb * MIB)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the memory in use")

@@ -111,7 +111,8 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
         )
     memory, growth = (kit_memory(cost), kit_growth(call.arguments, cost)) if is_of_kit else (cost.memory, cost.memory)
     if max(memory, growth) <= max_memory:
-        check_free_memory(f"one call to {where}", memory + _ENTRY_COPIES * len(entry))
+        copies_bytes = _ENTRY_COPIES * len(entry)
+        check_free_memory(f"one call to {where}", memory + copies_bytes, copies_bytes)
         return growth
     problem = f"one call to {where} needs more than {max_memory:,} bytes of memory"
     if quota is None:
