@@ -168,7 +168,9 @@ async def test_verify_finds_a_damaged_page_that_no_write_has_touched(
     await damaged.restart()
     await cluster.settle()
     assert rows_in(path, "SELECT v FROM t") == [("original",)]
-    assert (await leader.raft.verify(timeout=TIMEOUT_S)).differences == ()
+    # A check skips a member until the leader has heard from it, and the alarm stays meanwhile.
+    verification = await until(partial(leader.raft.verify, timeout=TIMEOUT_S), lambda one: not one.last.skipped)
+    assert verification.differences == ()
 
 
 async def test_a_node_stops_if_its_file_is_damaged_while_it_runs(tmp_path: Path) -> None:
