@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from .._errors import InvalidConfig
 from .._ffi.durations import Duration
+from .memory import DEFAULT_MAX_PROPOSAL_BYTES
 from .native_config import NativeConfig, as_text, checked, invalid, kinds_of
 from .peers import InitialRole, Peer, Peers, checked_peers
 from .raft_config import LEGACY_OPTIONS, RaftConfig
@@ -145,7 +146,7 @@ class Config:
         bootstrap_from_snapshot: object = None,
         listen_addr: str | None = None,
         request_timeout: Duration = 5.0,
-        max_proposal_size: Size = 16 << 20,
+        max_proposal_size: Size = DEFAULT_MAX_PROPOSAL_BYTES,
         max_pending_proposals: int | None = None,
         max_pending_bytes: Size | None = None,
         max_inflight_bytes: Size | None = None,

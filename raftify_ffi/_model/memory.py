@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+DEFAULT_MAX_PROPOSAL_BYTES: Final = 16 << 20
 #: For each buffer: how many of them fit into the node's memory, and its largest default.
 _BUFFERS: Final = {
     "log_cache_size": (64, 64 << 20),

@@ -13,6 +13,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
 
 from .digests import StateDigest
+from .memory import DEFAULT_MAX_PROPOSAL_BYTES
 from .prepare import FULL, PrepareBatch, Verdict
 from .store import Answer, Applied, Buffer, SnapshotData, placed
 from .store_kind import BYTE_STORE
@@ -132,7 +133,7 @@ class WatchIndex(Protocol):
 class Host(NamedTuple):
     """What a store may use of its node. The functions must be called on the node's event loop, except `state_quota`."""
 
-    max_proposal_size: int = 16 << 20
+    max_proposal_size: int = DEFAULT_MAX_PROPOSAL_BYTES
     #: Logs a warning.
     warn: Callable[[str], None] = lambda text: None
     #: Sets the `store_notice` of the node's status. An empty string clears it.

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from .._errors import Refused
+from .._model.memory import DEFAULT_MAX_PROPOSAL_BYTES
 from .._model.quota import affordable_proposal_size, memory_in_use, quota_for_memory
 
 #: A call that needs less memory is never rejected, so that locks and jobs keep working.
@@ -15,7 +16,8 @@ _LARGE_CALL_BYTES: Final = 8 << 20
 #: A node receives two of its largest commands at a time, and copies each several times before it can reject it. So this
 #: many times their size must always be free. `tests/faults/test_small_nodes.py` measures the figure.
 _RESERVE_PER_COMMAND_BYTE: Final = 9
-_MAX_RESERVE_BYTES: Final = _RESERVE_PER_COMMAND_BYTE * (16 << 20)
+#: It follows the default, because a generous `max_proposal_size` would otherwise reserve all the memory.
+_MAX_RESERVE_BYTES: Final = _RESERVE_PER_COMMAND_BYTE * DEFAULT_MAX_PROPOSAL_BYTES
 
 
 def check_free_memory(what: str, needed: int, copies_bytes: int = 0) -> None:
