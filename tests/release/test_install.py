@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
-from installed import ROOT, example, install
+from installed import ROOT, TARGET, example, install
 from processes import free_ports, run_command
 from skips import need
 
@@ -98,6 +98,26 @@ def test_the_static_library_shows_the_functions_of_the_header_and_no_others(pref
     found = {"PKG_CONFIG_PATH": str(prefix / "lib" / "pkgconfig")}
     run(["sh", "-c", "eval cc -o own own.c $(pkg-config --cflags --libs raftify-static)"], tmp_path, found)
     run(["./own"], tmp_path)
+
+
+def test_the_library_builds_without_sql_and_keeps_every_public_function(prefix: Path, tmp_path: Path) -> None:
+    need("nm")
+    # In the usual target directory, this build would replace the library that other tests load.
+    target = TARGET / "without-sql"
+    build = "cargo rustc --locked --package raftify-capi --crate-type cdylib --no-default-features --features interop"
+    run([*build.split(), f"--target-dir={target}"], ROOT, {"CARGO_PROFILE_DEV_OPT_LEVEL": "0"})
+
+    def symbols(directory: Path, *options: str) -> set[str]:
+        listed = run(["nm", "--defined-only", "--format=just-symbols", *options, "libraftify_capi.so"], directory)
+        return set(listed.split())
+
+    public = {name for name in symbols(prefix / "lib", "-D") if not name.startswith("raftify_sql_")}
+    assert symbols(target / "debug", "-D") == public
+    assert not [name for name in symbols(target / "debug") if "sqlite" in name]
+    (tmp_path / "sum.c").write_text(example(prefix, f"127.0.0.1:{free_ports(1)[0]}"))
+    run(["cc", "-o", "sum", "sum.c", f"-I{prefix}/include", f"-L{target}/debug", "-lraftify_capi"], tmp_path)
+    (tmp_path / "libraftify_capi.so.1").symlink_to(target / "debug" / "libraftify_capi.so")
+    assert run(["./sum"], tmp_path, {"LD_LIBRARY_PATH": str(tmp_path)}) == "the sum is 7\n"
 
 
 def test_manual_and_examples_are_installed_and_lead_to_each_other(prefix: Path, tmp_path: Path) -> None:
