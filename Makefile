@@ -127,7 +127,8 @@ lock: $(TOOLS) ## lock the dependencies of the tests and of the documentation si
 	$(COMPILE) packaging/site/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/site/requirements.txt
 	$(COMPILE) tests/integrations/build-constraints.in $(UPGRADE) --universal --generate-hashes \
 		--output-file tests/integrations/build-constraints.txt
-	$(COMPILE) tests/integrations/optuna.in $(UPGRADE) --universal --generate-hashes --output-file tests/integrations/optuna.txt
+	$(COMPILE) tests/integrations/applications.in $(UPGRADE) --universal --generate-hashes \
+		--output-file tests/integrations/applications.txt
 
 # $(call install_locked,BIN,FILE). pip is upgraded first: the one bundled with Python 3.10 or 3.11 takes three times as long.
 install_locked = sed -n '/^pip==/,/[^\\]$$/p' $(2) >$(1)/../pip.txt; \

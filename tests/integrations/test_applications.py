@@ -1,33 +1,37 @@
-"""Applications that were written for SQLite see no error while the nodes of their cluster are restarted or killed."""
+"""Applications that were written for SQLite work on a cluster, and see no error while its nodes are restarted or killed."""
 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from polling import eventually
-from processes import Process, free_ports
+from processes import Process, free_ports, run_command
 from sql_nodes import node
 
 from raftify_ffi import Role, connect_blocking
 
 HERE = Path(__file__).resolve().parent
 TIMEOUT_S = 120.0
+APPLICATIONS = ["apscheduler", "optuna", "fastapi"]
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(900), pytest.mark.xdist_group("applications")]
 
 
 class Site:
     """Three nodes, and the processes of one application."""
 
-    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
-        self._directory, self._stack = directory, stack
+    def __init__(self, directory: Path, environment: dict[str, str], stack: contextlib.ExitStack) -> None:
+        self._directory, self._environment, self._stack = directory, environment, stack
         self._addrs = [f"127.0.0.1:{port}" for port in free_ports(3)]
+        self.url = "sqlite+raftify://{}?node={}&node={}&timeout={}".format(*self._addrs, TIMEOUT_S)
         # A stalled machine must not be mistaken for a transaction that takes too long.
         (directory / "node.toml").write_text(f"drain_timeout = {TIMEOUT_S}\n")
         self._nodes = {number: self._start_node(number) for number in (1, 2, 3)}
@@ -38,11 +42,15 @@ class Site:
     def _start_node(self, number: int) -> Process:
         return self._stack.enter_context(node(self._directory, number, self._addrs, "--config", "node.toml"))
 
-    def start_worker(self, name: str, packages: str, *options: str) -> None:
-        url = "sqlite+raftify://{}?node={}&node={}&timeout={}".format(*self._addrs, TIMEOUT_S)
-        path = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), packages]))
-        command = [sys.executable, str(HERE / "applications.py"), name, url, *options]
-        worker = self._stack.enter_context(Process(command, self._directory, {**os.environ, "PYTHONPATH": path}))
+    def run_tool(self, name: str, url: str) -> Any:
+        command = [sys.executable, str(HERE / "data_tools.py"), name, url]
+        done = run_command(command, self._directory, self._environment, timeout=5 * TIMEOUT_S)
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout.splitlines()[-1])
+
+    def start_worker(self, name: str, *options: str) -> None:
+        command = [sys.executable, str(HERE / "applications.py"), name, self.url, *options]
+        worker = self._stack.enter_context(Process(command, self._directory, self._environment))
         worker.wait_for_line("progress", TIMEOUT_S)
         self._workers.append(worker)
 
@@ -76,25 +84,24 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
+def site(tmp_path: Path, environment: dict[str, str]) -> Iterator[Site]:
     with contextlib.ExitStack() as stack:
-        yield Site(tmp_path, stack)
+        yield Site(tmp_path, environment, stack)
 
 
-@pytest.fixture(scope="module", params=["apscheduler", "optuna", "fastapi"])
-def application(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
-    """Returns an application's name, and the directory of the packages that the test environment lacks."""
-    if request.param != "optuna":
-        return request.param, ""
-    directory = tmp_path_factory.mktemp("optuna")
+@pytest.fixture(scope="module")
+def environment(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    """Returns the variables with which a program finds the packages that the test environment lacks."""
+    directory = tmp_path_factory.mktemp("packages")
     options = ["--quiet", "--disable-pip-version-check", "--require-hashes", "--no-compile", f"--target={directory}"]
-    subprocess.run([sys.executable, "-m", "pip", "install", *options, "-r", HERE / "optuna.txt"], check=True)
-    return request.param, str(directory)
+    subprocess.run([sys.executable, "-m", "pip", "install", *options, "-r", HERE / "applications.txt"], check=True)
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(directory)]))}
 
 
-def test_no_error_during_three_rolling_restarts(site: Site, application: tuple[str, str]) -> None:
-    for _ in range(4 if application[0] == "optuna" else 1):
-        site.start_worker(*application, "--unrepeatable")
+@pytest.mark.parametrize("application", APPLICATIONS)
+def test_no_error_during_three_rolling_restarts(site: Site, application: str) -> None:
+    for _ in range(4 if application == "optuna" else 1):
+        site.start_worker(application, "--unrepeatable")
     for _ in range(3):
         leader = site.leader()
         for number in sorted((1, 2, 3), key=lambda number: number != leader):
@@ -102,8 +109,19 @@ def test_no_error_during_three_rolling_restarts(site: Site, application: tuple[s
     site.finish()
 
 
-def test_one_writer_sees_no_error_while_ten_leaders_are_killed(site: Site, application: tuple[str, str]) -> None:
-    site.start_worker(*application)
+@pytest.mark.parametrize("application", APPLICATIONS)
+def test_one_writer_sees_no_error_while_ten_leaders_are_killed(site: Site, application: str) -> None:
+    site.start_worker(application)
     for _ in range(10):
         site.restart(site.leader(), signal.SIGKILL)
     site.finish()
+
+
+def test_mlflow_tracks_runs_as_it_does_in_an_sqlite_file(site: Site) -> None:
+    found = site.run_tool("mlflow", site.url)
+    assert found == site.run_tool("mlflow", "sqlite:///tracking.db")
+    assert (found["like"], found["deleted"], len(found["history"])) == (["run 4", "run 2", "run 0"], ["run 5"], 300)
+
+
+def test_pandas_writes_and_reads_a_million_rows(site: Site) -> None:
+    assert site.run_tool("pandas", site.url) == {"inserted": 1_000_000, "read": 1_000_000}
