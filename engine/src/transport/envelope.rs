@@ -19,7 +19,7 @@ pub const OVERHEAD: usize = 5;
 
 /// The bytes of one message, as chunks that are concatenated when it is sent.
 #[derive(Clone, Debug, Default)]
-pub struct Parts(Vec<Bytes>);
+pub struct Parts(pub Vec<Bytes>);
 
 impl From<Vec<Bytes>> for Parts {
     fn from(parts: Vec<Bytes>) -> Self {

@@ -29,6 +29,7 @@
 //! - `rpc::calls_service`: the calls on a client's stream.
 //! - `rpc::encoded_answer` and `rpc::answer_stream`: the replies that a client has not read.
 //! - `service`: the number of streams, and the bytes of a peer's frames that the driver holds.
+//! - `message_stream`: the size of a peer's message.
 //! - `peer::limits`: the memory that a peer's message uses once decoded.
 
 mod access;
@@ -46,6 +47,7 @@ mod guard;
 pub(crate) mod host_names;
 mod incoming;
 mod listen;
+mod message_stream;
 pub mod peer;
 #[cfg(test)]
 mod refusal_tests;

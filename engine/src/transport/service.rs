@@ -12,15 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use tokio::sync::{mpsc, oneshot, watch, Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{mpsc, oneshot, watch, Notify, Semaphore};
 use tokio::time::timeout;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::StreamExt as _;
 use tonic::body::Body;
 use tonic::codec::Decoder;
-use tonic::server::{Grpc, NamedService};
-use tonic::{Response, Status, Streaming};
+use tonic::server::NamedService;
+use tonic::{Status, Streaming};
 use tower::Service;
 
 use super::access::{Action, Caller};
@@ -28,10 +28,11 @@ use super::config::{
     refuse, Lane, TransportConfig, BACKUP, CALL, CALLS, CONTROL_BYTES, PEER, SERVICE, SMALL, SNAPSHOT,
 };
 use super::connection_limiter::SpareSlot;
-use super::envelope::{Envelope, Open, OVERHEAD};
+use super::envelope::{Open, OVERHEAD};
 use super::guard::Accepted;
 use super::host_names::HostNames;
 use super::incoming::{Incoming, Permit};
+use super::message_stream::MessageReader;
 use super::peer::limits;
 use super::peer::snapshot::{self, SnapshotIntake};
 use super::rejection_log::RejectionLog;
@@ -307,54 +308,21 @@ async fn stream(
         Method::Peer => shared.config.max_frame,
         Method::Snapshot | Method::Backup => SMALL,
     };
-    let request = request.map(|body| LimitedBody::greeting(body, Arc::clone(&open)));
-    let service = StreamService { shared, method, held: Some((open, from, slot)) };
-    Grpc::new(Envelope::default())
-        .max_decoding_message_size(limit.saturating_add(OVERHEAD))
-        .streaming(service, request)
-        .await
-}
-
-struct StreamService {
-    shared: Arc<TransportShared>,
-    method: Method,
-    held: Option<(Arc<AtomicBool>, Accepted, OwnedSemaphorePermit)>,
-}
-
-impl Service<tonic::Request<Streaming<Bytes>>> for StreamService {
-    type Response = Response<ReceiverStream<Result<Bytes, Status>>>;
-    type Error = Status;
-    type Future = std::future::Ready<Result<Self::Response, Status>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
-        let (answers, body) = mpsc::channel(4);
-        if let Some((open, Accepted { standing, caller, .. }, slot)) = self.held.take() {
-            let accepted = Inbound {
-                shared: Arc::clone(&self.shared),
-                stream: request.into_inner(),
-                answers,
-                open,
-                standing,
-                caller,
-            };
-            let method = self.method;
-            tokio::spawn(async move {
-                accepted.run(method).await;
-                drop(slot);
-            });
-        }
-        std::future::ready(Ok(Response::new(ReceiverStream::new(body))))
-    }
+    let stream = MessageReader::new(LimitedBody::greeting(request.into_body(), Arc::clone(&open)), limit);
+    let (answers, replies) = mpsc::channel(4);
+    let Accepted { standing, caller, client } = from;
+    let inbound = Inbound { shared, stream, answers, open, standing, caller };
+    tokio::spawn(async move {
+        inbound.run(method).await;
+        drop(slot);
+    });
+    respond(client, Framing::Envelope, ReceiverStream::new(replies).map(|reply| reply.map(|message| vec![message])))
 }
 
 /// A stream that a peer has opened to this node.
 pub struct Inbound {
     pub shared: Arc<TransportShared>,
-    pub stream: Streaming<Bytes>,
+    pub stream: MessageReader<LimitedBody>,
     pub answers: mpsc::Sender<Result<Bytes, Status>>,
     open: Arc<AtomicBool>,
     standing: SpareSlot,

@@ -1,16 +1,19 @@
 //! Outgoing streams to peers: connecting, the handshake, sending, and reconnecting with backoff.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::uri::PathAndQuery;
+use http::header::{CONTENT_TYPE, TE};
 use prost::Message;
 use tokio::sync::{oneshot, watch, Notify};
 use tokio::time::{timeout, Instant};
-use tonic::client::Grpc;
-use tonic::Streaming;
+use tokio_stream::Stream;
+use tonic::body::Body;
+use tonic::{Status, Streaming};
+use tower::Service as _;
 
 use super::limits;
 use super::queue::{LaneBody, LaneQueue};
@@ -18,8 +21,9 @@ use crate::cluster::NodeId;
 use crate::sys::locks::lock;
 use crate::transport::config::{Lane, CONTROL_BYTES, PEER, SMALL};
 use crate::transport::connect::{chain, connect, of_status, Patience};
-use crate::transport::envelope::{Envelope, Parts, OVERHEAD};
+use crate::transport::envelope::{Open, Parts, OVERHEAD};
 use crate::transport::incoming::Incoming;
+use crate::transport::message_stream::MessageWriter;
 use crate::transport::sanitized_channel::SanitizedChannel;
 use crate::transport::service::TransportShared;
 use crate::transport::unreachable::Unreachable;
@@ -282,25 +286,30 @@ async fn greet_and_send(local: &Local, peer: NodeId, lane: Lane, addr: &str, slo
 }
 
 /// Opens a stream in both directions with the method at `path`.
-pub async fn open<S, T>(
-    channel: SanitizedChannel,
+pub async fn open(
+    mut channel: SanitizedChannel,
     path: &'static str,
-    body: S,
+    messages: impl Stream<Item: Into<Parts>> + Send + Unpin + 'static,
     patience: Duration,
-) -> Result<Streaming<Bytes>, String>
-where
-    S: tokio_stream::Stream<Item = T> + Send + 'static,
-    T: Into<Parts> + Send + Sync + 'static,
-{
-    let mut grpc = Grpc::new(channel).max_decoding_message_size(SMALL.saturating_add(OVERHEAD));
-    let path = PathAndQuery::from_static(path);
+) -> Result<Streaming<Bytes>, String> {
+    let request = http::Request::post(path)
+        .version(http::Version::HTTP_2)
+        .header(TE, "trailers")
+        .header(CONTENT_TYPE, "application/grpc")
+        .body(Body::new(MessageWriter::new(messages)))
+        .map_err(|e| chain(&e))?;
     let opened = async {
-        grpc.ready().await.map_err(|e| chain(&e))?;
-        grpc.streaming(tonic::Request::new(body), path, Envelope::default()).await.map_err(|e| of_status(&e))
+        poll_fn(|cx| channel.poll_ready(cx)).await.map_err(|e| chain(&e))?;
+        channel.call(request).await.map_err(|e| of_status(&Status::from_error(e.into())))
     };
-    match timeout(patience, opened).await {
-        Ok(opened) => Ok(opened?.into_inner()),
-        Err(_) => Err(format!("no response to the stream within {patience:?}")),
+    let Ok(response) = timeout(patience, opened).await else {
+        return Err(format!("no response to the stream within {patience:?}"));
+    };
+    let (head, body) = response?.into_parts();
+    // A response without messages has its status in the headers.
+    match Status::from_header_map(&head.headers) {
+        Some(status) => Err(of_status(&status)),
+        None => Ok(Streaming::new_response(Open, body, head.status, None, Some(SMALL.saturating_add(OVERHEAD)))),
     }
 }
 

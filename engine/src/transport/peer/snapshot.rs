@@ -243,7 +243,7 @@ impl From<Status> for Broken {
 }
 
 /// Asks the driver whether to accept the snapshot of this header.
-async fn asked(stream: &Inbound, from: NodeId, header: &SnapshotHeader) -> Result<Result<(), String>, Status> {
+async fn asked(stream: &mut Inbound, from: NodeId, header: &SnapshotHeader) -> Result<Result<(), String>, Status> {
     let (answer, answered) = tokio::sync::oneshot::channel();
     let closing = |_| Status::unavailable("the node is closing");
     let ask = Incoming::SnapshotHeader { from, header: header.clone(), answer };
@@ -291,7 +291,7 @@ async fn take(
 /// Runs disk I/O, sending periodic keepalives to the sender. The work is always awaited, so two threads never
 /// access the file concurrently.
 async fn at_work<T: Send + 'static>(
-    stream: &Inbound,
+    stream: &mut Inbound,
     at: u64,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T, Broken> {

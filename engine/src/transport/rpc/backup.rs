@@ -109,7 +109,7 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
 }
 
 /// Sends a backup. The inner error is a local failure, to be reported to the client.
-async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status> {
+async fn send(stream: &mut Inbound, asked: &BackupAsk) -> Result<Result<()>, Status> {
     let account = stream.shared.config.replies.account();
     let gate = Gate { shared: Arc::clone(&stream.shared), caller: Arc::clone(&stream.caller), account };
     let Ok(_place) = Arc::clone(&stream.shared.backups).try_acquire_owned() else {
@@ -149,7 +149,7 @@ async fn send(stream: &Inbound, asked: &BackupAsk) -> Result<Result<()>, Status>
 }
 
 /// Sends a message to the client, waiting while the send buffer is full.
-async fn say(stream: &Inbound, message: Bytes) -> Result<(), Status> {
+async fn say(stream: &mut Inbound, message: Bytes) -> Result<(), Status> {
     match timeout(stream.shared.config.snapshot_stall, stream.answers.send(Ok(message))).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(Status::aborted("the client disconnected")),
@@ -158,7 +158,7 @@ async fn say(stream: &Inbound, message: Bytes) -> Result<(), Status> {
 }
 
 /// Waits for `work`, sending periodic keepalives to the client.
-async fn at_work<T>(stream: &Inbound, work: impl Future<Output = T>) -> Result<T, Status> {
+async fn at_work<T>(stream: &mut Inbound, work: impl Future<Output = T>) -> Result<T, Status> {
     let mut work = std::pin::pin!(work);
     loop {
         tokio::select! {

@@ -1,7 +1,7 @@
 //! A request body that limits how much data a client, or a peer that has not been accepted yet, can make this node
 //! buffer.
 //!
-//! tonic's own limit is fixed when a stream starts, and tonic allocates as many bytes as a message's length prefix
+//! A reader's own limit is fixed when its stream starts, and it allocates as many bytes as a message's length prefix
 //! declares. So this body checks the first length prefix itself. Only [`GREETING`] bytes may pass before the
 //! handshake is accepted, and a call's full size is reserved from the budget up front.
 
@@ -20,12 +20,10 @@ use tonic::Status;
 use super::call_budget::{CallPermit, CallShare};
 use crate::error::ErrorCode;
 use crate::transport::config::refuse;
+use crate::transport::message_stream::PREFIX;
 
 /// The number of bytes that a stream may send before its handshake is accepted.
 pub const GREETING: usize = 64 << 10;
-/// Length in bytes of gRPC's prefix of a message: whether the message is compressed, and its
-/// length.
-pub const PREFIX: usize = 5;
 
 /// The rule that decides which bytes may pass.
 pub enum Rule {

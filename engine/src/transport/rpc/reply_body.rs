@@ -1,4 +1,4 @@
-//! The HTTP/2 body of all replies to calls.
+//! The HTTP/2 body of every response.
 //!
 //! tonic's encoder would copy each message whole, and keep that buffer for as long as the stream lives. This body
 //! passes large results on as slices instead. They stay shared between clients, and are charged to the reply budget
@@ -17,13 +17,10 @@ use tonic::body::Body;
 use tonic::Status;
 
 use super::call_budget::{CallBudget, CallShare};
-use super::limited_body::PREFIX;
 use crate::reply_budget::{Account, ReplyBudget, SMALL_REPLY_BYTES};
 use crate::transport::envelope::{self, OVERHEAD};
+use crate::transport::message_stream::{put_prefix, CHUNK_BYTES, PREFIX};
 use crate::transport::service::HttpAnswer;
-
-/// The maximum size of a slice of a result. HTTP/2 takes the next one when the client has read the earlier ones.
-const SLICE_BYTES: usize = 256 << 10;
 
 /// One connection's use of the node's budgets.
 #[derive(Debug)]
@@ -79,8 +76,7 @@ impl<S> ReplyBody<S> {
         let length = pieces.iter().map(Bytes::len).fold(overhead, usize::saturating_add);
         let shared = pieces.last().map(Bytes::len).filter(|len| *len > SMALL_REPLY_BYTES).unwrap_or(0);
         let mut frame = BytesMut::with_capacity(PREFIX.saturating_add(length).saturating_sub(shared));
-        frame.put_u8(0); // not compressed
-        frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
+        put_prefix(length, &mut frame);
         if self.framing == Framing::Envelope {
             envelope::put_header(&pieces, &mut frame);
         }
@@ -101,8 +97,8 @@ impl<S: Stream<Item = Result<Vec<Bytes>, Status>> + Unpin> http_body::Body for R
         if !self.rest.is_empty() {
             self.client.frames.fetch_add(1, Ordering::Relaxed);
             // An empty remainder must not keep the buffer alive.
-            let slice = match self.rest.len() > SLICE_BYTES {
-                true => self.rest.split_to(SLICE_BYTES),
+            let slice = match self.rest.len() > CHUNK_BYTES {
+                true => self.rest.split_to(CHUNK_BYTES),
                 false => std::mem::take(&mut self.rest),
             };
             return Poll::Ready(Some(Ok(Frame::data(slice))));
