@@ -165,10 +165,37 @@ def test_a_node_at_its_quota_survives_a_flood_of_its_largest_commands(tmp_path: 
         files = kit.on(client).within(TIMEOUT_S).dict("files")
         value = bytes(min(client.status().quota.limit // 5, 16 << 20) - 1000)
         with nodes.phase("filled"):
-            files.set("large", value)  # the connections between the nodes keep their buffers
+            files.set("large", value)
             with suppress(QuotaExceeded):
                 for number in count():
                     large_values(client, number)
         with nodes.phase("flood"):
             asyncio.run(flood(list(nodes.addrs.values()), value))
             assert files.get("large") == value
+
+
+def test_no_node_keeps_a_copy_of_a_large_command_after_its_value_is_deleted(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        nodes = LimitedNodes(tmp_path, 512, SERVE, stack)
+        clients = [stack.enter_context(connect_blocking(addr)) for addr in nodes.addrs.values()]
+        eventually("the initial state", lambda: accepts_writes(clients[0]), TIMEOUT_S)
+
+        def set_and_delete(size: int) -> None:
+            """Uses each node, so that commands travel both to the leader and from it."""
+            for client in clients:
+                files = kit.on(client).within(TIMEOUT_S).dict("files")
+                files.set("large", bytes(size))
+                files.delete("large")
+
+        set_and_delete(1000)
+        before = {node_id: nodes.mapped_mb(node_id) for node_id in nodes.addrs}
+        for size_mb in (14, 15):
+            set_and_delete(size_mb << 20)
+        set_and_delete(1000)
+
+        def have_shrunk() -> bool:
+            grown = {node_id: nodes.mapped_mb(node_id) - size for node_id, size in before.items()}
+            print("grown by MiB:", grown)
+            return max(grown.values()) < 14
+
+        eventually("the nodes to free the commands", have_shrunk, 30)

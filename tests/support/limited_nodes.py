@@ -50,6 +50,9 @@ class LimitedNodes:
             return {name: int(kb) >> 10 for name, kb in re.findall(r"(VmData|VmRSS):\s+(\d+)", status)}
         return {}
 
+    def mapped_mb(self, node_id: int) -> int:
+        return self._memory(self.processes[node_id])["VmData"]
+
     def _sample(self, stopped: threading.Event) -> None:
         while not stopped.wait(0.02):
             for process in list(self.processes.values()):

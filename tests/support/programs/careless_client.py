@@ -162,6 +162,7 @@ class Careless:
 
     async def large_jobs(self) -> None:
         call, queue = self.call, self.shared.queue(NAME)
+        await call(queue.put, "small", attempts=1)  # a node that is short of memory rejects all the others
         for _ in range(3):
             await call(queue.put, self.value(), attempts=1, idempotency_key=self.random.randbytes(100).hex())
         for info in await call(queue.jobs, limit=None) or []:
