@@ -174,7 +174,7 @@ def test_a_node_at_its_quota_survives_a_flood_of_its_largest_commands(tmp_path: 
             assert files.get("large") == value
 
 
-def test_no_node_keeps_a_copy_of_a_large_command_after_its_value_is_deleted(tmp_path: Path) -> None:
+def test_no_node_keeps_the_buffers_of_large_commands(tmp_path: Path) -> None:
     with ExitStack() as stack:
         nodes = LimitedNodes(tmp_path, 512, SERVE, stack)
         clients = [stack.enter_context(connect_blocking(addr)) for addr in nodes.addrs.values()]
@@ -187,15 +187,16 @@ def test_no_node_keeps_a_copy_of_a_large_command_after_its_value_is_deleted(tmp_
                 files.set("large", bytes(size))
                 files.delete("large")
 
-        set_and_delete(1000)
+        set_and_delete(512 << 10)
         before = {node_id: nodes.mapped_mb(node_id) for node_id in nodes.addrs}
         for size_mb in (14, 15):
             set_and_delete(size_mb << 20)
-        set_and_delete(1000)
+        set_and_delete(512 << 10)  # displaces the last large value from the change history, which holds 16 MiB
 
         def have_shrunk() -> bool:
             grown = {node_id: nodes.mapped_mb(node_id) - size for node_id, size in before.items()}
             print("grown by MiB:", grown)
-            return max(grown.values()) < 14
+            # A buffer that has doubled for the second command takes 28 MiB. Free heap and thread stacks add up to 12.
+            return max(grown.values()) < 21
 
         eventually("the nodes to free the commands", have_shrunk, 30)
