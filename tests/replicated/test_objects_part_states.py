@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import decimal
-import gc
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any, cast
 
@@ -15,7 +14,6 @@ from cluster import free_addrs, one_node, quick_config
 from deploys import switched
 from msgspec import msgpack
 from parts import Lock, Shelf, Shop
-from snapshot_steps import Steps
 
 from raftify_ffi import (
     Applied,
@@ -29,8 +27,14 @@ from raftify_ffi import (
     command,
     query,
 )
+from raftify_ffi._replicated import machine
+from raftify_ffi._replicated.codec.validation import contents
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.snapshot.chunks import BATCH_OBJECTS
+from raftify_ffi._replicated.snapshot.columns import Columns
+from raftify_ffi._replicated.snapshot.parts import PartValues
+from raftify_ffi._replicated.snapshot.read_back import ReadBack
 from raftify_ffi.testing._states import state_of_object
 
 
@@ -139,6 +143,38 @@ class Store(Replicated):
         self.items[0].notes.update((number, number) for number in range(first, first + count))
 
 
+class WorkClock:
+    """A clock that advances by a microsecond for each object that a snapshot reads, copies or encodes."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.objects = self.most_in_a_turn = 0
+        self._patch = monkeypatch.setattr
+        self._patch(machine, "time", self)
+        self._count(PartValues, "_values_of", lambda _, parts: len(parts))
+        self._count(Columns, "_scalars", lambda _, kind, values, path: len(values))
+        self._count(ReadBack, "encode", lambda _, field, codec, value, check: sum(len(o) for _, o in contents(value)))
+
+    def _count(self, owner: type, name: str, objects: Callable[..., int]) -> None:
+        original = getattr(owner, name)
+
+        def counted(*arguments: Any) -> Any:
+            self.objects += objects(*arguments)
+            return original(*arguments)
+
+        self._patch(owner, name, counted)
+
+    def monotonic(self) -> float:
+        return self.objects / 1e6
+
+    async def watch(self, work: Awaitable[object]) -> None:
+        task = asyncio.ensure_future(work)
+        while not task.done():
+            before = self.objects
+            await asyncio.sleep(0)
+            self.most_in_a_turn = max(self.most_in_a_turn, self.objects - before)
+        await task
+
+
 @pytest.mark.hangs_after(600)
 async def test_many_parts_and_a_large_one_let_the_loop_go_on(tmp_path: Path) -> None:
     async with one_node(tmp_path, Store(), snapshot_entries=0, snapshot_bytes=0) as raft:
@@ -146,19 +182,12 @@ async def test_many_parts_and_a_large_one_let_the_loop_go_on(tmp_path: Path) -> 
             await raft.within(60.0).call(Store.fill, first, 10_000, 1)
         for first in range(0, 100_000, 50_000):
             await raft.within(60.0).call(Store.note, first, 50_000)
-        # Python's own look through all objects of this program is not counted.
-        gc.collect()
-        gc.freeze()
-        steps = Steps()
-        watching = asyncio.ensure_future(steps.watch())
-        try:
-            await raft.snapshot()
-        finally:
-            gc.unfreeze()
-            watching.cancel()
-            await asyncio.wait([watching])
-        # The promise is 50 ms.
-        assert steps.longest < 0.05, steps.longest
+        with pytest.MonkeyPatch.context() as monkeypatch:
+            clock = WorkClock(monkeypatch)
+            await clock.watch(raft.snapshot())
+        assert clock.objects > 500_000, "the clock saw the work"
+        # A turn ends with the first step after 4 ms. A step reads, copies and encodes at most one batch.
+        assert clock.most_in_a_turn <= 4000 + 3 * BATCH_OBJECTS
         expected = state_of_object(raft.store)
         addr = raft.addr
     async with Raft.build(1, addr, Store(), quick_config(tmp_path)) as raft:
