@@ -219,7 +219,8 @@ async def test_writes_that_wait_for_an_eviction_survive_a_change_of_leader(
     await is_evicting.wait()
     await old.raft.transfer_leader(new.raft.node_id, timeout=60)
     assert len(set(await writes)) == 3
-    assert sorted(await cache.contents()) in (list("defghij"), list("efghij"), list("fghij"))
+    # Five keys and the jobs slightly exceed 92% of the quota, so an eviction after the last write leaves four.
+    assert "".join(sorted(await cache.contents())) in ("defghij", "efghij", "fghij", "ghij")
     assert await cluster.states_equal()
 
 
