@@ -148,9 +148,12 @@ impl Snapshots {
         })
     }
 
+    /// Sends a peer the snapshot that it has asked for. A leader leaves a peer to raft until the peer's log has reached
+    /// the snapshot. The peer would reject it, and those attempts would keep raft's own snapshot from being sent.
     pub(crate) fn send_repair_snapshot(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions, to: NodeId) {
         let busy = self.sending.contains_key(&to) || self.retries.is_pausing(to);
-        if let Some(meta) = consensus.snapshot().filter(|_| !busy) {
+        let is_behind = |index| consensus.is_leader() && consensus.match_index(to) < index;
+        if let Some(meta) = consensus.snapshot().filter(|meta| !busy && !is_behind(meta.index)) {
             self.sending.insert(to, meta.index);
             let purpose = transfer_purpose(local, true);
             out.snapshot_sends.push(SnapshotSend { to, meta, message: Message::default(), purpose });
