@@ -18,6 +18,10 @@ from cluster import DATA, START_TIMEOUT, Node, device_flushes, free_ports
 #: The shortest part of a window that may lie between MEASURE and END. A driver that begins later
 #: than it says has been idle for the rest.
 SHORTEST_SPAN = 0.95
+#: The run fails if a cluster completes no proposal for this long.
+LONGEST_STALL_SECONDS = 30
+#: The measurements that add up when a window is extended.
+WINDOW_TOTALS = ("secs", "heard", "cpu", "own", "flushes", "switches")
 #: A Python that has another release of raftify_ffi. Every cluster of ours in Python then gets a twin on that release,
 #: whose name ends with `OLDER`.
 OLDER_PYTHON = os.environ.get("BENCH_OLDER_PYTHON") and os.path.abspath(os.environ["BENCH_OLDER_PYTHON"])
@@ -203,6 +207,11 @@ class Row:
         at = self.side.leader % len(self.side.nodes) + 1 if self.on_follower else None
         client = self.side.client if self.by_client else None
         seen = self.side.ask(self.command(seconds, warmup), seconds + warmup, at, client)
+        # A window in which nothing completes is followed by a longer one. Both count, so the stall lowers the rate.
+        while not seen["n"] and not seen["errors"] and seen["drained"] and seen["secs"] < LONGEST_STALL_SECONDS:
+            seconds *= 2
+            more = self.side.ask(self.command(seconds, 0), seconds, at, client)
+            seen = {**more, **{total: seen[total] + more[total] for total in WINDOW_TOTALS}}
         if seen["errors"] or not seen["n"] or not seen["drained"]:
             raise SystemExit(f"bench: {self.name}: proposals failed, or did not come back: {seen}")
         done = seen["n"]

@@ -64,6 +64,25 @@ def test_each_library_is_measured_and_ends_with_the_same_state_on_all_nodes(driv
     assert not any(tmp_path.iterdir())
 
 
+def test_a_window_that_is_shorter_than_one_proposal_is_extended(tmp_path: Path) -> None:
+    program = """
+import json, types, turns
+
+def ask(command, *_):
+    seconds = int(command)
+    done = 14 if seconds >= 3 else 0
+    totals = dict.fromkeys(turns.WINDOW_TOTALS, seconds)
+    return {"n": done, "errors": 0, "drained": True, "p50_ms": 3000, "p99_ms": 3000, **totals}
+
+row = turns.Row("slow", types.SimpleNamespace(ask=ask), lambda seconds, warmup: str(seconds))
+row.window(1, 0)
+print(json.dumps([window["a second"] for window in row.windows]))
+"""
+    done = run(["-c", program], tmp_path)
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout) == [14 / (1 + 2 + 4)]
+
+
 def test_a_run_leaves_the_data_of_a_concurrent_run_alone(tmp_path: Path) -> None:
     inner = "import cluster; cluster.Cluster(cluster.HERE, 0).__exit__()"
     outer = f"""
