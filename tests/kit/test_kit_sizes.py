@@ -56,6 +56,10 @@ class Filled(SharedState):
         for number in range(COUNT):
             ITEMS[item](self, lambda: f"a:{number}".ljust(min(length, 900)), b"x" * length)  # noqa: B023
 
+    @command
+    def write(self, name: str, values: dict[str, bytes | None], ttls: dict[str, float]) -> None:
+        self.dicts.write(name, values, {}, ttls)
+
 
 @pytest.mark.parametrize("length", [20, 3000])
 @pytest.mark.parametrize(("item", "format"), [*((item, 3) for item in ITEMS), ("job", 1), ("taken job", 1)])
@@ -80,6 +84,21 @@ async def test_the_size_is_close_to_the_memory_and_survives_a_restart(
     assert usage == 0 if item == "message" else 0.25 * size < usage <= size
     await replica.restart()
     assert (replica.machine.state_size() - empty, replica.state._usage("a:")) == (size, usage)
+
+
+async def test_a_prefix_counts_the_ttls_of_its_keys_until_they_are_removed() -> None:
+    replica, name = Replica(Filled, format=3), "a:".ljust(1000, "n")
+    dicts, keys = replica.state.dicts, dict.fromkeys("wxyz", b"1")
+    replica.call(Filled.write, name, keys, {})
+    without_ttls = replica.state._usage("a:")
+    replica.call(Filled.write, name, keys, dict.fromkeys(keys, 60.0))
+    dicts.items.start(1.0, 100)
+    usage = replica.state._usage("a:")
+    assert 4000 < usage - without_ttls < 5000
+    await replica.restart()
+    assert (replica.state._usage("a:"), replica.state._usage("b:")) == (usage, 0)
+    replica.call(Filled.write, name, keys, {})
+    assert replica.state._usage("a:") == without_ttls
 
 
 class Texts(Replicated):

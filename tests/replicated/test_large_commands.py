@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import random
 import tracemalloc
+from collections.abc import Iterator
+from itertools import product
 from typing import Any
 
 import pytest
@@ -195,6 +197,48 @@ def test_the_quota_counts_what_the_commands_of_a_batch_would_add() -> None:
 def test_the_copies_of_a_long_name_are_counted() -> None:
     machine, values = machine_of(SharedState(), 4 * MIB), dict.fromkeys(map(str, range(10_000)), b"1")
     assert outcomes(machine, write(values, ttl=5), write(values, "n" * 1000, ttl=5)) == ["logged", "quota"]
+
+
+def keys_of(length: int, filler: str) -> list[str]:
+    return [f"{number:05}".ljust(length, filler) for number in range(1 + 80_000 // (length + 2))]
+
+
+def jobs(queue: str, count: int, length: int, seconds: float | None) -> bytes:
+    puts = [((bytes(length), 0, seconds or 0.0, 5), seconds, None)] * count
+    return call("Queues", "put_jobs", "queues", queue=queue, jobs=puts)
+
+
+def growing_commands() -> Iterator[tuple[str, bytes]]:
+    for name, length, filler in product(("a:", "a:".ljust(1000, "n")), (20, 16_000), ("k", "\0")):
+        keys, shape = keys_of(length, filler), f"name {len(name)}, {length} of {filler!r}"
+        yield f"members: {shape}", call("Sets", "add", "sets", name=name, members=[key.encode() for key in keys])
+        for size, ttl in product((1, 300), (0, 5)):
+            yield f"keys: {shape}, value {size}, TTL {ttl}", write(dict.fromkeys(keys, b"v" * size), name, ttl)
+    yield "one value", write({"key": bytes(MIB)}, "a:")
+    for length, seconds in product((30, 2000), (None, 60.0)):
+        yield f"jobs: {length} bytes, delay {seconds}", jobs("a:", 1 + 70_000 // length, length, seconds)
+    yield "jobs: long name", jobs("a:".ljust(1000, "n"), 2000, 30, 60.0)
+    job = {"queue": "a:", "data": bytes(MIB), "priority": 0, "attempts": 5}
+    yield "timer", call("Queues", "every", "queues", name="a:", seconds=1.0, **job)
+    claim = {"owner": "o", "ttl": 5.0, "room": 1, "together": 1, "wait": True}
+    for last in ("v", "\N{SNOWMAN}"):
+        value = "v" * 70_000 + last
+        yield f"lease: {last!a}", call("Leases", "claim", "leases", name="lock/a:", **claim, value=value)
+
+
+@pytest.mark.parametrize("entry", [pytest.param(entry, id=name) for name, entry in growing_commands()])
+def test_the_estimate_is_close_to_what_a_command_adds_to_the_state_and_to_its_prefix(entry: bytes) -> None:
+    machine = machine_of(SharedState(), None)
+    state, empty, estimate = machine.state, machine.state_size(), admission.checked_growth(machine, entry)
+    machine.apply(entry, placed(1, False, NEWEST_FORMAT)(2, 1, 0.0))
+    at_first = machine.state_size() - empty
+    state.dicts.items.start(1.0, 2)
+    for timer in state.queues.timers.values():
+        state.queues.on_timer(timer)
+    machine.apply(write({}), placed(1, False, NEWEST_FORMAT)(3, 1, 0.0))  # the size is read after a command
+    later = machine.state_size() - empty
+    assert 0.9 < estimate / max(at_first, later) < 1.7
+    assert 0.98 < state._usage("a:") / later <= 1
 
 
 KEYS = [f"{number:05}" for number in range(1500)]

@@ -467,7 +467,8 @@ def test_groups_know_their_size_by_name_and_by_prefix(length: int) -> None:
     for name in names:
         for one in (table, alone[name]):
             one.update(name, ((b"%02d" % number, b"v" * length) for number in range(8)))
-        assert table.size_of(name) == pytest.approx(8 * ordered.grouped_entry_size(name, 2, length), rel=0.05)
+        entry_size = byte_table.entry_size(ordered.group_overhead(name) + 2, length)
+        assert table.size_of(name) == pytest.approx(8 * entry_size, rel=0.05)
         assert alone[name].label(next(alone[name].entries())[0]) in (f"[{name!r}]['00']", f"[{name[:24]!r}]['00']")
     for prefix in [*names, "c", "n" * 25]:
         sizes = [one.size for name, one in alone.items() if name.startswith(prefix)]

@@ -21,7 +21,8 @@ from ..arguments import MAX_COMMAND_ITEMS
 from ..formats import HEADROOM_FORMAT
 from ..free_memory import check_free_memory
 from ..part_paths import Place
-from .command_cost import MAX_EXPANSION, cost_of, kit_growth, kit_memory
+from .command_cost import MAX_EXPANSION, cost_of, kit_memory
+from .kit_growth import kit_growth
 from .limits import Limit
 
 if TYPE_CHECKING:
@@ -109,7 +110,8 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
             code="too_many",
             data={"limit": MAX_COMMAND_ITEMS},
         )
-    memory, growth = (kit_memory(cost), kit_growth(call.arguments, cost)) if is_of_kit else (cost.memory, cost.memory)
+    memory = kit_memory(cost) if is_of_kit else cost.memory
+    growth = kit_growth(call.arguments, cost) if is_of_kit and memory <= max_memory else memory
     if max(memory, growth) <= max_memory:
         copies_bytes = _ENTRY_COPIES * len(entry)
         check_free_memory(f"one call to {where}", memory + copies_bytes, copies_bytes)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Iterator
 from math import inf
 from typing import Final, NamedTuple
 
-import msgspec
-from msgspec import msgpack
+from msgspec import Raw
 
 # The memory of decoded values in CPython, apart from their data. Every value also has a slot in its container.
 _SLOT_BYTES: Final = 8
@@ -22,8 +21,6 @@ _SET_BYTES: Final = 224
 _SET_ENTRY_BYTES: Final = 48
 #: The most memory that one encoded byte can need: an empty set in a set.
 MAX_EXPANSION: Final = _SLOT_BYTES + _SET_BYTES + _SET_ENTRY_BYTES
-#: What a value takes in the kit's tables, apart from its encoding.
-_STORED_VALUE_BYTES: Final = 16
 #: What a command of the kit allocates for each value while it runs: results, changes, and TTLs that have not started.
 _WORKING_VALUE_BYTES: Final = 128
 
@@ -102,19 +99,14 @@ def kit_memory(cost: Cost) -> int:
     return cost.memory + cost.values * _WORKING_VALUE_BYTES
 
 
-class _Named(msgspec.Struct):
-    name: str = ""
-    queue: str = ""
-
-
-_read_name: Final = msgpack.Decoder(_Named).decode
-
-
-def kit_growth(arguments: msgspec.Raw, cost: Cost) -> int:
-    """Returns the bytes that a call adds to the kit's tables if all its items are new."""
-    name = ""
-    with suppress(ValueError, RecursionError, msgspec.MsgspecError):
-        named = _read_name(arguments)
-        name = named.name or named.queue
-    # The indexes of TTLs and delays have a copy of the name for each item.
-    return len(arguments) + cost.values * _STORED_VALUE_BYTES + cost.items * len(name.encode())
+def scalars_in(encoded: Raw) -> Iterator[memoryview]:
+    """Yields the data of each value that is no container. It is empty for a number."""
+    view, at = memoryview(encoded), 0
+    while at < len(view):
+        header, length_bytes, length, _, item_memory = _FORMATS[view[at]]
+        if length_bytes:
+            length = int.from_bytes(view[at + 1 : at + 1 + length_bytes], "big")
+        at += header
+        if not item_memory:
+            yield view[at : at + length]
+            at += length

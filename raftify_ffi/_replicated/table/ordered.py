@@ -23,7 +23,7 @@ from msgspec import msgpack
 
 from ..formats import PACKED_KIT_FORMAT
 from . import field
-from .byte_table import ESCAPED_BYTE, ByteTable, Packed, end_of_prefix, entry_size
+from .byte_table import ESCAPED_BYTE, ByteTable, Packed, end_of_prefix
 from .field import PackedMapping, Step
 from .keys import decode_text, encode_text
 
@@ -184,9 +184,9 @@ def _prefix(name: str) -> bytes:
     return data[:_KEPT_NAME_BYTES] + b"\xfd" + blake2b(data, digest_size=_HASH_BYTES).digest()
 
 
-def grouped_entry_size(name: str, key_length: int, value_length: int) -> int:
-    """Like `entry_size`, for a new key in an existing group."""
-    return entry_size(len(_prefix(name)) + key_length, POSITION_BYTES + value_length)
+def group_overhead(name: str) -> int:
+    """Returns the bytes that a group adds to each of its entries."""
+    return len(_prefix(name)) + POSITION_BYTES
 
 
 class GroupedTable(Packed):

@@ -17,8 +17,9 @@ from itertools import islice, takewhile
 from typing import Annotated, Any, ClassVar, Final, NamedTuple
 
 from ... import Replicated
+from ..._replicated.counted_size import Sizes
 from ..._replicated.formats import Added, Derived, Removed
-from ..._replicated.table.byte_table import ByteTable
+from ..._replicated.table.byte_table import ByteTable, entry_size
 from ..._replicated.table.field import PIECE_ENTRIES, Step, pieces
 from ..._replicated.table.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
 from ..._replicated.table.ordered import GroupedTable, StoredGroups
@@ -63,10 +64,14 @@ def _index_key(deadline: float, name: str, key: str) -> bytes:
     return encode_float(deadline) + encode_item(encode_text(name)) + encode_text(key)
 
 
+def _indexed_size(index_key: bytes) -> int:
+    return entry_size(len(index_key) + index_key.count(0), 0)
+
+
 class Items(Replicated):
     """Items by dict and key."""
 
-    _UNMEASURED: ClassVar[tuple[str, ...]] = ("fresh",)
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("fresh", "_deadline_sizes")
 
     #: Format 1 links the keys of a dict in insertion order. Each dict has its first key, last key and length.
     items: Annotated[dict[tuple[str, str], _Linked], Removed(2)]
@@ -80,9 +85,14 @@ class Items(Replicated):
     passed: Annotated[float, Added(2, float)]
     reported_at: Annotated[float, Added(2, float)]
     _deadlines: Annotated[ByteTable, Derived(ByteTable)]
+    #: Each dict's share of `_deadlines`.
+    _deadline_sizes: Annotated[Sizes, Derived(Sizes)]
 
     def _own_size(self) -> int:
         return _FRESH_TTL_BYTES * len(self.fresh) + _DICT_BYTES * self.groups.group_count
+
+    def size_with_prefix(self, prefix: str) -> int:
+        return self.groups.size_with_prefix(prefix) + self._deadline_sizes.size_with_prefix(prefix)
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -152,10 +162,15 @@ class Items(Replicated):
         self.fresh[name, key] = self.raft.index, max(_MIN_TTL_S, seconds)  # in this order, it replaces NaN too
         self.raft._alarmed.set()
 
+    def _index_deadline(self, deadline: float, name: str, key: str) -> None:
+        self._deadlines.put(entry := _index_key(deadline, name, key))
+        self._deadline_sizes.add(name, _indexed_size(entry))
+
     def _forget_ttl(self, name: str, key: str, record: bytes) -> bool:
         """Removes a key from `fresh` or the index, and returns whether its record has a deadline."""
         if deadline := _deadline_of(record):
-            self._deadlines.pop(_index_key(deadline, name, key))
+            self._deadlines.pop(entry := _index_key(deadline, name, key))
+            self._deadline_sizes.add(name, -_indexed_size(entry))
         elif self.fresh:
             self.fresh.pop((name, key), None)
         return bool(deadline)
@@ -171,7 +186,7 @@ class Items(Replicated):
         started = 0
         for (name, key), (_, seconds) in takewhile(lambda entry: entry[1][0] <= seen, self.fresh.items()):
             self.groups.put(name, encode_text(key), _record(*_item_of(self._stored(name, key)), passed + seconds))
-            self._deadlines.put(_index_key(passed + seconds, name, key))
+            self._index_deadline(passed + seconds, name, key)
             started += 1
         if started:
             self.fresh = dict(islice(self.fresh.items(), started, None))
@@ -217,7 +232,7 @@ class Items(Replicated):
         records = ((name, *entry) for name, _ in self.groups.scan_names() for entry in self.groups.scan(name))
         for count, (name, key, record) in enumerate(records, 1):
             if deadline := _deadline_of(record):
-                self._deadlines.put(_index_key(deadline, name, decode_text(key)))
+                self._index_deadline(deadline, name, decode_text(key))
             if not count % PIECE_ENTRIES:
                 yield
 

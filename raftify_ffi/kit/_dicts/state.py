@@ -179,7 +179,7 @@ class Dicts(Timed):
         yield from self._caches.rebuild(self.items)
 
     def _usage(self, prefix: str) -> int:
-        return self.items.groups.size_with_prefix(prefix) + self._caches.memory(prefix)
+        return self.items.size_with_prefix(prefix) + self._caches.memory(prefix)
 
     # ---- writes ------------------------------------------------------------------------------------------------------
 

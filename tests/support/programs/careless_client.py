@@ -194,7 +194,8 @@ class Careless:
 
     async def timers(self) -> None:
         call, timers = self.call, self.shared.timers
-        await call(timers.every, NAME, 0.1, queue="fired", value=self.value())
+        # A timer needs room for its value twice. Its firings can then exceed the quota by one more job.
+        await call(timers.every, NAME, 0.1, queue="fired", value=self.value(VALUE_BYTES // 3))
         await call(timers.cron, "cron", "* * * * *", queue="fired", value=self.value())
         await call(timers.at, "at", datetime.now(timezone.utc) + timedelta(1), queue="fired", value=self.value())
         for _ in range(20):  # each job that is taken makes way for another
