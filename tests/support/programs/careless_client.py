@@ -74,8 +74,8 @@ class Careless:
                 if isinstance(result, AsyncIterator):
                     async for _ in result:
                         pass
-            except kit.BeginAgain:
-                pass  # the feed has fallen behind, which is no rejection
+            except (kit.BeginAgain, kit.MessagesMissed):
+                pass  # the feed or the subscriber has fallen behind, which is no rejection
             except RaftError as error:
                 self._report(method.__qualname__, error)
 
