@@ -183,6 +183,7 @@ class Cluster:
         self.state.raft.index = self.index
         for diverge in self.divergences:
             diverge(is_repair)
+        self.nodes[0].machine.size.reset(0)  # as restoring the other state would
         self.nodes[1].restore_from(self.nodes[0])
         if is_repair:
             self.repair_index = self.index
