@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config, wait_for_successor
 from stores import AsyncKeyValue, KeyValue, Scripted
 
 from raftify_ffi import (
@@ -80,8 +80,9 @@ async def test_three_nodes_in_one_loop_agree(tmp_path: Path) -> None:
 async def test_the_cluster_goes_on_without_its_leader(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(KeyValue)
     await cluster.propose(b"a=1")
-    rest = cluster.followers
-    await cluster.leader.stop()
+    leader, rest = cluster.leader, cluster.followers
+    await leader.stop()
+    await wait_for_successor(rest[0].raft, leader.id)
     assert await rest[0].raft.propose(b"a=2", timeout=30) == b"1"
     assert await rest[1].raft.read(lambda s: s.data["a"], timeout=30) == "2"
 
@@ -95,6 +96,7 @@ async def test_who_leaves_is_told_that_it_has_left(raft_cluster: RaftClusters, l
         if leaving.status.role is Role.REMOVED:
             break
     rest = [node.raft for node in cluster.nodes if node.raft is not leaving]
+    await wait_for_successor(rest[0], leaving.node_id)
     await rest[0].propose(b"a=1", timeout=30)
     assert set(rest[0].status.voters) == {raft.node_id for raft in rest}
 

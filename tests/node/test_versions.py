@@ -8,7 +8,7 @@ import json
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
+from cluster import free_addrs, one_node, quick_config, wait_for_successor
 from deploys import load, switched, three
 from polling import until
 
@@ -91,6 +91,7 @@ async def test_a_member_that_is_too_old_stores_and_votes_and_takes_no_calls(tmp_
         del events
         # Its vote and its disk still count: with it two of three are a majority.
         await nodes.rafts[3].close()
+        await wait_for_successor(nodes.rafts[2], 3)
         assert await nodes.rafts[2].propose(b"y", timeout=60) == b"2"
         await until(lambda: nodes.rafts[2].status.role == "leader")
         # A client that asks it is sent on.

@@ -7,12 +7,21 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from polling import until
 from processes import free_ports
 
 from raftify_ffi import Raft, RaftConfig
 from raftify_ffi.testing import quick_config
 
-__all__ = ["STABLE_LEADER", "free_addrs", "leader_of", "nodes_in_one_loop", "one_node", "quick_config"]
+__all__ = [
+    "STABLE_LEADER",
+    "free_addrs",
+    "leader_of",
+    "nodes_in_one_loop",
+    "one_node",
+    "quick_config",
+    "wait_for_successor",
+]
 
 #: The `raft_config` for a test cluster whose leader must not change. With the default, a stall of 0.3 s is enough to
 #: start an election. With this one it takes 6 s.
@@ -60,3 +69,12 @@ async def leader_of(rafts: Sequence[Raft[Any]]) -> Raft[Any]:
         async for _ in first.events():
             if any(not raft.is_finished() and raft.status.role == "leader" for raft in rafts):
                 break
+
+
+async def wait_for_successor(raft: Raft[Any], gone_id: int) -> None:
+    """Waits until `raft` knows a leader other than the node that has stopped or left.
+
+    A transfer needs only a majority, so a slower node may still forward to the old leader afterwards. A plain `propose`
+    then fails with an unknown outcome, because it has no session in which to retry.
+    """
+    await until(lambda: raft.status.leader_id not in (None, gone_id))
