@@ -399,6 +399,8 @@ $(DEPLOY_TOOLS):
 deep-slow: export PATH := $(BIN):$(PATH):$(DEPLOY_TOOLS)/bin
 deep-slow: $(INSTALLED) $(DEPLOY_TOOLS) ## the tests that take too long for `make test`
 	cargo test $(RUST) --lib $(PLAIN) -- --ignored storage::
+	@: 'compile the Go benchmark nodes first, so that the build does not count towards the timeout of a test'
+	! command -v go >/dev/null || $(MAKE) --no-print-directory -C benches/peers hashicorp etcd
 	$(PYTEST) -m deep $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES) tests/integrations)
 
 deep-seeds: SEED := $(shell date +%s)
