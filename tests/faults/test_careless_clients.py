@@ -33,8 +33,11 @@ pytestmark = [
 TIMEOUT_S = 120
 #: It counts towards the cluster's quota, but belongs to no prefix.
 CHANNEL_BUFFER_BYTES = 16 << 20
-#: These are no rejections. A client that floods its own connection delays its own calls and renewals.
-DELAYS = ("RaftTimeout", "NoLeader", "LeaseLost")
+#: These are no rejections. A client that floods its own connection delays its own calls and renewals, and its waits
+#: for a held lock or a closed barrier can then reach their deadline.
+DELAYS = ("RaftTimeout", "NoLeader", "LeaseLost", "NotAcquired")
+#: The error of a retry whose first rejection was evicted from the session table by large results.
+EVICTED_REASON = "the leader rejected the command, and the reason is no longer cached"
 PROGRAM = Path(__file__).parents[1] / "support/programs/careless_client.py"
 HANDLES = (
     *(kit.Barrier, kit.Channel, kit.Counter, kit.Dict, kit.Election, kit.Group, kit.Job, kit.Lease, kit.Limiter),
@@ -121,5 +124,6 @@ def test_careless_clients_stop_neither_a_node_nor_another_client(tmp_path: Path,
         called = {name for report in reports for name in report.get("called", ())}
         print(f"{rounds} rounds of the worker")
         assert rounds > 0
-        assert [error for error in errors if not NAMES_A_LIMIT.match(error["message"])] == []
+        rejections = [error for error in errors if error["message"] != EVICTED_REASON]
+        assert [error for error in rejections if not NAMES_A_LIMIT.match(error["message"])] == []
         assert public_calls() - called == {"Shared.close", "Shared.set_prefix_quota"}

@@ -1,6 +1,7 @@
 //! Tests of the table of client sessions by itself. Those in a node are in `client_session_tests`.
 
 use super::*;
+use crate::types::error::{Error, ErrorCode};
 
 const TERM: u64 = 3;
 
@@ -145,6 +146,25 @@ fn results_are_let_go_of_oldest_first_and_verdicts_stay_as_they_were() {
     sessions.close(20, 10);
     assert_eq!((sessions.commands, sessions.used.len()), (0, 0));
     assert_eq!((sessions.result_bytes, sessions.results.len()), (0, 0), "a session leaves its results to nobody");
+}
+
+#[test]
+fn an_evicted_rejection_keeps_its_error_code() {
+    let (mut sessions, _) = table();
+    let rejection = Rejection::new(ErrorCode::QuotaExceeded, "the state is full");
+    let first = sessions.reject(11, TERM, place(10, 1, 1), &rejection.encode());
+    assert_eq!(first, SessionVerdict::Again(EarlierApply::Rejected(rejection)));
+    assert_eq!(sessions.decide(12, TERM, place(10, 2, 1)), SessionVerdict::Apply);
+    sessions.record_result(12, (10, 2), Some(&Ok(vec![7; RESULTS])));
+
+    let restored = Sessions::decode(&sessions.encode(), 4096, 12).unwrap();
+    for mut table in [sessions, restored] {
+        let SessionVerdict::Again(EarlierApply::Rejected(evicted)) = table.decide(13, TERM, place(10, 1, 1)) else {
+            panic!("the retry of a rejected command was not rejected");
+        };
+        let message = "the leader rejected the command, and the reason is no longer cached";
+        assert_eq!(evicted.error(), Error::not_done(ErrorCode::QuotaExceeded, message).lasting());
+    }
 }
 
 #[test]
