@@ -119,7 +119,9 @@ async def test_threads_have_the_same_calls(cluster):
             assert group.renew_many(jobs) == group.done_many(jobs) == [True, True]
             assert mail.jobs() == [mail.job(numbers[2])] and shared.list_queues()[0].waiting == mail.purge() == 1
             assert shared.timers.every("sync", "1h", queue="mail", overlap=False)
-            assert shared.timers.page() == [shared.timers.get("sync")._replace(value=None)]
+            (listed,), timer = shared.timers.page(), shared.timers.get("sync")
+            assert listed.estimated_next and timer.estimated_next  # estimates can differ between calls
+            assert listed == timer._replace(value=None, estimated_next=listed.estimated_next)
 
     await asyncio.to_thread(program)
 
