@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from cli_runner import failure, raftify_cli
-from cluster import STABLE_LEADER
+from cluster import STABLE_LEADER, wait_for_repair
 from polling import eventually
 from sqlite_clusters import rows_of, stores
 
@@ -81,6 +81,7 @@ async def test_a_class_diverges_and_is_repaired_from_the_minority(
         assert repaired.returncode == 0, repaired.stderr
         backups = json.loads(repaired.stdout)["backups"]
         assert [node for node, path in backups.items() if Path(path).is_file()] == ["1", "2"]
+        await wait_for_repair(node.raft for node in cluster.nodes)
         verified = await cli(tmp_path, "verify", addr)
         assert (verified.returncode, verified.stdout) == (0, "the states of nodes 1, 2, 3 are equal\n")
         assert [node.store.credit["user 3456"] for node in cluster.nodes] == [3456] * 3

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import directories
 import pytest
+from cluster import wait_for_repair
 from sqlite_store import opened
 from zeroed_changes import ARCHIVE, PEERS, PORTS, TIMEOUT_S, member, upsert
 
@@ -108,6 +109,7 @@ async def test_an_outvoted_leader_starts_after_a_repair(tmp_path: Path) -> None:
             await cluster.nodes[1].wait(timeout=TIMEOUT_S)
         await cluster.nodes[2].repair(2, timeout=TIMEOUT_S)
         await cluster.start([1])
+        await wait_for_repair(cluster.nodes.values())
         await cluster.check("visits", [5, 4, 1])
         assert visits(Path(stopped.value.path)) == [5, 4]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -20,6 +20,7 @@ __all__ = [
     "nodes_in_one_loop",
     "one_node",
     "quick_config",
+    "wait_for_repair",
     "wait_for_successor",
 ]
 
@@ -69,6 +70,15 @@ async def leader_of(rafts: Sequence[Raft[Any]]) -> Raft[Any]:
         async for _ in first.events():
             if any(not raft.is_finished() and raft.status.role == "leader" for raft in rafts):
                 break
+
+
+async def wait_for_repair(rafts: Iterable[Raft[Any]]) -> None:
+    """Waits until each node knows that all members have finished the repair.
+
+    Nodes ask each other once per tick. Until the leader has the answer, `verify` reports that member as skipped.
+    """
+    for raft in rafts:
+        await until(lambda raft=raft: raft.status.repair, lambda repair: repair and not repair.waiting_for)
 
 
 async def wait_for_successor(raft: Raft[Any], gone_id: int) -> None:
