@@ -312,7 +312,10 @@ class Cursor:
         self._set_result(Rows(), -1)
         adapted, begins = _adapted(sql, rows), self.connection._dml_begins
         sent = requesting_types(sql, self.connection.detect_types)
-        result = self.connection._call(lambda session: session.execute(sent, adapted, begins=begins))
+        immediate = self.connection.isolation_level in ("IMMEDIATE", "EXCLUSIVE")
+        result = self.connection._call(
+            lambda session: session.execute(sent, adapted, begins=begins, immediate=immediate)
+        )
         self._set_result(result, result.rowcount if _kind(sql) is Kind.WRITE else -1)
 
     def _set_result(self, rows: Rows, rowcount: int) -> None:

@@ -232,6 +232,20 @@ def test_generated_calls_have_the_outcomes_of_sqlite3(addr: str, tmp_path: Path,
             assert ours.outcome(call) == theirs.outcome(call), call
 
 
+@pytest.mark.parametrize("level", [None, "", "deferred", "immediate", "EXCLUSIVE"])
+def test_a_write_under_query_only_begins_a_transaction_as_in_sqlite3(addr: str, level: str | None) -> None:
+    drop_all(addr)
+    with (
+        closing(dbapi.connect(f"raftify://{addr}", timeout=60, isolation_level=level)) as db,
+        closing(sqlite3.connect(":memory:", isolation_level=level)) as model,
+    ):
+        ours, theirs = Subject(dbapi, db), Subject(sqlite3, model)
+        writes = ["db.execute('DELETE FROM t')", "db.executemany('DELETE FROM t WHERE id = ?', [[1], [2]])"]
+        for write in writes:
+            for call in ("db.execute('PRAGMA query_only = ON')", write, "db.execute('BEGIN')", write, "db.rollback()"):
+                assert (ours.outcome(call), ours.state()) == (theirs.outcome(call), theirs.state()), call
+
+
 ROW_STATEMENTS = [sql for sql in STATEMENTS if sql.startswith(("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT *"))]
 ALL_ROWS = """
 SELECT 't', * FROM t UNION ALL SELECT 'keyed', * FROM keyed

@@ -136,8 +136,14 @@ class Session:
             finally:
                 self._scope = None
 
-    async def execute(self, sql: str, rows: Sequence[Parameters] = ((),), *, begins: bool = False) -> Rows:
-        """Runs a statement once for each row of parameters. If `begins` is set, DML begins a transaction."""
+    async def execute(
+        self, sql: str, rows: Sequence[Parameters] = ((),), *, begins: bool = False, immediate: bool = False
+    ) -> Rows:
+        """Runs a statement once for each row of parameters.
+
+        If `begins` is set, DML begins a transaction. With `immediate`, that is a `BEGIN IMMEDIATE`, which `query_only`
+        rejects.
+        """
         kind, verb, _ = classify(sql)
         async with self._turn():
             is_read_only = self.settings.pragmas.get("query_only")
@@ -160,7 +166,7 @@ class Session:
             if kind is Kind.SAVEPOINT:
                 return await self._savepoint(sql, verb)
             if is_read_only and kind is not Kind.READ:
-                self.in_transaction |= begins and kind is Kind.WRITE
+                self.in_transaction |= begins and not immediate and kind is Kind.WRITE
                 raise _read_only()
             if kind in (Kind.READ, Kind.WRITE):
                 return await self._rewritten(sql, rows, kind, begins)
