@@ -79,17 +79,23 @@ STATEMENTS = [
         "SELECT * FROM missing",
         "VALUES (1, 'a'), (2, 'b')",
     ],
-    *["SELECT id, id, v AS 'a b' FROM t WHERE v LIKE 'b%'", "SELECT 'a' LIKE 'A', v NOT LIKE '_lue' FROM t"],
+    # In some builds of SQLite, such as Debian's, `LIKE` matches no blob.
+    "SELECT id, id, v AS 'a b' FROM t WHERE CAST(v AS TEXT) LIKE 'b%'",
+    "SELECT 'a' LIKE 'A', v NOT LIKE '_lue' FROM t",
     *["", "-- nothing", "SELECT 1; SELECT 2", "SELEC 1", "CREATE TABLE other{n} (a)", "DROP TABLE other{n}"],
     *["BEGIN", "BEGIN IMMEDIATE", "begin exclusive transaction", "COMMIT", "END", "ROLLBACK"],
     *["SAVEPOINT {s}", "SAVEPOINT {s}", "RELEASE {s}", "RELEASE SAVEPOINT {s}", "ROLLBACK TO {s}"],
     *["PRAGMA table_info(t)", "PRAGMA user_version", "PRAGMA user_version = {n}"],
     *["PRAGMA journal_mode", "PRAGMA journal_mode = WAL", "PRAGMA encoding", "PRAGMA encoding = 'UTF-8'"],
     *["PRAGMA auto_vacuum", "PRAGMA locking_mode", "PRAGMA shrink_memory", "PRAGMA count_changes = OFF"],
-    *["PRAGMA foreign_key_check", "PRAGMA busy_timeout = {n}0000", "PRAGMA busy_timeout", "PRAGMA missing.cache_size"],
+    *["PRAGMA busy_timeout = {n}0000", "PRAGMA busy_timeout", "PRAGMA missing.cache_size"],
+    # Without an argument, the order of the tables is unspecified.
+    *["PRAGMA foreign_key_check(child)", "PRAGMA foreign_key_check(strict_child)"],
+    # SQLite forgets a size of 0 when it reloads the schema.
+    *["PRAGMA cache_size", "PRAGMA cache_size = {n}00"],
 ]
 PRAGMAS = [
-    *["foreign_keys", "foreign_keys", "case_sensitive_like", "recursive_triggers", "legacy_alter_table", "cache_size"],
+    *["foreign_keys", "foreign_keys", "case_sensitive_like", "recursive_triggers", "legacy_alter_table"],
     *["read_uncommitted", "analysis_limit", "automatic_index", "journal_size_limit", "trusted_schema"],
     "wal_autocheckpoint",
 ]
@@ -112,8 +118,7 @@ CALLS = [
     *["setattr(cursor, 'arraysize', {n})", "cursor.connection is db", "cursor.setinputsizes([1])", "renew_cursor()"],
     *["cursor.setoutputsize(1)", "type(db.cursor(factory=Subclass)).__name__", "db.cursor(lambda _: 1)"],
     *["setattr({on}, 'row_factory', {factory})", "setattr(db, 'text_factory', {text})"],
-    *["setattr(db, 'isolation_level', {level})", "db.commit()", "db.commit()", "db.rollback()", "in_block({sql!r})"]
-    * 2,
+    *["set_level({level})", "db.commit()", "db.commit()", "db.rollback()", "in_block({sql!r})"] * 2,
     *["db.create_function('unused{unique}', 1, len, deterministic=True)", "db.create_collation('unused{unique}', max)"],
     *["setattr(db, 'autocommit', {mode})"] * (2 if sys.version_info >= (3, 12) else 0),
 ]
@@ -151,7 +156,7 @@ class Subject:
     def __init__(self, module: Any, db: Any) -> None:
         self.db, self.module = db, module
         self.names = {**globals(), "db": db, "renew_cursor": self.renew_cursor, "in_block": self.in_block}
-        self.names["read_only"] = self.read_only
+        self.names.update(read_only=self.read_only, set_level=self.set_level)
         self.names.update(Subclass=type("Subclass", (module.Cursor,), {}), collections=collections, decimal=decimal)
         db.executescript(SCHEMA)
         self.renew_cursor()
@@ -163,6 +168,15 @@ class Subject:
         with self.db:
             self.db.execute("UPDATE t SET v = 'block' WHERE id = 1")
             self.db.execute(sql)
+
+    def set_level(self, level: object) -> None:
+        previous = self.db.isolation_level
+        try:
+            self.db.isolation_level = level
+        except sqlite3.IntegrityError:
+            if self.module is sqlite3:  # from Python 3.11 on, it keeps the new level although the commit has failed
+                self.db.isolation_level = previous
+            raise
 
     def read_only(self, sql: str) -> list[Any]:
         self.db.execute("PRAGMA query_only = ON")
