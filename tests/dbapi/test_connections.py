@@ -43,6 +43,9 @@ def db(addr: str) -> Iterator[dbapi.Connection]:
         yield db
 
 
+# The column is unique because SQLite's count of violations goes below zero if one new parent matches several old
+# orphans. Releases of SQLite disagree on whether such a transaction commits.
+CREATE_CHILD = "CREATE TABLE child (parent UNIQUE ON CONFLICT REPLACE REFERENCES t DEFERRABLE INITIALLY DEFERRED)"
 STEPS = [
     *["INSERT INTO t VALUES ({n}, 'a')", "INSERT OR ROLLBACK INTO t VALUES ({n}, 'b')", "INSERT INTO t (v) VALUES (1)"],
     *["INSERT OR FAIL INTO t VALUES ({n} + 10, 1), ({n}, 2)", "REPLACE INTO t VALUES ({n}, x'00')"],
@@ -74,14 +77,29 @@ def test_generated_statements_have_the_outcomes_of_sqlite3(db: dbapi.Connection,
     with closing(sqlite3.connect(":memory:")) as model:
         model.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
         model.isolation_level = db.isolation_level = None if seed % 2 else ""
-        steps = ["CREATE TABLE child (parent REFERENCES t DEFERRABLE INITIALLY DEFERRED)"]
+        steps = [CREATE_CHILD]
         steps += [choose(STEPS).format(n=choose(range(1, 7)), s=choose(["a", '"A"', "b"])) for _ in range(150)]
         for number, step in enumerate(steps, start=1):
             if "OR FAIL" in step and model.isolation_level is None and not model.in_transaction:
                 continue  # a documented difference: a call that fails is never committed
             assert outcome(db, step) == outcome(model, step), steps[:number]
-            if "OR FAIL" in step:  # another one: `changes()` of a failed statement does not outlive its transaction
-                assert outcome(db, "DELETE FROM t WHERE 0") == outcome(model, "DELETE FROM t WHERE 0")
+            if "OR FAIL" in step:  # another one: the rows of a failed statement set neither `changes()` nor `lastrowid`
+                assert outcome(db, "REPLACE INTO t VALUES (7, 0)") == outcome(model, "REPLACE INTO t VALUES (7, 0)")
+
+
+@pytest.mark.parametrize("write", ["INSERT INTO child VALUES (2)", "DELETE FROM t", "UPDATE t SET id = 2 WHERE id = 1"])
+def test_changes_is_zero_after_a_deferred_foreign_key_fails_in_autocommit(db: dbapi.Connection, write: str) -> None:
+    db.isolation_level = None
+    for sql in (
+        CREATE_CHILD,
+        "PRAGMA foreign_keys = ON",
+        "INSERT INTO t VALUES (1, 0)",
+        "INSERT INTO child VALUES (1)",
+    ):
+        db.execute(sql)
+    with pytest.raises(sqlite3.IntegrityError, match="FOREIGN KEY"):
+        db.execute(write)
+    assert db.execute("SELECT changes()").fetchall() == [(0,)]
 
 
 def insert_in_block(db: Any, value: str) -> None:
@@ -104,7 +122,7 @@ def test_autocommit_has_the_outcomes_of_sqlite3(db: dbapi.Connection, seed: int)
     ]
     with closing(sqlite3.connect(":memory:")) as model:
         model.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
-        steps: list[Any] = ["CREATE TABLE child (parent REFERENCES t DEFERRABLE INITIALLY DEFERRED)"]
+        steps: list[Any] = [CREATE_CHILD]
         steps += ["PRAGMA foreign_keys = ON"]
         statements = [step for step in STEPS if "OR FAIL" not in step]
         for _ in range(200):

@@ -214,6 +214,8 @@ class Session:
                 await self._commit()
                 return result
             except Refused as error:
+                if error.code == "sqlite3.IntegrityError":  # a deferred foreign key fails only in the commit
+                    self._changes = 0
                 if not was_lost(error) or time.monotonic() >= deadline:
                     raise
                 self.last_row_id = row_id
