@@ -22,7 +22,7 @@ import pytest
 from certificates import Authority
 from polling import eventually
 from processes import Process, free_ports
-from sql_nodes import CLI, drop_all, node, serve
+from sql_nodes import CLI, drop_all, node, serve, set_isolation_level
 
 from raftify_ffi import dbapi
 
@@ -46,6 +46,7 @@ def db(addr: str) -> Iterator[dbapi.Connection]:
 # The column is unique because SQLite's count of violations goes below zero if one new parent matches several old
 # orphans. Releases of SQLite disagree on whether such a transaction commits.
 CREATE_CHILD = "CREATE TABLE child (parent UNIQUE ON CONFLICT REPLACE REFERENCES t DEFERRABLE INITIALLY DEFERRED)"
+SET_LAST_ROW_ID = "REPLACE INTO t VALUES (7, 0)"
 STEPS = [
     *["INSERT INTO t VALUES ({n}, 'a')", "INSERT OR ROLLBACK INTO t VALUES ({n}, 'b')", "INSERT INTO t (v) VALUES (1)"],
     *["INSERT OR FAIL INTO t VALUES ({n} + 10, 1), ({n}, 2)", "REPLACE INTO t VALUES ({n}, x'00')"],
@@ -84,7 +85,7 @@ def test_generated_statements_have_the_outcomes_of_sqlite3(db: dbapi.Connection,
                 continue  # a documented difference: a call that fails is never committed
             assert outcome(db, step) == outcome(model, step), steps[:number]
             if "OR FAIL" in step:  # another one: the rows of a failed statement set neither `changes()` nor `lastrowid`
-                assert outcome(db, "REPLACE INTO t VALUES (7, 0)") == outcome(model, "REPLACE INTO t VALUES (7, 0)")
+                assert outcome(db, SET_LAST_ROW_ID) == outcome(model, SET_LAST_ROW_ID)
 
 
 @pytest.mark.parametrize("write", ["INSERT INTO child VALUES (2)", "DELETE FROM t", "UPDATE t SET id = 2 WHERE id = 1"])
@@ -113,12 +114,13 @@ def insert_in_block(db: Any, value: str) -> None:
 @pytest.mark.smoke
 def test_autocommit_has_the_outcomes_of_sqlite3(db: dbapi.Connection, seed: int) -> None:
     choose = random.Random(seed).choice
+    insert_many = methodcaller("executemany", "INSERT INTO t (v) VALUES (?)", [[1], [2]])
     calls = [
         *(methodcaller("__setattr__", "autocommit", mode) for mode in (True, False, False, -1)),
-        *(methodcaller("__setattr__", "isolation_level", level) for level in (None, "")),
+        *(partial(set_isolation_level, level=level) for level in (None, "")),
         *(partial(insert_in_block, value=value) for value in ("NULL", "999", "missing")),
         methodcaller("executescript", "INSERT INTO t (v) VALUES ('script')"),
-        methodcaller("executemany", "INSERT INTO t (v) VALUES (?)", [[1], [2]]),
+        insert_many,
     ]
     with closing(sqlite3.connect(":memory:")) as model:
         model.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
@@ -128,6 +130,8 @@ def test_autocommit_has_the_outcomes_of_sqlite3(db: dbapi.Connection, seed: int)
         for _ in range(200):
             statement = choose(statements).format(n=choose(range(1, 7)), s=choose("ab"))
             steps.append(choose([statement, statement, choose(calls)]))
+            if steps[-1] is insert_many:  # a documented difference: its rows do not set `lastrowid`
+                steps.append(SET_LAST_ROW_ID)
         for number, step in enumerate(steps, start=1):
             assert outcome(db, step) == outcome(model, step), steps[:number]
             assert db.autocommit == model.autocommit

@@ -16,12 +16,13 @@ import sys
 import warnings
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 import sqlalchemy as sa
-from sql_nodes import drop_all, serve
+from sql_nodes import drop_all, serve, set_isolation_level
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftify_ffi import dbapi
@@ -156,7 +157,7 @@ class Subject:
     def __init__(self, module: Any, db: Any) -> None:
         self.db, self.module = db, module
         self.names = {**globals(), "db": db, "renew_cursor": self.renew_cursor, "in_block": self.in_block}
-        self.names.update(read_only=self.read_only, set_level=self.set_level)
+        self.names.update(read_only=self.read_only, set_level=partial(set_isolation_level, db))
         self.names.update(Subclass=type("Subclass", (module.Cursor,), {}), collections=collections, decimal=decimal)
         db.executescript(SCHEMA)
         self.renew_cursor()
@@ -168,15 +169,6 @@ class Subject:
         with self.db:
             self.db.execute("UPDATE t SET v = 'block' WHERE id = 1")
             self.db.execute(sql)
-
-    def set_level(self, level: object) -> None:
-        previous = self.db.isolation_level
-        try:
-            self.db.isolation_level = level
-        except sqlite3.IntegrityError:
-            if self.module is sqlite3:  # from Python 3.11 on, it keeps the new level although the commit has failed
-                self.db.isolation_level = previous
-            raise
 
     def read_only(self, sql: str) -> list[Any]:
         self.db.execute("PRAGMA query_only = ON")

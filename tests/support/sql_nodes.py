@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import sqlite3
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from processes import Process, free_ports
 
@@ -41,3 +43,17 @@ def drop_all(addr: str) -> None:
     db.execute("PRAGMA user_version = 0")
     db.commit()
     db.close()
+
+
+def set_isolation_level(db: Any, level: object) -> None:
+    """Sets the level of a connection of either module.
+
+    From Python 3.11 on, `sqlite3` keeps the new level if the commit fails. This restores the previous one.
+    """
+    previous = db.isolation_level
+    try:
+        db.isolation_level = level
+    except sqlite3.DatabaseError:
+        if isinstance(db, sqlite3.Connection) and db.isolation_level != previous:
+            db.isolation_level = previous
+        raise
