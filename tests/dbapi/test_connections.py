@@ -84,7 +84,7 @@ def test_generated_statements_have_the_outcomes_of_sqlite3(db: dbapi.Connection,
             if "OR FAIL" in step and model.isolation_level is None and not model.in_transaction:
                 continue  # a documented difference: a call that fails is never committed
             assert outcome(db, step) == outcome(model, step), steps[:number]
-            if "OR FAIL" in step:  # another one: the rows of a failed statement set neither `changes()` nor `lastrowid`
+            if "OR FAIL" in step:  # another one: `changes()` and `lastrowid` can differ after it fails
                 assert outcome(db, SET_LAST_ROW_ID) == outcome(model, SET_LAST_ROW_ID)
 
 

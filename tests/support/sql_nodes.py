@@ -54,6 +54,7 @@ def set_isolation_level(db: Any, level: object) -> None:
     try:
         db.isolation_level = level
     except sqlite3.DatabaseError:
+        # Setting an unchanged None would try to commit again.
         if isinstance(db, sqlite3.Connection) and db.isolation_level != previous:
             db.isolation_level = previous
         raise
