@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from ._util.canonical import ordered
+from ._util.key_text import without_key_text
 
 E = TypeVar("E", bound="RaftError")
 
@@ -99,6 +100,12 @@ def _unpickle(kind: type[E], message: str, state: dict[str, Any]) -> E:
 @_status(-1)
 class InvalidConfig(RaftError, ValueError):
     """A setting is invalid. `field` and `value` identify it, and the message says what is allowed."""
+
+    def __init__(self, message: str = "", **facts: Any) -> None:
+        # Many messages quote the value, which may be a private key in place of its path.
+        if isinstance(message, str) and (shown := without_key_text(message)) != message:
+            message, facts["value"] = shown, None
+        super().__init__(message, **facts)
 
 
 @_status(-2)

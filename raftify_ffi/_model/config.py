@@ -17,6 +17,7 @@ from .._errors import InvalidConfig
 from .._ffi.durations import Duration
 from .memory import DEFAULT_MAX_PROPOSAL_BYTES
 from .native_config import NativeConfig, as_text, checked, invalid, kinds_of
+from .paths import check_not_key_text
 from .peers import InitialRole, Peer, Peers, checked_peers
 from .raft_config import LEGACY_OPTIONS, RaftConfig
 from .sizes import Size
@@ -48,6 +49,10 @@ _CHANGEABLE: Final = (
 )
 #: The settings that are implemented in Python, and unknown to the engine.
 _PYTHON_ONLY_SETTINGS: Final = ("on_apply_error", "replace_lost_voters", "shutdown_snapshot_timeout")
+#: The keys that exist only in the table `[serve]`, and the keys of its `sql_setting`.
+_SERVE_OPTIONS: Final = ("sql", "sql_setting", "on_connect", "http", "log_level", "log_format")
+SQL_DURATIONS: Final = ("write_timeout", "idle_timeout")
+SQL_SIZES: Final = ("max_write_memory", "max_write_bytes", "max_transaction_size", "max_wal_bytes")
 #: The minimum number of election timeouts for which a voter must be silent before it may be replaced.
 _MIN_SILENT_ELECTIONS: Final = 10
 #: The default election timeout, in ticks.
@@ -238,7 +243,7 @@ class Config:
         self.to_native()
         if self.replace_lost_voters is not None:
             ticks = self.settings().get("election_tick", _DEFAULT_ELECTION_TICKS)
-            least = _MIN_SILENT_ELECTIONS * ticks * self.tick_interval
+            least = round(_MIN_SILENT_ELECTIONS * ticks * self.tick_interval, 6)
             if self.replace_lost_voters < least:
                 raise invalid(
                     "replace_lost_voters",
@@ -347,6 +352,7 @@ class Config:
 
 def read_toml(path: str | os.PathLike[str]) -> dict[str, Any]:
     """Returns the contents of a TOML file. Raises `InvalidConfig` if it is not valid TOML."""
+    check_not_key_text("the path of the TOML file", str(path))
     toml = _toml_reader(path)
     try:
         with open(path, "rb") as file:
@@ -390,7 +396,7 @@ def _known(table: str, settings: Mapping[str, Any], taken_by: type) -> dict[str,
     for name in settings:
         if name not in names:
             raise InvalidConfig(
-                f"{table}{name}: {_remedy(table, str(name), names)}",
+                f"{table}{name}: {remedy(table, str(name), names)}",
                 field=f"{table}{name}",
                 value=settings[name],
             )
@@ -403,7 +409,7 @@ def _known(table: str, settings: Mapping[str, Any], taken_by: type) -> dict[str,
     return dict(settings)
 
 
-def _remedy(table: str, name: str, names: list[str]) -> str:
+def remedy(table: str, name: str, names: list[str]) -> str:
     """Returns advice for a setting name that is unknown in its table."""
     if name in ("peers", "nodes", "members"):
         return "the addresses of the initial members belong in the table [initial_peers]"
@@ -411,22 +417,27 @@ def _remedy(table: str, name: str, names: list[str]) -> str:
         return "only raftify_cli serve reads the table [serve]; remove it, or use a separate file"
     if name in ("id", "node_id"):
         return "pass the node's id to serve with --id, or to run with node_id; serve also reads id in the table [raft]"
-    others = {
+    plain = name.lower().replace("-", "_")
+    if (where := table_of(plain)) is not None and where != (f"[{table.rstrip('.')}]" if table else ""):
+        plain = plain.removeprefix("tls_")
+        place = f"in the table {where}" if where else "at the top level, before any table"
+        return f"this setting belongs {place}{f' as {plain}' if plain != name else ''}"
+    if alike := difflib.get_close_matches(plain, names, 1):
+        return f"unknown setting; did you mean {table}{alike[0]}?"
+    return "unknown setting; look up its name in the settings reference"
+
+
+def table_of(name: str) -> str | None:
+    """Returns the table of a TOML file that takes this setting, "" for the top level, or None if there is none."""
+    tls = inspect.signature(TlsConfig).parameters
+    tables = {
+        "": _PARAMETERS,
         "[raft]": inspect.signature(RaftConfig).parameters,
-        "[tls]": inspect.signature(TlsConfig).parameters,
-        "": inspect.signature(Config).parameters,
+        "[tls]": (*tls, *(f"tls_{one}" for one in tls)),
+        "[serve]": _SERVE_OPTIONS,
+        "[serve.sql_setting]": (*SQL_DURATIONS, *SQL_SIZES),
     }
-    for where, known in others.items():
-        plain = name.removeprefix("tls_") if where == "[tls]" else name
-        if plain in known and where != f"[{table.rstrip('.')}]":
-            renamed = f" as {plain}" if plain != name else ""
-            return (
-                f"this setting belongs in the table {where}{renamed}"
-                if where
-                else "this setting belongs at the top level, before any table"
-            )
-    alike = difflib.get_close_matches(name, names, 1)
-    return f"unknown setting{f'; did you mean {table}{alike[0]}?' if alike else '; remove it'}"
+    return next((table for table, known in tables.items() if name in known), None)
 
 
 def _node_id(key: object) -> int:
@@ -435,9 +446,9 @@ def _node_id(key: object) -> int:
         return int(key)  # type: ignore[call-overload,no-any-return]
     except (TypeError, ValueError):
         # In TOML, every line after a table header belongs to that table.
-        if any(key in inspect.signature(settings).parameters for settings in (Config, RaftConfig)):
+        if table_of(str(key)) is not None:
             field = f"initial_peers.{key}"
-            raise InvalidConfig(f"{field}: {_remedy('initial_peers.', str(key), [])}", field=field) from None
+            raise InvalidConfig(f"{field}: {remedy('initial_peers.', str(key), [])}", field=field) from None
         raise invalid("initial_peers", key, "is not a valid node id; use an integer of at least 1") from None
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 from .._errors import InvalidConfig
 from .._ffi.durations import DURATION_FORMS, to_seconds
 from .._ffi.library import call, ffi, lib
+from .paths import check_not_key_text
 from .sizes import SIZE_FORMS, to_bytes
 
 #: For each kind of value: its name in an error, and the Python types that it may have.
@@ -60,6 +61,7 @@ def checked(field: str, kind: str, value: object) -> Any:
         raise invalid(field, value, f"must be {says}")
     plain = os.fspath(value) if isinstance(value, os.PathLike) else value
     if isinstance(plain, str):
+        check_not_key_text(field, plain)
         try:
             plain.encode()
         except UnicodeEncodeError:

@@ -1,4 +1,4 @@
-"""Expands `~` in paths that no shell has seen: those in Python code, TOML files and `--option=~/path`."""
+"""Interprets paths that no shell has seen: those in Python code, TOML files, files of variables and `--option=~/path`."""
 
 from __future__ import annotations
 
@@ -8,38 +8,69 @@ from typing import Final
 
 from .._errors import InvalidConfig
 from .._ffi.logs import raft_log
+from .._util.key_text import KEY_TEXT_REASON, has_key_text
 
 #: A first component that was meant to be expanded: `~user/`, `$HOME/` or `${HOME}/`.
 _UNEXPANDED_PREFIX: Final = re.compile(r"(~[^/]*|\$[A-Za-z_{][^/]*)/")
+_QUOTES: Final = ('""', "''", "\u201c\u201d", "\u2018\u2019")
+
+
+def unquoted(value: str) -> str:
+    """Returns a value without the whitespace and quotes around it. `docker run --env-file` keeps quotes, and a shell
+    keeps the CR of a file with CRLF line endings."""
+    value = value.strip()
+    is_quoted = len(value) > 1 and value[0] + value[-1] in _QUOTES and value[-1] not in value[1:-1]
+    return value[1:-1].strip() if is_quoted else value
+
+
+def check_not_key_text(setting: str, value: str) -> None:
+    """Raises `InvalidConfig` if a path or a name is the text of a key, which errors and logs would repeat."""
+    if has_key_text(value):
+        raise InvalidConfig(f"{setting}: {KEY_TEXT_REASON}", field=setting)
 
 
 def expand_path(setting: str, path: str | os.PathLike[str], *, holding: str | None = None) -> str:
-    """Returns the path with a leading `~` or `~user` replaced by the home directory.
+    """Returns the path without whitespace and quotes around it, and with a leading `~` or `~user` replaced by the home
+    directory.
 
-    Data may already be stored in a directory that is literally named `~`. If the literal path exists (with the
-    entry `holding` in it, if one is given), it is returned unchanged, so that a node never starts without its data.
+    Data may already be stored in a directory that is literally named `~`, or whose name ends with a CR. If the literal
+    path exists (with the entry `holding` in it, if one is given), it is returned unchanged, so that a node never starts
+    without its data.
 
-    Raises `InvalidConfig`, naming `setting`, if the path starts with an unknown user or an environment variable.
+    Raises `InvalidConfig`, naming `setting`, if the path is the text of a key, starts with an unknown user or an
+    environment variable, or is built from a value that had quotes or a CR.
     """
     given = os.fsdecode(path)
-    expanded = os.path.expanduser(given)
-    unexpanded = _UNEXPANDED_PREFIX.match(expanded)
-    if expanded == given and not unexpanded:
+    check_not_key_text(setting, given)
+    expanded = os.path.expanduser(unquoted(given))
+    problem = _problem(given, expanded)
+    if expanded == given and not problem:
         return given
-    literal = given if holding is None else os.path.join(given, holding)
+    literal, meant = (one if holding is None else os.path.join(one, holding) for one in (given, expanded))
     if os.path.exists(literal):
-        if not unexpanded:
+        if not problem:
             raft_log.warning(
-                "%s: using the existing %s, not %s; to use the home directory, stop the process and move it there",
+                "%s: using the existing %s, not %s; to use that path, stop the process and move it there",
                 setting,
                 os.path.abspath(literal),
-                os.path.expanduser(literal),
+                meant,
                 extra={"node_id": None, "term": None},
             )
         return given
-    if unexpanded:
-        reason = "has no known home directory" if given.startswith("~") else "is not expanded"
-        raise InvalidConfig(
-            f"{setting}: {unexpanded[1]} in {given!r} {reason}; use an absolute path", field=setting, value=path
-        )
+    if problem:
+        raise InvalidConfig(f"{setting}: {problem}", field=setting, value=path)
     return expanded
+
+
+def _problem(given: str, expanded: str) -> str:
+    """Returns why a path cannot be what its author meant, or an empty string."""
+    if unexpanded := _UNEXPANDED_PREFIX.match(expanded):
+        reason = "has no known home directory" if expanded.startswith("~") else "is not expanded"
+        return f"{unexpanded[1]} in {given!r} {reason}; use an absolute path"
+    if os.path.isdir(os.path.dirname(expanded)) and "\r" not in os.path.basename(expanded):
+        return ""  # such as the database of a node that already has its data there
+    if "\r" in expanded:
+        return f"{given!r} contains a carriage return (CR); save the file that sets it with LF line endings"
+    if expanded.startswith('"'):
+        return f"{given!r} starts with a quote; remove the quotes"
+    return f"{given!r} is blank; give a path" if given and not expanded else ""

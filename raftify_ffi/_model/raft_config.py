@@ -93,8 +93,8 @@ class RaftConfig:
         if self.read_only_option not in (ReadOnlyOption.SAFE, None):
             raise invalid("read_only_option", self.read_only_option, "can return stale data; use ReadOnlyOption.SAFE")
         if self.election_timeout is None and self.heartbeat_interval is None:
-            # Times in seconds can only be validated together with the tick interval, so `Config` does that.
-            NativeConfig(self.settings(tick_interval=0.1))
+            # Only `Config` knows the tick interval and the size of the largest proposal, so it checks what depends on them.
+            NativeConfig({**self.settings(tick_interval=0.1), "max_proposal_size": 1})
 
     def settings(self, tick_interval: float) -> dict[str, Any]:
         """Returns the options that were given, under the engine's names for them."""

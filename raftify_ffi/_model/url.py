@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from .._errors import InvalidArgument, InvalidConfig
 from .._ffi.durations import to_seconds
 from .address import checked_address
+from .paths import check_not_key_text
 from .tls import TlsConfig, checked_tls
 
 _FORM: Final = "use raftify://HOST:PORT?node=HOST:PORT&node=HOST:PORT"
@@ -49,6 +50,7 @@ def is_url(text: object) -> bool:
 
 def parse_url(url: str, extra_options: Sequence[str] = ()) -> ClusterUrl:
     """Parses a URL, which may have `extra_options` besides the common ones. Raises `InvalidConfig` if it is invalid."""
+    check_not_key_text("addr", unquote(url))
     try:
         parts = urlsplit(url.strip())
     except ValueError as error:

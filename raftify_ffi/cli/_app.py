@@ -16,8 +16,10 @@ import click
 
 from .._errors import ApplyError, Refused
 from .._util.escape import escape, escape_traceback
+from .._util.key_text import without_key_text
 from . import _arguments, _cluster, _endpoints
 from ._exit import CliError, ExitCode, code_of, one_line, outcome_hint
+from ._variables import VariableOption
 
 PROGRAM = "raftify_cli"
 #: The modules that declare commands, with the names of those, under their headings in the help.
@@ -108,19 +110,37 @@ _EXIT_CODES_HELP = "\n".join(["Exit codes:", "", "\b", *(f"  {code:3d}  {code.te
 @_endpoints.option
 @click.option("--debug", is_flag=True, help="Also show the Python traceback on failure.")
 @click.option(
-    "--tls-cert", metavar="FILE", envvar="RAFTIFY_TLS_CERT", help="Client certificate to present to the nodes (PEM)."
+    "--tls-cert",
+    metavar="FILE",
+    cls=VariableOption,
+    envvar="RAFTIFY_TLS_CERT",
+    help="Client certificate to present to the nodes (PEM).",
 )
-@click.option("--tls-key", metavar="FILE", envvar="RAFTIFY_TLS_KEY", help="Private key of that certificate (PEM).")
-@click.option("--tls-ca", metavar="FILE", envvar="RAFTIFY_TLS_CA", help="CA that signed the nodes' certificates (PEM).")
+@click.option(
+    "--tls-key",
+    metavar="FILE",
+    cls=VariableOption,
+    envvar="RAFTIFY_TLS_KEY",
+    help="Private key of that certificate (PEM).",
+)
+@click.option(
+    "--tls-ca",
+    metavar="FILE",
+    cls=VariableOption,
+    envvar="RAFTIFY_TLS_CA",
+    help="CA that signed the nodes' certificates (PEM).",
+)
 @click.option(
     "--tls-server-name",
     metavar="NAME",
+    cls=VariableOption,
     envvar="RAFTIFY_TLS_SERVER_NAME",
     help="Name in the nodes' certificates, if it differs from the host in their addresses.",
 )
 @click.option(
     "--tls-require-role",
     is_flag=True,
+    cls=VariableOption,
     envvar="RAFTIFY_TLS_REQUIRE_ROLE",
     help="Reject certificates that have no role.",
 )
@@ -185,7 +205,7 @@ def execute(args: Sequence[str]) -> int:
         if isinstance(error, ModuleNotFoundError) and (error.name or "").partition(".")[0] == "rich":
             raise  # `run` says what to install
         if state.get("debug"):
-            click.echo(escape_traceback(error), err=True)
+            click.echo(without_key_text(escape_traceback(error)), err=True)
         if isinstance(error, CliError):
             return _fail(error.message + _endpoints.hint(state, error), error.code)
         text = one_line(error)
@@ -219,5 +239,5 @@ def _usage_hint(error: click.UsageError) -> str:
 def _fail(message: str, code: ExitCode) -> int:
     # The library names its settings.
     message = message.replace("tls_cert, tls_key and tls_ca", "--tls-cert, --tls-key and --tls-ca")
-    click.echo(f"{PROGRAM}: {escape(message)}", err=True)
+    click.echo(f"{PROGRAM}: {escape(without_key_text(message))}", err=True)
     return code

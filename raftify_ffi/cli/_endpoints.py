@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 import click
 
 from .._errors import InvalidConfig
+from .._model.paths import unquoted
 from .._model.url import ClusterUrl, is_url, parse_url
 from ._exit import CliError, ExitCode, InvalidAddress
 
@@ -88,8 +89,8 @@ def _resolve(context: click.Context, parameter: click.Parameter, value: Any) -> 
         addr, source = value[0] if parameter.nargs == -1 else value, "argument"
     elif "endpoints" in state:
         addr, source = state["endpoints"], "--endpoints"
-    elif os.environ.get(VARIABLE):
-        addr, source = os.environ[VARIABLE], VARIABLE
+    elif named := os.environ.get(VARIABLE):
+        addr, source = unquoted(named), VARIABLE
     else:
         addr, source = DEFAULT_ADDR, "default"
     state["address"] = _Choice(addr, source, any(one.name == "name" for one in _arguments_of(context.command)))

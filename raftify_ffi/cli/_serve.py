@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,7 +11,7 @@ from click.core import ParameterSource
 
 from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
-from .._model.memory import local_members
+from .._model.memory import DEFAULT_MAX_PROPOSAL_BYTES, local_members
 from .._model.paths import expand_path
 from .._model.quota import SMALL_NODE_BYTES, affordable_proposal_size, default_disk_quota, default_quota, node_memory
 from .._model.store_kind import KIT_STORE, SQL_STORE
@@ -23,31 +24,33 @@ from ._options import Seconds
 from ._quota import Size
 from ._serve_logs import logging_to_stderr
 from ._serve_options import IdOrHostname, ServeCommand, id_from_hostname, read_config
+from ._variables import VariableOption, check_variables
 
 _DEFAULT_PEERS: Final = f"1={DEFAULT_ADDR}"
-_SQL_DURATIONS: Final = ("write_timeout", "idle_timeout")
-_SQL_SIZES: Final = ("max_write_memory", "max_write_bytes", "max_transaction_size", "max_wal_bytes")
+_option: Final = partial(click.option, cls=VariableOption)
 
 
 def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, Any]:
     """Returns the keyword arguments for `SqliteStore`, which validates them."""
+    from .._model.config import SQL_DURATIONS, SQL_SIZES
+
     settings: dict[str, Any] = {}
     for text in given:
         name, _, value = text.partition("=")
-        if name in _SQL_DURATIONS:
+        if name in SQL_DURATIONS:
             settings[name] = value
-        elif name in _SQL_SIZES:
+        elif name in SQL_SIZES:
             settings[name] = Size().convert(value, param, ctx)
         elif name == "versions":
             settings[name] = [version.strip() for version in value.split(",")]
         else:
-            names = ", ".join((*_SQL_DURATIONS, *_SQL_SIZES))
+            names = ", ".join((*SQL_DURATIONS, *SQL_SIZES))
             raise click.BadParameter(f"{name!r} is not a setting; use NAME=VALUE with {names} or versions")
     return settings
 
 
 @click.command("serve", cls=ServeCommand, short_help="Run a node of a coordination service, or of an SQL database.")
-@click.option(
+@_option(
     "--id",
     "node_id",
     type=IdOrHostname(1, 2**64 - 1),
@@ -55,19 +58,24 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     default=1,
     help="Id of this node, or `hostname` to derive it from a host name such as raftify-0.  [default: id in the table [raft] of --config, or 1]",
 )
-@click.option(
+@_option(
     "--peers",
     multiple=True,
     metavar="ID=HOST:PORT,...",
     help=f"All nodes, including this one. Use the same list on every machine.  [default: {_DEFAULT_PEERS}]",
 )
-@click.option(
+@_option(
+    "--listen-addr",
+    metavar="HOST:PORT",
+    help="Address to listen on, such as 0.0.0.0:7001 in a container or behind NAT.  [default: this node's address in --peers]",
+)
+@_option(
     "--log-dir",
     type=click.Path(),
     callback=_arguments.not_a_stream,
     help="Parent of the node's directory.  [default: ./logs]",
 )
-@click.option(
+@_option(
     "--config",
     "file",
     type=click.Path(),
@@ -75,13 +83,13 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     callback=read_config,
     help="TOML file with settings, the nodes in [initial_peers], and these options in [serve].",
 )
-@click.option(
+@_option(
     "--state-quota",
     type=Size("none"),
     help="Reject writes once the state has this size, such as 2GiB, or `none`.  [default: about a third of the memory; with --sql, a fifth of the disk space]",
 )
-@click.option("--sql", is_flag=True, help="Serve an SQLite database instead of the kit. Use it on every node.")
-@click.option(
+@_option("--sql", is_flag=True, help="Serve an SQLite database instead of the kit. Use it on every node.")
+@_option(
     "--sql-setting",
     "sql_settings",
     multiple=True,
@@ -89,29 +97,29 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     callback=_parse_sql_settings,
     help="A setting of SqliteStore, such as write_timeout=5m or max_write_bytes=4GiB. Repeat it for each one.",
 )
-@click.option(
+@_option(
     "--on-connect",
     metavar="MODULE:FUNCTION",
     help="With --sql: a function that defines SQL functions, aggregates and collations on each connection.",
 )
-@click.option(
+@_option(
     "--drain-timeout",
     type=Seconds(min=0),
     help="With --sql: how long a leader waits for the open transaction before it stops or transfers leadership.  [default: 5]",
 )
-@click.option(
+@_option(
     "--http",
     metavar="HOST:PORT",
     help="Serve /metrics, /healthz, /readyz and a read-only status page here, without authentication or TLS.  [default: off]",
 )
-@click.option(
+@_option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"], case_sensitive=False),
     default="info",
     show_default=True,
     help="Lowest level to log.",
 )
-@click.option(
+@_option(
     "--log-format",
     type=click.Choice(["text", "json"], case_sensitive=False),
     default="text",
@@ -121,6 +129,7 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
 def _serve(
     node_id: int | str,
     peers: tuple[str, ...],
+    listen_addr: str | None,
     log_dir: str | None,
     file: dict[str, Any],
     state_quota: int | None,
@@ -145,6 +154,8 @@ def _serve(
 
     Each option has an environment variable and a key in the table [serve] of --config: --log-dir is
     RAFTIFY_SERVE_LOG_DIR and log_dir. The command line takes precedence, then the environment, then the file.
+    For TLS, see raftify_cli --help. An unknown RAFTIFY_ variable gets a warning, or an error if it looks like a TLS
+    setting.
 
     Ctrl-C, SIGTERM and SIGHUP shut the node down gracefully. To keep it running after you log out, use nohup.
     """
@@ -159,9 +170,13 @@ def _serve(
         sql_settings["on_connect"] = _decode.imported("--on-connect", on_connect, expected)
     if http is not None:
         checked_address(http, "--http")
+    if listen_addr is not None:
+        file = {**file, "listen_addr": checked_address(listen_addr, "--listen-addr")}
     with logging_to_stderr(log_level, as_json=log_format == "json"):
-        config = Config.from_dict(file)
-        if click.get_current_context().get_parameter_source("node_id") is ParameterSource.DEFAULT:
+        context = click.get_current_context()
+        # The default of `max_proposal_size` depends on the members, so the other limits are compared with it below.
+        config = Config.from_dict({"max_proposal_size": 1, **file})
+        if context.get_parameter_source("node_id") is ParameterSource.DEFAULT:
             node_id = checked_node_id(config.raft_config.id or 1, "raft.id")
         if isinstance(node_id, str):
             node_id = id_from_hostname(parse_peers(peers) or config.initial_peers or {})
@@ -170,14 +185,17 @@ def _serve(
         if drain_timeout is not None:
             config.drain_timeout = drain_timeout
         config.tls = _cluster.chosen_tls(config.tls)
+        check_variables(context, has_tls=config.tls is not None)
         if not peers and not config.initial_peers:
             _check_default_peers(config.log_dir, node_id)
             peers = (_DEFAULT_PEERS,)
         nodes = parse_peers(peers)
         database = _database_path(config.log_dir, node_id, sql)
         members = local_members(nodes or config.initial_peers or {}, node_id)
-        if not sql and "max_proposal_size" not in file:
-            config.max_proposal_size = min(config.max_proposal_size, affordable_proposal_size(default_quota(members)))
+        if "max_proposal_size" not in file:
+            affordable = DEFAULT_MAX_PROPOSAL_BYTES if sql else affordable_proposal_size(default_quota(members))
+            config.max_proposal_size = min(DEFAULT_MAX_PROPOSAL_BYTES, affordable)
+            config.validate()
         if state_quota is not None:
             config.state_quota = state_quota
         elif config.state_quota is None:

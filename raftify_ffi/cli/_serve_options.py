@@ -12,6 +12,7 @@ from click.core import ParameterSource
 
 from . import _arguments
 from ._exit import CliError, ExitCode
+from ._variables import SERVE_PREFIX
 
 #: The value of --id that derives the id from the host name.
 HOSTNAME: Final = "hostname"
@@ -27,7 +28,7 @@ class ServeCommand(click.Command):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         for option in self.params:
-            option.envvar = f"RAFTIFY_SERVE_{_key(option).upper()}"
+            option.envvar = SERVE_PREFIX + _key(option).upper()
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
@@ -44,7 +45,7 @@ class ServeCommand(click.Command):
 
 def read_config(context: click.Context, parameter: click.Parameter, value: str | None) -> dict[str, Any]:
     """The callback of --config. Makes `[serve]` the defaults of the other options, and returns the remaining settings."""
-    from .._model.config import read_toml
+    from .._model.config import read_toml, remedy, table_of
 
     if value is None or context.resilient_parsing:
         return {}
@@ -60,7 +61,8 @@ def read_config(context: click.Context, parameter: click.Parameter, value: str |
     defaults = {}
     for key, given in table.items():
         if (option := options.get(key)) is None:
-            raise CliError(f"{file}: serve.{key} is not an option; use one of {', '.join(options)}", ExitCode.USAGE)
+            advice = f"use one of {', '.join(options)}" if table_of(key) is None else remedy("serve.", key, [])
+            raise CliError(f"{file}: serve.{key} is not an option; {advice}", ExitCode.USAGE)
         if isinstance(given, (dict, list)) and not option.multiple:
             raise CliError(f"{file}: serve.{key} takes one value; remove the brackets", ExitCode.USAGE)
         defaults[option.name or key] = _words(given) if option.multiple else str(given)

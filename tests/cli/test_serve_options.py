@@ -15,6 +15,9 @@ from child_environment import environment
 from polling import eventually
 from processes import Process, free_ports, run_command
 
+from raftify_ffi import Config
+from raftify_ffi._model.config import table_of
+from raftify_ffi.cli import _serve
 from raftify_ffi.cli._app import execute
 from raftify_ffi.cli._exit import CliError
 from raftify_ffi.cli._serve import COMMANDS
@@ -28,6 +31,16 @@ PATIENCE = 60.0
 def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
     return tmp_path / "node.toml"
+
+
+@pytest.fixture
+def started(monkeypatch: pytest.MonkeyPatch) -> list[Config]:
+    """Collects the settings with which `serve` would run its node."""
+    configs: list[Config] = []
+    monkeypatch.setattr("raftify_ffi.run", lambda _store, config, **_: configs.append(config))
+    monkeypatch.setattr(_serve, "unmap_large_buffers", lambda: None)
+    monkeypatch.setattr(_serve, "use_small_threads", lambda: None)
+    return configs
 
 
 def parsed(*words: str) -> dict[str, Any]:
@@ -47,6 +60,10 @@ def test_every_option_has_a_variable_and_a_key(
     assert parsed("--config", str(file)) == expected
     monkeypatch.setenv(f"RAFTIFY_SERVE_{key.upper()}", value)
     assert parsed() == expected
+    for saved in (f"{value}\r", f'"{value}"', f"'{value}' \r"):
+        monkeypatch.setenv(f"RAFTIFY_SERVE_{key.upper()}", saved)
+        assert parsed() == expected
+    assert key == "peers" or table_of(key) is not None
 
 
 def test_the_command_line_precedes_the_environment_which_precedes_the_file(
@@ -72,7 +89,13 @@ def test_the_command_line_precedes_the_environment_which_precedes_the_file(
     [
         ("serve.id = 1.5", "", "id in the table [serve]"),
         ("serve.id = [1]", "", "serve.id takes one value"),
-        ("serve.log-dir = 'x'", "", "serve.log-dir is not an option; use one of id, peers, log_dir"),
+        ("serve.log-dir = 'x'", "", "serve.log-dir is not an option; use one of id, peers, listen_addr"),
+        ("serve.tls_cert = 'x'", "", "belongs in the table [tls] as cert"),
+        ("serve.request_timeout = 1", "", "belongs at the top level"),
+        ("sql = true", "", "sql: this setting belongs in the table [serve]"),
+        ("Log-Level = 'debug'", "", "belongs in the table [serve] as log_level"),
+        ("[initial_peers]\nsql = true", "", "belongs in the table [serve]"),
+        ("write_timeout = 5", "", "belongs in the table [serve.sql_setting]"),
         ("serve = 1", "", "serve must be a table"),
         ("", "first", "RAFTIFY_SERVE_ID"),
     ],
@@ -84,6 +107,94 @@ def test_an_invalid_value_is_reported_with_its_source(
     monkeypatch.setenv("RAFTIFY_SERVE_ID", variable)
     assert execute(["serve", "--config", str(file), "--peers=invalid"]) == 2
     assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("RAFTIFY_SERVE_TLS_CERT", "RAFTIFY_SERVE_TLS", "RAFTIFY_SERVE_KEY_FILE", "RAFTIFY_SERVE_CA"),
+        *("RAFTIFY_SSL_CERTFILE", "RAFTIFY_TLS_CERT_FILE", "raftify_tls_key", "\ufeffRAFTIFY_TLS_CA"),
+    ],
+    ids=ascii,
+)
+def test_an_unknown_tls_variable_prevents_the_start(
+    name: str, started: list[Config], monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    monkeypatch.setenv(name, "hunter2")
+    assert (execute(["serve"]), started) == (2, [])
+    error = capsys.readouterr().err
+    assert name[1:] in error and "use RAFTIFY_TLS_CA, RAFTIFY_TLS_CERT" in error and "hunter2" not in error
+
+
+def test_a_node_with_tls_starts_beside_other_tls_variables_unless_they_would_restrict_it(
+    started: list[Config], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    for name in ("CERT", "KEY", "CA", "DIR"):
+        monkeypatch.setenv(f"RAFTIFY_TLS_{name}", f'"{name}.pem"\r')
+    assert execute(["serve"]) == 0
+    assert started[0].tls.key == "KEY.pem" and "RAFTIFY_TLS_DIR" in caplog.text
+    monkeypatch.setenv("RAFTIFY_TLS_REQUIRE_ROLES", "true")
+    assert execute(["serve"]) == 2
+
+
+def test_other_unknown_variables_are_named_except_those_of_kubernetes(
+    started: list[Config], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    for service in ("RAFTIFY", "RAFTIFY_SERVE", "RAFTIFY_TLS"):
+        for name in ("SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_TLS", "PORT", "PORT_7001_TCP", "PORT_7001_TCP_ADDR"):
+            monkeypatch.setenv(f"{service}_{name}", "tcp://127.0.0.1:7001")
+    advice = {
+        "RAFTIFY_API_KEY": "",
+        "RAFTIFY_LOG_DIR": "did you mean RAFTIFY_SERVE_LOG_DIR?",
+        "RAFTIFY_SERVE_CLUSTER_ID": "set cluster_id in the file of --config",
+        "RAFTIFY_SERVE_PEER": "did you mean RAFTIFY_SERVE_PEERS?",
+        "RAFTIFY_SERVE_PORT": "see raftify_cli serve --help",
+    }
+    for name in advice:
+        monkeypatch.setenv(name, "7001")
+    assert execute(["serve"]) == 0
+    warnings = [line for line in caplog.messages if "RAFTIFY_TEST_" not in line]
+    for (name, text), line in zip(advice.items(), warnings, strict=True):
+        assert f"variable {name}; {text}" in line and "7001" not in line
+
+
+@pytest.mark.parametrize("saved", ["data\r", '"data"', "'data'\r", "data "])
+def test_a_directory_with_quotes_or_a_cr_in_its_name_is_used_only_if_it_holds_the_node(
+    saved: str, started: list[Config], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv("RAFTIFY_SERVE_LOG_DIR", saved)
+    Path(saved).mkdir()
+    assert execute(["serve", "--sql"]) == 0
+    assert Path("data/sql-1").is_dir() and not any(Path(saved).iterdir())
+    Path(saved, "node-1").mkdir()
+    assert execute(["serve", "--sql"]) == 0
+    assert Path(saved, "sql-1").is_dir() and "using the existing" in caplog.text
+
+
+@pytest.mark.parametrize(("path", "cause"), [("data\r/logs", "carriage return"), ('"data"/logs', "remove the quotes")])
+def test_a_path_that_is_built_from_such_a_value_is_rejected(
+    path: str, cause: str, started: list[Config], capsys: Any
+) -> None:
+    assert execute(["serve", "--log-dir", path]) == 2
+    assert cause in capsys.readouterr().err
+
+
+def test_listen_addr_takes_precedence_over_the_file(started: list[Config], file: Path) -> None:
+    file.write_text('listen_addr = "127.0.0.1:1"')
+    assert execute(["serve", "--config", str(file)]) == 0
+    assert execute(["serve", "--config", str(file), "--listen-addr", "127.0.0.1:2"]) == 0
+    assert [config.listen_addr for config in started] == ["127.0.0.1:1", "127.0.0.1:2"]
+
+
+def test_limits_are_compared_with_the_proposal_size_that_a_small_node_uses(
+    started: list[Config], file: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    file.write_text('max_pending_bytes = "8MiB"')
+    monkeypatch.setattr(_serve, "default_quota", lambda _: 20 << 20)
+    assert execute(["serve", "--config", str(file)]) == 0
+    assert started[0].max_proposal_size == 4 << 20
+    assert execute(["serve", "--config", str(file), "--sql"]) == 2
+    assert "is below max_proposal_size (16777216)" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,88 @@
+"""The environment variables of options, and the check for variables that nothing reads."""
+
+from __future__ import annotations
+
+import difflib
+import os
+import re
+from collections.abc import Collection
+from typing import Final
+
+import click
+
+from .._ffi.logs import raft_log
+from .._model.paths import unquoted
+from ._exit import CliError, ExitCode
+
+SERVE_PREFIX: Final = "RAFTIFY_SERVE_"
+_PREFIX: Final = "RAFTIFY_"
+#: The variables that belong to no option.
+_OTHER_VARIABLES: Final = (
+    "RAFTIFY_ENDPOINTS",
+    "RAFTIFY_FFI_LIBRARY",
+    "RAFTIFY_SQL_HISTORY",
+    "RAFTIFY_TEST_SQL_STATEMENTS",
+    "RAFTIFY_TOKEN",
+)
+#: Matches the `NAME=value` that Kubernetes sets for each service in the namespace, such as `raftify-serve`.
+_SERVICE_LINK: Final = (
+    r"\w+_(SERVICE_(HOST|PORT(_\w+)?)=|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=|PORT=(tcp|udp|sctp)://)"
+)
+#: Matches a name, without its prefix, that looks like a TLS setting.
+_TLS_NAME: Final = (
+    r"(^|_)(M?TLS|SSL|X509|(CA)?CERT|(CA|PEM|CRT)S?(FILE)?(_|$))|REQUIRE_?ROLE"
+    r"|^((PRIVATE|NODE|SERVER|CLIENT)_?)?KEY(_?FILE|_PATH)?$"
+)
+
+
+class VariableOption(click.Option):
+    """An option whose variable may have quotes or a final CR, as in a file of variables."""
+
+    def resolve_envvar_value(self, ctx: click.Context) -> str | None:
+        value = super().resolve_envvar_value(ctx)
+        if value is None or (isinstance(self.type, click.Path) and os.path.exists(value)):
+            return value  # `expand_path` decides whether it holds data
+        return unquoted(value) or None
+
+
+def check_variables(context: click.Context, *, has_tls: bool) -> None:
+    """Logs a warning for each `RAFTIFY_` variable that nothing reads. Values are never shown, because they may be secret.
+
+    Raises `CliError` if ignoring one could leave the node more open than its operator intended.
+    """
+    options = [*context.command.params, *context.find_root().command.params]
+    known = {*_OTHER_VARIABLES, *(str(option.envvar) for option in options if option.envvar)}
+    rejected = []
+    for given, value in sorted(os.environ.items()):
+        name = re.sub(r"\W", "_", given.strip("\ufeff \t").upper())
+        if given in known or not name.startswith(_PREFIX) or re.match(_SERVICE_LINK, f"{given}={value}"):
+            continue
+        # Applications may use the prefix too, for example for the directory of the certificates.
+        may_weaken_tls = not has_tls or name.startswith(SERVE_PREFIX) or "ROLE" in name
+        if may_weaken_tls and unquoted(value) and re.search(_TLS_NAME, _stem(name)):
+            rejected.append(ascii(given)[1:-1])
+        else:
+            message = "ignoring the unknown environment variable %s; %s"
+            raft_log.warning(message, ascii(given)[1:-1], _advice(name, known), extra={"node_id": None, "term": None})
+    if rejected:
+        names = ", ".join(sorted(name for name in known if name.startswith(f"{_PREFIX}TLS_")))
+        raise CliError(
+            f"{', '.join(rejected)}: the node did not start, because it would ignore what looks like a TLS setting; "
+            f"unset it, and use {names}, or the table [tls] of --config",
+            ExitCode.USAGE,
+        )
+
+
+def _stem(name: str) -> str:
+    return name.removeprefix(SERVE_PREFIX).removeprefix(_PREFIX)
+
+
+def _advice(name: str, known: Collection[str]) -> str:
+    from .._model.config import table_of
+
+    stem, by_stem = _stem(name), {_stem(one): one for one in known}
+    if stem not in by_stem and (table := table_of(stem.lower())) is not None:
+        return f"set {stem.lower()} in {f'the table {table} of ' if table else ''}the file of --config"
+    if alike := difflib.get_close_matches(stem, by_stem, 1, cutoff=0.7):
+        return f"did you mean {by_stem[alike[0]]}?"
+    return "see raftify_cli serve --help for the variables"
