@@ -82,11 +82,15 @@ def _terms(part: Replicated, path: str) -> Iterator[Callable[[Any], int]]:
     for name in layout.attributes - unmeasured(type(part)):
         value = vars(part).get(name)
         if isinstance(value, (Packed, Sizes)):
-            yield attrgetter(f"{path}{name}.size")
+            yield _size_in(attrgetter(f"{path}__dict__"), name)  # a `DictField` would unpack its table
         elif isinstance(value, Replicated):
             yield from _terms(value, f"{path}{name}.")
         elif name in layout.parts or (name in layout.fields and layout.fields[name].annotation not in (int, float)):
             raise _NeedsWalk
+
+
+def _size_in(attributes: Callable[[Any], Any], name: str) -> Callable[[Any], int]:
+    return lambda state: attributes(state)[name].size
 
 
 def _applied_to(find: Callable[[Any], Any], own_size: Callable[[Any], int]) -> Callable[[Any], int]:

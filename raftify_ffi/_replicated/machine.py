@@ -55,6 +55,7 @@ from .size.limits import Limits
 from .snapshot.chunks import ROW
 from .snapshot.read_back import ReadBack
 from .snapshot.rows import Reading, captured, head_of, whole
+from .table.table_dict import stored_attribute
 from .timed import timed_parts
 from .versions.class_checks import enums_of, problems_of_upgrade, warnings_of
 from .versions.fingerprint import command_name
@@ -459,7 +460,7 @@ class Machine(Store, Digests, Quota):
         if has_upgrade(new.cls):
             state.upgrade(old)
         else:
-            attributes.update({name: getattr(old, name) for name in new.attributes - inactive.keys()})
+            attributes.update({name: stored_attribute(old, name) for name in new.attributes - inactive.keys()})
             for name in new.attributes & new.parts.keys():
                 attributes[name] = new.parts[name].renewed(attributes[name], self._moment)
         for name, default in new.layout.before_loading(1, self._moment).items():

@@ -311,7 +311,7 @@ def _set_declared(part: Any, name: str, value: Any) -> None:
             text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"
             raise AttributeError(message_in(part.raft._format, text, kind=type(part).__name__, name=name))
         if name in layout.tables:
-            value = layout.tables[name].convert(value)
+            value = layout.tables[name].replacement(part.__dict__.get(name), value)
     object.__setattr__(part, name, value)
 
 

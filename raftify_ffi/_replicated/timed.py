@@ -61,6 +61,9 @@ class Alarms(Replicated):
         self.fresh, self.shortest = {}, 0.0
         self.times = {}
 
+    if not TYPE_CHECKING:  # for subclasses that were written for release 0.1.0
+        heap = property(lambda self: sorted((time, name) for name, time in self.times.items()))
+
     def _own_size(self) -> int:
         return _ALARM_BYTES * (len(self.fresh) + len(self.times)) + self._due.size  # `times` has the names too
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
 from .._replicated.replicated import declared_fields_only
 from .._replicated.table.ordered import OrderedTable
+from .._replicated.table.table_dict import DictField
 from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.paging import PageSize, page_of
 from ._common.part import Place
@@ -23,46 +24,54 @@ class Counters(Replicated):
     #: The queries for which commands report exactly which results they change.
     _NAMED_CHANGES: ClassVar[frozenset[str]] = frozenset(("value",))
 
-    numbers: OrderedTable[str, int]
+    if TYPE_CHECKING:
+        numbers: dict[str, int]
+    else:
+        numbers: OrderedTable[str, int] = DictField()
 
     def __init__(self) -> None:
-        self.numbers = OrderedTable()
+        self.numbers = {}
+
+    @property
+    def _counter_table(self) -> OrderedTable[str, int]:
+        table: OrderedTable[str, int] = self.__dict__["numbers"]
+        return table
 
     def _usage(self, prefix: str) -> int:
-        return self.numbers.size_with_prefix(prefix)
+        return self._counter_table.size_with_prefix(prefix)
 
-    @command(frees_space=lambda self, name, number: number == 0 or name in self.numbers)
+    @command(frees_space=lambda self, name, number: number == 0 or name in self._counter_table)
     def add(self, name: str, number: int) -> int:
         """Adds to the counter, and returns the new value."""
-        return self._set(name, self.numbers.get(name, 0) + number)
+        return self._set(name, self._counter_table.get(name, 0) + number)
 
-    @command(frees_space=lambda self, name, number: number == 0 or name in self.numbers)
+    @command(frees_space=lambda self, name, number: number == 0 or name in self._counter_table)
     def set(self, name: str, number: int) -> int:
         """Sets the counter, and returns the previous value."""
-        before: int = self.numbers.get(name, 0)
+        before: int = self._counter_table.get(name, 0)
         self._set(name, number)
         return before
 
     def _set(self, name: str, number: int) -> int:
-        if len(name) > MAX_NAME_CHARS and number and name not in self.numbers:
+        if len(name) > MAX_NAME_CHARS and number and name not in self._counter_table:
             check_length(self, "counter name", name)
         self.raft._changes("value", name)
         if number:
-            self.numbers[name] = number
+            self._counter_table[name] = number
         else:
-            self.numbers.pop(name, None)
+            self._counter_table.pop(name, None)
         return number
 
     @query
     def value(self, name: str) -> int:
         """Returns the counter's value."""
-        number: int = self.numbers.get(name, 0)
+        number: int = self._counter_table.get(name, 0)
         return number
 
     @query
     def counter_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
         """Returns the values of the next counters in order of name, or nothing after the last one."""
-        return page_of(self.numbers.scan_prefix(prefix, after), limit)
+        return page_of(self._counter_table.scan_prefix(prefix, after), limit)
 
 
 class Counter:

@@ -17,6 +17,7 @@ from .._replicated.query_memory import reserve_result
 from .._replicated.replicated import declared_fields_only
 from .._replicated.table.field import pieces
 from .._replicated.table.ordered import GroupedTable, StoredGroups, in_order
+from ._common.grouped_rows import GroupedRows
 from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
 from ._common.paging import MAX_PAGE_ITEMS, PageSize, page_of
 from ._common.part import Place, Values
@@ -33,13 +34,26 @@ _MEMBER_HEADER_BYTES: Final = 3
 _Links = tuple[None, bytes | None, bytes | None]
 
 
-class Members(Replicated):
+class Members(GroupedRows, Replicated):
     """The members of each set."""
 
     #: Formats 1 and 2 store them as linked lists (`Rows`).
     items: Annotated[dict[tuple[str, bytes], _Links], Removed(3)]
     ends: Annotated[dict[str, tuple[bytes, bytes, int]], Removed(3)]
     groups: Annotated[StoredGroups, Added(3, GroupedTable, converted=True)]
+
+    def has(self, row: str, key: bytes) -> bool:
+        return self.groups.get(row, key) is not None
+
+    def get(self, row: str, key: bytes) -> None:
+        """Members have no value."""
+
+    def put(self, row: str, key: bytes, value: None, *, first: bool = False) -> None:
+        if self.groups.put(row, key, b"") is None and first:
+            self._move_to_front(row, key)
+
+    def pop(self, row: str, key: bytes) -> None:
+        self.groups.pop(row, key)
 
     def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
         table = copy.copy(self.groups)

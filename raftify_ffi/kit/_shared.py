@@ -47,7 +47,7 @@ class SharedState(Replicated):
         if part == "queues":
             return [one.name for one in self.queues.queue_page(after, limit)]
         if part == "limits":
-            return [name for name, _ in islice(self.limits.free.scan_prefix("", after), limit)]
+            return [name for name, _ in islice(vars(self.limits)["free"].scan_prefix("", after), limit)]
         pages = {"counters": self.counters.counter_page, "dicts": self.dicts.name_page, "sets": self.sets.set_page}
         return list(pages[part]("", after, limit))
 

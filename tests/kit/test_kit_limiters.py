@@ -54,7 +54,7 @@ def test_format_1_keeps_its_results_and_its_debt_is_capped_later(limits):
     limits.raft._format = 1
     assert limits.take("api", 10 * HOURLY, 10, 3) == 0
     assert limits.take("api", 100.0, 100) == pytest.approx(1079.01)
-    assert limits.free.limit("api")[1] is None
+    assert limits._limit_table.limit("api")[1] is None
     limits.raft._format = 2
     assert limits.take("api", 100.0, 100) == 0.01
 

@@ -23,6 +23,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._util.canonical import SETS, ordered
+from ..table.table_dict import TableDict
 
 _encode: Final = msgpack.Encoder().encode
 
@@ -172,6 +173,8 @@ class _Walk:
         self._exact = exact
 
     def compare(self, value: Any, decoded: Any) -> Iterator[str]:
+        if type(value) is TableDict:
+            value = value.copy()
         if type(value) is not type(decoded) and (self._exact or _loses_its_class(value, decoded)):
             yield _changed(value, decoded)
         elif (decoded_entries := _entries(decoded)) is not None and (entries := _entries(value)) is not None:

@@ -25,6 +25,7 @@ from ..._util.canonical import SETS
 from ..codec.additions import Addition
 from ..codec.compare import field_names
 from ..table.byte_table import Packed
+from ..table.table_dict import stored_attribute
 
 SEQUENCES: Final = (list, tuple, deque)
 #: A value weighs 1, which stands for about 0.2 microseconds of work. Strings weigh 1 more for each 2**8 items.
@@ -191,7 +192,8 @@ class Canonicalizer:
             return lambda value: {"set": sorted(self.convert(value), key=encoded)}
         if (names := self.fields_of(kind)) is not None:
             tag = tag_of(kind)
-            return lambda value: {tag: self.convert([getattr(value, name, MISSING) for name in names])}
+            read: Callable[[Any, str, Any], Any] = stored_attribute if hasattr(kind, "__raftify__") else getattr
+            return lambda value: {tag: self.convert([read(value, name, MISSING) for name in names])}
         if issubclass(kind, str):
             return lambda value: self._as_plain("".join([value]))
         if issubclass(kind, (bytes, bytearray, memoryview)):

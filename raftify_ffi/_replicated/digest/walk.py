@@ -26,6 +26,7 @@ from ..._util.canonical import SETS
 from ..._util.collector import untracked_chunks
 from ..replicated import Interface
 from ..table.byte_table import Packed
+from ..table.table_dict import stored_attribute
 from .values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown, tag_of
 
 #: The weight of a slice (`values.py`), which takes about 5 ms.
@@ -72,7 +73,7 @@ def _item_at(container: Any, index: int) -> Any:
 
 
 def _attribute_at(container: Any, name: str) -> Any:
-    return getattr(container, name, MISSING)
+    return stored_attribute(container, name, MISSING)
 
 
 def _fetch_child(fetch: Fetch, child: Child, key: Any) -> Any:

@@ -3,5 +3,6 @@
 - `byte_table.py`: the sorted map of bytes, and `Packed`, the base class of the containers that are built on it.
 - `keys.py`: encodings that preserve the order of keys.
 - `field.py`: fields that hold a table. `typed.py`: `Table`, the field type for applications.
+- `table_dict.py`: shows applications a table of the kit as a dict.
 - `ordered.py`: the tables of the kit, which also keep the order of insertion.
 """

@@ -95,6 +95,11 @@ class ByteTable(Packed):
     def size(self) -> int:
         return _with_overhead(self._bytes) + self._large_bytes
 
+    @property
+    def changes(self) -> int:
+        """A number that rises with every write."""
+        return self._changes
+
     def size_with_prefix(self, prefix: bytes) -> int:
         """Returns the size of the entries whose keys start with `prefix`. It decodes at most two pages."""
         stop = end_of_prefix(prefix)

@@ -15,6 +15,7 @@ from ..codec.values import Codec, answering
 from ..context import RUNNING
 from .byte_table import ByteTable, Packed
 from .keys import key_codec
+from .table_dict import TableDict
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -72,6 +73,8 @@ class TableType:
         """Returns the table to store when a value is assigned to the field."""
         if not isinstance(value, Mapping):
             raise TypeError(f"{self.where} is a Table; assign Table() or a mapping to it, not {type(value).__name__}")
+        if isinstance(value, TableDict) and isinstance(unpacked_from := value.table(), PackedMapping):
+            value = unpacked_from
         if type(value) is self.cls and value.declared is None:
             value.declared = self
             return value
@@ -81,6 +84,15 @@ class TableType:
             return table
         table = self.convert(self.cls())
         table.update(value.items())
+        return table
+
+    def replacement(self, old: Any, value: Any) -> PackedMapping[Any, Any]:
+        """Like `convert`, for a field that holds `old`."""
+        if not isinstance(old, PackedMapping):
+            return self.convert(value)
+        table = old
+        if not (isinstance(value, TableDict) and value.table() is old):  # `|=` assigns the field's own dict
+            old.hand_over(table := self.convert(value))
         return table
 
     def save(self, value: Any, is_packed: bool) -> Iterator[dict[Any, Any]]:
@@ -146,6 +158,9 @@ class PackedMapping(Packed, MutableMapping[K, V]):
     def clear(self) -> None:
         """Removes all entries."""
         self._data.clear()
+
+    def hand_over(self, successor: Any) -> None:
+        """Called when another table replaces this one in its field."""
 
     @property
     def size(self) -> int:

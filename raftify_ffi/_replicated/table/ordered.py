@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import copy
 import sys
+import weakref
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
@@ -26,6 +27,7 @@ from . import field
 from .byte_table import ESCAPED_BYTE, ByteTable, Packed, end_of_prefix
 from .field import PackedMapping, Step
 from .keys import decode_text, encode_text
+from .table_dict import TableDict
 
 K = TypeVar("K", bound=str)
 V = TypeVar("V")
@@ -120,11 +122,11 @@ def in_order(rows: Iterable[tuple[Any, ...] | None]) -> Iterator[tuple[Any, ...]
 
 
 class OrderedTable(PackedMapping[K, V]):
-    """A field that behaves like a `dict[str, V]`, and that older library formats store as one. Iterating over it sorts
-    all its keys first.
+    """A field that replaces a `dict[str, V]`, and that older library formats store as one. Iterating over it sorts all
+    its keys first. If the field is public, declare it as a `DictField`.
     """
 
-    __slots__ = ()
+    __slots__ = ("__weakref__", "_dict")
 
     PACKED_FORMAT = PACKED_KIT_FORMAT
 
@@ -133,6 +135,33 @@ class OrderedTable(PackedMapping[K, V]):
     def __init__(self) -> None:
         super().__init__()
         self._data = _Positioned()
+        #: The same entries, once an application has used the field.
+        self._dict: TableDict | None = None
+
+    def __setstate__(self, state: Any) -> None:
+        super().__setstate__(state)
+        self._dict = None
+
+    def as_dict(self) -> TableDict:
+        """Returns a dict that follows this table, and writes to it."""
+        while self._dict is None:
+            changes = self._data.changes
+            unpacked = TableDict(step[:2] for step in self.dict_steps() if step)
+            unpacked.table = weakref.ref(self)
+            # A query that was abandoned keeps running on its thread while commands change the table.
+            if self._data.changes == changes and self._dict is None:
+                self._dict = unpacked
+        return self._dict
+
+    def _update_dict(self, key: str) -> None:
+        """Copies an entry in its decoded form, which is the same whenever a node has unpacked the table."""
+        if self._dict is not None:
+            dict.__setitem__(self._dict, decode_text(encode_text(key)), self[key])
+
+    def hand_over(self, successor: Any) -> None:
+        if self._dict is not None:
+            del self._dict.table
+            self._dict = None
 
     def get(self, key: str, default: Any = None) -> Any:
         value = self._data.get(encode_text(key))
@@ -149,10 +178,23 @@ class OrderedTable(PackedMapping[K, V]):
 
     def __setitem__(self, key: str, value: V) -> None:
         self._data.set(encode_text(key), self._type.encode(value))
+        self._update_dict(key)
+
+    def __delitem__(self, key: str) -> None:
+        if not self.discard(key):
+            raise KeyError(key)
 
     def discard(self, key: str) -> bool:
         """Removes a key, and returns whether it existed."""
-        return self._data.pop(encode_text(key)) is not None
+        existed = self._data.pop(encode_text(key)) is not None
+        if self._dict is not None:
+            dict.pop(self._dict, key, None)
+        return existed
+
+    def clear(self) -> None:
+        super().clear()
+        if self._dict is not None:
+            dict.clear(self._dict)
 
     def __iter__(self) -> Iterator[K]:
         return (self._type.key.decode(key) for key, _ in sorted(self._data.scan(), key=itemgetter(1)))
@@ -174,6 +216,7 @@ class OrderedTable(PackedMapping[K, V]):
 
     def load(self, piece: dict[bytes, bytes]) -> None:
         self._data.load(list(piece.items()))
+        self._dict = None
 
 
 def _prefix(name: str) -> bytes:

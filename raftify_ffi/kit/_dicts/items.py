@@ -14,7 +14,7 @@ import copy
 import struct
 from collections.abc import Iterable, Iterator
 from itertools import islice, takewhile
-from typing import Annotated, Any, ClassVar, Final, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 
 from ... import Replicated
 from ..._replicated.counted_size import Sizes
@@ -23,6 +23,8 @@ from ..._replicated.table.byte_table import ByteTable, entry_size
 from ..._replicated.table.field import PIECE_ENTRIES, Step, pieces
 from ..._replicated.table.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
 from ..._replicated.table.ordered import GroupedTable, StoredGroups
+from ..._replicated.table.table_dict import read_only_dict
+from .._common.grouped_rows import GroupedRows
 from .._common.rows import pair
 
 #: The header of a record is twice the version. An odd number is followed by the deadline, on the clock of the alarms.
@@ -68,7 +70,7 @@ def _indexed_size(index_key: bytes) -> int:
     return entry_size(len(index_key) + index_key.count(0), 0)
 
 
-class Items(Replicated):
+class Items(GroupedRows, Replicated):
     """Items by dict and key."""
 
     _UNMEASURED: ClassVar[tuple[str, ...]] = ("fresh", "_deadline_sizes")
@@ -107,10 +109,6 @@ class Items(Replicated):
         """Returns whether a key is stored, even if it has expired."""
         return bool(self._stored(name, key))
 
-    def count(self, name: str) -> int:
-        """Returns the number of stored keys."""
-        return self.groups.count(name)
-
     def get(self, name: str, key: str) -> Item | None:
         """Returns an item, unless it is absent or has expired."""
         return self._live(self._stored(name, key))
@@ -135,12 +133,19 @@ class Items(Replicated):
 
     # ---- writing -----------------------------------------------------------------------------------------------------
 
-    def put(self, name: str, key: str, data: bytes, version: int, keeps_ttl: bool = False) -> None:
+    def put(
+        self, name: str, key: str, data: Any, version: Any = None, keeps_ttl: bool = False, *, first: bool = False
+    ) -> None:
+        """Sets a key. Like `Rows.put`, it also takes an `Item` in place of `data` and `version`."""
+        if version is None:
+            data, version = data
         # If `data` is not bytes, this raises before anything has changed.
         new = _record(data, version, self.deadline(name, key) or 0.0 if keeps_ttl else 0.0)
         old = self.groups.put(name, encode_text(key), new, _HEADER_WITH_DEADLINE.size)
         if old is not None and not keeps_ttl and (self.fresh or old[0] & 1):
             self._forget_ttl(name, key, old)
+        if first and old is None:
+            self._move_to_front(name, encode_text(key))
 
     def delete(self, name: str, key: str) -> bool:
         """Deletes a key, and returns whether it was stored."""
@@ -202,6 +207,32 @@ class Items(Replicated):
         name, key = map(decode_text, split_item(first[8:]))
         self.set_ttl(name, key, None)
         return pair(name, key)
+
+    # ---- for subclasses of `Dicts` that were written for releases 0.1.0 and 0.2.0 ------------------------------------
+
+    if not TYPE_CHECKING:  # declared above as a removed field
+        tables = property(lambda self: self._tables())
+
+    def _tables(self) -> dict[str, dict[str, bytes]]:
+        return read_only_dict(
+            (name, read_only_dict((decode_text(key), record) for key, record in self.groups.items(name)))
+            for name in self.groups.ordered_names()
+            if name is not None
+        )
+
+    def _decode_key(self, key: bytes) -> str:
+        return decode_text(key)
+
+    def sorted_keys(self, name: str, prefix: str, after: str | None) -> Iterator[str]:
+        return (key for key, _ in self.scan(name, prefix, after))
+
+    def sorted_names(self, prefix: str, after: str | None) -> Iterator[str]:
+        return (name for name, _ in self.groups.scan_names(prefix, after))
+
+    def pop(self, name: str, key: str) -> Item | None:
+        item = self.stored(name, key)
+        self.delete(name, key)
+        return item
 
     # ---- snapshots ---------------------------------------------------------------------------------------------------
 

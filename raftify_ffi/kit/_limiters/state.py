@@ -16,7 +16,7 @@ import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
-from typing import Annotated, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final
 
 from msgspec import Meta
 
@@ -26,6 +26,7 @@ from ..._replicated.formats import GRADUAL_PRUNING_FORMAT, RATE_CHANGE_FORMAT, A
 from ..._replicated.replicated import declared_fields_only
 from ..._replicated.table.field import pieces
 from ..._replicated.table.ordered import OrderedTable
+from ..._replicated.table.table_dict import DictField
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.paging import PageSize, page_of
 from .schedule import Gap, Reservation, Schedule, add_gap, permits_behind
@@ -74,7 +75,10 @@ class Limits(Replicated):
     _UNMEASURED: ClassVar[tuple[str, ...]] = ("_pruned_to",)
 
     #: By name: the time at which the limit's full burst is available again. Until then the limit is in use.
-    free: LimitTable[str, int]
+    if TYPE_CHECKING:
+        free: dict[str, int]
+    else:
+        free: LimitTable[str, int] = DictField()
     #: Idle limits are pruned when the number of limits exceeds this.
     most: int
     #: The name after which the next pruning continues, or None for the start.
@@ -88,22 +92,27 @@ class Limits(Replicated):
     _wait_queues: Annotated[OrderedTable[str, tuple[int, Schedule]], Added(2, OrderedTable)]
 
     def __init__(self) -> None:
-        self.free, self.most = LimitTable(), _MIN_LIMITS_TO_PRUNE
+        self.free, self.most = {}, _MIN_LIMITS_TO_PRUNE
+
+    @property
+    def _limit_table(self) -> LimitTable[str, int]:
+        table: LimitTable[str, int] = self.__dict__["free"]
+        return table
 
     def _save_field(self, name: str) -> Iterator[Iterable[Any]]:
-        yield pieces(copy.copy(self.free).setting_steps())
+        yield pieces(copy.copy(self._limit_table).setting_steps())
 
     def _load_field(self, name: str, piece: Any) -> None:
         for limit, setting in piece.items():
-            self.free.store(limit, self.free.get(limit, 0), setting)
+            self._limit_table.store(limit, self._limit_table.get(limit, 0), setting)
 
     def _usage(self, prefix: str) -> int:
-        return sum(table.size_with_prefix(prefix) for table in (self.free, self._excess, self._wait_queues))
+        return sum(table.size_with_prefix(prefix) for table in (self._limit_table, self._excess, self._wait_queues))
 
     def _needs_no_room(self, name: str, *_: object) -> bool:
         """Returns whether the limit exists, or an idle one will make room for it. Only new limits cause pruning."""
-        sample = islice(self.free.scan_prefix("", self._pruned_to), _SAMPLED_LIMITS)
-        return name in self.free or any(free <= time.time_ns() for _, free in sample)
+        sample = islice(self._limit_table.scan_prefix("", self._pruned_to), _SAMPLED_LIMITS)
+        return name in self._limit_table or any(free <= time.time_ns() for _, free in sample)
 
     @command(frees_space=_needs_no_room)
     def take(self, name: str, rate: Rate, burst: Count, count: Count = 1) -> float:
@@ -152,25 +161,25 @@ class Limits(Replicated):
             if count <= ticket <= newest and behind(ticket) < reserved and add_gap(gaps, ticket - count, ticket)
         )
         if cancelled:
-            self.free[name] -= _nanoseconds(cancelled, schedule.rate)
+            self._limit_table[name] -= _nanoseconds(cancelled, schedule.rate)
             self._revise(name, tuple(gaps))
 
     @added_in(2)
     @command(frees_space=True)
     def reset_limit(self, name: str) -> bool:
         """Forgets the limit and its reservations. Returns whether it was in use."""
-        free: int = self.free.get(name, 0)
+        free: int = self._limit_table.get(name, 0)
         self._forget(name)
         return free > self._now_ns()
 
     def _forget(self, name: str) -> None:
-        self.free.discard(name)
+        self._limit_table.discard(name)
         self._excess.discard(name)
         if self._wait_queues.discard(name):
             self.raft._changes("limit_schedule", name)
 
     def _check_request(self, name: str, burst: int, count: int) -> None:
-        if len(name) > MAX_NAME_CHARS and name not in self.free:
+        if len(name) > MAX_NAME_CHARS and name not in self._limit_table:
             check_length(self, "rate limiter name", name)
         if count > burst:
             text = "the rate limiter {name!r} can never admit {count} in one call, because its burst is {burst}"
@@ -182,15 +191,18 @@ class Limits(Replicated):
     def _take_within(self, name: str, rate: float, burst: int, count: int, longest: float) -> float:
         """Returns the seconds until the permits are due, and takes them if that is at most `longest`."""
         now, cost, allowance = self._now_ns(), _nanoseconds(count, rate), _nanoseconds(burst, rate)
-        limit, setting = self.free.limit(name), (rate, burst) if self.raft._format >= RATE_CHANGE_FORMAT else None
+        limit, setting = (
+            self._limit_table.limit(name),
+            (rate, burst) if self.raft._format >= RATE_CHANGE_FORMAT else None,
+        )
         free = 0 if limit is None else limit[0]
         if limit and setting and limit[1] != setting:
             free = self._change_rate(name, limit, rate, burst, now)
         after = max(now, free) + cost
         wait = max(0, after - now - allowance) / _NS_PER_SECOND
         if wait <= longest:
-            self.free.store(name, after, setting)
-            if limit is None and len(self.free) > self.most:
+            self._limit_table.store(name, after, setting)
+            if limit is None and len(self._limit_table) > self.most:
                 self._prune(now)
         return wait
 
@@ -209,14 +221,14 @@ class Limits(Replicated):
                 self._excess.discard(name)
         else:  # library format 1 did not record the rate
             free = min(free, now + _nanoseconds(burst, rate))
-        self.free.store(name, free, (rate, burst))
+        self._limit_table.store(name, free, (rate, burst))
         if name in self._wait_queues:
             self._revise(name, self._wait_queues[name][1].gaps)
         return free
 
     def _current(self, name: str) -> tuple[int, float, int]:
         """Returns the time, rate and burst of a limit that has been used since library format 1."""
-        limit = self.free.limit(name)
+        limit = self._limit_table.limit(name)
         assert limit is not None and limit[1] is not None
         return limit[0], *limit[1]
 
@@ -234,16 +246,16 @@ class Limits(Replicated):
     def _prune(self, now: int) -> None:
         if self.raft._format >= GRADUAL_PRUNING_FORMAT:
             self._pruned_to = self._prune_page(self._pruned_to, now)
-            self.most = max(len(self.free) + _NEW_LIMITS_PER_PRUNING - 1, _MIN_LIMITS_TO_PRUNE)
+            self.most = max(len(self._limit_table) + _NEW_LIMITS_PER_PRUNING - 1, _MIN_LIMITS_TO_PRUNE)
             return
         after = self._prune_page(None, now)
         while after is not None:
             after = self._prune_page(after, now)
-        self.most = 2 * len(self.free) + _MIN_LIMITS_TO_PRUNE
+        self.most = 2 * len(self._limit_table) + _MIN_LIMITS_TO_PRUNE
 
     def _prune_page(self, after: str | None, now: int) -> str | None:
         """Forgets the idle ones among the next limits. Returns the last name, or None at the end."""
-        page = list(islice(self.free.scan_prefix("", after), 2 * _NEW_LIMITS_PER_PRUNING))
+        page = list(islice(self._limit_table.scan_prefix("", after), 2 * _NEW_LIMITS_PER_PRUNING))
         for name, free in page:
             if free <= now:
                 self._forget(name)
@@ -258,7 +270,7 @@ class Limits(Replicated):
     @query
     def limit_page(self, start: str, after: str | None, limit: PageSize) -> list[LimiterInfo]:
         """Returns the limits in use whose names begin with `start` and follow `after`, sorted by name."""
-        in_use = ((one.name, one) for one in self._in_use(self.free.limits(start, after)))
+        in_use = ((one.name, one) for one in self._in_use(self._limit_table.limits(start, after)))
         return list(page_of(in_use, limit).values())
 
     @query
@@ -266,7 +278,7 @@ class Limits(Replicated):
         """Like `limit_page`, but idle limits count towards `limit` too, which bounds its cost. It also returns the
         `after` of the next call, or None at the end.
         """
-        page = page_of(self.free.limits(start, after), limit)
+        page = page_of(self._limit_table.limits(start, after), limit)
         return list(self._in_use(page.items())), next(reversed(page), None)
 
     def _in_use(self, limits: Iterable[tuple[str, Limit]]) -> Iterator[LimiterInfo]:

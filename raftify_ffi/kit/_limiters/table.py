@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -59,10 +60,18 @@ class LimitTable(OrderedTable[K, V]):
         )
         if setting and old and old.startswith(_NO_POSITION, POSITION_BYTES):
             table.advance()
+        self._update_dict(name)
 
     def __setitem__(self, name: str, free: Any) -> None:
         limit = self.limit(name)
-        self.store(name, free, limit[1] if limit else None)
+        self.store(name, int(operator.index(free)), limit[1] if limit else None)
+
+    def hand_over(self, successor: Any) -> None:
+        """Keeps the settings of the limits that remain, because an assigned dict has only their times."""
+        super().hand_over(successor)
+        for name, (_, setting) in self.limits("", None):
+            if (limit := successor.limit(name)) is not None and limit[1] is None:
+                successor.store(name, limit[0], setting)
 
     def _value_in(self, entry: bytes) -> Any:
         return _limit_in(entry)[0]
