@@ -17,15 +17,18 @@ from processes import free_ports, run_command
 from raftify_ffi._ffi.library import library_path
 
 RECORDED = sorted(file.stem for file in interface.RECORDED.glob("*.txt"))
+#: Release 0.3.0 gave `TimerInfo` a tenth field. Its programs unpack ten, so that cannot be undone.
+CHANGED_SINCE = {"f1f01b3": "tuple raftify_ffi.kit.TimerInfo"}
 
 
 def test_there_is_an_interface_that_is_promised() -> None:
-    assert {"6caa62d", "5ebaf16", "f1f01b3"} <= set(RECORDED)
+    assert {"6caa62d", "5ebaf16", "f1f01b3", "57dec56"} <= set(RECORDED)
 
 
 @pytest.mark.parametrize("commit", RECORDED)
 def test_what_was_written_against_it_finds_every_name_as_it_was(commit: str) -> None:
     recorded = interface.read((interface.RECORDED / f"{commit}.txt").read_text(encoding="utf-8"))
+    recorded.pop(CHANGED_SINCE.get(commit), None)
     declared = (ROOT / "include" / "raftify.h").read_text(encoding="utf-8")
     broken = changes.broken(recorded, declared)
     assert not broken, f"programs written against {commit} break:\n" + "\n".join(broken)
@@ -69,6 +72,10 @@ def test_a_program_in_c_that_was_compiled_with_its_header_runs_with_this_library
         ("attribute", "= 3", []),
         ("attribute", "()", ["is something else"]),
         ("= 3", "= 4", ["is something else"]),
+        ("= name, queue", "= name, queue, next", ["is something else"]),
+        ("= name, queue", "= queue, name", ["is something else"]),
+        ("instance of dict", "attribute", ["is something else"]),
+        ("attribute", "instance of dict", []),
         ("class (A, B)", "class (B, A, C)", []),
         ("class (A, B)", "class (B)", ["is no A any more"]),
         ("class (A) abstract a", "class (A) abstract a, b", ["wants a method b of classes that derive from it"]),

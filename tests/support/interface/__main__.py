@@ -14,21 +14,24 @@ from pathlib import Path
 
 from raftify_ffi._ffi.library import PATH_VARIABLE, library_path
 
-from . import RECORDED, ROOT, commands, header, python, write
+from . import RECORDED, ROOT, commands, header, python, values, write
+
+#: The package, and the headers from which it generates its bindings.
+SOURCES = ("raftify_ffi", "include", "capi")
 
 
 def describe(declared: Path, *, alone: bool = False) -> None:
     """Prints the facts of a header and, unless it is to stand alone, of the package that this Python finds."""
     facts = header.facts(declared.read_text(encoding="utf-8"))
     if not alone:
-        facts = {**python.facts(), **commands.facts(), **facts}
+        facts = {**python.facts(), **values.facts(), **commands.facts(), **facts}
     print(write(facts), end="")
 
 
 def record(commit: str, *alone: str) -> None:
     name = _git("rev-parse", "--short=7", f"{commit}^{{commit}}").decode().strip()
     with tempfile.TemporaryDirectory() as then:
-        subprocess.run(["tar", "-x", "-C", then], input=_git("archive", name, "raftify_ffi", "include"), check=True)
+        subprocess.run(["tar", "-x", "-C", then], input=_git("archive", name, *SOURCES), check=True)
         subprocess.run([sys.executable, f"{then}/raftify_ffi/_build_ffi.py"], stdout=subprocess.DEVNULL, check=True)
         declared = Path(then, "include", "raftify.h")
         paths = {"PYTHONPATH": f"{then}{os.pathsep}{ROOT / 'tests' / 'support'}", PATH_VARIABLE: str(library_path())}

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import ast
+import functools
 from collections.abc import Iterator, Mapping
 
-from . import commands, header, python
+from . import commands, header, python, values
+
+
+@functools.cache
+def _facts_beside_python_names(declared: str) -> dict[str, str]:
+    return {**commands.facts(), **values.facts(), **header.facts(declared)}
 
 
 def broken(recorded: Mapping[str, str], declared: str) -> list[str]:
     """A line for each name that went away or means something else to who uses it; `declared`: today's header. What was added is none of them."""
-    others = {**commands.facts(), **header.facts(declared)}
+    others = _facts_beside_python_names(declared)
     found = []
     for name, before in recorded.items():
         try:

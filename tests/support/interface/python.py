@@ -196,15 +196,26 @@ def must_be_written(kind: type) -> set[str]:
     return set(getattr(kind, "__abstractmethods__", ()))
 
 
+@functools.cache
+def _all_names() -> dict[str, Any]:
+    exported()  # imports the modules that are loaded on first use
+    ours = [module for name, module in sys.modules.items() if name.partition(".")[0] == PACKAGE]
+    return {name: value for module in ours for name, value in vars(module).items()}
+
+
+def evaluated(annotation: Any, names: dict[str, Any]) -> Any:
+    """Evaluates an annotation with a module's names. Those imported only for type checkers come from other modules."""
+    return eval(annotation, _all_names(), names) if isinstance(annotation, str) else annotation
+
+
+def result_annotation(member: object) -> Any:
+    function: Any = member.fget if isinstance(member, property) else _function(member)
+    return evaluated(getattr(function, "__annotations__", {}).get("return"), getattr(function, "__globals__", {}))
+
+
 def result(member: object) -> type | None:
     """The class of ours that a method or property gives, by its annotation."""
-    function: Any = member.fget if isinstance(member, property) else _function(member)
-    annotation = getattr(function, "__annotations__", {}).get("return")
-    if isinstance(annotation, str):
-        ours = [module for name, module in sys.modules.items() if name.partition(".")[0] == PACKAGE]
-        # Some names are only imported for type checkers.
-        names = {name: value for module in ours for name, value in vars(module).items()}
-        annotation = eval(annotation, {**names, **function.__globals__})
+    annotation = result_annotation(member)
     if typing.get_origin(annotation) in (typing.Union, UnionType):
         annotation = next((kind for kind in typing.get_args(annotation) if kind is not type(None)), None)
     kind = typing.get_origin(annotation) or annotation
@@ -214,6 +225,7 @@ def result(member: object) -> type | None:
 # ---- forms -----------------------------------------------------------------------------------------------------------------------------
 
 
+@functools.cache
 def form(name: str) -> str:
     """What has this name, in words by which two versions can be compared; `Gone` if nothing has."""
     thing = look_up(name)
