@@ -258,7 +258,7 @@ test-upstream: $(TOOLS) ## regenerate tests/data/upstream with the raftify 0.1.x
 # The releases whose nodes and clients interoperate with the current code. Each is built once, and they share
 # compiled dependencies. Cargo treats them as the same crates, and rebuilds those only because tar -m gives their
 # sources the current time.
-OLDER := 6caa62d 5ebaf16 f1f01b3
+OLDER := 6caa62d 5ebaf16 f1f01b3 57dec56
 $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	rm -rf $(@D)
 	mkdir -p $(@D)

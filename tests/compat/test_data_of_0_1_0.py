@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
 import pytest
 from recorded_library import Library, Tally
-from released import TIMEOUT_S, load, recorded, restore, serving, typed, unpacked
+from released import TIMEOUT_S, load, recorded, restore, running, serving, typed, unpacked
 
-from raftify_ffi import Config, Raft, RaftServiceClient, RaftTimeout, kit
+from raftify_ffi import RaftServiceClient, RaftTimeout, kit
 
 pytestmark = pytest.mark.xdist_group("recorded members")
 
@@ -149,28 +148,14 @@ async def test_a_backup_of_a_kit_cluster_restores_intact(tmp_path: Path) -> None
 # ---- a replicated class, and SQL
 
 
-@asynccontextmanager
-async def running(
-    directory: Path, peers: dict[int, str], store: Callable[[int], Any]
-) -> AsyncIterator[list[Raft[Any]]]:
-    config = Config(log_dir=str(directory / "logs"))
-    async with AsyncExitStack() as stack:
-        nodes = [Raft.build(node_id, addr, store(node_id), config, peers) for node_id, addr in peers.items()]
-        for node in nodes:
-            await stack.enter_async_context(node)
-        for node in nodes:
-            await node.read(lambda _: None, timeout=TIMEOUT_S)
-        yield nodes
-
-
 async def test_a_replicated_class_opens_intact(tmp_path: Path) -> None:
     with recorded(COMMIT, "objects", PORTS["objects"], tmp_path) as (directory, peers):
         expected = load(directory / "expected.json")
-        async with running(directory, peers, lambda _: Library()) as nodes:
+        async with running(directory / "logs", peers, lambda _: Library()) as nodes:
             for node in nodes:
                 assert await node.read(typed, timeout=TIMEOUT_S) == expected
                 await node.snapshot(timeout=TIMEOUT_S)
-        async with running(directory, peers, lambda _: Library()) as nodes:
+        async with running(directory / "logs", peers, lambda _: Library()) as nodes:
             for node in nodes:
                 assert await node.read(typed, timeout=TIMEOUT_S) == expected
             assert await nodes[1].within(TIMEOUT_S).call(Library.charge, "bob", Decimal(1)) == Decimal("2.25")
@@ -187,7 +172,7 @@ async def test_an_sql_cluster_opens_intact(tmp_path: Path) -> None:
         for file in directory.glob("3.db*"):
             file.unlink()
         async with running(
-            directory, peers, lambda n: kit.SqliteStore(directory / f"{n}.db", versions=versions)
+            directory / "logs", peers, lambda n: kit.SqliteStore(directory / f"{n}.db", versions=versions)
         ) as nodes:
             for node in nodes:
                 database = kit.SqliteStore.on(node)

@@ -9,7 +9,7 @@ import json
 import math
 import sqlite3
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
@@ -176,11 +176,11 @@ def check_leases(shared: kit.BlockingShared, stage: str) -> None:
     assert third.token > second.token
 
 
-def check_kit(peers: dict[int, str], answers: Path) -> None:
+def check_kit(peers: dict[int, str], answers: Path, contents: Callable[..., dict[str, Any]] = kit_contents) -> None:
     marks, expected = load(answers)
     for node_id, addr in peers.items():
         with connected(addr) as client:
-            assert kit_contents(kit.on(client).within(TIMEOUT_S), marks) == expected, node_id
+            assert contents(kit.on(client).within(TIMEOUT_S), marks) == expected, node_id
     with connected(*peers.values()) as client:
         shared = kit.on(client).within(TIMEOUT_S)
         for stage, mark in marks.items():
@@ -272,7 +272,7 @@ def test_the_backup_of_a_repair_restores_intact(tmp_path: Path) -> None:
 
 def without_own_table(rows: list[Any]) -> list[Any]:
     """Omits the library's own table from a listing of the schema, because the switch to pages drops it."""
-    return [row for row in rows if row[1] != "'_raftify'"]
+    return [row for row in rows if row[1:2] != ["'_raftify'"]]
 
 
 def wait_for_the_switch(peers: dict[int, str]) -> None:
@@ -287,24 +287,40 @@ def wait_for_the_switch(peers: dict[int, str]) -> None:
             eventually(f"{addr} has switched to pages", has_switched)
 
 
+def rows_of(client: BlockingClient, statement: str) -> Any:
+    return typed(list(kit.SqliteStore.on(client).query(statement, timeout=TIMEOUT_S)))
+
+
+def check_rows(
+    peers: dict[int, str],
+    expected: dict[str, Any],
+    next_id: int,
+    read: Callable[[BlockingClient, str], Any] = rows_of,
+    *,
+    began_with_statements: bool = True,
+) -> None:
+    """Compares the results of queries on each node, and then writes."""
+    for node_id, addr in peers.items():
+        with connected(addr) as client:
+            for statement, rows in expected.items():
+                assert without_own_table(read(client, statement)) == without_own_table(rows), (node_id, statement)
+    with connected(*peers.values()) as client:
+        with kit.SqliteStore.on(client).begin(timeout=TIMEOUT_S) as transaction:
+            assert transaction.execute("INSERT INTO users (name) VALUES ('new')").lastrowid == next_id
+            transaction.execute("INSERT INTO search (search) VALUES ('integrity-check')")
+        if len(peers) > 1:
+            assert client.status().quota.limit == QUOTA_BYTES
+            if began_with_statements:
+                wait_for_the_switch(peers)
+            assert_three_equal_states(client)
+
+
 def check_database(log_dir: Path, peers: dict[int, str], answers: Path, next_id: int) -> None:
     sqlite_version, expected = load(answers)
     assert len(expected) == 8
     versions = ",".join(dict.fromkeys([sqlite_version, sqlite3.sqlite_version]))
     with serving(log_dir, peers, ["--sql", "--sql-setting", f"versions={versions}"]):
-        for node_id, addr in peers.items():
-            with connected(addr) as client:
-                for statement, rows in expected.items():
-                    found = kit.SqliteStore.on(client).query(statement, timeout=TIMEOUT_S)
-                    assert without_own_table(typed(list(found))) == without_own_table(rows), (node_id, statement)
-        with connected(*peers.values()) as client:
-            with kit.SqliteStore.on(client).begin(timeout=TIMEOUT_S) as transaction:
-                assert transaction.execute("INSERT INTO users (name) VALUES ('new')").lastrowid == next_id
-                transaction.execute("INSERT INTO search (search) VALUES ('integrity-check')")
-            if len(peers) > 1:
-                assert client.status().quota.limit == QUOTA_BYTES
-                wait_for_the_switch(peers)
-                assert_three_equal_states(client)
+        check_rows(peers, expected, next_id)
     with closing(sqlite3.connect(log_dir / f"sql-{max(peers)}" / "data.db")) as file:
         assert file.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 

@@ -31,7 +31,7 @@ from raftify_ffi._replicated.requested_format import requested_format
 
 PATIENCE = 90.0
 #: The newest library format of each release that has the kit and SQL.
-LIBRARY_FORMATS = {"5ebaf16": 1, "f1f01b3": 2}
+LIBRARY_FORMATS = {"5ebaf16": 1, "f1f01b3": 2, "57dec56": 3}
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 
 
@@ -48,7 +48,7 @@ def older_environment(commit: str) -> dict[str, str]:
     return older
 
 
-@pytest.mark.parametrize("commit", ["6caa62d", "5ebaf16", "f1f01b3"])
+@pytest.mark.parametrize("commit", ["6caa62d", *LIBRARY_FORMATS])
 def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commit: str) -> None:
     older = older_environment(commit)
     peers = dict(enumerate(free_addrs(3), start=1))

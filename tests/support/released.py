@@ -6,22 +6,25 @@ answers, in the form of `typed`.
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import enum
 import json
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
 import directories
+from cli_runner import raftify_cli
 from cluster import free_addrs
 from locations import DATA
-from processes import Process, run_command
+from processes import Process
 from recorded_library import stored_fields
 
-from raftify_ffi import Replicated
+from raftify_ffi import Config, Raft, Replicated
 
 CLI = [sys.executable, "-m", "raftify_ffi.cli"]
 TIMEOUT_S = 60.0
@@ -56,8 +59,11 @@ def unpacked(commit: str, name: str, directory: Path) -> Path:
 def recorded(commit: str, name: str, ports: range, directory: Path) -> Iterator[tuple[Path, dict[int, str]]]:
     """Unpacks a cluster and reserves the ports that are stored in its data. Yields its directory and its members."""
     with directories.addresses(ports=ports):
-        peers = {node_id: f"127.0.0.1:{port}" for node_id, port in enumerate(ports, start=1)}
-        yield unpacked(commit, name, directory), peers
+        yield unpacked(commit, name, directory), members(ports)
+
+
+def members(ports: range) -> dict[int, str]:
+    return {node_id: f"127.0.0.1:{port}" for node_id, port in enumerate(ports, start=1)}
 
 
 def peer_list(peers: dict[int, str]) -> str:
@@ -67,8 +73,8 @@ def peer_list(peers: dict[int, str]) -> str:
 def restore(backup: Path, log_dir: Path) -> dict[int, str]:
     """Restores a backup as a cluster of one node, and returns its members."""
     peers = {7: free_addrs(1)[0]}
-    command = [*CLI, "snapshot", "restore", str(backup), "--peers", peer_list(peers), "--into", str(log_dir)]
-    done = run_command(command, backup.parent)
+    options = ["--peers", peer_list(peers), "--into", str(log_dir)]
+    done = raftify_cli(backup.parent, "snapshot", "restore", str(backup), *options)
     assert done.returncode == 0, done.stderr
     return peers
 
@@ -82,3 +88,37 @@ def serving(log_dir: Path, peers: dict[int, str], options: Sequence[str] = ()) -
         for node in nodes:
             node.wait_for_line("serves at", TIMEOUT_S)
         yield
+
+
+@asynccontextmanager
+async def running(log_dir: Path, peers: dict[int, str], store: Callable[[int], Any]) -> AsyncIterator[list[Raft[Any]]]:
+    """Runs the members in this process. `store` returns the store for a node id."""
+    config = Config(log_dir=str(log_dir))
+    async with AsyncExitStack() as stack:
+        nodes = [Raft.build(node_id, addr, store(node_id), config, peers) for node_id, addr in peers.items()]
+        for node in nodes:
+            await stack.enter_async_context(node)
+        for node in nodes:
+            await node.read(lambda _: None, timeout=TIMEOUT_S)
+        yield nodes
+
+
+@contextmanager
+def running_in_thread(log_dir: Path, peers: dict[int, str], store: Callable[[int], Any]) -> Iterator[None]:
+    """Like `running`, for tests with blocking clients."""
+    started, stop = Future[None](), Future[None]()
+
+    async def run() -> None:
+        async with running(log_dir, peers, store):
+            started.set_result(None)
+            await asyncio.wrap_future(stop)
+
+    with ThreadPoolExecutor(1) as thread:
+        ended = thread.submit(asyncio.run, run())
+        try:
+            wait([started, ended], return_when=FIRST_COMPLETED)
+            if not ended.done():
+                yield
+        finally:
+            stop.set_result(None)
+            ended.result()
