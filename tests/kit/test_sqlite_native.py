@@ -251,6 +251,14 @@ def test_sql_that_could_harm_the_node_or_other_callers_is_refused(
         assert raised.value.code in ("sqlite3.NotSupportedError", "raftify.sql_changes")
 
 
+@pytest.mark.parametrize("sql", ["BEGIN", "COMMIT", "END TRANSACTION t", "ROLLBACK TRANSACTION t"])
+def test_an_interactive_transaction_rejects_transaction_control(db: NativeSql, sql: str) -> None:
+    db.writer.begin()
+    with pytest.raises(Refused, match="use begin"):
+        db.run(sql)
+    assert db.writer.in_transaction
+
+
 def test_a_script_cannot_end_its_transaction_or_unlock_the_schema(db: NativeSql) -> None:
     with pytest.raises(Refused, match="sqlite_master may not be modified"):
         db.write("BEGIN", "CREATE TABLE t (v)", "COMMIT", "PRAGMA writable_schema = ON", "DELETE FROM sqlite_master")

@@ -1,13 +1,19 @@
-"""Classifies a statement from its text, without a connection."""
+"""Classifies a statement from its text, without the database."""
 
 from __future__ import annotations
 
 import enum
 import re
+import sqlite3
+from collections import deque
 from collections.abc import Iterator
+from contextlib import closing
 from functools import lru_cache
 from itertools import islice, pairwise
 from typing import Final, NamedTuple
+
+from ..._errors import Refused
+from .format import refusal_of
 
 #: Strings, quoted names, comments, parameters, words and other characters. One that is not closed extends to the end.
 _TOKENS: Final = re.compile(
@@ -24,6 +30,8 @@ _CHANGES_OR_TOKEN: Final = re.compile(rf"(changes\s*\(\s*\))|{_TOKENS.pattern}",
 _PINNED_CHANGES: Final = re.compile(r"coalesce\(\d+, (changes\s*\(\s*\))\)", re.IGNORECASE)
 
 _DML: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE")
+#: The first keywords of SQLite's transaction control statements.
+CONTROL_VERBS: Final = ("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE")
 #: The pragmas that are stored in the database, and the pragmas that last until the transaction ends.
 STORED_PRAGMAS: Final = ("application_id", "user_version")
 SETTING_PRAGMAS: Final = ("defer_foreign_keys", "legacy_alter_table", "recursive_triggers")
@@ -69,6 +77,16 @@ class Syntax(NamedTuple):
     enabled: bool = True
 
 
+class Control(NamedTuple):
+    """A valid transaction control statement."""
+
+    kind: Kind
+    #: The name in a savepoint statement, without its quotes.
+    savepoint: str = ""
+    #: Whether it is a `BEGIN` that takes the write lock.
+    is_immediate: bool = False
+
+
 def tokens_of(sql: str) -> Iterator[re.Match[str]]:
     """Yields the tokens of a statement, without comments and semicolons."""
     return (token for token in _TOKENS.finditer(sql) if not token[0].startswith(_BLANK))
@@ -79,7 +97,47 @@ def words_of(sql: str) -> Iterator[str]:
     return (token[0].upper() for token in tokens_of(sql))
 
 
-def _classify(sql: str) -> Syntax:
+def _parse_control(sql: str) -> Control:
+    found: list[Control] = []
+
+    def authorize(_: int, operation: str | None, savepoint: str | None, *__: object) -> int:
+        if savepoint is not None:
+            found.append(Control(Kind.SAVEPOINT, savepoint))
+        elif operation == "BEGIN":
+            found.append(Control(Kind.BEGIN, "", not {"IMMEDIATE", "EXCLUSIVE"}.isdisjoint(islice(words_of(sql), 2))))
+        else:
+            found.append(Control(Kind.COMMIT if operation == "COMMIT" else Kind.ROLLBACK))
+        return sqlite3.SQLITE_IGNORE
+
+    # Some releases of Python reject a byte order mark or a second semicolon after the statement.
+    (last,) = deque(tokens_of(sql), maxlen=1)
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
+        db.set_authorizer(authorize)
+        try:
+            db.execute(sql[next(tokens_of(sql)).start() : last.end()])
+        except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
+            refusal = refusal_of(error)
+            refusal.committed = False
+            raise refusal from None
+    return found[0]
+
+
+_parse_control_cached: Final = lru_cache(maxsize=256)(_parse_control)
+
+
+def parse_control(sql: str) -> Control:
+    """Parses a statement whose verb is one of `CONTROL_VERBS`. Raises `Refused` if it is invalid.
+
+    SQLite does the parsing, on an empty database in memory, so every spelling means here what it means on the nodes.
+    """
+    return _parse_control_cached(sql) if len(sql) <= _MAX_CACHED_SQL_LENGTH else _parse_control(sql)
+
+
+def classify_by_keywords(sql: str) -> Syntax:
+    """Like `classify`, but knows only the plain forms of `BEGIN`, `COMMIT` and `ROLLBACK`.
+
+    The statement engine replays old logs with this function, so its results must not change.
+    """
     if _OWN_TABLE_IN_DUMP.match(sql):
         return Syntax(Kind.SKIPPED)
     if _SEQUENCES_IN_DUMP.match(sql) or VIRTUAL_TABLE_IN_DUMP.match(sql):
@@ -127,6 +185,16 @@ def _pragma(words: list[str]) -> Syntax:
         if name in STORED_PRAGMAS:
             return Syntax(Kind.SCHEMA, "PRAGMA")
     return Syntax(Kind.READ, "PRAGMA")
+
+
+def _classify(sql: str) -> Syntax:
+    syntax = classify_by_keywords(sql)
+    if syntax.verb not in CONTROL_VERBS or syntax.kind is Kind.SAVEPOINT:
+        return syntax
+    try:
+        return Syntax(parse_control(sql).kind, syntax.verb)
+    except Refused:
+        return Syntax(Kind.SCHEMA, syntax.verb)
 
 
 _classify_cached: Final = lru_cache(maxsize=1024)(_classify)

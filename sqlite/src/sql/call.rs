@@ -47,6 +47,8 @@ pub struct Call<'a> {
     stop: Cell<Option<Stop>>,
     /// The rules for the statement that is being prepared or run. None for the library's own statements.
     pub access: Cell<Option<Access>>,
+    /// Whether the call is a whole transaction, which commits if it succeeds.
+    pub is_script: Cell<bool>,
     pub effects: RefCell<Effects>,
     /// Why a callback has failed a statement. SQLite would report only a generic error.
     refusal: RefCell<Option<Error>>,
@@ -97,6 +99,7 @@ impl<'a> Call<'a> {
             is_limited: Cell::new(true),
             stop: Cell::new(None),
             access: Cell::new(None),
+            is_script: Cell::new(false),
             effects: RefCell::default(),
             refusal: RefCell::new(None),
         };

@@ -88,7 +88,7 @@ struct Action<'a> {
 }
 
 /// Returns `SQLITE_OK`, `SQLITE_IGNORE`, or the reason to reject the action.
-fn decide(access: Access, action: &Action<'_>) -> Result<c_int, String> {
+fn decide(access: Access, is_script: bool, action: &Action<'_>) -> Result<c_int, String> {
     let (name, is_write) = (action.name, access == Access::Write);
     let detail_is = |wanted: &str| action.detail.is_some_and(|detail| detail.eq_ignore_ascii_case(wanted));
     Err(match action.code {
@@ -98,8 +98,9 @@ fn decide(access: Access, action: &Action<'_>) -> Result<c_int, String> {
         ffi::SQLITE_CREATE_TEMP_INDEX..=ffi::SQLITE_CREATE_TEMP_VIEW
         | ffi::SQLITE_DROP_TEMP_INDEX..=ffi::SQLITE_DROP_TEMP_VIEW => NO_TEMPORARY.into(),
         ffi::SQLITE_INSERT if action.is_temporary => NO_TEMPORARY.into(),
-        // A script's BEGIN and COMMIT do nothing, because the whole call is one transaction.
-        ffi::SQLITE_TRANSACTION if is_write && name != "rollback" => return Ok(ffi::SQLITE_IGNORE),
+        // A script's BEGIN and COMMIT do nothing, because the call itself commits. Anywhere else, a COMMIT that did
+        // nothing would report a false success.
+        ffi::SQLITE_TRANSACTION if is_script && name != "rollback" => return Ok(ffi::SQLITE_IGNORE),
         ffi::SQLITE_TRANSACTION => NO_TRANSACTION.into(),
         ffi::SQLITE_SAVEPOINT if !is_write => NO_TRANSACTION.into(),
         ffi::SQLITE_PRAGMA => return decide_pragma(is_write, action),
@@ -179,7 +180,7 @@ pub unsafe extern "C" fn authorize(
         let name = first.unwrap_or_default().to_ascii_lowercase();
         let is_temporary = database.is_some_and(|database| !database.eq_ignore_ascii_case("main"));
         let action = Action { code, name: &name, detail: second.as_deref(), is_temporary };
-        match decide(access, &action) {
+        match decide(access, call.is_script.get(), &action) {
             Ok(verdict) => {
                 record(&mut call.effects.borrow_mut(), &action);
                 verdict

@@ -95,6 +95,7 @@ impl Writer {
                 return writer.vacuum(call, sql, &command);
             }
             writer.open_transaction(0)?;
+            call.is_script.set(true);
             let result = writer.statements(call, &command, !command.is_from_old_client)?;
             writer.finish(call, result)
         })

@@ -25,6 +25,7 @@ from ..syntax import (
     Kind,
     Syntax,
     classify,
+    classify_by_keywords,
     is_leader_only,
     selects_from,
     with_numbered_parameters,
@@ -75,7 +76,7 @@ class Known:
     __slots__ = ("appends", "effects", "for_sequence", "is_counted", "replaces", "sql", "syntax", "updates")
 
     def __init__(self, text: str, prefix: str) -> None:
-        self.syntax: Syntax = classify(text)
+        self.syntax: Syntax = classify_by_keywords(text)
         self.effects = Effects()
         # The prefix keeps it apart from prepared statements that passed other rules.
         self.sql = prefix + text
