@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import random
 import socket
@@ -154,6 +155,7 @@ async def test_a_transaction_that_holds_the_lock_for_long_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(write_lock, "_NOTICE_INTERVAL_S", 0.01)
+    caplog.set_level(logging.INFO, "raftify")
     store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
     async with one_node(tmp_path, store) as raft:
         db = SqliteStore.on(raft)
@@ -168,3 +170,4 @@ async def test_a_transaction_that_holds_the_lock_for_long_is_reported(
             assert frame(raft.status, None, None, True, 0)["warnings"][0].startswith(holder)
         await waiting
         await until(lambda: raft.status.store_notice is None)
+    assert caplog.text.count("has held the write lock") == 1

@@ -102,7 +102,10 @@ impl Driver {
 
     fn change_setting(&mut self, name: &str, value: &str) {
         let changed = self.options.config.change(name, value);
-        let is_routine = matches!(name, "activate_format" | "machine_paused" | "prepare_command_size" | "prepare_room");
+        let is_routine = matches!(
+            name,
+            "activate_format" | "machine_paused" | "prepare_command_size" | "prepare_room" | "store_notice"
+        );
         let level = if is_routine { slog::Level::Debug } else { slog::Level::Info };
         self.log(level, "raft", || match &changed {
             Ok(()) => format!("the setting {name} is now {value}"),
