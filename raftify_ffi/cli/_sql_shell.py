@@ -54,7 +54,7 @@ class Shell:
                     self._interact()
             else:
                 self._read("-")
-        if self._session.session.in_transaction:
+        if self._session.session.in_transaction and not self._session.session.is_aborted:  # an error has said so
             message = "the open transaction was rolled back; end it with COMMIT to keep its changes"
             if not is_interactive:
                 raise CliError(message, ExitCode.REJECTED)
@@ -116,7 +116,7 @@ class Shell:
             return self._session.call(lambda session: session.execute(sql))
         except KeyboardInterrupt:
             self._session.call(lambda session: session.rollback())
-            if was_open and classify(sql).kind is not Kind.COMMIT:
+            if was_open and classify(sql).verb not in ("COMMIT", "END", "RELEASE"):
                 _render.line("Interrupted, and the transaction was rolled back.", err=True)
             elif classify(sql).kind is not Kind.READ:
                 _render.line("Interrupted. Check whether the statement took effect before you retry it.", err=True)

@@ -182,21 +182,31 @@ class Connection:
     def autocommit(self, mode: bool | int) -> None:
         if not isinstance(mode, bool) and not (isinstance(mode, int) and mode == LEGACY_TRANSACTION_CONTROL):
             raise ValueError(f"autocommit={mode!r}: it must be True, False or LEGACY_TRANSACTION_CONTROL")
-        was_open = self.in_transaction
-        self._autocommit, self._runner.session.settings.starts_in_transaction = mode, mode is False
+        was_open, previous = self.in_transaction, self._autocommit
+        self._set_mode(mode)
         if mode is True and was_open:
-            self._call(Session.commit)
+            try:
+                self._call(Session.commit)
+            except BaseException:
+                if self._runner.session.is_aborted:  # in the new mode, `commit` would succeed and `rollback` do nothing
+                    self._set_mode(previous)
+                raise
         elif mode is False and not was_open:
             self._call(lambda session: session.execute("BEGIN"))
+
+    def _set_mode(self, mode: bool | int) -> None:
+        self._autocommit, self._runner.session.settings.starts_in_transaction = mode, mode is False
 
     @property
     def _is_legacy(self) -> bool:
         return self._autocommit == LEGACY_TRANSACTION_CONTROL
 
-    @property
-    def _dml_begins(self) -> bool:
-        """Whether `INSERT`, `UPDATE`, `DELETE` and `REPLACE` begin a transaction."""
-        return self._is_legacy and self.isolation_level is not None
+    def _execute(self, sql: str, rows: list[Parameters]) -> tuple[Rows, int]:
+        """Runs a cursor's statement. Returns its result, and the rowid of the connection's latest insert."""
+        begins = self._is_legacy and self.isolation_level is not None
+        immediate = self.isolation_level in ("IMMEDIATE", "EXCLUSIVE")
+        result = self._call(lambda session: session.execute(sql, rows, begins=begins, immediate=immediate))
+        return result, self._runner.session.last_row_id
 
     @property
     def isolation_level(self) -> str | None:
@@ -240,12 +250,22 @@ class Connection:
             self._call(partial(Session.execute, sql=sql))
 
     def commit(self) -> None:
-        """Commits the open transaction, if there is one. If this raises, the error's `committed` is the outcome."""
+        """Commits the open transaction, if there is one.
+
+        If this raises, the error's `committed` is the outcome. Unless a deferred foreign key was violated, statements and
+        commits then keep raising until you roll back.
+        """
         self._end_transaction("COMMIT")
 
     def rollback(self) -> None:
         """Rolls back the open transaction, if there is one."""
-        self._end_transaction("ROLLBACK")
+        try:
+            self._end_transaction("ROLLBACK")
+        except sqlite3.Error:
+            raise
+        except BaseException:  # a signal has interrupted it, and pools and frameworks do not call it again
+            self._end_transaction("ROLLBACK")
+            raise
 
     def _end_transaction(self, sql: str) -> None:
         if self.autocommit is False:
@@ -307,16 +327,14 @@ class Cursor:
             raise sqlite3.ProgrammingError("Cannot operate on a closed cursor.")
         self.connection._check_open()
 
-    def _run(self, sql: str, rows: Iterable[Any]) -> None:
+    def _run(self, sql: str, rows: Iterable[Any]) -> int:
+        """Runs a statement, and returns the rowid of the connection's latest insert."""
         self._check_open()
         self._set_result(Rows(), -1)
-        adapted, begins = _adapted(sql, rows), self.connection._dml_begins
-        sent = requesting_types(sql, self.connection.detect_types)
-        immediate = self.connection.isolation_level in ("IMMEDIATE", "EXCLUSIVE")
-        result = self.connection._call(
-            lambda session: session.execute(sent, adapted, begins=begins, immediate=immediate)
-        )
+        adapted = _adapted(sql, rows)
+        result, row_id = self.connection._execute(requesting_types(sql, self.connection.detect_types), adapted)
         self._set_result(result, result.rowcount if _kind(sql) is Kind.WRITE else -1)
+        return row_id
 
     def _set_result(self, rows: Rows, rowcount: int) -> None:
         (self._columns, self._rows), self.rowcount = converted(rows, self.connection.detect_types), rowcount
@@ -325,9 +343,9 @@ class Cursor:
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         """Runs one statement, with a sequence or a mapping of parameters."""
         is_empty = _kind(sql) is Kind.READ and not classify(sql).verb
-        self._run(sql, [parameters])
+        row_id = self._run(sql, [parameters])
         if not is_empty:
-            self.lastrowid = self.connection._runner.session.last_row_id
+            self.lastrowid = row_id
         return self
 
     def executemany(self, sql: str, rows: Iterable[Any], /) -> Cursor:

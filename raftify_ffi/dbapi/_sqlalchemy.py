@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import sqlite3
 import sys
@@ -73,6 +74,15 @@ class RaftifyDialect(SQLiteDialect_pysqlite):
 
     def on_connect(self) -> Any:
         return None  # the base class registers Python functions
+
+    def do_commit(self, dbapi_connection: Any) -> None:
+        """Rolls back after a failed commit. SQLAlchemy assumes that, and would return the transaction to its pool."""
+        try:
+            dbapi_connection.commit()
+        except Exception:  # after any other exception, SQLAlchemy closes the connection
+            with contextlib.suppress(sqlite3.Error):
+                dbapi_connection.rollback()
+            raise
 
     def _get_server_version_info(self, connection: Any) -> Any:
         return connection.connection.dbapi_connection.sqlite_version_info

@@ -180,6 +180,10 @@ def test_a_failed_commit_does_not_switch_autocommit_on(db: dbapi.Connection, add
             other.execute("INSERT INTO t VALUES (3, 3) RETURNING zeroblob(17000000)")
         with pytest.raises(sqlite3.OperationalError):
             other.commit()
+        with pytest.raises(sqlite3.OperationalError, match="earlier error"):
+            other.autocommit = True
+        assert other.autocommit is False
+        other.rollback()
         other.execute("INSERT INTO t VALUES (2, 2)")
         other.rollback()
     assert db.execute("SELECT * FROM t").fetchall() == []
@@ -253,9 +257,15 @@ def test_the_rest_of_a_lost_transaction_cannot_commit(db: dbapi.Connection, addr
             lambda: other.execute(endless),
             lambda: other.execute("INSERT INTO t VALUES (2, 2)"),
             other.commit,
+            other.commit,
+            lambda: other.execute("BEGIN"),
+            lambda: other.execute("INSERT INTO t VALUES (3, 3)"),
+            lambda: other.execute("END"),
         ):
-            with pytest.raises(sqlite3.OperationalError):
+            with pytest.raises(sqlite3.OperationalError) as raised:
                 step()
+            assert raised.value.committed is False
+        other.rollback()
         assert not other.in_transaction
     assert db.execute("SELECT * FROM t").fetchall() == []
 

@@ -7,6 +7,7 @@ its last session is closed or dropped.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import weakref
 from collections.abc import Awaitable, Callable, Hashable
@@ -16,7 +17,7 @@ from typing import Final, TypeVar
 from ..._client.caller import caller_of
 from ..._client.client import RaftServiceClient
 from ..._client.loop_thread import LoopThread, ProcessThreads, closed
-from ..._errors import Closed, InvalidArgument
+from ..._errors import Closed, InvalidArgument, RaftError
 from ..._model.background import spawn
 from ..._model.reentrancy import refuse_inside_store
 from ..._util.threads import tell
@@ -107,13 +108,21 @@ class BlockingSession:
         self._threads = _CLIENTS[_key(self._settings)] = self._new_client()
 
     def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
+        """Runs `work` with the session. If a signal interrupts it, the open transaction is aborted before this raises."""
         refuse_inside_store("an SQL connection")
         running = self._here()
         if running.thread.is_current():
             raise InvalidArgument(
                 "a finalizer cannot use an SQL connection on its client's own thread; close it instead"
             )
-        return running.thread.call(lambda _: work(running.session))
+        try:
+            return running.thread.call(lambda _: work(running.session))
+        except RaftError:
+            raise
+        except BaseException:
+            with contextlib.suppress(RaftError):
+                running.thread.call(lambda _: running.session.abort())
+            raise
 
     async def call_async(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Like `call`, for any event loop. A pooled connection may outlive the loop that opened it."""

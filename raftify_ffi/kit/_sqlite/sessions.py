@@ -5,8 +5,9 @@ The DB-API module and the SQL shell pass every statement through a `Session`, in
 - Outside a transaction, a read is a linearizable query and takes no lock.
 - A transaction takes the write lock at its first write. Its earlier reads see one snapshot on a node. As in SQLite, it
   cannot write once that snapshot is out of date, so it is serializable.
-- If a transaction ends on the cluster and cannot be replayed, every statement fails until the caller ends it too. The
-  rest of its statements can therefore never commit on their own.
+- A transaction is *aborted* if it ends without a successful commit or the caller's rollback. Every statement and every
+  commit then fails until the caller rolls back. So the rest of its statements never commit on their own, and a repeated
+  commit never reports success.
 - The nodes know `changes()` only within a transaction. Until its first write, statements get the session's value.
 """
 
@@ -15,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import re
 import time
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
@@ -28,6 +28,7 @@ from ..._util.cancel_scope import CancelScope
 from .attempts import cancel_sql, mark_retryable, was_lost
 from .batches import execute_in_batches
 from .calls import calls_of
+from .controls import Savepoints
 from .database import Database
 from .dumps import quoted
 from .format import (
@@ -47,19 +48,14 @@ from .format import (
 )
 from .like import CaseSensitiveLike
 from .pragmas import connection_pragma, run_pragma
-from .syntax import SETTING_PRAGMAS, Kind, classify, pin_changes, unpin_changes, words_of
-from .transactions import SqlTransaction
+from .syntax import CONTROL_VERBS, SETTING_PRAGMAS, Kind, classify, parse_control, pin_changes, unpin_changes, words_of
+from .transactions import SqlTransaction, abort
 
 #: Taking even a free lock needs a round trip to the leader.
 _MIN_LOCK_TIMEOUT_S: Final = 1.0
 #: A larger statement does not travel with `BEGIN`, because it may have to be retried.
 _MAX_FIRST_STATEMENT_BYTES: Final = 64 << 10
 _MAX_BUSY_TIMEOUT_MS: Final = (1 << 31) - 1
-_QUOTES: Final = "'\"`[]"
-#: Matches the words of a valid savepoint statement whose name is simple.
-_SAVEPOINT: Final = re.compile(
-    r"""(?:SAVEPOINT|(?:RELEASE|ROLLBACK (?:TRANSACTION )?TO)(?: SAVEPOINT)?) (["'`]?)[A-Z_]\w*\1""", re.ASCII
-)
 
 
 @dataclass
@@ -104,6 +100,8 @@ class Session:
         self._caller = caller
         self.db = Database(self._caller)
         self.in_transaction = settings.starts_in_transaction
+        #: Whether a conflict with `OR ROLLBACK` aborts the open transaction. Otherwise it just ends, as in `sqlite3`.
+        self.aborts_on_conflict = False
         self.last_row_id = 0
         #: The number of rows that the latest DML changed, and whether it ran in the open transaction.
         self._changes = 0
@@ -112,13 +110,18 @@ class Session:
         self._tx: SqlTransaction | None = None
         #: The id and log index of the snapshot that it reads until then.
         self._snapshot: tuple[bytes, int] | None = None
-        #: The names of its savepoints, and whether releasing the first one commits it.
-        self._savepoints: list[str] = []
+        #: Its savepoints, and whether releasing the first one commits it.
+        self._savepoints = Savepoints()
         self._began_with_savepoint = False
         self._one_at_a_time = asyncio.Lock()
         #: The running call, which `close` interrupts.
         self._scope: CancelScope | None = None
         self._is_closed = False
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether the open transaction has ended on the cluster, so that it can only be rolled back."""
+        return self._tx is not None and not self._tx.active
 
     @contextlib.asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:
@@ -146,31 +149,37 @@ class Session:
         """
         kind, verb, _ = classify(sql)
         async with self._turn():
-            is_read_only = self.settings.pragmas.get("query_only")
-            if kind is Kind.BEGIN:
-                if self.in_transaction:
-                    raise _error("cannot start a transaction within a transaction")
-                if {"IMMEDIATE", "EXCLUSIVE"}.intersection(words_of(sql)):
-                    if is_read_only:
-                        raise _read_only()
-                    await self._lock()
-                self.in_transaction = True
-                return Rows()
-            if kind in (Kind.COMMIT, Kind.ROLLBACK):
-                if not self.in_transaction:
-                    raise _error(f"cannot {kind.name.lower()} - no transaction is active")
-                await (self._commit() if kind is Kind.COMMIT else self._rollback())
+            if verb in CONTROL_VERBS:
+                await self._control(sql, verb)
                 return Rows()
             if verb == "PRAGMA" and (name := connection_pragma(sql)):
                 return await self._pragma(name, sql, rows[0])
-            if kind is Kind.SAVEPOINT:
-                return await self._savepoint(sql, verb)
-            if is_read_only and kind is not Kind.READ:
+            if self.settings.pragmas.get("query_only") and kind is not Kind.READ:
                 self.in_transaction |= begins and not immediate and kind is Kind.WRITE
                 raise _read_only()
             if kind in (Kind.READ, Kind.WRITE):
                 return await self._rewritten(sql, rows, kind, begins)
             return await self._statement(sql, rows, kind, begins)
+
+    async def _control(self, sql: str, verb: str) -> None:
+        """Runs a transaction control statement."""
+        kind, savepoint, is_immediate = parse_control(sql)
+        if kind is Kind.SAVEPOINT:
+            await self._savepoint(sql, verb, savepoint)
+        elif kind is Kind.BEGIN:
+            if self.is_aborted:
+                raise _error("the previous transaction was ended by an error; roll back before you begin a new one")
+            if self.in_transaction:
+                raise _error("cannot start a transaction within a transaction")
+            if is_immediate:
+                if self.settings.pragmas.get("query_only"):
+                    raise _read_only()
+                await self._lock()
+            self.in_transaction = True
+        elif not self.in_transaction:
+            raise _error(f"cannot {kind.name.lower()} - no transaction is active")
+        else:
+            await (self._commit() if kind is Kind.COMMIT else self._rollback())
 
     async def _rewritten(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Rows:
         """Runs a query or DML, after writing the session's own state into it."""
@@ -241,8 +250,7 @@ class Session:
         return result
 
     async def end_and_begin(self, sql: str) -> None:
-        """Runs `COMMIT` or `ROLLBACK`, and begins the next transaction. It does so after a failed commit too, so that
-        later statements never commit on their own."""
+        """Runs `COMMIT` or `ROLLBACK`, and begins the next transaction."""
         was_open = self.in_transaction
         try:
             await self.execute(sql)
@@ -258,6 +266,12 @@ class Session:
         """Rolls back the open transaction, if there is one."""
         async with self._turn():
             await self._rollback()
+
+    async def abort(self) -> None:
+        """Aborts the open transaction if it has the write lock, once the running call has ended."""
+        async with self._turn():
+            if self._tx is not None:
+                await abort(self._tx)
 
     async def close(self) -> None:
         """Interrupts the running call, and rolls back."""
@@ -308,7 +322,7 @@ class Session:
     def _pending_statements(self) -> list[str]:
         """Returns what must run on the leader before the first write of a transaction."""
         pragmas = [f"PRAGMA {name} = ON" for name in SETTING_PRAGMAS if self.settings.pragmas.get(name)]
-        return pragmas + [f"SAVEPOINT {quoted(name)}" for name in self._savepoints]
+        return pragmas + [f"SAVEPOINT {quoted(name)}" for name in self._savepoints.names]
 
     async def _lock(self, first: bytes = b"") -> tuple[SqlTransaction, Rows | None]:
         """Takes the write lock. Also returns the result of the command `first`, if that has run with `BEGIN`."""
@@ -330,7 +344,7 @@ class Session:
         except Refused as error:
             if error.code == "sqlite3.IntegrityError":
                 self._changes, self._has_written = 0, True
-                if not tx.active:  # the SQL asked for it, with OR ROLLBACK
+                if not (tx.active or self.aborts_on_conflict):  # the SQL asked for it, with OR ROLLBACK
                     await self._rollback()
             raise
         if is_write:  # only the total of several runs is known
@@ -340,16 +354,14 @@ class Session:
         return result
 
     async def _commit(self) -> None:
-        try:
-            if self._tx is not None:
-                await self._tx.commit(timeout=self.settings.statement_timeout)
-        finally:
-            if self._tx is None or not self._tx.active:  # a deferred foreign key leaves it open
-                await self._rollback()
+        """If this raises, the transaction is aborted, or still open because it violates a deferred foreign key."""
+        if self._tx is not None:
+            await self._tx.commit(timeout=self.settings.statement_timeout)
+        await self._rollback()
 
     async def _rollback(self) -> None:
-        tx, self._tx, self._savepoints, self.in_transaction = self._tx, None, [], False
-        self._began_with_savepoint = self._has_written = False
+        tx, self._tx, self._savepoints, self.in_transaction = self._tx, None, Savepoints(), False
+        self._began_with_savepoint = self._has_written = self.aborts_on_conflict = False
         try:
             if tx is not None:
                 self.settings.pragmas.pop("defer_foreign_keys", None)
@@ -357,31 +369,14 @@ class Session:
         finally:
             await self._end_snapshot()
 
-    async def _savepoint(self, sql: str, verb: str) -> Rows:
-        words = list(words_of(sql))
-        name, names, was_open = words[-1].strip(_QUOTES), self._savepoints, self.in_transaction
-        if verb == "RELEASE" and self._began_with_savepoint and names[:1] == [name] and names.count(name) == 1:
-            await self._commit()
-            return Rows()
-        # Before the first write, savepoints are only recorded. SQLite judges anything unusual.
-        if (
-            self._tx is not None
-            or not _SAVEPOINT.fullmatch(" ".join(words))
-            or (verb != "SAVEPOINT" and name not in names)
-        ):
-            try:
-                await self._run(sql, [()])
-            except BaseException:
-                if not was_open:
-                    await self._rollback()
-                raise
-        if verb == "SAVEPOINT":
-            names.append(name)
-            self.in_transaction, self._began_with_savepoint = True, self._began_with_savepoint or not was_open
-        elif name in names:
-            latest = len(names) - 1 - names[::-1].index(name)
-            del names[latest + (verb == "ROLLBACK") :]
-        return Rows()
+    async def _savepoint(self, sql: str, verb: str, name: str) -> None:
+        if verb == "RELEASE" and self._began_with_savepoint and self._savepoints.position(name) == 0:
+            return await self._commit()
+        if self._tx is not None:  # before the first write, savepoints are only recorded
+            await self._run(sql, [()])
+        self._savepoints.apply(verb, name)
+        if not self.in_transaction:
+            self.in_transaction = self._began_with_savepoint = True
 
     async def _pragma(self, name: str, sql: str, parameters: Parameters) -> Rows:
         settings = self.settings

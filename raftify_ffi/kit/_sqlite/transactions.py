@@ -18,7 +18,18 @@ from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, RaftError, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .attempts import RETRY_DELAY_S, Attempt, transaction_ended, was_lost
-from .format import NO_RESULTS, Action, Begin, Parameters, Rows, read_answers, write_command, write_statement
+from .controls import check_in_transaction
+from .format import (
+    NO_RESULTS,
+    Action,
+    Begin,
+    Parameters,
+    Rows,
+    read_answers,
+    read_texts,
+    write_command,
+    write_statement,
+)
 from .replay import Journal
 from .scripts import located_statements, naming_lines
 from .write_gate import WriteGate, remaining
@@ -129,11 +140,27 @@ class SqlTransaction:
         error.committed = self._committed if action is Action.COMMIT else False
         raise error
 
+    def _check_statements(self, command: bytes) -> None:
+        """Rejects what the leader would, because older releases ignore some spellings of `COMMIT`."""
+        try:
+            check_in_transaction(read_texts(command), self._options.foreign_keys)
+        except Refused as error:
+            error.committed, error.data = False, {**(error.data or {}), "in_transaction": True}
+            raise
+
+    async def _abort(self) -> None:
+        async with self._one_at_a_time:
+            if self._active:
+                self._fail(Action.RUN, asyncio.CancelledError())
+            await self._attempt.roll_back()
+
     async def _send(self, action: Action, command: bytes, timeout: Timeout) -> bytes:
         limit = self._caller.limit(timeout)
         async with self._one_at_a_time:
             self._active |= action is Action.BEGIN
             self._check_open(action)
+            if action is Action.RUN:
+                self._check_statements(command)
             try:
                 if action is Action.BEGIN:
                     reply = await self._attempt.begin(self._options, limit, command)
@@ -185,6 +212,15 @@ class SqlTransaction:
             raise
 
 
+async def abort(tx: SqlTransaction) -> None:
+    """Ends a transaction as a cancelled statement does: later calls raise, including its commit.
+
+    A signal can interrupt a blocking call just before its task starts or just after it ends, when cancelling the task has
+    no effect. Without this, the transaction could commit although its caller does not know what it contains.
+    """
+    await tx._abort()
+
+
 class BlockingSqlTransaction:
     """The synchronous version of `SqlTransaction`. `BlockingDatabase.begin` returns it."""
 
@@ -193,7 +229,14 @@ class BlockingSqlTransaction:
         self._tx = self._threads.run("begin()", lambda inner: begin(inner).__aenter__())
 
     def _run(self, what: str, work: Callable[[SqlTransaction], Awaitable[T]]) -> T:
-        return self._threads.run(what, lambda _: work(self._tx))
+        try:
+            return self._threads.run(what, lambda _: work(self._tx))
+        except RaftError:
+            raise
+        except BaseException:
+            with contextlib.suppress(RaftError):
+                self._threads.run(what, lambda _: abort(self._tx))
+            raise
 
     @property
     def active(self) -> bool:

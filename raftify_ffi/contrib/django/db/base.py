@@ -16,6 +16,7 @@ from django.db.backends.sqlite3 import base, features, operations, schema
 from django.utils.asyncio import async_unsafe
 
 from .... import dbapi
+from ....kit._sqlite.sessions import Session
 from . import _migration_lock
 from ._checks import check_functions
 from ._settings import checked_url, keep_client, setting_name
@@ -101,6 +102,9 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
 
     #: The lock of the `migrate` command that is running on this connection.
     migration_lock: _migration_lock.MigrationLock | None = None
+    _needs_rollback = False
+    #: Whether the application has seen the commit of the open transaction fail.
+    _commit_failed = False
 
     def get_connection_params(self) -> dict[str, Any]:
         url, options = checked_url(self), self.settings_dict["OPTIONS"]
@@ -110,6 +114,7 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
     @async_unsafe  # type: ignore[untyped-decorator, misc, unused-ignore]
     def get_new_connection(self, conn_params: Mapping[str, Any]) -> dbapi.Connection:
         db = dbapi.connect(**conn_params)
+        self._commit_failed = False
         keep_client(conn_params["url"])
         for sql in ("PRAGMA foreign_keys = ON", *filter(str.strip, self.init_commands)):
             db.execute(sql)
@@ -125,7 +130,59 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
     def _start_transaction_under_autocommit(self) -> None:
         """A deferred transaction fails if anyone writes after its first read, so it is not the default."""
         mode = None if self.migration_lock else self.transaction_mode
-        self.cursor().execute(f"BEGIN {mode or 'IMMEDIATE'}")
+        self.ensure_connection()
+        was_open = self.connection.in_transaction
+        try:
+            self.cursor().execute(f"BEGIN {mode or 'IMMEDIATE'}")
+        except BaseException:
+            if not was_open:  # a signal can arrive after BEGIN has succeeded, and Django stays in autocommit mode
+                self._rollback()
+            raise
+        self._session.aborts_on_conflict = True  # Django does not notice that a transaction has ended
+
+    @property
+    def _session(self) -> Session:
+        return self.connection._runner.session  # type: ignore[no-any-return]
+
+    @property
+    def needs_rollback(self) -> bool:
+        """Django sets this after an error that it cannot undo, and then rolls the outer block back without raising.
+
+        It stays False for an aborted transaction. The block then tries to commit, which raises the reason.
+        """
+        return self._needs_rollback
+
+    @needs_rollback.setter
+    def needs_rollback(self, value: bool) -> None:
+        is_open = value and self.connection is not None and not self.closed_in_transaction
+        self._needs_rollback = value and not (is_open and self._session.is_aborted)
+
+    def set_rollback(self, rollback: bool) -> None:
+        super().set_rollback(rollback)
+        self._needs_rollback = rollback  # the application expects the rollback
+
+    def _savepoint(self, sid: str) -> None:
+        """With autocommit off, Django would stay inside an outermost block that failed to start, and forbid a rollback."""
+        try:
+            super()._savepoint(sid)
+        except BaseException:
+            self.in_atomic_block = bool(self.atomic_blocks)
+            raise
+
+    def _commit(self) -> None:
+        self._commit_failed = True
+        super()._commit()
+        self._commit_failed = False
+
+    def _rollback(self) -> None:
+        self._commit_failed = False
+        super()._rollback()
+
+    def _set_autocommit(self, autocommit: bool) -> None:
+        """Turning autocommit on commits. Django does that without a rollback if a signal interrupts a block's commit."""
+        if autocommit and self._commit_failed and self._session.is_aborted:
+            self.rollback()
+        super()._set_autocommit(autocommit)
 
     def get_database_version(self) -> tuple[int, ...]:
         self.ensure_connection()
