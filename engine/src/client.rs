@@ -4,8 +4,8 @@
 //!
 //! This module tracks each request from acceptance to completion, and decides what a failure means for the caller.
 //! Most requests are answered quickly, and [`direct`] tracks those together; every other request gets its own task.
-//! [`cluster`], [`attempts`] and [`search`] choose which node to contact and when to retry. The network protocol is
-//! in `transport`.
+//! [`cluster`], [`attempts`] and [`search`] choose which node to contact and when to retry, and [`silence`] decides
+//! when to stop waiting for a reply. The network protocol is in `transport`.
 //!
 //! Invariants (S15, three outcomes):
 //!
@@ -24,6 +24,7 @@ mod search;
 mod session;
 mod session_window;
 mod shortcut;
+mod silence;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -442,6 +443,8 @@ async fn outcome_of(
     // A healthy node replies before the deadline it was given. This one did not, so send later requests elsewhere.
     if let Some(addr) = progress.silent() {
         asking.cluster.avoid(&addr);
+    } else if let Some(addr) = progress.connecting() {
+        asking.cluster.leave(&addr);
     }
     let after = timeout.unwrap_or_default();
     match request {
@@ -555,3 +558,7 @@ mod other_cluster_tests;
 #[cfg(test)]
 #[path = "client/session_tests.rs"]
 mod session_tests;
+
+#[cfg(test)]
+#[path = "client/silence_tests.rs"]
+mod silence_tests;

@@ -224,8 +224,7 @@ fn who_has_let_a_request_wait_in_vain_is_not_asked_next() {
     });
 }
 
-/// A command that was sent to the silent member is waited for until its deadline, and nothing else
-/// is.
+/// The command that was sent to the silent member is not sent again.
 #[test]
 fn a_member_that_does_not_answer_is_left_long_before_the_deadline() {
     in_runtime(async {

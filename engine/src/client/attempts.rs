@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::future::{pending, Future};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::Cluster;
 use super::direct::{FirstAnswer, FirstSending};
+use super::search::Reason;
 use super::session_window::CommandSlot;
 use super::{for_the_node, has_left, FOR_THE_ANSWER};
 use crate::error::{Committed, Error, ErrorCode, Result};
@@ -22,6 +23,7 @@ use crate::request::{Reply, Request};
 use crate::sys::locks::lock;
 use crate::transport::peer::dial::jitter;
 use crate::transport::rpc::client::{changes_nothing, Sent};
+use crate::transport::rpc::client_connection::ClientConnection;
 
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(20);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -100,6 +102,8 @@ pub(super) struct Progress {
     /// The current attempt: whether it was sent, and the address that is asked.
     sent: Mutex<Sent>,
     asked: Mutex<String>,
+    /// Whether the current attempt is waiting for its connection.
+    is_connecting: AtomicBool,
     /// Whether an earlier attempt executed the command. `None` means definitely not.
     earlier: Mutex<Option<Committed>>,
     /// The error of the last attempt.
@@ -118,6 +122,11 @@ impl Progress {
     /// Returns the address that the request was sent to and that has not answered.
     pub(super) fn silent(&self) -> Option<String> {
         self.is_sent().then(|| lock(&self.asked).clone())
+    }
+
+    /// Returns the address of the node that the request is still trying to reach.
+    pub(super) fn connecting(&self) -> Option<String> {
+        self.is_connecting.load(Ordering::Relaxed).then(|| lock(&self.asked).clone())
     }
 
     pub(super) fn last(&self) -> Option<Error> {
@@ -163,7 +172,7 @@ impl Progress {
 
 /// Retries the request until the reply is final. `first` is the first attempt, if it is already in flight.
 pub(super) async fn attempts(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     call: &ClientCall<'_>,
     deadline: Option<Instant>,
     progress: &Progress,
@@ -174,7 +183,7 @@ pub(super) async fn attempts(
 }
 
 async fn until_final(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     call: &ClientCall<'_>,
     deadline: Option<Instant>,
     progress: &Progress,
@@ -275,15 +284,18 @@ fn is_over(deadline: Option<Instant>) -> bool {
 
 /// Sends the request to one node, once. `patience` is how long the answer may take.
 pub(super) async fn attempt(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     request: &Request,
     addr: &str,
     deadline: Option<Instant>,
     patience: Option<Duration>,
     progress: &Progress,
 ) -> Result<Reply> {
-    let (number, connection) = cluster.channel(addr).await?;
     addr.clone_into(&mut lock(&progress.asked));
+    progress.is_connecting.store(true, Ordering::Relaxed);
+    let reached = reach(cluster, request, addr).await;
+    progress.is_connecting.store(false, Ordering::Relaxed);
+    let (number, connection) = reached?;
     let sent = lock(&progress.sent).clone();
     let until = patience.and_then(|patience| Instant::now().checked_add(patience));
     let until = until.into_iter().chain(deadline).min();
@@ -291,9 +303,38 @@ pub(super) async fn attempt(
     outcome(cluster, request, (addr, number), patience, &sent, asked).await
 }
 
+/// Returns the connection for a request. Nothing has been sent yet, so any request can still go to another member.
+async fn reach(cluster: &Arc<Cluster>, request: &Request, addr: &str) -> Result<(u64, ClientConnection)> {
+    let (number, connection) = tokio::select! {
+        biased;
+        connected = cluster.channel(addr) => connected?,
+        () = cluster.passed_over(addr, request, Reason::NoConnection) => {
+            return Err(Error::not_done(ErrorCode::ConnectionFailed, format!("cannot connect: {addr}: no reply")));
+        }
+    };
+    // These requests are rare and cannot be retried, so a round trip that finds a silent node first is worth its cost.
+    if is_administrative(request) {
+        let sent = Sent::default();
+        tokio::select! {
+            biased;
+            _ = connection.ask(addr, &Request::Status, None, &sent) => {}
+            error = cluster.gone_silent(addr) => {
+                cluster.forget(addr, number).await;
+                return Err(error);
+            }
+        }
+    }
+    Ok((number, connection))
+}
+
+fn is_administrative(request: &Request) -> bool {
+    use Request::{Admin, ChangeMembers, Snapshot, TransferLeader};
+    matches!(request, Admin(_) | ChangeMembers(_) | Snapshot | TransferLeader(_))
+}
+
 /// Resumes an attempt that is already in flight.
 async fn go_on(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     request: &Request,
     first: FirstSending,
     patience: Option<Duration>,
@@ -313,7 +354,7 @@ async fn go_on(
 
 /// Waits for the reply to one attempt. `addr` and `number` identify the connection.
 async fn outcome(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     request: &Request,
     (addr, number): (&str, u64),
     patience: Option<Duration>,
@@ -324,9 +365,10 @@ async fn outcome(
     let again = patience.is_some() || changes_nothing(request);
     let over = async {
         let passed_over = async {
-            cluster.passed_over(addr, request).await;
+            cluster.passed_over(addr, request, Reason::NoReply).await;
             if !again {
-                // Only later requests go to the other node. This one may have been executed, so it keeps waiting.
+                // Only later requests go to the other node. This one may have been executed, so it keeps waiting,
+                // unless the node turns out to be silent.
                 pending::<()>().await;
             }
         };
@@ -340,6 +382,10 @@ async fn outcome(
         result = asked => result,
         () = over => Err(unanswered(addr, begun.elapsed(), sent, request)),
         () = cluster.bypassed(addr, request), if again => Err(unanswered(addr, begun.elapsed(), sent, request)),
+        error = cluster.gone_silent(addr), if !again => Err(match sent.get() {
+            true => Error::unknown(error.code, format!("{}; the request may still be applied", error.message)),
+            false => error,
+        }),
     };
     match &result {
         Err(error) if error.code == ErrorCode::ConnectionFailed => {

@@ -1,6 +1,7 @@
 //! The client side of a backup: choosing a node, and deciding when to give up.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
@@ -16,7 +17,7 @@ use crate::transport::rpc::backup::{fetch, NoBackup};
 /// Writes a backup of the cluster to a new file, from the first configured address that provides one. Without a
 /// timeout, it continues as long as the node keeps responding.
 pub(super) async fn backup(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     path: PathBuf,
     timeout: Timeout,
     mut closing: watch::Receiver<bool>,
@@ -39,15 +40,22 @@ pub(super) async fn backup(
     Err(Error::not_done(ErrorCode::Closed, format!("{ended_by} before the backup was complete")))
 }
 
-async fn from_any(cluster: &Cluster, path: &Path, limit: Option<Duration>) -> Result<Reply> {
+async fn from_any(cluster: &Arc<Cluster>, path: &Path, limit: Option<Duration>) -> Result<Reply> {
     let mut reasons: Vec<Error> = Vec::new();
     for addr in &cluster.addrs {
         let place = path.to_path_buf();
         let begun = tokio::task::spawn_blocking(move || BackupFile::begin(&place)).await;
         let file =
             begun.map_err(|_| Error::not_done(ErrorCode::Internal, "the thread that writes the file failed"))??;
+        // Giving up on the last address could only make the backup fail.
+        let gone = || async move {
+            match cluster.addrs.last() == Some(addr) {
+                true => std::future::pending().await,
+                false => cluster.gone_silent(addr).await,
+            }
+        };
         let fetched = match cluster.connect_apart(addr).await {
-            Ok(channel) => fetch(&cluster.client, addr, channel, limit, file).await,
+            Ok(channel) => fetch(&cluster.client, addr, channel, limit, file, gone).await,
             Err(error) => Err(NoBackup::There(error)),
         };
         match fetched {

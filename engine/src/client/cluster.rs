@@ -10,12 +10,13 @@ use tokio::time::Instant;
 
 use super::detour::Detour;
 use super::shortcut::Shortcut;
+use super::silence::Monitors;
 use super::{dialling, unreachable_node, PATIENCE};
 use crate::address;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::Request;
 use crate::sys::locks::lock;
-use crate::transport::connect::connect;
+use crate::transport::connect::{connect, Patience};
 use crate::transport::host_names::HostNames;
 use crate::transport::rpc::client_connection::ClientConnection;
 use crate::transport::rpc::home_cluster::ClientLink;
@@ -25,6 +26,15 @@ use crate::transport::Unreachable;
 
 /// How long to avoid a node that failed to reply. This gives the cluster time to replace a partitioned leader.
 const AVOIDED: Duration = Duration::from_secs(2);
+
+/// Returns the timeouts of a client's connections. The failover tests turn the keepalive off, because it would
+/// eventually end a request that waits for a silent node, and so hide the mistake.
+fn patience() -> Patience {
+    match std::env::var_os("RAFTIFY_TEST_NO_KEEPALIVE") {
+        Some(_) => Patience { keepalive: Duration::from_secs(24 * 3600), ..PATIENCE },
+        None => PATIENCE,
+    }
+}
 
 /// The connection to one address. The first request that needs it connects, and the others wait.
 #[derive(Default)]
@@ -47,6 +57,7 @@ impl Node {
         self: Arc<Self>,
         addr: String,
         names: HostNames,
+        patience: Patience,
         tls: Option<Arc<Tls>>,
         number: u64,
         client: ClientLink,
@@ -59,8 +70,8 @@ impl Node {
         if let Some((_, why)) = lock(&self.failed).as_ref().filter(|(when, _)| *when >= begun) {
             return Err(unreachable_node(why.clone()));
         }
-        let made = match connect(&addr, &names, PATIENCE, dialling(tls.as_ref()).await).await {
-            Ok(made) => ClientConnection::open(made, &addr, PATIENCE.connect, client).await,
+        let made = match connect(&addr, &names, patience, dialling(tls.as_ref()).await).await {
+            Ok(made) => ClientConnection::open(made, &addr, patience.connect, client).await,
             Err(why) => Err(why),
         };
         match made {
@@ -92,10 +103,12 @@ pub(super) struct Cluster {
     learnt: Mutex<Vec<String>>,
     pub(super) shortcut: Shortcut,
     pub(super) detour: Mutex<Detour>,
+    pub(super) monitors: Monitors,
     /// The channel on which connections report to the client, and the identity of the client's cluster.
     pub(super) client: ClientLink,
     tls: Option<Arc<Tls>>,
     names: HostNames,
+    patience: Patience,
     /// The position in `addrs` of the node to ask while no leader is known.
     next: AtomicUsize,
     leader: Mutex<Option<String>>,
@@ -104,7 +117,7 @@ pub(super) struct Cluster {
     /// Held while searching for the leader, so that only one search runs at a time. Stores the time of the last
     /// search, if it failed.
     pub(super) searching: tokio::sync::Mutex<Option<Instant>>,
-    /// Notified when requests switch to another node.
+    /// Notified when requests switch to another node, or a new leader is reported.
     pub(super) moved: Notify,
 }
 
@@ -115,9 +128,11 @@ impl Cluster {
             learnt: Mutex::default(),
             shortcut: Shortcut::default(),
             detour: Mutex::default(),
+            monitors: Monitors::default(),
             client,
             tls,
             names: HostNames::default(),
+            patience: patience(),
             next: AtomicUsize::new(0),
             leader: Mutex::default(),
             nodes: Mutex::default(),
@@ -245,7 +260,7 @@ impl Cluster {
         }
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
         let (names, tls, client) = (self.names.clone(), self.tls.clone(), self.client.clone());
-        let made = tokio::spawn(node.connected(addr.to_owned(), names, tls, number, client));
+        let made = tokio::spawn(node.connected(addr.to_owned(), names, self.patience, tls, number, client));
         made.await.unwrap_or_else(|_| {
             Err(Error::not_done(ErrorCode::Closed, "the client was closed while it was connecting"))
         })
@@ -253,7 +268,7 @@ impl Cluster {
 
     /// Opens a dedicated connection to `addr`, for transfers that would delay other requests.
     pub(super) async fn connect_apart(&self, addr: &str) -> Result<SanitizedChannel> {
-        let connected = connect(addr, &self.names, PATIENCE, dialling(self.tls.as_ref()).await).await;
+        let connected = connect(addr, &self.names, self.patience, dialling(self.tls.as_ref()).await).await;
         connected.map_err(unreachable_node)
     }
 

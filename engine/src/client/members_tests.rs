@@ -9,10 +9,10 @@ use crate::sys::locks::lock;
 use crate::transport::tests::run as in_runtime;
 use crate::transport::MembersWire;
 
-const LONG: Timeout = Timeout::After(Duration::from_secs(3600));
+pub(super) const LONG: Timeout = Timeout::After(Duration::from_secs(3600));
 
 /// Starts a node whose status says that it leads. `answer` is for all other requests.
-async fn node(mut answer: impl FnMut(&Request) -> Line + Send + 'static) -> Scripted {
+pub(super) async fn node(mut answer: impl FnMut(&Request) -> Line + Send + 'static) -> Scripted {
     let addr = Arc::new(OnceLock::<String>::new());
     let own = Arc::clone(&addr);
     let node = answering("127.0.0.1:0", None, move |request| match request {
@@ -25,14 +25,14 @@ async fn node(mut answer: impl FnMut(&Request) -> Line + Send + 'static) -> Scri
 }
 
 /// Lets the first node name all of them, and the leader.
-fn named(nodes: &[&Scripted], term: u64, leader: &str) {
+pub(super) fn named(nodes: &[&Scripted], term: u64, leader: &str) {
     let addrs = nodes.iter().map(|node| node.addr.clone()).collect();
     let leads = nodes[0].addr == leader;
     let leader = if leads { String::new() } else { leader.to_owned() };
     nodes[0].transport.set_members(MembersWire { addrs, term, leads, leader, ..MembersWire::default() });
 }
 
-fn asked(node: &Scripted, request: &Request) -> usize {
+pub(super) fn asked(node: &Scripted, request: &Request) -> usize {
     lock(&node.asked).iter().filter(|asked| *asked == request).count()
 }
 

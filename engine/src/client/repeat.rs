@@ -72,7 +72,7 @@ impl Repeater {
         }
     }
 
-    async fn propose_forever(&self, cluster: &Cluster) {
+    async fn propose_forever(&self, cluster: &Arc<Cluster>) {
         let Schedule { delay, interval, .. } = self.schedule;
         sleep_since(self.created, delay).await;
         loop {

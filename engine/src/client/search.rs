@@ -2,8 +2,8 @@
 //!
 //! A member that is paused, partitioned or stuck in its state machine keeps its connections open but does not
 //! reply. The client therefore probes all other known members well before the deadline. If one reports a different
-//! leader, it receives later requests and any that are safe to retry. If the original node is unreachable, any
-//! member that responds is used.
+//! leader, it receives later requests and any that are safe to retry. If the original node is unreachable, or does not
+//! even reply to a status request while the cluster has no leader, any member that responds is used.
 
 use std::future::{poll_fn, Future};
 use std::pin::Pin;
@@ -20,13 +20,22 @@ use crate::transport::rpc::client::Sent;
 
 /// How long a request waits before other members are probed, and the minimum interval between a client's searches.
 /// The delay grows by 50% with each search, so that waiting clients do not overload a slow cluster.
-const PAUSE: Duration = Duration::from_millis(600);
+pub(super) const PAUSE: Duration = Duration::from_millis(600);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long one member may take to answer.
-const ANSWER: Duration = Duration::from_millis(500);
+pub(super) const ANSWER: Duration = Duration::from_millis(500);
 
 fn longer(pause: Duration) -> Duration {
     pause.saturating_add(pause / 2).min(PAUSE_MAX)
+}
+
+/// Why the client looks for a member to replace a node.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Reason {
+    /// The node has not replied to a request. It may only be slow.
+    NoReply,
+    /// The client has no connection to the node.
+    NoConnection,
 }
 
 /// Returns the leader's address according to a member's status.
@@ -61,7 +70,7 @@ pub(super) async fn first<F: Future<Output = Option<T>>, T>(all: impl Iterator<I
 
 impl Cluster {
     /// Waits until requests have switched from the unresponsive `addr` to another member.
-    pub(super) async fn passed_over(&self, addr: &str, request: &Request) {
+    pub(super) async fn passed_over(&self, addr: &str, request: &Request, reason: Reason) {
         let mut pause = PAUSE;
         sleep(jitter(pause)).await;
         loop {
@@ -70,8 +79,7 @@ impl Cluster {
                 self.shortcut.leave(addr);
                 return;
             }
-            // The others may not have noticed yet that this leader is stuck.
-            if self.search(addr, request, |leader| leader.is_some_and(|leader| leader != addr)).await {
+            if self.search(addr, request, reason).await {
                 return;
             }
             pause = longer(pause);
@@ -97,21 +105,34 @@ impl Cluster {
 
     /// Looks for a member to replace the unreachable `addr`. Returns whether requests have switched to one.
     pub(super) async fn replaced(&self, addr: &str, request: &Request) -> bool {
-        self.search(addr, request, |_| true).await
+        self.search(addr, request, Reason::NoConnection).await
     }
 
-    /// Asks all other members concurrently who the leader is, and switches to the first whose reply is `good`.
+    /// Makes the waiting requests search now instead of after their backoff, because there is a new leader.
+    pub(super) fn search_again(&self) {
+        if let Ok(mut last) = self.searching.try_lock() {
+            *last = None;
+        }
+        self.moved.notify_waiters();
+    }
+
+    /// Asks all other members concurrently who the leader is, and switches to the first that can replace `addr`.
     /// Returns whether one was found. Only one search runs at a time, on behalf of all waiting requests.
-    async fn search(&self, addr: &str, request: &Request, good: impl Fn(Option<&str>) -> bool) -> bool {
+    async fn search(&self, addr: &str, request: &Request, reason: Reason) -> bool {
         let Ok(mut last) = self.searching.try_lock() else { return false };
         if last.is_some_and(|last| last.elapsed() < PAUSE / 2) {
             return false;
         }
         let others: Vec<_> = self.others(addr, request).into_iter().filter(|other| !self.is_stuck(other)).collect();
-        let good = &good;
         let asked = others.iter().map(|other| async move {
-            let leader = timeout(ANSWER, self.asked_who_leads(other)).await.ok()??;
-            good(leader.as_deref()).then_some(other)
+            let is_better = match self.asked_who_leads(other).await? {
+                _ if reason == Reason::NoConnection => true,
+                // The others may not have noticed yet that this leader is stuck.
+                Some(leader) => leader != addr,
+                // Some requests, such as for the status, need no leader.
+                None => !self.answers(addr).await,
+            };
+            is_better.then_some(other)
         });
         let found = first(asked).await;
         // A search that succeeds avoids one more node, so repeating it soon cannot flood the cluster.
@@ -123,13 +144,16 @@ impl Cluster {
 
     /// Whether the node answers at all.
     pub(super) async fn answers(&self, addr: &str) -> bool {
-        timeout(ANSWER, self.asked_who_leads(addr)).await.is_ok_and(|answer| answer.is_some())
+        self.asked_who_leads(addr).await.is_some()
     }
 
-    /// Returns the leader according to a node. The outer `None` means that the node did not respond.
-    async fn asked_who_leads(&self, addr: &str) -> Option<Option<String>> {
-        let (_, connection) = self.channel(addr).await.ok()?;
-        match connection.ask(addr, &Request::Status, Some(ANSWER), &Sent::default()).await.ok()? {
+    /// Returns the leader according to a node. The outer `None` means that the node did not respond in time.
+    pub(super) async fn asked_who_leads(&self, addr: &str) -> Option<Option<String>> {
+        let asked = async {
+            let (_, connection) = self.channel(addr).await?;
+            connection.ask(addr, &Request::Status, Some(ANSWER), &Sent::default()).await
+        };
+        match timeout(ANSWER, asked).await.ok()?.ok()? {
             Reply::Text(status) => Some(leader_of(&status)),
             _ => None,
         }

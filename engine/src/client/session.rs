@@ -137,7 +137,7 @@ impl Session {
     }
 
     /// Closes the session on the cluster if that can be done quickly. Otherwise it eventually expires there.
-    pub(super) async fn close(&self, cluster: &Cluster) {
+    pub(super) async fn close(&self, cluster: &Arc<Cluster>) {
         let state = std::mem::take(&mut *lock(&self.state));
         match state {
             SessionState::Closed => {}

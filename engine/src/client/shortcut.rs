@@ -75,6 +75,7 @@ impl Guide {
         (self.term, self.leader) = (term, known.then_some(leader));
         if let Some(leader) = self.leader.clone() {
             self.task = Some(tokio::spawn(keep(Arc::clone(cluster), leader)).abort_handle());
+            cluster.search_again();
         }
     }
 

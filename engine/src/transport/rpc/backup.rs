@@ -214,13 +214,29 @@ pub enum NoBackup {
     There(Error),
 }
 
-/// Downloads a backup of the client's cluster into `file`. `channel` is connected to the node at `addr`.
-pub async fn fetch(
+/// Waits for the next message of the node at `addr`, unless `gone` ends first.
+async fn receive<T>(
+    addr: &str,
+    message: impl Future<Output = T>,
+    gone: impl Future<Output = Error>,
+) -> Result<T, NoBackup> {
+    let silent = |_| Error::not_done(ErrorCode::Timeout, format!("{addr}: nothing received for {SILENCE:?}"));
+    tokio::select! {
+        biased;
+        received = timeout(SILENCE, message) => received.map_err(silent).map_err(NoBackup::There),
+        error = gone => Err(NoBackup::There(error)),
+    }
+}
+
+/// Downloads a backup of the client's cluster into `file`. `channel` is connected to the node at `addr`. `gone` waits
+/// for a reason to give up on that node.
+pub async fn fetch<F: Future<Output = Error>>(
     client: &ClientLink,
     addr: &str,
     channel: SanitizedChannel,
     limit: Option<Duration>,
     mut file: BackupFile,
+    gone: impl Fn() -> F,
 ) -> Result<SnapshotMeta, NoBackup> {
     let there = |code, text: String| NoBackup::There(Error::not_done(code, text));
     let broken = |status: Status| match status.code() {
@@ -241,12 +257,11 @@ pub async fn fetch(
         let body = tonic::Request::new(tokio_stream::once(message));
         grpc.streaming(body, PathAndQuery::from_static(BACKUP), Envelope::default()).await
     };
-    let silent = || there(ErrorCode::Timeout, format!("{addr}: nothing received for {SILENCE:?}"));
-    let answers = timeout(SILENCE, opened).await.map_err(|_| silent())?.map_err(broken)?;
+    let answers = receive(addr, opened, gone()).await?.map_err(broken)?;
     client.admit(addr, NodeCluster::told_in(answers.metadata())).map_err(|why| there(why.code, why.reason))?;
     let mut answers = answers.into_inner();
     loop {
-        let Some(message) = timeout(SILENCE, answers.message()).await.map_err(|_| silent())?.map_err(broken)? else {
+        let Some(message) = receive(addr, answers.message(), gone()).await?.map_err(broken)? else {
             return Err(there(
                 ErrorCode::ConnectionFailed,
                 format!("{addr}: the node stopped before the backup was complete"),
