@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import io
-import os
-import shutil
 import sqlite3
-import stat
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator
-from itertools import chain, islice
-from pathlib import Path
-from typing import IO, Any, Final
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice, pairwise
+from typing import Any, Final
 
 from rich.console import Console
 from rich.progress import Progress
@@ -22,18 +17,25 @@ from rich.progress import Progress
 from .._errors import InvalidArgument, RaftError, Refused
 from ..kit import Rows
 from ..kit._sqlite.blocking_sessions import BlockingSession
-from ..kit._sqlite.dumps import Query, TableRows, dump_steps, literal, quoted, schema_of
-from ..kit._sqlite.scripts import check_comments, line_ending, located_statements, naming_lines
+from ..kit._sqlite.dumps import (
+    Query,
+    TableRows,
+    bytes_of,
+    dump_steps,
+    is_invalid_text,
+    literal,
+    quoted,
+    schema_of,
+    with_valid_strings,
+)
+from ..kit._sqlite.scripts import check_comments, located_statements, naming_lines
 from ..kit._sqlite.syntax import Kind, classify, words_of
 from . import _render
 from ._exit import CliError, ExitCode, code_of, one_line
-from ._temporary import temporary_directory
+from ._sql_database_file import open_database
+from ._sql_source import DUMP_HEADER, Source
 
-_DATABASE_HEADER: Final = b"SQLite format 3\0"
 _NO_FOREIGN_KEYS: Final = "PRAGMA foreign_keys=OFF;"
-_DUMP_HEADER: Final = (_NO_FOREIGN_KEYS, "BEGIN TRANSACTION;")
-#: The `sqlite3` shell writes this comment before a dump that has virtual tables.
-_DUMP_WARNING: Final = "/* WARNING: Script requires"
 #: The size of one transaction of an import.
 CHUNK_BYTES: Final = 512 << 10
 #: The approximate cost of a value in a chunk, in addition to its length.
@@ -52,52 +54,11 @@ _TABLES_AND_VIEWS: Final = "SELECT type, name FROM sqlite_master WHERE type IN (
 Located = list[tuple[int, str]]
 
 
-class Source:
-    """A file or pipe that holds SQL or a database. It reads only as far as needed to tell which."""
-
-    def __init__(self, stream: IO[bytes], path: str | None = None) -> None:
-        self.path = path
-        self._stream = stream
-        self._head = [stream.readline().removeprefix(codecs.BOM_UTF8)]
-        self.is_database = self._head[0].startswith(_DATABASE_HEADER)
-        self._rest = stream
-        self._line_ending = None if self.is_database else line_ending(self._head[0].decode(errors="replace"))
-        if self._line_ending == "\r":
-            self._convert_cr_line_ends()
-        if self._head[0].startswith(_DUMP_WARNING.encode()):
-            self._head.append(self._rest.readline())
-        if self._head[-1].strip() == _DUMP_HEADER[0].encode():
-            self._head.append(self._rest.readline())
-        self.is_dump = tuple(line.strip().decode(errors="replace") for line in self._head[-2:]) == _DUMP_HEADER
-
-    def _convert_cr_line_ends(self) -> None:
-        """Converts a file whose lines all end with CR. If they are mixed, a CR in a string may be meant as it is."""
-        text, rest = self._head[0], self._stream.read()
-        self._rest = io.BytesIO(text + rest if rest.strip() else text.replace(b"\r", b"\n"))
-        self._head = [self._rest.readline()]
-
-    def size(self) -> int | None:
-        with contextlib.suppress(OSError):
-            status = os.fstat(self._stream.fileno())
-            return status.st_size if stat.S_ISREG(status.st_mode) else None
-        return None
-
-    def lines(self) -> Iterator[str]:
-        """Yields the lines. If a file was saved with CRLF, so were its strings, and this undoes that."""
-        is_converted = self._line_ending == "\r\n"
-        for line in chain(self._head, self._rest):
-            yield (line.replace(b"\r\n", b"\n") if is_converted else line).decode(errors="surrogateescape")
-
-    def copy_to(self, file: IO[bytes]) -> None:
-        file.writelines(self._head)
-        shutil.copyfileobj(self._stream, file)
-
-
 @contextlib.contextmanager
 def opened(path: str) -> Iterator[Source]:
     """Opens a file, or stdin for `-`."""
     if path == "-":
-        yield Source(sys.stdin.buffer if sys.stdin else io.BytesIO())
+        yield Source(sys.stdin.buffer if sys.stdin else io.BytesIO(), "stdin")
         return
     try:
         stream = open(path, "rb")  # noqa: SIM115
@@ -131,6 +92,16 @@ def _is_empty(session: BlockingSession) -> bool:
     return all(name.startswith("sqlite_") for _, name, _, _ in schema_of(_query_of(session)))
 
 
+def _warn(text: str) -> None:
+    _render.line(f"warning: {text}", err=True)
+
+
+def _parameters(values: Sequence[Any]) -> tuple[list[str], list[Any]]:
+    """Returns a placeholder and a parameter for each value. The plus sign removes the affinity of the cast."""
+    marks = ["+CAST(? AS TEXT)" if is_invalid_text(value) else "?" for value in values]
+    return marks, [value if mark == "?" else bytes_of(value) for mark, value in zip(marks, values, strict=True)]
+
+
 def _commit(session: BlockingSession, statements: list[Any]) -> list[Rows]:
     return session.call(lambda it: it.db.transaction(statements, timeout=it.settings.statement_timeout))
 
@@ -151,8 +122,8 @@ def load(session: BlockingSession, source: Source) -> int:
         if (size := size + len(line)) > CHUNK_BYTES:
             break
     if size > CHUNK_BYTES and _is_empty(session):
-        return _import_dump(session, chain(head, lines), source.size())
-    statements = located("".join(chain(head, lines)), 0)
+        return _import_dump(session, source, chain(head, lines))
+    statements = list(_committed(_statements(source, chain(head, lines))))
     with naming_lines(statements):
         return sum(rows.rowcount for rows in _commit(session, [sql for _, sql in statements]))
 
@@ -164,15 +135,9 @@ def import_source(session: BlockingSession, source: Source) -> int:
             "the database already has tables, and an import needs an empty one; drop them, or use a new cluster",
             ExitCode.REJECTED,
         )
-    if not source.is_database:
-        return _import_dump(session, source.lines(), source.size())
-    if source.path is not None and source.size() is not None:
-        return _import_database(session, Path(source.path))
-    with temporary_directory() as directory:
-        path = Path(directory, "stdin.db")
-        with path.open("wb") as file:
-            source.copy_to(file)
-        return _import_database(session, path)
+    if source.is_database:
+        return _import_database(session, source)
+    return _import_dump(session, source, source.lines())
 
 
 class Import:
@@ -196,6 +161,10 @@ class Import:
         self.has_committed = True
         self._progress.advance(self.task, amount)
         return sum(rows.rowcount for rows in results)
+
+    @property
+    def has_created(self) -> bool:
+        return bool(self._created)
 
     def undo(self) -> None:
         """Drops the tables and views that it has created."""
@@ -229,6 +198,8 @@ def _importing(session: BlockingSession, total: int | None) -> Iterator[Import]:
                 running.undo()
                 advice = "the import was undone"
         raise CliError(f"{one_line(error)}; {advice}", code) from error
+    if not running.has_created:
+        _warn("the input has no tables; check its path, because sqlite3 takes a missing file for an empty database")
 
 
 def _checked_as_sql(lines: Iterable[str]) -> Iterator[str]:
@@ -236,6 +207,11 @@ def _checked_as_sql(lines: Iterable[str]) -> Iterator[str]:
     lines = iter(lines)
     head = list(islice(lines, _PAGE_ROWS))
     words = list(islice(words_of("".join(head)), 2))
+    if not words and len(head) < _PAGE_ROWS:
+        raise CliError(
+            "the input is empty, so nothing was imported; check the file, or the command that writes to the pipe",
+            ExitCode.REJECTED,
+        )
     if words and (words[0] not in _FIRST_WORDS or words[1:] == [","]):
         raise CliError(
             "the file is neither SQL nor an SQLite database, because it does not begin with a statement; load other "
@@ -245,8 +221,8 @@ def _checked_as_sql(lines: Iterable[str]) -> Iterator[str]:
     return chain(head, lines)
 
 
-def _statements(lines: Iterable[str]) -> Iterator[tuple[int, str]]:
-    """Splits a script of any size into statements, holding only about one chunk in memory."""
+def _blocks(lines: Iterable[str]) -> Iterator[tuple[str, int]]:
+    """Splits a script of any size between statements. Yields about one chunk at a time, and the lines before it."""
     block: list[str] = []
     size, limit, lines_before = 0, CHUNK_BYTES, 0
     for line in lines:
@@ -256,67 +232,116 @@ def _statements(lines: Iterable[str]) -> Iterator[tuple[int, str]]:
             if not is_complete(text := "".join(block)):
                 limit = size + size // 8
                 continue
-            yield from located(text, lines_before)
+            yield text, lines_before
             block, size, limit, lines_before = [], 0, CHUNK_BYTES, lines_before + len(block)
-    yield from located("".join(block), lines_before)
+    yield "".join(block), lines_before
+
+
+def _statements(source: Source, lines: Iterable[str]) -> Iterator[tuple[int, str]]:
+    """Yields the statements of a script.
+
+    A dump has its database's text byte for byte. Any other script that is not UTF-8 was saved in another encoding.
+    """
+    has_warned = False
+    for text, lines_before in _blocks(lines):
+        if source.is_dump and is_invalid_text(text) and not has_warned:
+            has_warned = True
+            first = next(at for at, line in enumerate(text.split("\n"), lines_before + 1) if is_invalid_text(line))
+            _warn(
+                f"the dump has text that is not valid UTF-8, first in line {first}, and its bytes are kept. If an editor "
+                "has saved the dump in another encoding, convert it with iconv, and import it again"
+            )
+        yield from located(with_valid_strings(text) if source.is_dump else text, lines_before)
+
+
+def _committed(statements: Iterable[tuple[int, str]]) -> Iterator[tuple[int, str]]:
+    """Yields the statements, and raises `CliError` if the script does not commit them all."""
+    line, sql, begun_at, is_empty = 0, ";", None, True
+    for line, sql in statements:
+        kind = classify(sql).kind
+        is_empty = is_empty and kind is Kind.FOREIGN_KEYS
+        if kind is Kind.ROLLBACK:
+            raise CliError(
+                f"the dump has a ROLLBACK (line {line}), so its database may be damaged; check that with PRAGMA "
+                "integrity_check, and see .recover in the sqlite3 shell",
+                ExitCode.REJECTED,
+            )
+        if kind is Kind.BEGIN and begun_at is not None:
+            break
+        if kind in (Kind.BEGIN, Kind.COMMIT):
+            begun_at = line if kind is Kind.BEGIN else None
+        yield line, sql
+    if begun_at is not None or is_empty:
+        reason = "it ends before its first statement" if is_empty else f"its BEGIN (line {begun_at}) has no COMMIT"
+        raise CliError(f"the dump is truncated: {reason}; write or copy it again", ExitCode.REJECTED)
+    if not sql.endswith(";") and classify(sql).kind is not Kind.COMMIT:
+        _warn(f"the last statement (line {line}) has no semicolon; check that the input is not truncated")
 
 
 def _chunks(statements: Iterable[tuple[int, str]]) -> Iterator[Located]:
     """Groups a dump's statements, and leaves out transaction control."""
     chunk: Located = []
-    size, begun_at = 0, None
+    size = 0
     for line, sql in statements:
-        kind = classify(sql).kind
-        if kind in (Kind.BEGIN, Kind.COMMIT):
-            begun_at = line if kind is Kind.BEGIN else None
-        elif kind is Kind.ROLLBACK:
-            raise CliError(f"the dump has a ROLLBACK (line {line}), so its database may be damaged", ExitCode.REJECTED)
-        elif kind not in (Kind.FOREIGN_KEYS, Kind.SKIPPED):
-            if chunk and size + len(sql) > CHUNK_BYTES:
+        if classify(sql).kind not in (Kind.BEGIN, Kind.COMMIT, Kind.FOREIGN_KEYS, Kind.SKIPPED):
+            if chunk and size + len(sql) > CHUNK_BYTES and not _needs_previous(sql):
                 yield chunk
                 chunk, size = [], 0
             chunk.append((line, sql))
             size += len(sql)
-    if begun_at is not None:
-        raise CliError(f"the dump is truncated: its BEGIN (line {begun_at}) has no COMMIT", ExitCode.REJECTED)
     if chunk:
         yield chunk
 
 
-def _import_dump(session: BlockingSession, lines: Iterable[str], size: int | None) -> int:
-    with _importing(session, size) as running:
+def _needs_previous(sql: str) -> bool:
+    """Returns whether a statement calls a function that would return 0 at the start of a transaction."""
+    upper = sql.upper()
+    return any(name in upper and (name, "(") in pairwise(words_of(sql)) for name in ("LAST_INSERT_ROWID", "CHANGES"))
+
+
+def _import_dump(session: BlockingSession, source: Source, lines: Iterable[str]) -> int:
+    with _importing(session, source.size()) as running:
         return sum(
             running.commit([sql for _, sql in chunk], sum(len(sql) + 1 for _, sql in chunk), (at for at, _ in chunk))
-            for chunk in _chunks(_statements(_checked_as_sql(lines)))
+            for chunk in _chunks(_committed(_statements(source, _checked_as_sql(lines))))
         )
 
 
-def _import_database(session: BlockingSession, path: Path) -> int:
-    try:
-        with contextlib.closing(sqlite3.connect(f"{path.resolve().as_uri()}?mode=ro", uri=True)) as db:
-            db.execute("BEGIN")  # another process may be writing
-            steps = list(dump_steps(lambda sql: db.execute(sql).fetchall()))
-            tables = [step.name for step in steps if isinstance(step, TableRows)]
-            total: int = sum(db.execute(f"SELECT count(*) FROM {name}").fetchone()[0] for name in tables)
-            with _importing(session, total) as running:
-                for step in steps:
-                    _import_step(running, db, step)
-            return total
-    except sqlite3.Error as error:
-        raise CliError(f"{path}: {error}; check the file with PRAGMA integrity_check", ExitCode.CORRUPT) from None
+def _import_database(session: BlockingSession, source: Source) -> int:
+    with open_database(source) as db:
+        steps = list(dump_steps(lambda sql: db.execute(sql).fetchall()))
+        total = sum(_count(db, step) for step in steps if isinstance(step, TableRows))
+        with _importing(session, total) as running:
+            return sum(_import_step(running, db, step) for step in steps)
 
 
-def _import_step(running: Import, db: sqlite3.Connection, step: str | TableRows) -> None:
+def _count(db: sqlite3.Connection, table: TableRows) -> int:
+    # This also fails early for a name that is not UTF-8.
+    db.execute(f"SELECT {', '.join(table.columns)} FROM {table.name} NOT INDEXED LIMIT 0")
+    return int(db.execute(f"SELECT count(*) FROM {table.name} NOT INDEXED").fetchone()[0])
+
+
+def _import_step(running: Import, db: sqlite3.Connection, step: str | TableRows) -> int:
+    """Returns the number of rows that it has copied."""
     try:
         if isinstance(step, str):
             if classify(step).kind is not Kind.SKIPPED:
-                running.commit([step], 0)
-            return
+                running.commit([with_valid_strings(step)], 0)
+            return 0
         # An external-content full-text index refers to rowids, so they are kept.
         columns = [*step.key, *step.columns] if step.has_hidden_key else step.columns
-        insert = f"INSERT INTO {step.name} ({', '.join(columns)}) VALUES ({', '.join('?' * len(columns))})"
-        for rows in _row_chunks(db.execute(f"SELECT {', '.join(columns)} FROM {step.name}")):
-            running.commit([(insert, row) for row in rows], len(rows))
+        # A damaged index must not decide which rows are read, nor the table's ON CONFLICT clause which are written.
+        select = f"SELECT {', '.join(columns)} FROM {step.name} NOT INDEXED"
+        insert = f"INSERT OR ABORT INTO {step.name} ({', '.join(columns)}) VALUES "
+        usual = f"{insert}({', '.join('?' * len(columns))})"
+
+        def statement(row: tuple[Any, ...]) -> tuple[str, Sequence[Any]]:
+            if not any(map(is_invalid_text, row)):
+                return usual, row
+            marks, values = _parameters(row)
+            return f"{insert}({', '.join(marks)})", values
+
+        return sum(running.commit(list(map(statement, rows)), len(rows)) for rows in _row_chunks(db.execute(select)))
     except (RaftError, sqlite3.Error) as error:
         what = _render.short(step) if isinstance(step, str) else f"table {step.name}"
         raise CliError(f"{what}: {one_line(error)}", code_of(error)) from error
@@ -345,9 +370,11 @@ def print_dump(session: BlockingSession) -> None:
         try:
             if is_own:
                 query("BEGIN")
-            spool.writelines(f"{line}\n" for line in _DUMP_HEADER)
+            spool.writelines(f"{line}\n" for line in DUMP_HEADER)
+            # An external-content full-text index refers to rowids.
+            with_rowids = any(sql.startswith("CREATE VIRTUAL TABLE") for *_, sql in schema_of(query))
             for step in dump_steps(query):
-                spool.writelines([f"{step}\n"] if isinstance(step, str) else _inserts(session, step))
+                spool.writelines([f"{step}\n"] if isinstance(step, str) else _inserts(session, step, with_rowids))
             spool.write("COMMIT;\n")
         finally:
             if is_own:
@@ -361,22 +388,56 @@ def print_dump(session: BlockingSession) -> None:
             _render.raw(text.removesuffix("\n"))
 
 
-def _inserts(session: BlockingSession, table: TableRows) -> Iterator[str]:
-    key, width = ", ".join(table.key), len(table.columns)
-    select = f"SELECT {', '.join([*table.columns, *table.key])} FROM {table.name}"
-    limit, done = _PAGE_ROWS, 0
+def _inserts(session: BlockingSession, table: TableRows, with_rowids: bool) -> Iterator[str]:
+    target, width = table.name, len(table.columns)
+    if with_rowids and table.has_hidden_key:
+        target, width = f"{target}({','.join([*table.columns, *table.key])})", width + 1
+    for row in _rows(session, table):
+        yield f"INSERT INTO {target} VALUES({','.join(map(literal, row[:width]))});\n"
+
+
+def _rows(session: BlockingSession, table: TableRows) -> Iterator[tuple[Any, ...]]:
+    """Yields the columns and the key of each row. It reads one page at a time."""
+    names = [*table.columns, *table.key]
+
+    def collated(terms: list[str]) -> str:
+        if not table.collations:
+            return ", ".join(terms)
+        return ", ".join(f"{term} COLLATE {name}" for term, name in zip(terms, table.collations, strict=True))
+
+    limit, done, as_bytes = _PAGE_ROWS, 0, False
     last: tuple[Any, ...] = ()
     while True:
-        after = f" WHERE ({key}) > ({', '.join('?' * len(last))})" if last else ""
-        sql = f"{select}{after} ORDER BY {key} LIMIT {limit}" if key else f"{select} LIMIT {limit} OFFSET {done}"
+        marks, values = _parameters(last)
+        sql = f"SELECT {', '.join(map(_tagged, names) if as_bytes else names)} FROM {table.name}"
+        sql += f" WHERE ({', '.join(table.key)}) > ({collated(marks)})" if last else ""
+        sql += f" ORDER BY {collated(table.key)} LIMIT {limit}" if table.key else f" LIMIT {limit} OFFSET {done}"
         try:
-            rows = session.call(lambda it: it.execute(sql, [last]))  # noqa: B023
+            rows: list[tuple[Any, ...]] = session.call(lambda it: it.execute(sql, [values]))  # noqa: B023
         except Refused as error:
-            if error.code != "sqlite3.DataError" or limit == 1:
+            if str(error).startswith("Could not decode to UTF-8") and not as_bytes:
+                as_bytes = True
+            elif error.code == "sqlite3.DataError" and limit > 1:
+                limit = max(1, limit // 8)  # the page is too large for one reply
+            else:
                 raise
-            limit = max(1, limit // 8)  # the page is too large for one reply
             continue
-        yield from (f"INSERT INTO {table.name} VALUES({','.join(map(literal, row[:width]))});\n" for row in rows)
+        if as_bytes:
+            rows = [tuple(map(_untagged, row)) for row in rows]
+        yield from rows
         if len(rows) < limit:
             return
-        last, done = rows[-1][width:], done + len(rows)
+        last, done = rows[-1][len(table.columns) :], done + len(rows)
+
+
+def _tagged(column: str) -> str:
+    """Returns an expression that reads text and blobs as blobs that start with the initial of their type. A reply
+    cannot hold text that is not UTF-8."""
+    kind = f"typeof({column})"
+    return f"CASE WHEN {kind} IN ('text', 'blob') THEN CAST(substr({kind}, 1, 1) || {column} AS BLOB) ELSE {column} END"
+
+
+def _untagged(value: object) -> object:
+    if not isinstance(value, bytes):
+        return value
+    return value[1:].decode(errors="surrogateescape") if value.startswith(b"t") else value[1:]

@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import bz2
+import gzip
 import io
 import json
+import lzma
+import os
 import shutil
 import sqlite3
 import subprocess
 import sys
+import tarfile
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import BinaryIO
 
 import pytest
 from cluster import free_addrs, one_node
@@ -70,8 +77,8 @@ def sql(addr: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixtur
     """Empties the database. Returns a function that runs the command, and returns its exit code and output."""
     drop_all(addr)
 
-    def run(*arguments: str, stdin: bytes = b"", options: tuple[str, ...] = ()) -> tuple[int, str]:
-        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
+    def run(*arguments: str, stdin: bytes | BinaryIO = b"", options: tuple[str, ...] = ()) -> tuple[int, str]:
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin) if isinstance(stdin, bytes) else stdin))
         code = _app.execute(["sql", "--timeout=60", *options, addr, *arguments])
         return code, "".join(capsys.readouterr())
 
@@ -175,8 +182,10 @@ def test_a_database_file_is_imported_and_dumped(
     ("ending", "message"),
     [
         (b"INSERT INTO t VALUES(5);\nCOMMIT;\n", "UNIQUE constraint failed: t.id (line 24); the import was undone"),
-        (b"INSERT INTO t VALUES('\xeb');\nCOMMIT;\n", "line 24 of the SQL script is not valid UTF-8"),
+        (b"CREATE TABLE Zo\xeb (a);\nCOMMIT;\n", "line 24 of the SQL script is not valid UTF-8"),
         (b"", "the dump is truncated"),
+        (b"BEGIN;\nINSERT INTO t VALUES(50);\nCOMMIT;\n", "the dump is truncated: its BEGIN (line 2) has no COMMIT"),
+        (b"ROLLBACK; -- due to errors\n", "the dump has a ROLLBACK (line 24)"),
     ],
 )
 def test_a_failed_import_names_the_line_and_leaves_no_tables(
@@ -195,6 +204,180 @@ def test_an_import_rejects_other_text_without_reading_it_all(sql: Sql, head: byt
     code, output = sql(stdin=head + b"1,ann\n" * 100_000, options=("--import=-",))
     assert code == ExitCode.REJECTED and "neither SQL nor an SQLite database" in " ".join(output.split())
     assert sys.stdin.buffer.tell() < 100_000
+
+
+IMPORT = ("--import=-",)
+DUMP = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t (v);\nINSERT INTO t VALUES('Zoë\n🙂');\nCOMMIT;\n"
+
+
+def rows(addr: str, query: str = "SELECT * FROM t") -> list[tuple[object, ...]]:
+    with closing(dbapi.connect(f"raftify://{addr}", timeout=60)) as db:
+        return db.execute(query).fetchall()
+
+
+def crashed(directory: Path, script: str) -> Path:
+    """Returns a database whose files are as a crash at the end of the script would leave them."""
+    (directory / "live").mkdir()
+    with closing(sqlite3.connect(directory / "live" / "site.db", isolation_level=None)) as db:
+        db.executescript(script)
+        return shutil.copytree(directory / "live", directory / "crashed") / "site.db"
+
+
+@pytest.fixture
+def in_wal_mode(tmp_path: Path) -> Path:
+    """A database with one row in its file, and one in its WAL."""
+    script = "CREATE TABLE t AS SELECT 1 AS v; PRAGMA journal_mode = WAL; INSERT INTO t VALUES (2);"
+    return crashed(tmp_path, script)
+
+
+@pytest.mark.parametrize("how", ["symlink", "redirect", "descriptor"])
+def test_an_import_finds_the_wal_of_a_file(sql: Sql, addr: str, in_wal_mode: Path, tmp_path: Path, how: str) -> None:
+    (tmp_path / "link.db").symlink_to(in_wal_mode)
+    with in_wal_mode.open("rb") as file:
+        name = {"symlink": tmp_path / "link.db", "redirect": "-", "descriptor": f"/dev/fd/{file.fileno()}"}[how]
+        code, output = sql(stdin=file, options=(f"--import={name}",))
+    assert (code, json.loads(output), rows(addr)) == (0, {"changed": 2}, [(1,), (2,)])
+
+
+@pytest.mark.parametrize("how", ["pipe", "fifo", "gzip", "hard link"])
+def test_an_import_warns_if_it_cannot_find_the_wal(
+    sql: Sql, addr: str, in_wal_mode: Path, tmp_path: Path, how: str
+) -> None:
+    data, other = in_wal_mode.read_bytes(), tmp_path / "other"
+    if how == "fifo":
+        os.mkfifo(other)
+        threading.Thread(target=other.write_bytes, args=[data], daemon=True).start()
+    elif how == "gzip":
+        other.write_bytes(gzip.compress(data))
+    elif how == "hard link":
+        os.link(in_wal_mode, other)
+    code, output = sql(stdin=data, options=IMPORT if how == "pipe" else (f"--import={other}",))
+    assert (code, rows(addr)) == (0, [(1,)]) and "its -wal file cannot be found" in output
+
+
+def test_a_hot_journal_is_rolled_back_in_a_copy(sql: Sql, addr: str, tmp_path: Path) -> None:
+    path = crashed(
+        tmp_path,
+        """CREATE TABLE t AS WITH n(v) AS (VALUES (1) UNION SELECT v + 1 FROM n LIMIT 50) SELECT v, zeroblob(3000) FROM n;
+        PRAGMA cache_size = 1; BEGIN; UPDATE t SET v = 0;""",
+    )
+    before = {file: file.read_bytes() for file in path.parent.iterdir()}
+    with closing(sqlite3.connect(f"{path.as_uri()}?immutable=1", uri=True)) as db:
+        assert db.execute("SELECT min(v) FROM t").fetchone() == (0,)
+    code, output = sql(options=(f"--import={path}",))
+    assert (code, rows(addr, "SELECT sum(v) FROM t")) == (0, [(1275,)]), output
+    assert {file: file.read_bytes() for file in path.parent.iterdir()} == before
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        gzip.compress(DUMP.encode()),
+        gzip.compress(DUMP[:30].encode()) + gzip.compress(DUMP[30:].encode()),
+        gzip.compress(DUMP.replace("\n", "\r\n").encode("utf-16")),
+        DUMP.encode("utf-16-le"),
+        f"\ufeff{DUMP}".encode("utf-16-be"),
+        DUMP.encode("utf-32"),
+    ],
+    ids=["gzip", "two gzip members", "gzip of PowerShell's", "UTF-16LE", "UTF-16BE", "UTF-32"],
+)
+def test_a_dump_may_be_gzipped_or_in_a_wide_encoding(sql: Sql, addr: str, data: bytes) -> None:
+    code, output = sql(stdin=data, options=IMPORT)
+    assert (code, json.loads(output), rows(addr)) == (0, {"changed": 1}, [("Zoë\n🙂",)])
+
+
+def test_an_input_that_is_incomplete_or_of_another_format_is_named(
+    sql: Sql, old: Path, in_wal_mode: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_sql_dumps, "CHUNK_BYTES", 10)
+    with tarfile.open(tmp_path / "old.tar.gz", "w:gz") as archive:
+        archive.add(old, "old.db")
+    dump, database = DUMP.encode(), old.read_bytes()
+    for data, cause in [
+        *((empty, "the input is empty") for empty in (b"", b"\xef\xbb\xbf\r\n", b"-- dump\n", gzip.compress(b""))),
+        (dump[:25], "the dump is truncated"),
+        (database[:-1], "truncated"),
+        (database[:-4096], "check that the file is complete"),
+        (gzip.compress(dump)[:-3], "gzip data is truncated or damaged"),
+        (gzip.compress(database)[:-8] + bytes(8), "gzip data is truncated or damaged"),
+        (DUMP.encode("utf-16")[:-1], "starts as UTF-16LE, but is not valid"),
+        (b"CREATE TABLE t AS SELECT 'Zo\xeb';", "is not valid UTF-8"),
+        (bz2.compress(dump), "bzip2 -dc"),
+        (lzma.compress(dump), "xz -dc"),
+        (b"\x28\xb5\x2f\xfd\x24", "zstd -dc"),
+        ((tmp_path / "old.tar.gz").read_bytes(), "a tar archive"),
+        (Path(shutil.make_archive(str(tmp_path / "old"), "zip", in_wal_mode.parent)).read_bytes(), "a zip archive"),
+        (Path(f"{in_wal_mode}-wal").read_bytes(), "a write-ahead log"),
+    ]:
+        code, output = sql(stdin=data, options=IMPORT)
+        assert code != 0 and cause in output, output
+    assert "the dump is truncated" in sql("-", stdin=dump[:-8])[1]
+    assert sql(".tables") == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("data", "warning"),
+    [
+        (b"PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCOMMIT;\n", "the input has no tables"),
+        (b"CREATE TABLE t (v);\nINSERT INTO t VALUES (1), (2)", "(line 2) has no semicolon"),
+    ],
+)
+def test_an_input_that_may_be_incomplete_gets_a_warning(sql: Sql, data: bytes, warning: str) -> None:
+    code, output = sql(stdin=data, options=IMPORT)
+    assert code == 0 and warning in output
+
+
+def test_text_that_is_not_utf_8_keeps_its_bytes(
+    sql: Sql, addr: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    need("sqlite3")
+    monkeypatch.setattr(_sql_dumps, "_PAGE_ROWS", 1)
+    script = b"""CREATE TABLE t (k PRIMARY KEY, v DEFAULT 'd\xe9j\xe0' /* caf\xe9 */) WITHOUT ROWID;
+        INSERT INTO t VALUES (1, 'ok'), ('caf\xe9', 'it''s \xff'), ('\xe9', x'e9'), ('\xea', ''), (x'74', 0.5);"""
+    subprocess.run(["sqlite3", path := tmp_path / "latin.db"], input=script, check=True)
+    check = "SELECT typeof(k), hex(k), typeof(v), hex(v) FROM t ORDER BY k"
+    with closing(sqlite3.connect(path)) as db:
+        expected = db.execute(check).fetchall()
+    assert sql(options=(f"--import={path}",))[0] == 0
+    assert rows(addr, check) == expected
+    own_dump = sql(".dump")[1].encode()
+    for dump in (own_dump, subprocess.check_output(["sqlite3", path, ".dump"])):
+        drop_all(addr)
+        code, output = sql(stdin=dump, options=IMPORT)
+        assert (code, rows(addr, check)) == (0, expected)
+        assert ("not valid UTF-8, first in line 3" in output) == (dump != own_dump)
+    assert "64E96AE0" in sql("INSERT INTO t (k) VALUES (2) RETURNING hex(v)")[1]
+
+
+def test_a_dump_keeps_rowids_for_a_full_text_index_and_keys_that_a_column_compares_as_equal(
+    sql: Sql, addr: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_sql_dumps, "_PAGE_ROWS", 1)
+    script = """CREATE TABLE t (v COLLATE NOCASE, PRIMARY KEY (v COLLATE BINARY)) WITHOUT ROWID;
+        INSERT INTO t VALUES ('a'), ('A'), ('B');
+        CREATE TABLE notes (body); INSERT INTO notes (rowid, body) VALUES (2, 'red'), (5, 'blue');
+        CREATE VIRTUAL TABLE search USING fts5(body, content=notes); INSERT INTO search (search) VALUES ('rebuild');"""
+    assert sql(script)[0] == 0
+    dump = sql(".dump")[1].encode()
+    drop_all(addr)
+    assert sql(stdin=dump, options=IMPORT)[0] == 0
+    assert (sorted(rows(addr)), rows(addr, "SELECT * FROM search('red')")) == ([("A",), ("B",), ("a",)], [("red",)])
+
+
+def test_an_import_reads_the_table_and_not_its_damaged_index(sql: Sql, addr: str, tmp_path: Path) -> None:
+    with closing(sqlite3.connect(path := tmp_path / "damaged.db")) as db:
+        db.executescript(
+            """CREATE TABLE t (v, wide TEXT AS ('')); INSERT INTO t VALUES (1), (2); CREATE INDEX i ON t (v) WHERE v = 1;
+            PRAGMA writable_schema = ON; UPDATE sqlite_master SET sql = 'CREATE INDEX i ON t (v)' WHERE name = 'i';"""
+        )
+    assert sql(options=(f"--import={path}",))[0] == 0
+    assert rows(addr, "SELECT v FROM t") == [(1,), (2,)]
+
+
+def test_last_insert_rowid_works_across_chunks(sql: Sql, addr: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_sql_dumps, "CHUNK_BYTES", 10)
+    script = b"CREATE TABLE t (v);\nINSERT INTO t VALUES (7);\nINSERT INTO t VALUES (last_insert_rowid());\n"
+    assert (sql(stdin=script, options=IMPORT)[0], rows(addr)) == (0, [(7,), (1,)])
 
 
 def test_a_piped_shell_stops_at_the_first_error(sql: Sql) -> None:

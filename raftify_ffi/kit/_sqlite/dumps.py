@@ -12,11 +12,14 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from .format import PLACE
+from .syntax import tokens_of
 
 Query = Callable[[str], Sequence[tuple[Any, ...]]]
 
 #: Characters that a terminal would interpret, or that an editor or the `sqlite3` shell would not preserve.
-_CONTROL_CHARACTERS: Final = re.compile(r"[\0-\x08\x0b-\x1f\x7f-\x9f]")
+_CONTROL_CHARACTERS: Final = re.compile(r"[\0-\x08\x0b-\x1f\x7f-\x9f\udc80-\udcff]")
+#: SQLite's text can have bytes that are not UTF-8. Surrogates stand for them, as with `errors="surrogateescape"`.
+_INVALID_BYTES: Final = re.compile(r"[\udc80-\udcff]")
 _ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
 
 
@@ -30,10 +33,37 @@ class TableRows(NamedTuple):
     key: list[str]
     #: Whether the rowid is separate from the columns.
     has_hidden_key: bool
+    #: For a table without rowids, the collations under which the key is unique. They may differ from the columns' own.
+    collations: Sequence[str] = ()
 
 
 def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
+
+
+def bytes_of(text: str) -> bytes:
+    return text.encode(errors="surrogateescape")
+
+
+def is_invalid_text(value: object) -> bool:
+    """Returns whether a value is text that is not UTF-8. The cluster takes such text only as a blob with a cast."""
+    return isinstance(value, str) and not value.isascii() and _INVALID_BYTES.search(value) is not None
+
+
+def with_valid_strings(sql: str) -> str:
+    """Replaces each string that is not UTF-8 with an expression for the same bytes, and such bytes in comments with `?`.
+    Line numbers do not change."""
+    if not is_invalid_text(sql):
+        return sql
+    parts, end = [], 0
+    for token in tokens_of(sql):
+        text = token[0]
+        if text[0] == "'" and text.count("'") % 2 == 0 and is_invalid_text(text):
+            value = text[1:-1].replace("''", "'")
+            text = f"({literal(value)})" + "\n" * text.count("\n")
+        parts += _INVALID_BYTES.sub("?", sql[end : token.start()]), text
+        end = token.end()
+    return "".join(parts) + _INVALID_BYTES.sub("?", sql[end:])
 
 
 def literal(value: object) -> str:
@@ -44,7 +74,7 @@ def literal(value: object) -> str:
         return f"X'{value.hex()}'"
     if isinstance(value, str):
         if _CONTROL_CHARACTERS.search(value):
-            return f"CAST(X'{value.encode().hex()}' AS TEXT)"
+            return f"CAST(X'{bytes_of(value).hex()}' AS TEXT)"
         return "'" + value.replace("'", "''") + "'"
     if isinstance(value, float) and math.isinf(value):
         return "9e999" if value > 0 else "-9e999"
@@ -101,7 +131,9 @@ def _rows_of(query: Query, table: str) -> TableRows:
     indexes = [row[1] for row in query(f"PRAGMA index_list({quoted(table)})") if row[3] == "pk"]
     if primary and not indexes:  # an INTEGER PRIMARY KEY
         return TableRows(quoted(table), columns, primary, False)
-    if indexes and all(row[1] != -1 for row in query(f"PRAGMA index_xinfo({quoted(indexes[0])})")):  # WITHOUT ROWID
-        return TableRows(quoted(table), columns, primary, False)
+    indexed = query(f"PRAGMA index_xinfo({quoted(indexes[0])})") if indexes else ()
+    if indexed and all(row[1] != -1 for row in indexed):  # WITHOUT ROWID
+        parts = [(quoted(name), quoted(collation)) for _, _, name, _, collation, is_key in indexed if is_key]
+        return TableRows(quoted(table), columns, [name for name, _ in parts], False, [one for _, one in parts])
     key = [name for name in _ROW_ID_NAMES if all(name != row[1].lower() for row in described)][:1]
     return TableRows(quoted(table), columns, key, bool(key))
