@@ -142,6 +142,24 @@ def test_the_names_of_earlier_releases_are_taken() -> None:
     assert dict(config.initial_peers or {}) == {1: "127.0.0.1:60061"}
 
 
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"max_proposal_size": "64KiB", "raft": {"max_uncommitted_size": "1MiB"}},
+        {"max_proposal_size": "1GiB"},
+        {"max_proposal_size": "300MiB", "max_inflight_bytes": "300MiB"},
+        {"replace_lost_voters": 7, "tick_interval": 0.07},
+    ],
+)
+def test_a_setting_is_compared_with_the_value_that_another_has_in_effect(settings: dict[str, Any]) -> None:
+    assert Config.from_dict(settings) != Config()
+
+
+def test_a_limit_below_the_largest_proposal_is_rejected() -> None:
+    with pytest.raises(InvalidConfig, match="max_uncommitted_size: 1048576 is below max_proposal_size"):
+        Config(RaftConfig(max_uncommitted_size="1MiB"))
+
+
 def test_seconds_become_ticks_and_never_fewer_than_asked_for() -> None:
     raft = RaftConfig(election_timeout=1.0, heartbeat_interval=0.25)
     settings = Config(raft, tick_interval=0.1).settings()

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::types::cluster::NodeId;
 use crate::types::error::{Error, Result};
+use crate::types::key_text;
 use crate::types::machine_version::{self, MachineVersion};
 use crate::types::prepare::PrepareMode;
 use crate::{PREPARE_FORMAT, SWITCH_FORMAT};
@@ -68,6 +69,21 @@ impl TlsFiles {
     pub fn all(&self) -> [(&'static str, &Path); 3] {
         [("tls_cert", &self.cert), ("tls_key", &self.key), ("tls_ca", &self.ca)]
     }
+
+    /// Checks that no field holds the text of a key.
+    pub fn check_key_text(&self) -> Result<()> {
+        self.all().into_iter().try_for_each(|(field, path)| no_key_text(field, &path.to_string_lossy()))?;
+        no_key_text("tls_server_name", &self.server_name)?;
+        no_key_text("tls_roles", &self.roles)
+    }
+}
+
+/// Rejects the text of a key. As a name or a path, it would appear in errors and logs.
+fn no_key_text(field: &str, value: &str) -> Result<()> {
+    if key_text::is_in(value) {
+        return Err(Error::config(field, key_text::REASON));
+    }
+    Ok(())
 }
 
 /// Declares [`Config`]. Each row is `name: type = default, parser;`. A field without a parser cannot be set by name.
@@ -139,6 +155,10 @@ settings! {
     /// How long a leader waits for the open transaction before a planned transfer or stop (S36, transactions).
     drain_timeout: Duration = Duration::from_secs(5), seconds;
     max_proposal_size: u64 = DEFAULT_MAX_PROPOSAL_SIZE, number;
+    /// The limits that the largest proposal must fit in, if they were set by name. [`Config::set`] raises the others
+    /// to `max_proposal_size`. Not a public setting.
+    #[doc(hidden)]
+    explicit_limits: BTreeSet<&'static str> = BTreeSet::new();
     /// The maximum number of pending proposals and reads on this node. Above this, they fail with
     /// `Overloaded`.
     max_pending_proposals: u64 = 100_000, number;
@@ -399,6 +419,17 @@ impl Config {
             "tls_roles" => self.tls.roles = value.into(),
             _ => self.set_field(name, value)?,
         }
+        for (limit, bytes) in [
+            ("max_uncommitted_size", &mut self.max_uncommitted_size),
+            ("max_pending_bytes", &mut self.max_pending_bytes),
+            ("max_inflight_bytes", &mut self.max_inflight_bytes),
+        ] {
+            if name == limit {
+                self.explicit_limits.insert(limit);
+            } else if name == "max_proposal_size" && !self.explicit_limits.contains(limit) {
+                *bytes = (*bytes).max(self.max_proposal_size);
+            }
+        }
         Ok(())
     }
 
@@ -429,6 +460,9 @@ impl Config {
         if self.log_dir.as_os_str().is_empty() {
             return refuse("log_dir", "it is empty; specify a directory, or . for the working directory".into());
         }
+        no_key_text("log_dir", &self.log_dir.to_string_lossy())?;
+        no_key_text("cluster_id", &self.cluster_id)?;
+        no_key_text("listen_addr", &self.listen_addr)?;
         if self.tick_interval < Duration::from_millis(1) || self.tick_interval > Duration::from_secs(60) {
             return refuse("tick_interval", format!("{:?} is outside 1 ms to 60 s", self.tick_interval));
         }
@@ -484,7 +518,8 @@ impl Config {
                 return refuse(
                     name,
                     format!(
-                        "{value} is below max_proposal_size ({}); the largest proposal must fit",
+                        "{value} is below max_proposal_size ({}), and the largest proposal must fit; raise it, or \
+                         lower max_proposal_size on every node",
                         self.max_proposal_size
                     ),
                 );
@@ -582,6 +617,34 @@ mod tests {
             let error = config.validate_without_tls().err().map(|e| (e.field.clone(), e.message)).unwrap_or_default();
             assert_eq!(error.0.as_deref(), Some(*name));
             assert!(error.1.starts_with(says), "{}", error.1);
+        }
+    }
+
+    fn validated(settings: &[(&str, &str)]) -> Result<Config> {
+        let mut config = Config::default();
+        settings.iter().try_for_each(|(name, value)| config.set(name, value))?;
+        config.validate_without_tls().map(|()| config)
+    }
+
+    #[test]
+    fn default_limits_grow_with_max_proposal_size_and_explicit_ones_do_not() {
+        let large = ("max_proposal_size", "536870912");
+        let config = validated(&[large]).unwrap();
+        assert_eq!([config.max_uncommitted_size, config.max_pending_bytes, config.max_inflight_bytes], [512 << 20; 3]);
+        assert_eq!(validated(&[("max_proposal_size", "1")]).unwrap().max_inflight_bytes, 64 << 20);
+        let small = ("max_inflight_bytes", "67108864");
+        for settings in [[large, small], [small, large]] {
+            assert_eq!(validated(&settings).unwrap_err().field.as_deref(), Some(small.0));
+        }
+    }
+
+    #[test]
+    fn the_text_of_a_key_is_rejected_and_not_repeated() {
+        let key = "-----BEGIN PRIVATE KEY-----\nc2VjcmV0\n-----END PRIVATE KEY-----\n";
+        let tls = ["tls_cert", "tls_key", "tls_ca", "tls_server_name", "tls_roles", "tls_require_role"];
+        for name in tls.into_iter().chain(["log_dir", "cluster_id", "listen_addr", "log_engine", "priority"]) {
+            let error = validated(&[(name, key)]).and_then(|config| config.tls.check_key_text()).unwrap_err();
+            assert_eq!((error.message, error.path), (format!("{name}: {}", key_text::REASON), None));
         }
     }
 

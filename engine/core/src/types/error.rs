@@ -4,6 +4,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use crate::types::key_text;
+
 /// Declares [`ErrorCode`], and derives the list of codes and their names.
 macro_rules! error_codes {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
@@ -154,9 +156,11 @@ impl Error {
         Self::new(code, Committed::Unknown, message)
     }
 
+    /// An invalid setting. A message that quotes the text of a key is replaced.
     pub fn config(field: impl Into<String>, message: impl Into<String>) -> Self {
-        let field = field.into();
-        let mut error = Self::not_done(ErrorCode::InvalidConfig, format!("{field}: {}", message.into()));
+        let (field, message) = (field.into(), message.into());
+        let message = if key_text::is_in(&message) { key_text::REASON } else { &message };
+        let mut error = Self::not_done(ErrorCode::InvalidConfig, format!("{field}: {message}"));
         error.field = Some(field);
         error
     }

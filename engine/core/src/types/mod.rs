@@ -9,6 +9,7 @@ pub mod entry;
 pub mod error;
 pub mod ids;
 pub mod incoming_message;
+pub mod key_text;
 pub mod log_state;
 pub mod machine;
 pub mod machine_version;

@@ -57,6 +57,7 @@ pub fn check(files: &TlsFiles) -> Result<()> {
     if files.is_empty() {
         return Ok(());
     }
+    files.check_key_text()?;
     for (field, path) in files.all() {
         if path.as_os_str().is_empty() {
             return Err(Error::config(field, "is not set; TLS needs all of tls_cert, tls_key and tls_ca"));
