@@ -16,6 +16,7 @@ from .._errors import Closed, RaftError, Refused
 from .._ffi.event_queue import Answer
 from .._ffi.logs import raft_log
 from .._ffi.timeouts import Timeout
+from .wrong_cluster import check_cluster_kind
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -62,9 +63,11 @@ async def answer_to(ask: Ask, question: Question[T], known: Answer | None, limit
     begun = time.monotonic()
     while True:
         left = None if limit is None else max(0.0, begun + limit - time.monotonic())
+        query = question.write()
         try:
-            return await ask(question.write(), known, left)
+            return await ask(query, known, left)
         except Refused as error:
+            check_cluster_kind(query, error)
             if not question.asks_again(error) or (left is not None and left <= _MIN_BACKOFF_S):
                 raise
             if error.retryable:

@@ -23,6 +23,8 @@ from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._model.config import Config
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import Status
+from .._model.store_kind import SQL_STORE
+from .._model.wrong_cluster import SQL_CLUSTER
 from .._replicated.calls import Path, check_method, with_active_version
 from .._replicated.description import query_at
 from .._replicated.machine import Machine
@@ -154,6 +156,8 @@ class NodeCaller(Caller):
 
     def _class_machine(self) -> Machine:
         if self.machine is None:
+            if any(kind.__name__ == SQL_STORE for kind in type(self._store).__mro__):
+                raise InvalidArgument(SQL_CLUSTER)
             raise InvalidArgument(
                 "call() requires a store that derives from Replicated, but this node's store is a "
                 f"{type(self._store).__name__}; use propose() and read()"

@@ -19,6 +19,7 @@ import msgspec
 from msgspec import inspect, json, msgpack
 
 from .._errors import ApplyError, InvalidArgument, Refused
+from .._model.wrong_cluster import SQL_CLUSTER
 from .._replicated.codec.additions import fill
 from .._replicated.codec.type_text import type_of
 from .._replicated.description import Description, MethodDescription, ParameterDescription
@@ -249,7 +250,7 @@ async def _described(client: RaftServiceClient, path: bytes, timeout: float) -> 
         answer = await _until(timeout, lambda left: client.query(asked, timeout=left))
         return msgpack.decode(answer, type=Description)
     except (InvalidArgument, ApplyError, msgspec.MsgspecError) as error:
-        if isinstance(error, Refused) and (error.code or "").startswith("raftify."):
+        if isinstance(error, Refused) and (error.code or "").startswith("raftify.") and error.text != SQL_CLUSTER:
             raise
         # A store of bytes does not understand the question, or answers none.
         reason = f" ({one_line(error)})" if isinstance(error, InvalidArgument) else ""

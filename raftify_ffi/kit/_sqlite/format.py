@@ -28,6 +28,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._errors import InvalidArgument, Refused
+from ..._model.wrong_cluster import unreadable_result
 
 #: The types that SQLite supports.
 Value = None | int | float | str | bytes
@@ -332,10 +333,13 @@ def write_session_query(
 
 def read_answers(answer: bytes, start: int = 0) -> list[Rows]:
     """Decodes the result of each statement, from the one at position `start` on."""
-    answers = msgpack.decode(answer)[start:]
-    if answers and len(answers[0]) == 3:
-        return [Rows(rows and map(tuple, rows), columns, count) for columns, rows, count in answers]
-    return [Rows(rows and map(tuple, rows), columns, count, row_id) for columns, rows, count, row_id in answers]
+    try:
+        answers = msgpack.decode(answer)[start:]
+        if answers and len(answers[0]) == 3:
+            return [Rows(rows and map(tuple, rows), columns, count) for columns, rows, count in answers]
+        return [Rows(rows and map(tuple, rows), columns, count, row_id) for columns, rows, count, row_id in answers]
+    except (msgspec.MsgspecError, TypeError, ValueError) as error:
+        raise unreadable_result(error) from None
 
 
 def read_rows(answer: bytes) -> Rows:
