@@ -55,7 +55,8 @@ def with_valid_strings(sql: str) -> str:
     Line numbers do not change."""
     if not is_invalid_text(sql):
         return sql
-    parts, end = [], 0
+    parts: list[str] = []
+    end = 0
     for token in tokens_of(sql):
         text = token[0]
         if text[0] == "'" and text.count("'") % 2 == 0 and is_invalid_text(text):
