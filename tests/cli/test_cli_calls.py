@@ -20,6 +20,7 @@ import msgspec
 import pytest
 from child_environment import environment
 from cli_runner import answer, failure
+from leader_failures import Failure
 from parts import Shop
 from processes import Process, run_command
 from stores import KeyValue
@@ -232,14 +233,14 @@ async def test_a_command_is_called_by_its_name(tmp_path: Path, raft_cluster: Raf
     assert "deposit is a command" in failure(await cli(addrs, "deposit", "ann", what="query"), ExitCode.USAGE)
 
 
-async def test_what_changes_is_shown_line_by_line(tmp_path: Path, raft_cluster: RaftClusters) -> None:
+async def test_what_changes_is_shown_line_by_line(tmp_path: Path, raft_cluster: RaftClusters, failure: Failure) -> None:
     cluster = await raft_cluster(Bank, nodes=3)
     command = [sys.executable, "-m", "raftify_ffi.cli", "watch", ",".join(cluster.addrs.values()), "total"]
     with Process(command, tmp_path, environment()) as watching:
         for number in range(3):
             assert await asyncio.to_thread(watching.wait_for_line, "", PATIENCE) == str(number)
             if number == 1:
-                await cluster.leader.kill()
+                await failure.fail(cluster.leader)
             await cluster.call(Bank.deposit, "ann")
         assert await asyncio.to_thread(watching.wait_for_line, "", PATIENCE) == "3"
         watching.interrupt(signal.SIGINT)

@@ -28,6 +28,7 @@ from blocking_accounts import Accounts
 from child_environment import environment
 from cluster import free_addrs
 from doc_examples import blocks, place_in, three_in
+from leader_failures import Failure
 from locations import ROOT
 from processes import Process, run_command
 from stores import KeyValue
@@ -157,7 +158,9 @@ async def test_a_store_of_bytes_is_proposed_to_and_its_members_changed(raft_clus
     assert cluster.leader.store.data == {"a": "1"}
 
 
-async def test_a_killed_leader_is_followed_by_the_next_and_each_call_counts_once(raft_cluster: RaftClusters) -> None:
+async def test_a_failed_leader_is_followed_by_the_next_and_each_call_counts_once(
+    raft_cluster: RaftClusters, failure: Failure
+) -> None:
     cluster = await raft_cluster(Accounts, nodes=3)
     results: list[int] = []
     halfway = asyncio.Event()
@@ -172,7 +175,7 @@ async def test_a_killed_leader_is_followed_by_the_next_and_each_call_counts_once
 
     working = asyncio.create_task(asyncio.to_thread(work))
     await halfway.wait()
-    await cluster.leader.kill()
+    await failure.fail(cluster.leader)
     await working
     assert results == list(range(1, 41))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from leader_failures import Failure
 from members import cluster_of
 
 from raftify_ffi import RaftError, RaftServiceClient
@@ -14,18 +15,14 @@ LONG = 3600.0
 
 
 @pytest.mark.parametrize("leads", [True, False], ids=["leader", "follower"])
-@pytest.mark.parametrize("end", ["paused", "killed"])
 async def test_a_client_goes_on_without_the_one_member_that_it_was_told_of(
-    tmp_path: Path, end: str, leads: bool
+    tmp_path: Path, failure: Failure, leads: bool
 ) -> None:
     async with cluster_of(tmp_path) as cluster:
         member = await cluster.leader() if leads else (await cluster.followers())[0]
         async with RaftServiceClient.connect(member.addr, session=True) as client:
             first = int(await client.propose(b"before", timeout=LONG))
-            if end == "paused":
-                member.pause()
-            else:
-                await member.kill()
+            failure.fail_process(member.pid)
             assert int(await client.propose(b"after", timeout=LONG)) > first
             if leads:
                 # The client has left that member. Where it did not have to, because commands go to the leader anyway,
@@ -33,16 +30,12 @@ async def test_a_client_goes_on_without_the_one_member_that_it_was_told_of(
                 assert (await client.status(timeout=LONG)).node_id != member.node_id
 
 
-@pytest.mark.parametrize("end", ["paused", "killed"])
-async def test_a_status_without_an_answer_names_the_members_that_are_asked(tmp_path: Path, end: str) -> None:
+async def test_a_status_without_an_answer_names_the_members_that_are_asked(tmp_path: Path, failure: Failure) -> None:
     async with cluster_of(tmp_path) as cluster:
         member = (await cluster.followers())[0]
         async with RaftServiceClient.connect(member.addr) as client:
             assert (await client.status(timeout=LONG)).node_id == member.node_id
-            if end == "paused":
-                member.pause()
-            else:
-                await member.kill()
+            failure.fail_process(member.pid)
             for ask in (client.status, client.get_peers):
                 with pytest.raises(RaftError, match=rf"it was created with \({member.addr}\), so add more"):
                     await ask(timeout=1.0)

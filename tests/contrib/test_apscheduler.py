@@ -226,12 +226,12 @@ def test_a_standby_replaces_a_suspended_scheduler_which_is_then_fenced(url, sche
     assert [job.next_run_time for job in admin.get_jobs()] == [first + 2 * DAY, first + 9 * DAY]
 
 
-def test_no_run_is_lost_or_repeated_when_the_raft_leader_is_killed(tmp_path):
+def test_no_run_is_lost_or_repeated_when_the_raft_leader_fails(tmp_path, failure):
     with kit_nodes(tmp_path, 3) as nodes, Schedulers() as schedulers:
         two, first, step = [schedulers.start(nodes.url()) for _ in range(2)], now(), timedelta(seconds=0.05)
         two[0].add_job(CALL, "interval", seconds=0.05, args=["nothing"], id="tick", next_run_time=first)
         runs = schedulers.next_runs(3)
-        nodes.kill_leader()
+        nodes.fail_leader(failure)
         killed = now()
         while runs[-1][1] < killed + 10 * step:
             runs += schedulers.next_runs(1)

@@ -11,6 +11,7 @@ from celery import chord
 from celery.exceptions import BackendGetMetaError
 from celery_cluster import PATIENCE_S, app_for, cluster_of, kill_group
 from kombu.exceptions import OperationalError
+from leader_failures import Failure
 from polling import eventually
 
 from raftify_ffi import kit
@@ -27,7 +28,7 @@ def is_empty(url: str) -> bool:
 
 
 @pytest.mark.parametrize("pool", ["prefork", pytest.param("threads", marks=pytest.mark.deep)])
-def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path) -> None:
+def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path, failure: Failure) -> None:
     with cluster_of(3, tmp_path) as cluster, app_for(url := cluster.url()) as app:
         run = app.signature("run")
         doomed = cluster.worker(url, pool, "doomed", LEASE_S)
@@ -43,7 +44,7 @@ def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path) -> 
         eventually("the long task starts", lambda: "long" in cluster.records("started"), PATIENCE_S)
         names = [f"task{number}" for number in range(20)]
         joined = chord([run.clone([name]) for name in names[:10]], app=app)(app.signature("join"))
-        cluster.nodes[cluster.leader()].kill()
+        failure.fail_process(cluster.nodes[cluster.leader()].pid)
         results = [held, long, distant, *(run.delay(name) for name in names[10:])]
 
         assert [result.get(PATIENCE_S) for result in results] == ["held", "long", "distant", *names[10:]]
@@ -124,7 +125,7 @@ def test_an_idle_worker_reports_an_outage_and_reconnects(tmp_path: Path) -> None
 
 
 @pytest.mark.deep
-def test_beat_continues_after_a_scheduler_and_the_leader_are_killed(tmp_path: Path) -> None:
+def test_beat_continues_after_a_scheduler_is_killed_and_the_leader_fails(tmp_path: Path, failure: Failure) -> None:
     with cluster_of(3, tmp_path) as cluster, kit.connect_blocking(url := cluster.url()) as shared:
         first = cluster.celery(url, "beat")
         eventually("beat runs", lambda: cluster.records("beats"), PATIENCE_S)
@@ -132,7 +133,7 @@ def test_beat_continues_after_a_scheduler_and_the_leader_are_killed(tmp_path: Pa
         for other in others:
             other.wait_for_line("beat: Starting", PATIENCE_S)
         first.kill()
-        cluster.nodes[cluster.leader()].kill()
+        failure.fail_process(cluster.nodes[cluster.leader()].pid)
         eventually(
             "another beat takes over",
             lambda: sum(cluster.records("beats")[str(other.pid)] for other in others) >= 6,

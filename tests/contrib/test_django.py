@@ -84,14 +84,14 @@ class Browser:
             return tuple(map(int, response.read().split())) if response.status == 200 else response.status
 
 
-def test_forked_workers_share_sessions_and_counters_through_a_killed_leader(tmp_path):
+def test_forked_workers_share_sessions_and_counters_through_a_failover(tmp_path, failure):
     with kit_nodes(tmp_path, 3) as nodes, site("gunicorn", nodes.url(), tmp_path) as port:
         browsers = [Browser(port) for _ in range(4)]
         with ThreadPoolExecutor(4) as threads:
             seen = list(threads.map(lambda browser: [browser.get(view) for view in VIEWS], browsers))
         assert [[visits for visits, _ in one] for one in seen] == [[1, 2, 3]] * 4
         assert sorted(hits for one in seen for _, hits in one) == list(range(1, 13))
-        nodes.kill_leader()
+        nodes.fail_leader(failure)
         assert [browser.get("sync") for browser in browsers] == [(4, hits) for hits in range(13, 17)]
         # A request that saves its session does not undo a concurrent logout.
         assert [browsers[0].get("logout"), browsers[0].get("sync")] == [400, (1, 17)]

@@ -149,12 +149,12 @@ async def test_slowapi_limits_an_async_endpoint(url, strategy):
         await endpoint(Request({"type": "http", "path": "/", "method": "GET"}))
 
 
-def test_hits_survive_a_killed_leader_and_an_outage_raises_storage_error(tmp_path, caplog, monkeypatch):
+def test_hits_survive_a_failover_and_an_outage_raises_storage_error(tmp_path, caplog, monkeypatch, failure):
     limit = per_decade(4)
     with kit_nodes(tmp_path, 3) as nodes:
         limiters = [limiter_at(nodes.url(name), name) for name in strategies.STRATEGIES]
         assert all(limiter.hit(limit, cost=3) for limiter in limiters)
-        nodes.kill_leader()
+        nodes.fail_leader(failure)
         assert [limiter.hit(limit) for limiter in limiters * 2] == [True] * 3 + [False] * 3
         for node in nodes.nodes.values():
             node.kill()

@@ -58,7 +58,9 @@ def succeeds(call):
     return False
 
 
-def test_a_failover_causes_no_error_and_a_stopped_cluster_gets_no_calls_until_it_returns(tmp_path, monkeypatch):
+def test_a_failover_causes_no_error_and_a_stopped_cluster_gets_no_calls_until_it_returns(
+    tmp_path, monkeypatch, failure
+):
     with kit_nodes(tmp_path, 3) as nodes:
         leader = nodes.leader()
         # The only address in the URL will refuse connections, but the other members will not.
@@ -71,7 +73,7 @@ def test_a_failover_causes_no_error_and_a_stopped_cluster_gets_no_calls_until_it
             calls = adapters(url, app)
             assert all(map(succeeds, calls))
             eventually("the members are known", lambda: sum(len(one._addrs) == 3 for one in breakers) == 3)
-            nodes.nodes[leader].kill()
+            failure.fail_process(nodes.nodes[leader].pid)
             assert all(map(succeeds, calls))
 
             for node in nodes.nodes.values():

@@ -23,6 +23,7 @@ from alembic.runtime.migration import RevisionStep
 from alembic.script.revision import Revision, RevisionMap
 from cluster import free_addrs, one_node
 from doc_examples import blocks
+from leader_failures import Failure
 from locations import ROOT
 from polling import eventually
 from sql_nodes import drop_all, node, serve
@@ -257,7 +258,7 @@ def test_an_invalid_url_fails_when_the_engine_is_created() -> None:
         sa.create_engine("sqlite+raftify:///data.db")
 
 
-def test_concurrent_transfers_keep_their_total_when_the_leader_is_killed(tmp_path: Path) -> None:
+def test_concurrent_transfers_keep_their_total_when_the_leader_fails(tmp_path: Path, failure: Failure) -> None:
     addrs = free_addrs(3)
     engine = sa.create_engine(f"sqlite+raftify://{addrs[0]}?node={addrs[1]}&node={addrs[2]}&timeout=60")
     stop, committed, rolled_back = threading.Event(), [], []
@@ -302,8 +303,9 @@ def test_concurrent_transfers_keep_their_total_when_the_leader_is_killed(tmp_pat
                 wait_for_transfers()
                 for _ in range(int(os.environ.get("SQL_SEEDS", "2"))):
                     leader = eventually("a leader", lambda: client.status(timeout=60).leader_id)
-                    nodes[leader].kill()
+                    failure.fail_process(nodes[leader].pid)
                     wait_for_transfers()
+                    nodes[leader].kill()
                     nodes[leader] = stack.enter_context(node(tmp_path, leader, addrs))
             finally:
                 stop.set()

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 from history import DONE, write_on
+from leader_failures import Failure
 from members import Cluster, Member, cluster_of
 
-from raftify_ffi import RaftServiceClient
+from raftify_ffi import RaftServiceClient, RaftTimeout
 
 #: The tests make hundreds of writes one after the other, on any disk.
 pytestmark = pytest.mark.hangs_after(600)
@@ -79,10 +80,10 @@ async def test_kills_at_random_moments_lose_nothing(tmp_path: Path, log_engine: 
         assert await cluster.same_state() == journal
 
 
-async def test_every_member_can_be_the_one_that_is_killed_with_proposals_under_way(
-    tmp_path: Path, log_engine: str
+async def test_every_member_can_be_the_one_that_fails_with_proposals_under_way(
+    tmp_path: Path, log_engine: str, failure: Failure
 ) -> None:
-    """Followers propose while the leader is killed. Each proposal ends, and its error is right
+    """Followers propose while the leader fails. Each proposal ends, and its error is right
     about the outcome."""
     async with cluster_of(tmp_path, log_engine=log_engine) as cluster:
         for round_ in range(4):
@@ -94,8 +95,9 @@ async def test_every_member_can_be_the_one_that_is_killed_with_proposals_under_w
                 for follower in followers
             ]
             await cluster.acknowledged(20)
-            await leader.kill()
+            failure.fail_process(leader.pid)
             outcomes = await asyncio.gather(*under_way, return_exceptions=True)
-            assert len(outcomes) == 200
+            assert not any(type(outcome) is RaftTimeout for outcome in outcomes), outcomes
+            await leader.kill()
             await leader.start()
         await cluster.same_state()

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from leader_failures import Failure
 from polling import eventually
 from processes import Process, free_ports, run_command
 from sql_nodes import node
@@ -65,12 +66,23 @@ class Site:
 
         return eventually("a leader", leaders)[0]
 
+    def fail_leader(self, failure: Failure) -> None:
+        leader = self.leader()
+        if failure.is_silent:  # a restart would close its connections, which ends any wait
+            failure.fail_process(self._nodes[leader].pid)
+            for _ in range(2):  # the first commit may have been acknowledged already
+                self._wait_for_commits()
+        self.restart(leader, signal.SIGKILL)
+
     def restart(self, number: int, signal_number: int) -> None:
         """Returns once the node is back, and each worker has committed since."""
         self._nodes[number].interrupt(signal_number)
         assert self._nodes[number].wait(2 * TIMEOUT_S) == (0 if signal_number == signal.SIGTERM else -signal_number)
         self._nodes[number] = self._start_node(number)
         self._nodes[number].wait_for_line("serves at", TIMEOUT_S)
+        self._wait_for_commits()
+
+    def _wait_for_commits(self) -> None:
         for worker in self._workers:
             worker.send_line("")
             worker.wait_for_line("mark", TIMEOUT_S)
@@ -110,10 +122,10 @@ def test_no_error_during_three_rolling_restarts(site: Site, application: str) ->
 
 
 @pytest.mark.parametrize("application", APPLICATIONS)
-def test_one_writer_sees_no_error_while_ten_leaders_are_killed(site: Site, application: str) -> None:
+def test_one_writer_sees_no_error_while_ten_leaders_fail(site: Site, application: str, failure: Failure) -> None:
     site.start_worker(application)
     for _ in range(10):
-        site.restart(site.leader(), signal.SIGKILL)
+        site.fail_leader(failure)
     site.finish()
 
 

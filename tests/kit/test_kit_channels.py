@@ -49,14 +49,14 @@ class Article:
     title: str
 
 
-async def test_subscribers_get_the_same_messages_across_a_failover(raft_cluster):
+async def test_subscribers_get_the_same_messages_across_a_failover(raft_cluster, failure):
     cluster = await raft_cluster(kit.SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()).within(None) as shared:
         news = shared.channel("news", Article)
         await news.publish(Article("too early"))
         first, second = await news.subscribe(), await shared.channel("news").subscribe()
         waiting = asyncio.ensure_future(anext(first))
-        await (await cluster.wait_for_leader()).raft.close(timeout=0)
+        await failure.fail(await cluster.wait_for_leader())
         await asyncio.gather(*(news.publish(Article(str(number))) for number in range(50)))
         titles = [(await waiting).title, *[(await anext(first)).title for _ in range(49)]]
         assert sorted(titles, key=int) == [str(number) for number in range(50)]

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from leader_failures import Failure
 from polling import until
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftTimeout, Refused, kit
@@ -28,7 +29,9 @@ JOBS = int(os.environ.get("JOBS", "300"))
 
 
 @pytest.mark.hangs_after(300 + JOBS / 5)
-async def test_no_job_is_lost_or_done_by_two_at_once_while_workers_and_leaders_die(raft_cluster: RaftClusters) -> None:
+async def test_no_job_is_lost_or_done_by_two_at_once_while_workers_and_leaders_die(
+    raft_cluster: RaftClusters, failure: Failure
+) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     doing, done = set[int](), Counter[int]()
     async with kit.connect(*cluster.addrs.values()) as shared:
@@ -57,7 +60,7 @@ async def test_no_job_is_lost_or_done_by_two_at_once_while_workers_and_leaders_d
         workers = [asyncio.create_task(work()) for _ in range(20)]
         putting = asyncio.gather(*map(put, range(JOBS)))
         await until(lambda: len(done) >= JOBS / 2, timeout=math.inf)
-        await cluster.leader.kill()
+        await failure.fail(cluster.leader)
         await putting
         await asyncio.wait(
             [asyncio.create_task(until(lambda: _is_empty(queue), timeout=math.inf)), *workers],
@@ -76,7 +79,7 @@ async def _is_empty(queue: Any) -> bool:
 
 
 async def test_a_worker_that_waits_hears_of_a_job_and_can_end_its_wait(
-    raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
+    raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch, failure: Failure
 ) -> None:
     monkeypatch.setattr(consumer, "WAIT_S", 0.4)
     cluster = await raft_cluster(SharedState, nodes=3)
@@ -89,7 +92,7 @@ async def test_a_worker_that_waits_hears_of_a_job_and_can_end_its_wait(
             await queue.take(timeout=0.05)
         taking = [asyncio.create_task(one.queue("mail").take()) for one in (shared, member)]
         await until(lambda: _workers(queue, 2))
-        await cluster.leader.kill()
+        await failure.fail(cluster.leader)
         await member.queue("mail").put({"to": ["ann", None, 1.5, b"\xff"]})
         (first,), _ = await asyncio.wait(taking, return_when="FIRST_COMPLETED")
         assert first.result().value == {"to": ["ann", None, 1.5, b"\xff"]}
@@ -237,7 +240,7 @@ async def test_a_worker_that_is_to_end_does_its_job_first_and_takes_no_other(
     await asyncio.to_thread(threaded.close)
 
 
-async def test_timers_fire_once_over_a_change_of_the_leader(raft_cluster: RaftClusters) -> None:
+async def test_timers_fire_once_over_a_change_of_the_leader(raft_cluster: RaftClusters, failure: Failure) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared:
         begun = time.monotonic()
@@ -247,7 +250,7 @@ async def test_timers_fire_once_over_a_change_of_the_leader(raft_cluster: RaftCl
             await shared.timers.at("launch", soon, queue="jobs", value={"rocket": 5})
             await shared.timers.cron("yearly", "0 0 1 1 *", queue="jobs")
         assert {"cleanup", "yearly"} <= (await shared.timers.all()).keys()
-        await cluster.leader.kill()
+        await failure.fail(cluster.leader)
         values = []
         for _ in range(2):
             async with await with_retries(shared.queue("jobs").take) as job:

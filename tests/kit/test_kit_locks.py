@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from leader_failures import Failure, silent_in_gate
 from locations import PROGRAMS
 from polling import until
 from processes import Process
@@ -130,12 +131,13 @@ async def test_a_thousand_wait_for_one_lock_and_only_the_next_one_is_told_of_its
         assert far <= number * number.bit_length()
 
 
-async def test_locks_survive_the_death_of_the_leader(raft_cluster: RaftClusters) -> None:
+@silent_in_gate
+async def test_locks_survive_the_death_of_the_leader(raft_cluster: RaftClusters, failure: Failure) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared:
         locks = [shared.lock(str(number), ttl=30) for number in range(20)]
         tokens = await asyncio.gather(*(lock.__aenter__() for lock in locks))
-        await cluster.leader.kill()
+        await failure.fail(cluster.leader)
         await cluster.wait_for_leader()
         assert [(await lock.holders())[0].token for lock in locks] == tokens
         await asyncio.gather(*(lock.__aexit__(None, None, None) for lock in locks))

@@ -8,6 +8,7 @@ import socket
 from collections import Counter
 
 import pytest
+from leader_failures import Failure
 
 from raftify_ffi import InvalidArgument, kit
 from raftify_ffi.kit import Leases, SharedState
@@ -54,7 +55,9 @@ async def shared_by(*programs: Program) -> None:
         await asyncio.sleep(0.01)
 
 
-async def test_each_item_has_one_program_while_programs_come_and_go(raft_cluster: RaftClusters) -> None:
+async def test_each_item_has_one_program_while_programs_come_and_go(
+    raft_cluster: RaftClusters, failure: Failure
+) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     working = Counter[str]()
     one = Program(cluster.addrs, working)
@@ -66,7 +69,7 @@ async def test_each_item_has_one_program_while_programs_come_and_go(raft_cluster
     one.task.cancel()
     await asyncio.wait([one.task])
     assert one.task.cancelled() and not one.items
-    await cluster.leader.kill()
+    await failure.fail(cluster.leader)
     await shared_by(two, three)
     assert max(two.tokens + three.tokens) > max(one.tokens)
     for program in (two, three):

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from leader_failures import Failure
 
 from raftify_ffi import InvalidArgument, Refused, kit
 from raftify_ffi.kit import SharedState
@@ -59,14 +60,14 @@ async def test_many_clients_that_compare_and_set_lose_nothing(raft_cluster: Raft
         assert (await shared.dict("money").contents())["ann"] == 70
 
 
-async def test_keys_expire_in_a_quiet_cluster_and_never_early(raft_cluster: RaftClusters) -> None:
+async def test_keys_expire_in_a_quiet_cluster_and_never_early(raft_cluster: RaftClusters, failure: Failure) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared:
         codes = shared.dict("codes")
         begun = time.monotonic()
         await codes.update({"ann": 1, "bob": 2}, ttl=0.5)
         await codes.set("bob", 3)
-        await cluster.leader.kill()
+        await failure.fail(cluster.leader)
         values = codes.watch("ann")
         while (value := await with_retries(partial(anext, values))) is not None:
             assert value == 1
@@ -74,7 +75,7 @@ async def test_keys_expire_in_a_quiet_cluster_and_never_early(raft_cluster: Raft
         assert await with_retries(codes.contents) == {"bob": 3}
 
 
-async def test_changes_come_once_each_and_values_when_they_change(raft_cluster: RaftClusters) -> None:
+async def test_changes_come_once_each_and_values_when_they_change(raft_cluster: RaftClusters, failure: Failure) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared:
         theme = shared.dict("theme")
@@ -88,7 +89,7 @@ async def test_changes_come_once_each_and_values_when_they_change(raft_cluster: 
         versions = [await theme.set("size", number) for number in range(5)]
         await theme.delete("colour")
         assert await anext(values) == "none"
-        await cluster.leader.kill()
+        await failure.fail(cluster.leader)
         versions.append(await cluster_set(theme, "size", [b"\xff", {"a": None}]))
         found = [await coming, *[await anext(changes) for _ in range(6)]]
         assert found[5].deleted and found[5].key == "colour"

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from leader_failures import Failure
 from processes import Process
 
 from raftify_ffi import kit
@@ -65,10 +66,14 @@ async def nothing_is_held(cluster: Cluster[Any]) -> bool:
     return await cluster.read(lambda state: not state.leases.claims and not state.queues.busy.items)
 
 
-@pytest.mark.parametrize("leader", ["stays", "is lost"])
+@pytest.mark.parametrize(
+    ("leader", "failure"),
+    [("stays", "killed"), ("is lost", "killed"), pytest.param("is lost", "silent", marks=pytest.mark.deep)],
+    indirect=["failure"],
+)
 @pytest.mark.parametrize("what", HELD)
 async def test_a_program_that_ends_keeps_nothing(
-    raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch, what: str, leader: str
+    raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch, what: str, leader: str, failure: Failure
 ) -> None:
     monkeypatch.setattr(releases, "_SHUTDOWN_WAIT_S", PATIENCE)
     cluster = await raft_cluster(SharedState, nodes=3)
@@ -85,7 +90,7 @@ async def test_a_program_that_ends_keeps_nothing(
         if leader == "is lost":
             monkeypatch.setattr(keeper, "RELEASE_WAIT_S", 0.0)
             monkeypatch.setattr(consumer, "RELEASE_WAIT_S", 0.0)
-            await cluster.leader.kill()
+            await failure.fail(cluster.leader)
         holder.cancel()
         await asyncio.sleep(0)  # as after Ctrl-C: the holder has begun to end, and the program goes on
     assert await nothing_is_held(cluster)
@@ -122,13 +127,13 @@ async def test_a_job_is_done_also_if_its_worker_is_cancelled_while_it_says_so(
 
 @pytest.mark.parametrize(("end", "by"), [("with", signal.SIGINT), ("without", signal.SIGTERM)])
 async def test_a_program_with_threads_that_is_interrupted_when_the_leader_is_lost_keeps_nothing(
-    raft_cluster: RaftClusters, tmp_path: Path, end: str, by: int
+    raft_cluster: RaftClusters, tmp_path: Path, end: str, by: int, failure: Failure
 ) -> None:
     """Without `with` the client is closed at the end of the program."""
     cluster = await raft_cluster(SharedState, nodes=3)
     with Process([sys.executable, "-c", PROGRAM, end, *cluster.addrs.values()], tmp_path, ENVIRONMENT) as program:
         await asyncio.to_thread(program.wait_for_line, "has it", PATIENCE)
-        await cluster.leader.kill()
+        await failure.fail(cluster.leader)
         program.interrupt(by)
         await asyncio.to_thread(program.wait, PATIENCE)
     assert await nothing_is_held(cluster)

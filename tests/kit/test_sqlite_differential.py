@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs
+from leader_failures import Failure
 from plain_sqlite import PlainSqlite, bundled_version_environment
 from polling import until
 from skips import not_applicable
@@ -343,7 +344,7 @@ async def test_a_cluster_agrees_with_plain_sqlite(
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_processes_with_different_system_sqlites_agree_with_plain_sqlite_through_kills(
-    plain: PlainSqlite, tmp_path: Path, seed: int
+    plain: PlainSqlite, tmp_path: Path, seed: int, failure: Failure
 ) -> None:
     generator, addrs = Generator(seed), free_addrs(3)
     (tmp_path / "node.toml").write_text(f"max_proposal_size = {MAX_PROPOSAL_SIZE}\ntrailing_entries = 0\n")
@@ -356,7 +357,7 @@ async def test_processes_with_different_system_sqlites_agree_with_plain_sqlite_t
 
         async def kill_soon(id: int) -> None:
             await asyncio.sleep(generator.random.random() / 20)
-            processes[id].kill()
+            failure.fail_process(processes[id].pid)
 
         processes = {id: start(id) for id in environments}
         async with RaftServiceClient.connect(*addrs) as client:
@@ -368,6 +369,7 @@ async def test_processes_with_different_system_sqlites_agree_with_plain_sqlite_t
                         victim = (await client.status(timeout=TIMEOUT_S)).leader_id or victim
                     statements = [generator.bulk() for _ in range(3)]
                     await asyncio.gather(compare_command(db, plain, statements), kill_soon(victim))
+                    processes[victim].kill()
                     processes[victim] = start(victim)
                     async with RaftServiceClient.connect(addrs[victim - 1]) as restarted:
                         await SqliteStore.on(restarted).query("SELECT 1", timeout=TIMEOUT_S)

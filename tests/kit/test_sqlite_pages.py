@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from cluster import STABLE_LEADER, free_addrs, one_node, quick_config
+from leader_failures import Failure
 from polling import until
 from sql_nodes import node
 from sqlite_clusters import pages_of, stores
@@ -539,7 +540,7 @@ async def write_batches(db: Database, chance: random.Random, first: int, outcome
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", [0])
 async def test_large_transactions_stay_atomic_through_kills_snapshots_and_leader_changes(
-    tmp_path: Path, seed: int
+    tmp_path: Path, seed: int, failure: Failure
 ) -> None:
     chance, addrs, outcomes = random.Random(seed), free_addrs(3), {}
     (tmp_path / "node.toml").write_text("max_proposal_size = 131072\ntrailing_entries = 0\n")
@@ -566,6 +567,10 @@ async def test_large_transactions_stay_atomic_through_kills_snapshots_and_leader
                         elif fault == "kill leader":
                             victim = (await client.status(timeout=TIMEOUT_S)).leader_id or victim
                     if fault.startswith("kill"):
+                        failure.fail_process(processes[victim].pid)
+                        if failure.is_silent:  # a restart would close its connections, which ends any wait
+                            goal = len(outcomes) + 3
+                            await until(lambda: len(outcomes) >= goal)  # noqa: B023
                         processes[victim].kill()
                         processes[victim] = start(victim)
             finally:

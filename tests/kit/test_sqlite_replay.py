@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 from cluster import one_node
+from leader_failures import Failure
 from polling import until
 from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, rows_of, session_of
 
@@ -337,7 +338,7 @@ def check_serial_order(runs: list[Run], path: Path) -> None:
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
 async def test_transactions_stay_strictly_serializable_while_leaders_change(
-    raft_cluster: RaftClusters, tmp_path: Path, seed: int
+    raft_cluster: RaftClusters, tmp_path: Path, seed: int, failure: Failure
 ) -> None:
     """Even seeds have one writer, which must see no error. Odd ones have three, and cancel some of their calls."""
     choices, writers, clock = random.Random(seed), 1 + 2 * (seed % 2), itertools.count()
@@ -354,7 +355,11 @@ async def test_transactions_stay_strictly_serializable_while_leaders_change(
     async def change_leader(how: str) -> None:
         leader = await cluster.wait_for_leader()
         if how == "kill":
-            await leader.restart()
+            await failure.fail(leader)
+            if failure.is_silent:  # a restart would close its connections, which ends any wait
+                count = len(runs)
+                await until(lambda: any(run.committed for run in runs[count:]))
+            await failure.restart(leader)
         else:
             with contextlib.suppress(RaftError):
                 await leader.raft.transfer_leader(timeout=TIMEOUT_S)

@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from unittest.mock import patch
 
+from leader_failures import Failure
 from processes import Process, free_ports
 
 from raftify_ffi import connect_blocking, kit
@@ -52,9 +53,8 @@ class KitNodes:
                 pass
         return leader
 
-    def kill_leader(self) -> int:
-        self.nodes[leader := self.leader()].kill()
-        return leader
+    def fail_leader(self, failure: Failure) -> None:
+        failure.fail_process(self.nodes[self.leader()].pid)
 
 
 @contextmanager

@@ -14,6 +14,8 @@ from typing import NoReturn
 
 import pytest
 
+pytest_plugins = ["leader_failures"]
+
 _NOT_APPLICABLE = "not applicable: "
 
 
