@@ -134,9 +134,10 @@ impl Error {
                     storage::ErrorKind::DiskFull => "disk_full",
                     storage::ErrorKind::Discarded => "discarded",
                     storage::ErrorKind::Misuse => "internal",
-                    storage::ErrorKind::Storage | storage::ErrorKind::TooLarge | storage::ErrorKind::OverQuota => {
-                        "storage"
-                    }
+                    storage::ErrorKind::Storage
+                    | storage::ErrorKind::SyncFailed
+                    | storage::ErrorKind::TooLarge
+                    | storage::ErrorKind::OverQuota => "storage",
                 };
                 (kind, error.to_string())
             }

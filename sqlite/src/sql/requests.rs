@@ -111,6 +111,7 @@ fn on_database(database: &Database, name: &str, request: &mut Decoder<'_>) -> Re
             let number = handles::insert(Exclusive::Snapshot(Box::new(snapshot)).into());
             return Ok(encoded(|out| out.array(3).unsigned(number).unsigned(applied).unsigned(pages)));
         }
+        "check" => storage.check()?,
         "reached" => storage.reached(request.unsigned()?)?,
         "adopt" => storage.adopt(request.unsigned()?).map(|()| database.schema_changed())?,
         "empty_wal" => storage.empty_wal(&mut || database.waits_for_readers.store(true, Ordering::Relaxed))?,

@@ -14,7 +14,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use rusqlite::{ErrorCode, Row};
+
 use super::error::Result;
+use super::failure::Failure;
 use super::lock;
 use super::page::PAGE_BYTES;
 use super::pager::{Pager, BUSY_TIMEOUT};
@@ -34,13 +37,20 @@ const TRUNCATE_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The pause between two syncs during a checkpoint.
 const SYNC_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Runs a checkpoint. Returns `None` if it can be repeated later, as after a full disk or a conflict with another one.
+fn try_checkpoint<T>(pager: &Pager, sql: &str, read: fn(&Row<'_>) -> rusqlite::Result<T>) -> Result<Option<T>> {
+    match pager.db.query_row(sql, [], read) {
+        Err(error) if error.sqlite_error_code() == Some(ErrorCode::SystemIoFailure) => Err(error.into()),
+        result => Ok(result.ok()),
+    }
+}
+
 /// Empties the WAL file, between two transactions of the write connection. Returns false if someone is reading.
-pub(super) fn truncate_wal(pager: &Pager) -> bool {
-    let _ = pager.db.busy_timeout(Duration::ZERO);
-    let is_busy = pager.db.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0));
-    let _ = pager.db.busy_timeout(BUSY_TIMEOUT);
-    // The next commit reports a full or failing disk.
-    !is_busy.unwrap_or(false)
+pub(super) fn truncate_wal(pager: &Pager) -> Result<bool> {
+    pager.db.busy_timeout(Duration::ZERO)?;
+    let is_busy = try_checkpoint(pager, "PRAGMA wal_checkpoint(TRUNCATE)", |row| row.get(0));
+    pager.db.busy_timeout(BUSY_TIMEOUT)?;
+    Ok(is_busy? != Some(true))
 }
 
 /// What the last checkpoint found.
@@ -61,6 +71,7 @@ struct Worker {
     pagers: Mutex<(Pager, Pager)>,
     progress: Mutex<Progress>,
     max_pages: u64,
+    failure: Arc<Failure>,
 }
 
 impl Worker {
@@ -73,36 +84,42 @@ impl Worker {
             }
         }
         for _ in 0..MAX_ATTEMPTS {
-            self.checkpoint(&mut lock(&self.pagers));
+            let has_failed = self.checkpoint(&mut lock(&self.pagers)).is_err();
             let progress = lock(&self.progress);
-            if progress.pages <= progress.large_pages || progress.took < SHORT_CHECKPOINT {
+            if has_failed || progress.pages <= progress.large_pages || progress.took < SHORT_CHECKPOINT {
                 break;
             }
         }
         lock(&self.progress).is_running = false;
     }
 
-    /// Errors are left for the next commit to report.
-    fn checkpoint(&self, (pager, syncer): &mut (Pager, Pager)) {
+    /// An I/O error stops the database. The system reports a failed sync only once, so no later call would notice it.
+    fn checkpoint(&self, (pager, syncer): &mut (Pager, Pager)) -> Result<()> {
+        self.failure.check()?;
         let started = Instant::now();
+        let stop = |error| self.failure.stop(error);
         let counts = thread::scope(|scope| {
             let (_running, ended) = mpsc::channel::<()>();
-            let _ = thread::Builder::new().name("raftify-sqlite".into()).spawn_scoped(scope, move || {
+            // Without this thread, the pages are synced at the end.
+            let _ = thread::Builder::new().name("raftify-sqlite".into()).spawn_scoped(scope, move || -> Result<()> {
                 while ended.recv_timeout(SYNC_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    let _ = syncer.sync_database();
+                    syncer.sync_database().map_err(stop)?;
                 }
+                Ok(())
             });
-            pager.db.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |row| Ok((row.get(1)?, row.get(2)?)))
+            try_checkpoint(pager, "PRAGMA wal_checkpoint(PASSIVE)", |row| Ok((row.get(1)?, row.get(2)?))).map_err(stop)
         });
         // SQLite syncs the database only when a checkpoint reaches the end of the WAL. Under load that is the blocking
         // checkpoint, which would then have to sync every page.
-        let _ = pager.sync_database();
-        let Ok((pages, moved)): rusqlite::Result<(u32, u32)> = counts else { return };
+        pager.sync_database().map_err(stop)?;
+        self.failure.check()?;
+        let Some((pages, moved)): Option<(u32, u32)> = counts? else { return Ok(()) };
         let mut progress = lock(&self.progress);
         progress.took = started.elapsed();
         progress.pages = pages.into();
         progress.full_pages = progress.full_pages.min(progress.pages + self.max_pages);
         progress.large_pages = if moved == pages { LARGE_WAL_PAGES } else { LARGE_WAL_PAGES.max(2 * progress.pages) };
+        Ok(())
     }
 }
 
@@ -113,7 +130,7 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    pub(super) fn start(path: &Path, max_wal_bytes: u64) -> Result<Self> {
+    pub(super) fn start(path: &Path, max_wal_bytes: u64, failure: Arc<Failure>) -> Result<Self> {
         let max_pages = max_wal_bytes / PAGE_BYTES as u64;
         let worker = Arc::new(Worker {
             pagers: Mutex::new((Pager::open(path, BUSY_TIMEOUT)?, Pager::open(path, BUSY_TIMEOUT)?)),
@@ -126,6 +143,7 @@ impl Checkpoints {
                 full_pages: max_pages,
             }),
             max_pages,
+            failure,
         });
         let (open, closed) = mpsc::channel();
         let background = worker.clone();
@@ -157,7 +175,7 @@ impl Checkpoints {
     ) -> Result<()> {
         let worker = &*self.worker;
         let mut pagers = lock(&worker.pagers);
-        worker.checkpoint(&mut pagers);
+        worker.checkpoint(&mut pagers)?;
         let is_full = {
             let progress = lock(&worker.progress);
             progress.pages > progress.full_pages

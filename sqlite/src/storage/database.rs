@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rusqlite::{Connection, OpenFlags};
@@ -12,6 +12,7 @@ use super::apply::{apply, Staged};
 use super::checkpoints::{truncate_wal, Checkpoints};
 use super::entry::Outcome;
 use super::error::{Error, ErrorKind, Result};
+use super::failure::Failure;
 use super::file::{inspect, CommittedFile, Mode};
 use super::locks::Claim;
 use super::overlay::{Layers, Overlay};
@@ -93,8 +94,7 @@ struct Shared {
     _claim: Claim,
     /// A copy that can be read while a long batch holds `state`.
     status: Mutex<Status>,
-    /// The error that has stopped the database.
-    failure: OnceLock<Error>,
+    failure: Arc<Failure>,
     path: PathBuf,
     spill: Spill,
     backup: Option<PathBuf>,
@@ -123,12 +123,13 @@ impl Database {
         };
         let spill = Spill { directory: path.parent().unwrap_or(&path).into(), memory_bytes: options.spill_bytes };
         let staged = Staged::new(spill.clone());
+        let failure = Arc::new(Failure::new(path.clone()));
         Ok(Database(Arc::new(Shared {
-            checkpoints: Checkpoints::start(&path, options.max_wal_bytes)?,
+            checkpoints: Checkpoints::start(&path, options.max_wal_bytes, failure.clone())?,
             _claim: claim.renewed(&path)?,
             status: Mutex::new(Status::of(&file, &staged)),
             state: Mutex::new(State { file: Some(file), staged, layers: Layers::new(spill.clone()) }),
-            failure: OnceLock::new(),
+            failure,
             path,
             spill,
             backup,
@@ -149,9 +150,9 @@ impl Database {
         *lock(&self.0.status)
     }
 
-    /// Fails if the file was found damaged, or if a write to it has failed. The node must then stop serving reads.
+    /// Fails if the file was found damaged, or if a write, a checkpoint or a sync has failed. The node must then stop.
     pub fn check(&self) -> Result<()> {
-        self.0.failure.get().cloned().map_or(Ok(()), Err)
+        self.0.failure.check()
     }
 
     /// Stops the database, and makes the next `open` rebuild it. Returns the error to report.
@@ -199,7 +200,8 @@ impl Database {
     /// Lets SQLite reuse the write-ahead log, and blocks meanwhile. If it exceeds `max_wal_bytes`, this calls
     /// `end_old_reads` until it can be truncated, for at most two seconds.
     pub fn empty_wal(&self, end_old_reads: &mut dyn FnMut()) -> Result<()> {
-        let restart = |is_full: bool| self.with(|file, _| file.restart(|pager| !is_full || truncate_wal(pager)));
+        let restart =
+            |is_full: bool| self.with(|file, _| file.restart(|pager| Ok(!is_full || truncate_wal(pager)?))?);
         self.0.checkpoints.empty_wal(restart, end_old_reads)
     }
 
@@ -277,21 +279,16 @@ impl Database {
         }
     }
 
-    /// Adds the path to an error. Damage stops the database.
+    /// Adds the path to an error. Damage or a failed sync stops the database.
     pub(super) fn report(&self, error: Error) -> Error {
-        match error.kind() {
-            ErrorKind::Damaged => self.stop(error),
-            _ => error.at(self.path()),
+        if error.needs_rebuild() {
+            return self.stop(error);
         }
+        error.at(self.path())
     }
 
     pub(super) fn stop(&self, error: Error) -> Error {
-        let error = error.at(self.path());
-        if error.kind() == ErrorKind::Damaged {
-            damage::mark(self.path());
-        }
-        self.0.failure.get_or_init(|| error.clone());
-        error
+        self.0.failure.stop(error)
     }
 }
 

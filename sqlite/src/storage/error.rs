@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use rusqlite::ErrorCode;
+use rusqlite::{ffi, ErrorCode};
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -20,6 +20,8 @@ pub enum ErrorKind {
     /// The file is not a node's database.
     Foreign,
     DiskFull,
+    /// A sync has failed. The file has been marked like a damaged one.
+    SyncFailed,
     /// Any other failure of the disk or of SQLite.
     Storage,
     /// The command wrote more bytes than it may.
@@ -62,6 +64,11 @@ impl Error {
         self.kind
     }
 
+    /// After a failed sync, the page cache can hold pages that never reach the disk, and a later sync still succeeds.
+    pub(super) fn needs_rebuild(&self) -> bool {
+        matches!(self.kind, ErrorKind::Damaged | ErrorKind::SyncFailed)
+    }
+
     /// Returns the message without the file and the next step.
     pub fn reason(&self) -> &str {
         &self.reason
@@ -77,6 +84,7 @@ impl fmt::Display for Error {
             ErrorKind::Damaged => "; restart the node, which saves the file as a backup and rebuilds it",
             ErrorKind::InUse => "; give each node its own file, which others may only read",
             ErrorKind::DiskFull => "; free some disk space",
+            ErrorKind::SyncFailed => "; check the disk, and restart the node, which rebuilds the file",
             ErrorKind::Storage => "; check the disk, and that the file's directory is writable",
             ErrorKind::TooLarge => "; split the transaction, or raise max_write_bytes",
             ErrorKind::OverQuota => "; delete data, or raise the state quota",
@@ -103,6 +111,9 @@ impl From<io::Error> for Error {
 
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Self {
+        if error.sqlite_error().is_some_and(|error| error.extended_code.get() == ffi::SQLITE_IOERR_FSYNC) {
+            return Error::new(ErrorKind::SyncFailed, "a sync has failed, so the disk may have lost some writes");
+        }
         let kind = match error.sqlite_error_code() {
             Some(ErrorCode::DatabaseBusy) => {
                 return Error::new(ErrorKind::InUse, "another program writes to this file");

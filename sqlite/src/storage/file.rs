@@ -2,10 +2,9 @@
 //!
 //! Invariants:
 //! - Each commit writes the [`Stamp`], so a restart resumes after the last applied entry.
-//! - A write transaction is always open. Other processes can therefore read the file at any time, but cannot write to it.
-//! - If one writes between two transactions, all pages are checked again.
+//! - The connection holds the write lock until it closes, also between transactions. Other processes can therefore read
+//!   the file at any time, but cannot write to it.
 
-use std::ffi::c_uint;
 use std::path::Path;
 use std::time::Duration;
 
@@ -55,8 +54,6 @@ impl Mode {
 
 pub(super) struct CommittedFile {
     pub(super) pager: Pager,
-    /// The pager's data version at the end of our last transaction.
-    data_version: c_uint,
     schema_cookie: u32,
     /// The number of pages when the open transaction began.
     committed_pages: u32,
@@ -70,7 +67,7 @@ pub(super) struct CommittedFile {
 
 impl CommittedFile {
     /// Takes the write lock. Call `load` or `clear` next.
-    pub(super) fn lock(pager: Pager, timeout: Duration) -> Result<Self> {
+    pub(super) fn lock(mut pager: Pager, timeout: Duration) -> Result<Self> {
         pager.db.busy_timeout(timeout)?;
         pager.db.execute_batch("PRAGMA page_size = 4096")?;
         let mode: String = pager.db.query_row("PRAGMA journal_mode = WAL", [], |row| row.get(0))?;
@@ -80,11 +77,10 @@ impl CommittedFile {
         }
         pager.db.execute_batch(SETTINGS)?;
         pager.enable_truncation()?;
-        pager.run("BEGIN IMMEDIATE")?;
+        pager.lock_for_writing()?;
         pager.db.busy_timeout(BUSY_TIMEOUT)?;
         let first = pager.first()?.unwrap_or(ZEROS);
         Ok(CommittedFile {
-            data_version: pager.data_version(),
             schema_cookie: Counters::read(&first).schema,
             committed_pages: page::page_count(&first),
             first: Box::new(page::canonical(&first)),
@@ -235,19 +231,10 @@ impl CommittedFile {
 
     /// Begins a transaction, if none is open.
     pub(super) fn begin(&mut self) -> Result<()> {
-        if !self.pager.db.is_autocommit() {
-            return Ok(());
+        if self.pager.db.is_autocommit() {
+            self.pager.run("BEGIN IMMEDIATE")?;
         }
-        self.pager.run("BEGIN IMMEDIATE")?;
-        if self.pager.data_version() == self.data_version {
-            return Ok(());
-        }
-        // Another program's checkpoint also changes the version, but not the pages.
-        let expected = Stamp { applied: self.applied, checksum: Some(self.checksum) };
-        if self.scan().is_ok_and(|stamp| stamp == expected && stamp.checksum == Some(self.checksum)) {
-            return Ok(());
-        }
-        Err(Error::damaged("another program has written to this file, so it differs from the other nodes' files"))
+        Ok(())
     }
 
     /// Commits the open transaction, in which everything up to this index was applied.
@@ -271,7 +258,7 @@ impl CommittedFile {
         if schema_changed {
             self.pager.clear_cache();
         }
-        self.keep_write_lock()
+        self.begin()
     }
 
     /// Rolls back the open transaction, runs `work`, and begins a new one.
@@ -279,17 +266,8 @@ impl CommittedFile {
         self.begin()?;
         self.pager.run("ROLLBACK")?;
         let result = work(&self.pager);
-        self.keep_write_lock()?;
+        self.begin()?;
         Ok(result)
-    }
-
-    fn keep_write_lock(&mut self) -> Result<()> {
-        self.data_version = self.pager.data_version();
-        match self.begin() {
-            // The next use of the file tries again.
-            Err(error) if error.kind() == ErrorKind::InUse => Ok(()),
-            begun => begun,
-        }
     }
 }
 

@@ -10,6 +10,7 @@ mod database;
 mod diff;
 mod entry;
 mod error;
+mod failure;
 mod file;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -24,6 +25,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod vfs;
+mod write_lock;
 
 pub use database::{file_mode, Database, Options, Status};
 pub use entry::{outcome, Outcome, ENTRY_OVERHEAD_BYTES};

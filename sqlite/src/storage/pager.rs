@@ -3,6 +3,7 @@
 use std::ffi::{c_char, c_int, c_uint, c_void};
 use std::path::Path;
 use std::ptr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rusqlite::{ffi, Connection, OpenFlags, OptionalExtension};
@@ -10,6 +11,7 @@ use rusqlite::{ffi, Connection, OpenFlags, OptionalExtension};
 use super::error::{Error, ErrorKind, Result};
 use super::locks;
 use super::page::{Page, Stamp, LOCK_PAGE, ZEROS};
+use super::write_lock::WriteLock;
 
 /// How long a connection waits for a lock that another process holds briefly.
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,6 +55,8 @@ extern "C" fn vacuum_nothing(_: *mut c_void, _schema: *const c_char, _: c_uint, 
 
 pub(super) struct Pager {
     pub(super) db: Connection,
+    /// Declared last, because the connection uses it until it is closed.
+    write_lock: Option<Arc<WriteLock>>,
 }
 
 impl Pager {
@@ -61,7 +65,17 @@ impl Pager {
         db.execute_batch(SETTINGS)?;
         // SAFETY: the connection is open, and the callback uses none of its arguments.
         unsafe { ffi::sqlite3_autovacuum_pages(db.handle(), Some(vacuum_nothing), ptr::null_mut(), None) };
-        Ok(Pager { db })
+        Ok(Pager { db, write_lock: None })
+    }
+
+    /// Begins a transaction, and keeps its write lock until the connection closes. The file must be in WAL mode.
+    pub(super) fn lock_for_writing(&mut self) -> Result<()> {
+        self.run("BEGIN IMMEDIATE")?;
+        if self.write_lock.is_none() {
+            // SAFETY: the transaction holds the lock, and the field is dropped after the connection.
+            self.write_lock = unsafe { WriteLock::keep(self.file(ffi::SQLITE_FCNTL_FILE_POINTER)) };
+        }
+        Ok(())
     }
 
     pub(super) fn run(&self, sql: &str) -> Result<()> {
@@ -100,14 +114,6 @@ impl Pager {
         Ok(())
     }
 
-    /// Returns a number that changes with every commit, by any connection, that this one has seen.
-    pub(super) fn data_version(&self) -> c_uint {
-        let mut version: c_uint = 0;
-        // SAFETY: this operation writes one unsigned int.
-        unsafe { self.file_control(ffi::SQLITE_FCNTL_DATA_VERSION, &mut version) };
-        version
-    }
-
     /// Empties the page cache, between transactions. SQLite keeps what it has parsed from a cached page, even after the
     /// page was overwritten, so this must come before it reads any table.
     pub(super) fn clear_cache(&self) {
@@ -124,11 +130,9 @@ impl Pager {
     }
 
     fn sync(&self, which: c_int) -> Result<()> {
-        let mut file: *mut ffi::sqlite3_file = ptr::null_mut();
-        // SAFETY: both operations write a pointer to one of the connection's files, which has methods while it is open.
-        // No other thread uses the connection, because it is not `Sync`.
+        let file = self.file(which);
+        // SAFETY: the file has methods while it is open. No other thread uses the connection, because it is not `Sync`.
         let code = unsafe {
-            self.file_control(which, &mut file);
             let sync = file.as_ref().and_then(|file| file.pMethods.as_ref()).and_then(|methods| methods.xSync);
             sync.map_or(ffi::SQLITE_OK, |sync| sync(file, ffi::SQLITE_SYNC_NORMAL))
         };
@@ -136,6 +140,14 @@ impl Pager {
             ffi::SQLITE_OK => Ok(()),
             code => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None).into()),
         }
+    }
+
+    /// Returns the database for `SQLITE_FCNTL_FILE_POINTER`, and the write-ahead log for `SQLITE_FCNTL_JOURNAL_POINTER`.
+    fn file(&self, which: c_int) -> *mut ffi::sqlite3_file {
+        let mut file = ptr::null_mut();
+        // SAFETY: both operations write a pointer to one of the connection's files.
+        unsafe { self.file_control(which, &mut file) };
+        file
     }
 
     /// # Safety

@@ -127,7 +127,7 @@ impl Restore {
         committed.map_err(|error| self.database.stop(error))?;
         self.end();
         self.database.empty_wal(&mut || ())?;
-        self.database.with(|file, _| file.restart(truncate_wal)).map(drop)
+        self.database.with(|file, _| file.restart(truncate_wal)?).map(drop)
     }
 
     /// Rolls back anything that is not committed, and returns the file.

@@ -42,6 +42,7 @@ _FRAGMENT_BYTES: Final = 1 << 20
 _CHUNK_BYTES: Final = 4 << 20
 #: Commands wait while the pages of one slice are hashed.
 _SLICE_PAGES: Final = 512
+_CHECK_INTERVAL_S: Final = 1.0
 #: The first byte of a digest's cursor, which is followed by a page number.
 _CURSOR_PREFIX: Final = b"P"
 
@@ -63,6 +64,16 @@ class PageDatabase(OpenDatabase):
             return PageReader(self._prepared(file.database.reader()), limits, self.watchdog, self._on_damage)
 
         super().__init__(Queries(connect, lambda: file.changed_at, limits, self.watchdog, file.workers), watches)
+        self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
+
+    def _check(self) -> None:
+        """Stops the node after a failed checkpoint, which an idle node would not notice otherwise."""
+        try:
+            self.file.database.check()
+        except Exception as error:
+            self._on_damage(error)
+        else:
+            self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
 
     @classmethod
     async def open(
@@ -169,6 +180,7 @@ class PageDatabase(OpenDatabase):
         await self.file.on_thread(partial(self.file.restore, chunks))
 
     async def _close_file(self) -> None:
+        self._next_check.cancel()
         await in_thread(partial(self.file.close, self._writer.close))
 
 

@@ -121,6 +121,10 @@ class Database:
         while a checkpoint is overdue. Any other error is permanent."""
         return Applied(*call("apply", self._id, quick, entries))
 
+    def check(self) -> None:
+        """Raises the error that has stopped the database, such as a failed sync in the background. Never blocks."""
+        call("check", self._id)
+
     def reached(self, index: int) -> None:
         """Records that everything up to this index was applied."""
         call("reached", self._id, index)

@@ -16,10 +16,11 @@ import contextlib
 import sqlite3
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
+from ...._errors import StorageError
 from ...._util.threads import start_daemon
 from .file import PAGE_BYTES, connect
 from .syncs import OpenFile
@@ -42,8 +43,9 @@ _TRUNCATE_RETRY_DELAY_S: Final = 0.01
 class Checkpoints:
     """The checkpoints of one file."""
 
-    def __init__(self, path: Path, max_wal_bytes: int) -> None:
-        self._path = path
+    def __init__(self, path: Path, max_wal_bytes: int, on_failure: Callable[[Exception], object]) -> None:
+        """`on_failure` must stop the node. It is called on a thread."""
+        self._path, self._on_failure = path, on_failure
         self._not_before = time.monotonic() + _INTERVAL_S
         self._running = False
         #: Held while a checkpoint runs.
@@ -94,9 +96,8 @@ class Checkpoints:
             if self._closed:
                 return
             begun = time.monotonic()
-            # The next command reports a full or failing disk.
             with (
-                contextlib.suppress(sqlite3.Error),
+                self._stopping_on_io_error(),
                 contextlib.closing(connect(self._path)) as db,
                 contextlib.closing(connect(self._path)) as reader,
             ):
@@ -111,6 +112,19 @@ class Checkpoints:
                 # blocking checkpoint, which would then have to sync every page.
                 self._database.sync()
             self._took = time.monotonic() - begun
+
+    @contextlib.contextmanager
+    def _stopping_on_io_error(self) -> Iterator[None]:
+        """After any other error, such as a full disk, a later checkpoint moves the pages."""
+        try:
+            yield
+        except (OSError, sqlite3.Error) as error:
+            if isinstance(error, OSError) or str(error) == "disk I/O error":
+                text = (
+                    f"{self._path}: a checkpoint has failed ({error}), so the disk may have lost some writes; check the "
+                    "disk, move the file away with its -wal and -shm files, and restart the node, which rebuilds it"
+                )
+                self._on_failure(StorageError(text, path=str(self._path)))
 
     def empty_log(self, truncate: Callable[[], bool], end_old_reads: Callable[[], None]) -> None:
         """Checkpoints all pages while no command is running. The next transaction then resets the write-ahead log,

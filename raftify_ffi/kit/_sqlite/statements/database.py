@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Iterable
 from functools import partial
 from pathlib import Path
 
 from ...._model.digests import StateDigest
 from ...._model.store_interface import Apply, Batch, Host
-from ...._util.threads import in_thread
+from ...._util.threads import in_thread, tell
 from ..limits import WriteLimits
 from ..open_database import OpenDatabase
 from ..queries import Queries
@@ -27,7 +28,10 @@ class StatementDatabase(OpenDatabase):
     def __init__(self, file: DatabaseFile, limits: WriteLimits, watches: Watches, host: Host) -> None:
         self.file = file
         self.digests = SqlDigests(file.path)
-        self.writer = writer = Writer(file, limits.max_wal_bytes, self._committed, lambda: self.queries.end_old_reads())
+        fail = partial(tell, asyncio.get_running_loop(), host.fail)
+        self.writer = writer = Writer(
+            file, limits.max_wal_bytes, self._committed, lambda: self.queries.end_old_reads(), fail
+        )
         self.leader = Leader(writer, limits, host)
         connect = partial(StatementReader, file.path, limits, writer.watchdog)
         super().__init__(Queries(connect, lambda: file.changed_at, limits, writer.watchdog, writer.workers), watches)

@@ -7,6 +7,7 @@ same disk until the data is written. To avoid this, the files are also synced wh
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import threading
 from collections.abc import Iterator
@@ -32,15 +33,25 @@ class OpenFile:
         self._descriptor = -1
 
     def sync(self) -> None:
-        """Syncs the file. Errors are left for SQLite's next sync to report. Does nothing on systems that cannot list a
-        process's descriptors."""
-        with contextlib.suppress(OSError):
+        """Syncs the file. Does nothing if it is missing, or on systems that cannot list a process's descriptors.
+
+        The system reports a failed sync only once for each descriptor, so SQLite's next sync would not notice it.
+        """
+        try:
             wanted = os.stat(self._path)
             if not self._is(self._descriptor, wanted):
                 numbers = (int(name) for name in os.listdir("/dev/fd") if name.isdigit())
                 self._descriptor = next((number for number in numbers if self._is(number, wanted)), -1)
-            # Another thread may close the descriptor now. At worst another file is synced.
+        except OSError:
+            return
+        if self._descriptor < 0:
+            return
+        try:
             os.fsync(self._descriptor)
+        except OSError as error:
+            # Another thread may have closed the descriptor, and opened something else.
+            if error.errno not in (errno.EBADF, errno.EINVAL):
+                raise
 
     @staticmethod
     def _is(descriptor: int, wanted: os.stat_result) -> bool:
@@ -52,13 +63,19 @@ class OpenFile:
 
 @contextlib.contextmanager
 def synced_meanwhile(path: Path) -> Iterator[None]:
-    """Syncs this file periodically while the block runs."""
+    """Syncs this file periodically while the block runs. A failure is raised after the block."""
     file = OpenFile(path)
     ended = threading.Event()
+    failures: list[OSError] = []
+    syncing = threading.Lock()
 
     def sync() -> None:
         while not ended.wait(_PAUSE):
-            file.sync()
+            with syncing:
+                try:
+                    file.sync()
+                except OSError as error:
+                    return failures.append(error)
 
     with contextlib.suppress(RuntimeError):  # the process is exiting, or has too many threads
         start_daemon(sync, "raftify-sqlite")
@@ -66,3 +83,6 @@ def synced_meanwhile(path: Path) -> Iterator[None]:
         yield
     finally:
         ended.set()
+    with syncing:
+        if failures:
+            raise failures[0]

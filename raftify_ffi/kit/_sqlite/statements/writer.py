@@ -64,9 +64,11 @@ class Writer:
         max_wal_bytes: int,
         on_commit: Callable[[set[str] | None], None],
         end_old_reads: Callable[[], None],
+        on_failure: Callable[[Exception], object],
     ) -> None:
         """`on_commit` is called on the event loop with the written tables, or None if anything may have changed.
-        `end_old_reads` is called on a thread while readers keep a full write-ahead log from being truncated."""
+        `end_old_reads` is called on a thread while readers keep a full write-ahead log from being truncated, and
+        `on_failure` if a checkpoint has an I/O error."""
         self.file = file
         self.watchdog = Watchdog()
         self.workers = Workers()
@@ -79,7 +81,7 @@ class Writer:
         self._measure_at = 0.0
         self._on_commit = on_commit
         self._end_old_reads = end_old_reads
-        self._checkpoints = Checkpoints(file.path, max_wal_bytes)
+        self._checkpoints = Checkpoints(file.path, max_wal_bytes, on_failure)
         #: Held while a thread uses the connection.
         self._in_use = threading.Lock()
         self._format1: Format1 | None = None

@@ -58,15 +58,21 @@ fn a_file_has_one_node_and_no_other_writer() {
 }
 
 #[test]
-fn a_write_between_two_transactions_is_damage_and_a_checkpoint_is_not() {
+fn no_other_connection_can_write_between_two_transactions() {
     let (_directory, path) = new_path();
     let (node, other) = (Node::open(&path), plain(&path));
-    node.run(&fill(1, 1));
-    let between = |sql| node.database.with(|file, _| file.restart(|_| rows(&other, sql)));
-    between("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
-    node.run(&fill(1, 1));
-    assert_eq!(kind(between("DELETE FROM t")), Some(ErrorKind::Damaged));
-    assert_eq!(kind(node.database.check()), Some(ErrorKind::Damaged));
+    let try_write = |_: &pager::Pager| other.execute_batch("DELETE FROM t").unwrap_err().sqlite_error_code();
+    for step in 0..3 {
+        node.run(&fill(1, 1));
+        match step {
+            0 => restore(&node.database, &snapshot_bytes(node.database.snapshot().unwrap()).unwrap()).unwrap(),
+            1 => drop(rows(&other, "PRAGMA wal_checkpoint(TRUNCATE)")),
+            _ => {}
+        }
+        let code = node.database.with(|file, _| file.restart(try_write)).unwrap();
+        assert_eq!(code, Some(rusqlite::ErrorCode::DatabaseBusy));
+    }
+    assert_eq!(number(&other, "SELECT count(*) FROM t"), 3);
 }
 
 #[test]

@@ -123,6 +123,54 @@ fn a_full_disk_fails_a_command_or_stops_the_node_without_damage() {
 }
 
 #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
+mod syncs {
+    use super::*;
+
+    /// Runs `work` on a thread whose syncs fail, as do those of the threads that it starts.
+    fn with_failing_syncs<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+        let step = |code: u32, k: u32, jt: u8| libc::sock_filter { code: code as u16, jt, jf: 0, k };
+        let jump_if = |call: libc::c_long, steps| step(libc::BPF_JMP | libc::BPF_JEQ, call as u32, steps);
+        let mut filter = [
+            step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+            jump_if(libc::SYS_fsync, 2),
+            jump_if(libc::SYS_fdatasync, 1),
+            step(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0),
+            step(libc::BPF_RET, libc::SECCOMP_RET_ERRNO | libc::EIO as u32, 0),
+        ];
+        let filtered = move || {
+            let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+            // SAFETY: the program is valid during the call, which copies it.
+            unsafe {
+                assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_u64, 0_u64, 0_u64, 0_u64), 0);
+                assert_eq!(libc::prctl(libc::PR_SET_SECCOMP, u64::from(libc::SECCOMP_MODE_FILTER), &program), 0);
+            }
+            work()
+        };
+        std::thread::scope(|scope| scope.spawn(filtered).join().unwrap())
+    }
+
+    #[test]
+    fn a_failed_sync_stops_the_database_and_has_it_rebuilt() {
+        for place in ["background checkpoint", "blocking checkpoint", "commit"] {
+            let (_directory, path) = new_path();
+            let entries = Node::open(&path).run(&fill(10, 2000));
+            let open = || Database::open(&path, OPTIONS).unwrap();
+            let database = if place == "background checkpoint" { with_failing_syncs(open) } else { open() };
+            match place {
+                "background checkpoint" => wait_until(|| database.check().is_err()),
+                "blocking checkpoint" => assert!(with_failing_syncs(|| database.empty_wal(&mut || ())).is_err()),
+                _ => assert!(with_failing_syncs(|| database.reached(100)).is_err()),
+            }
+            assert_eq!(kind(database.reached(200)), Some(ErrorKind::SyncFailed), "{place}");
+            drop(database);
+            let node = Node::open(&path);
+            assert!(node.database.backup().is_some(), "{place}");
+            node.apply(&entries).unwrap();
+        }
+    }
+}
+
+#[cfg(all(target_os = "linux", target_pointer_width = "64"))]
 mod locks {
     use std::fs::File;
     use std::io::Read;
@@ -154,6 +202,17 @@ mod locks {
             assert!(!try_lock(&open(&with_suffix(&path, "-shm")), libc::F_SETLK, libc::F_WRLCK, WRITE_BYTE));
         }
         node.run(&fill(1, 1));
+    }
+
+    #[test]
+    fn another_process_cannot_take_the_write_lock_between_two_transactions() {
+        let (_directory, path) = new_path();
+        let (node, shared) = (Node::open(&path), open(&with_suffix(&path, "-shm")));
+        node.run(&fill(1, 1));
+        let takes_lock = || try_lock(&shared, libc::F_SETLK, libc::F_WRLCK, WRITE_BYTE);
+        assert!(!node.database.with(|file, _| file.restart(|_| takes_lock())).unwrap());
+        drop(node);
+        assert!(takes_lock());
     }
 
     #[test]
