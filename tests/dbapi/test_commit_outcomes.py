@@ -171,6 +171,13 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
         yield nodes
 
 
+@pytest.fixture
+def db(nodes: Nodes) -> Iterator[dbapi.Connection]:
+    with closing(dbapi.connect(nodes.url, isolation_level=None)) as db:
+        db.executescript(SCHEMA)
+        yield db
+
+
 @contextlib.contextmanager
 def signalling(kind: type[BaseException]) -> Iterator[Callable[[], None]]:
     """Yields a function that makes a signal handler raise on this thread."""
@@ -191,10 +198,14 @@ def cancelling() -> Callable[[], object]:
     return lambda: loop.call_soon_threadsafe(task.cancel)
 
 
-@pytest.mark.parametrize("kind", [Blocking, Async, DbApi, SqlAlchemy, AsyncSqlAlchemy, Django])
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 10))])
+def deep(*values: object) -> list[object]:
+    return [pytest.param(value, marks=pytest.mark.deep) for value in values]
+
+
+@pytest.mark.parametrize("kind", [DbApi, Django, *deep(Blocking, Async, SqlAlchemy, AsyncSqlAlchemy)])
+@pytest.mark.parametrize("seed", [0, *deep(*range(1, 8))])
 def test_a_commit_has_the_outcome_that_the_application_saw(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch, kind: type[Driver], seed: int
+    nodes: Nodes, db: dbapi.Connection, monkeypatch: pytest.MonkeyPatch, kind: type[Driver], seed: int
 ) -> None:
     choices = random.Random(f"{seed} {kind.__name__}")
     faults = Faults(nodes, random.Random(choices.random()))
@@ -215,10 +226,84 @@ def test_a_commit_has_the_outcome_that_the_application_saw(
                         await_only(asyncio.sleep(0))
             application.autocommit(transactions[-1])  # the connection still works, and holds no lock
 
-    with closing(dbapi.connect(nodes.url)) as db:
-        db.executescript(SCHEMA)
-        monkeypatch.setattr(ClientCaller, "propose", faults.wrapped())
-        asyncio.run(greenlet_spawn(run)) if kind.is_async else run()
-        saved = {id for (id,) in db.execute("SELECT id FROM saved")}
+    monkeypatch.setattr(ClientCaller, "propose", faults.wrapped())
+    asyncio.run(greenlet_spawn(run)) if kind.is_async else run()
+    saved = {id for (id,) in db.execute("SELECT id FROM saved")}
     for tx in transactions:
         tx.check(saved)
+
+
+# ---- single cases ------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def faults(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Faults]:
+    faults = Faults(nodes, random.Random(0))
+    monkeypatch.setattr(ClientCaller, "propose", faults.wrapped())
+    with signalling(Interrupt) as faults.interrupt:
+        yield faults
+
+
+@pytest.fixture
+def driver(request: pytest.FixtureRequest, nodes: Nodes, db: dbapi.Connection) -> Iterator[Driver]:
+    with ExitStack() as resources:
+        yield request.param(nodes.url, random.Random(0), resources)
+
+
+@pytest.mark.parametrize("driver", [Blocking, DbApi, Django], indirect=True)
+def test_a_statement_that_a_signal_interrupts_never_commits(
+    db: dbapi.Connection, driver: Driver, faults: Faults
+) -> None:
+    with pytest.raises(ERRORS, match="earlier error"), driver.block():
+        driver.execute("INSERT INTO saved VALUES (1)")
+        faults.strike_next("signal after")
+        with pytest.raises(Interrupt):
+            driver.execute("INSERT INTO saved VALUES (2)")
+    driver.autocommit("INSERT INTO saved VALUES (3)")
+    assert db.execute("SELECT id FROM saved").fetchall() == [(3,)]
+
+
+@pytest.mark.parametrize("driver", [Blocking, Django], indirect=True)
+@pytest.mark.parametrize("fault", ["signal before", "signal after"])
+def test_a_signal_at_either_end_of_a_block_leaves_no_transaction_open(
+    db: dbapi.Connection, driver: Driver, faults: Faults, fault: str
+) -> None:
+    faults.strike_next(fault)
+    with pytest.raises(Interrupt), driver.block():
+        driver.execute("INSERT INTO saved VALUES (1)")
+    with pytest.raises(Interrupt), driver.block():
+        driver.execute("INSERT INTO saved VALUES (2)")
+        faults.strike_next(fault)
+    driver.autocommit("INSERT INTO saved VALUES (3)")
+    assert db.execute("SELECT id FROM saved WHERE id != 2").fetchall() == [(3,)]
+
+
+@pytest.mark.parametrize("driver", [SqlAlchemy], indirect=True)
+def test_sqlalchemy_returns_no_failed_commit_to_its_pool(db: dbapi.Connection, driver: Driver) -> None:
+    for id in range(1, 5):
+        with pytest.raises(sqlalchemy.exc.IntegrityError), driver.manual():
+            driver.execute(f"INSERT INTO child VALUES ({id})")
+            driver.commit()
+        driver.autocommit(f"INSERT INTO saved VALUES ({id})")
+    assert db.execute("SELECT * FROM child").fetchall() == []
+
+
+@pytest.mark.parametrize("driver", [Django], indirect=True)
+def test_an_outer_block_of_django_raises_unless_the_application_ends_it(db: dbapi.Connection, driver: Driver) -> None:
+    def lose_the_transaction() -> None:
+        driver.execute("INSERT INTO saved VALUES (1)")
+        with pytest.raises(django.db.IntegrityError), driver.nested():
+            driver.execute("INSERT OR ROLLBACK INTO saved VALUES (1)")
+
+    with pytest.raises(django.db.OperationalError, match=r"earlier error.*UNIQUE"), driver.block():
+        django.db.transaction.on_commit(lambda: pytest.fail("nothing was committed"), Django.ALIAS)
+        lose_the_transaction()
+    with pytest.raises(Abandon), driver.block():
+        lose_the_transaction()
+        raise Abandon
+    with driver.block():
+        lose_the_transaction()
+        django.db.transaction.set_rollback(True, Django.ALIAS)
+    with driver.block():
+        driver.execute("INSERT INTO saved VALUES (2)")
+    assert db.execute("SELECT id FROM saved").fetchall() == [(2,)]

@@ -95,6 +95,7 @@ class Faults:
 
     @contextlib.contextmanager
     def armed(self, log: list[str]) -> Iterator[None]:
+        """Causes a random fault in the block, unless it sends too few requests."""
         choose, self._log = self._choices.choice, log
         self._fault = choose([*_CLUSTER_FAULTS, *_CLIENT_FAULTS, "", ""])
         self._requests_left, self._delay_s = choose([0, 1, 2, 3, 4, 5, 6, 8, 99, 99, 99]), choose([0, 0.001, 0.003])
@@ -104,6 +105,9 @@ class Faults:
             self._fault = ""
             while self._repairs:
                 self._repairs.pop().result()
+
+    def strike_next(self, fault: str) -> None:
+        self._fault, self._requests_left, self._delay_s = fault, 0, 0.0
 
     def wrapped(self) -> Callable[..., Awaitable[bytes]]:
         propose = ClientCaller.propose

@@ -225,8 +225,12 @@ class BlockingSqlTransaction:
     """The synchronous version of `SqlTransaction`. `BlockingDatabase.begin` returns it."""
 
     def __init__(self, client: BlockingClient, begin: Callable[[RaftServiceClient], SqlTransaction]) -> None:
+        async def create(inner: RaftServiceClient) -> SqlTransaction:
+            return begin(inner)
+
         self._threads = threads_of(client)
-        self._tx = self._threads.run("begin()", lambda inner: begin(inner).__aenter__())
+        self._tx = self._threads.run("begin()", create)
+        self._run("begin()", SqlTransaction.__aenter__)  # a call of its own, so that a signal releases the lock
 
     def _run(self, what: str, work: Callable[[SqlTransaction], Awaitable[T]]) -> T:
         try:
