@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 #: The name of the default client certificate, which has no role.
 CLIENT: Final = "client"
 CLIENT_ROLES: Final = ("admin", "client", "read-only")
+#: The major version that added `Certificate.not_valid_after_utc`.
+_OLDEST_CRYPTOGRAPHY: Final = 42
 _ROLE_PREFIX: Final = "raftify-role:"
 _FILE_NAME_PATTERN: Final = re.compile(r"(?!ca$)(?!.*-key$)[A-Za-z0-9][A-Za-z0-9._-]*")
 CA_DAYS: Final = 3650
@@ -308,12 +310,17 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
     nodes, folder = parse_hosts(hosts), Path(directory)
     roles: Mapping[str, str | None] = parse_clients(clients, nodes)
     try:
-        import cryptography  # noqa: F401
+        import cryptography
     except ModuleNotFoundError as error:
         raise CliError(
             "the package cryptography is missing; install it with: pip install 'raftify_ffi[tls]', or create the "
             "certificates with OpenSSL"
         ) from error
+    if int(cryptography.__version__.partition(".")[0]) < _OLDEST_CRYPTOGRAPHY:
+        raise CliError(
+            f"this command requires cryptography {_OLDEST_CRYPTOGRAPHY} or later, but {cryptography.__version__} is "
+            "installed; upgrade it with: pip install 'raftify_ffi[tls]'"
+        )
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         authority = Authority(folder, days)

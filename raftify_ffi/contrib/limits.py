@@ -22,14 +22,16 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from limits import storage
-from limits.aio import storage as aio
-from limits.errors import ConfigurationError
-from limits.storage.base import TimestampedSlidingWindow
-
 from .. import RaftError, Refused, kit
+from .._util.frameworks import requiring
 from ._outages import check_cluster
 from ._upgrades import NewCommands
+
+with requiring("limits"):
+    from limits import storage
+    from limits.aio import storage as aio
+    from limits.errors import ConfigurationError
+    from limits.storage.base import TimestampedSlidingWindow
 
 __all__ = ["AsyncRaftifyStorage", "RaftifyStorage"]
 

@@ -9,18 +9,20 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
-from sqlalchemy import URL, Engine, event, exc, pool
-from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
-from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
-from sqlalchemy.util import await_only
-
 from .. import dbapi
 from .._ffi.durations import Duration
+from .._util.frameworks import requiring
 from ..kit._sqlite.blocking_sessions import BlockingSession
 from ..kit._sqlite.format import PLACE
 from ..kit._sqlite.sessions import Session
 from ._connection import Connection, Cursor, sqlite_errors
 from ._url import parse_url
+
+with requiring("sqlalchemy"):
+    from sqlalchemy import URL, Engine, event, exc, pool
+    from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
+    from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+    from sqlalchemy.util import await_only
 
 T = TypeVar("T")
 

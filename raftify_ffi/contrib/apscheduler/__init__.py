@@ -1,5 +1,8 @@
 """A job store for APScheduler 3 that several schedulers can share (docs/integrations/apscheduler.md)."""
 
-from ._store import RaftifyJobStore
+from ..._util.frameworks import requiring
+
+with requiring("apscheduler"):
+    from ._store import RaftifyJobStore
 
 __all__ = ["RaftifyJobStore"]

@@ -11,20 +11,16 @@ Importing this package also registers the `raftify://` scheme with kombu, which 
 
 from __future__ import annotations
 
-try:
-    import celery as _celery  # noqa: F401
-except ModuleNotFoundError as error:
-    raise ModuleNotFoundError(
-        f"{__name__} requires Celery; install it with `pip install 'raftify_ffi[celery]'`", name=error.name
-    ) from error
+from ..._util.frameworks import requiring
 
-from celery import signals
-from kombu.transport import TRANSPORT_ALIASES
+with requiring("celery"):
+    from celery import signals
+    from kombu.transport import TRANSPORT_ALIASES
 
-from ._backend import Backend
-from ._beat import Scheduler
-from ._early_acks import on_task_received
-from ._transport import Transport
+    from ._backend import Backend
+    from ._beat import Scheduler
+    from ._early_acks import on_task_received
+    from ._transport import Transport
 
 __all__ = ["Backend", "Scheduler", "Transport"]
 

@@ -3,6 +3,9 @@
 Django finds the backend in `base.py`. The nodes import only `add_functions`, which needs no settings.
 """
 
-from ._functions import add_functions
+from ...._util.frameworks import requiring
+
+with requiring("django"):
+    from ._functions import add_functions
 
 __all__ = ["add_functions"]

@@ -9,18 +9,24 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
+import django
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.db import NotSupportedError
 from django.db.backends.base.client import BaseDatabaseClient
 from django.db.backends.sqlite3 import base, features, operations, schema
 from django.utils.asyncio import async_unsafe
 
 from .... import dbapi
+from ...._util.frameworks import version_problem
 from ....kit._sqlite.sessions import Session
 from . import _migration_lock
 from ._checks import check_functions
 from ._settings import checked_url, keep_client, setting_name
 from ._test_databases import DatabaseCreation, refuse_real_database_in_tests
+
+if django.VERSION < (5, 1):  # its SQLite backend has no `transaction_mode` or `init_command`
+    raise ImproperlyConfigured(version_problem("django"))
 
 
 class DatabaseFeatures(features.DatabaseFeatures):  # type: ignore[misc]

@@ -1,0 +1,56 @@
+"""An adapter names the cause if its framework is missing or has an unsupported version."""
+
+import importlib
+import re
+import runpy
+import sys
+from types import ModuleType
+
+import django
+import pytest
+from django.core.exceptions import ImproperlyConfigured
+from locations import ROOT
+
+from raftify_ffi._util.frameworks import SUPPORTED
+
+#: For each framework, an adapter and a module that it imports from the framework or through one of its own.
+ADAPTERS = {
+    "apscheduler": ("raftify_ffi.contrib.apscheduler.__init__", "raftify_ffi.contrib.apscheduler._store"),
+    "celery": ("raftify_ffi.contrib.celery.__init__", "kombu.transport"),
+    "django": ("raftify_ffi.contrib.django.db.__init__", "raftify_ffi.contrib.django.db._functions"),
+    "limits": ("raftify_ffi.contrib.limits", "limits.storage.base"),
+    "sqlalchemy": ("raftify_ffi.dbapi._sqlalchemy", "sqlalchemy.util"),
+}
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*found in sys.modules:RuntimeWarning")
+
+
+@pytest.mark.parametrize("framework", SUPPORTED)
+def test_an_import_that_fails_names_the_framework(monkeypatch, framework):
+    (adapter, needed), (name, oldest, too_new) = ADAPTERS[framework], SUPPORTED[framework]
+    importlib.import_module(adapter.removesuffix(".__init__"))
+    monkeypatch.setitem(sys.modules, needed, ModuleType(needed))
+    for version in filter(None, ["1.4.54", too_new and f"{too_new}.0.0a6"]):
+        monkeypatch.setattr(sys.modules[framework], "__version__", version)
+        with pytest.raises(ImportError, match=f"requires {name} {oldest} or later.* but {name} {version} is installed"):
+            runpy.run_module(adapter)
+    monkeypatch.setitem(sys.modules, framework, None)
+    with pytest.raises(ModuleNotFoundError, match=rf"requires {name}; install it with .*\[{framework}]"):
+        runpy.run_module(adapter)
+
+
+def test_the_cache_of_an_old_django_warns_and_its_database_raises(monkeypatch, caplog):
+    importlib.import_module("raftify_ffi.contrib.django.db")
+    monkeypatch.setattr(django, "__version__", "4.2.30")
+    monkeypatch.setattr(django, "VERSION", (4, 2, 30, "final", 0))
+    problem = "requires Django 5.2 or later, but Django 4.2.30 is installed"
+    assert "RaftifyCache" in runpy.run_module("raftify_ffi.contrib.django.__init__")
+    assert problem in caplog.text
+    with pytest.raises(ImproperlyConfigured, match=problem):
+        runpy.run_module("raftify_ffi.contrib.django.db.base")
+
+
+def test_the_supported_versions_are_those_of_the_extras():
+    declared = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
+    for extra, (_, *versions) in SUPPORTED.items():
+        assert list(re.search(rf'(?m)^{extra} = \["[^>]+>=([\d.]+),?<?(\d*)"]', declared).groups()) == versions
