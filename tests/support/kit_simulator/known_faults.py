@@ -14,18 +14,25 @@ from raftify_ffi import kit
 from raftify_ffi._client.abandoned_batches import AbandonedBatches
 from raftify_ffi._replicated.size.frees_space import frees_space
 from raftify_ffi._replicated.size.limits import Limit, Limits
+from raftify_ffi._replicated.snapshot.columns import Columns
+from raftify_ffi._replicated.table.field import TableType
 from raftify_ffi._util import cancel_scope
 from raftify_ffi.kit._common.renewal import Renewal
 from raftify_ffi.kit._common.tracker import StateTracker
 from raftify_ffi.kit._dicts import caches
 from raftify_ffi.kit._dicts.feed import Copy
+from raftify_ffi.kit._dicts.items import Items
 from raftify_ffi.kit._leases import keeper
 from raftify_ffi.kit._queues.consumer import Consumer
+from raftify_ffi.kit._queues.dispatcher import Dispatcher
 
 from .caches import Caches
 from .channels import Channels
+from .counters import CountersAndSets
 from .dicts import Dicts
 from .groups import Groups
+from .late_calls import LateJobs
+from .limiters import Limiters
 from .locks import Barriers, Breaks, Locks
 from .queue_groups import QueueGroups
 from .queues import Queues
@@ -142,6 +149,32 @@ KNOWN_FAULTS = {
     ),
     "renewals_end_after_an_error": KnownFault(
         Groups, "a group lists each member", [(keeper.Keeper._renew_in_background, "log_failure(", _GIVE_UP)]
+    ),
+    "late_done_ignores_a_later_attempt": KnownFault(
+        LateJobs, "a late done", [(kit.Queues.done_late, " or job.taken != attempt", "")]
+    ),
+    "late_done_deletes_a_running_job": KnownFault(
+        LateJobs, "a late done", [(kit.Queues.done_late, "job.token or job.taken != attempt", "job.taken < attempt")]
+    ),
+    "late_dead_letter_buries_a_running_job": KnownFault(
+        LateJobs,
+        "a late dead_letter",
+        [(kit.Queues.dead_letter_job, "self._held_job(queue, number, token)", "self._job_in(queue, number, TAKEN)")],
+    ),
+    "late_report_ignores_its_token": KnownFault(
+        LateJobs, "a late", [(Dispatcher._held_job, "job.token == token", "job.token >= token")]
+    ),
+    "late_cancellation_frees_new_permits": KnownFault(
+        Limiters, "a late cancellation", [(kit.Limits.cancel_permits, " or schedule.queue != queue", "")]
+    ),
+    "dict_write_leaks_into_snapshot": KnownFault(
+        Dicts, "leaked into a snapshot", [(Items._save_field, "copy.copy(self.groups)", "self.groups")]
+    ),
+    "counter_write_leaks_into_snapshot": KnownFault(
+        CountersAndSets, "leaked into a snapshot", [(TableType.save, "self.convert(value)", "value")]
+    ),
+    "open_job_page_leaks_into_snapshot": KnownFault(
+        Queues, "leaked into a snapshot", [(Columns._containers, "(tuple, frozenset)", "(tuple, frozenset, list)")]
     ),
 }
 

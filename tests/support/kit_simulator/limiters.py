@@ -26,22 +26,30 @@ class Limiters:
         self.world, self.random = world, world.random
         # Library format 1 does not record the rate, so it cannot carry used permits over to another one.
         self.rates = self.random.choice([[2], [2], [2, 0.5]]) if world.profile.first_format > 1 else [2]
-        self.reset_chance = self.random.choice([0, 0.05])
+        self.reset_chance = self.random.choice([0, 0.05, 0.15])
         self.admissions: list[Admission] = []
         self.resets: list[float] = []
         self.users: list[tuple[Client, asyncio.Task]] = []
         self.waits = self.requests = 0
-        self.has_wait_queue = self.was_pruned_early = False
+        self.was_pruned_early = False
         #: When the last call was made in library format 1, in which waiters poll.
         self.polled_at = 0.0
+        #: The limit's entry and its wait queue after the last command.
+        self.limit = self.schedule = None
         world.cluster.observers.append(self._observe)
 
     def _observe(self, entry: Entry) -> None:
-        had_wait_queue = self.has_wait_queue
-        self.has_wait_queue = self.world.cluster.state.limits.limit_schedule("api") is not None
+        limits, limit, schedule = self.world.cluster.state.limits, self.limit, self.schedule
+        self.limit, self.schedule = limits._limit_table.limit("api"), limits.limit_schedule("api")
+        if entry.name == "cancel_permits" and self.limit != limit:
+            free, (rate, burst) = limit
+            is_reserved = (
+                schedule.queue == entry.arguments["queue"] and free / 1e9 - burst / rate > limits.raft.now - 1e-3
+            )
+            assert is_reserved, "a late cancellation has returned permits that were no longer reserved"
         if entry.arguments["name"] != "api":
             # After a clock jump, a limit can be pruned as idle while it has waiters. They queue again, as after a reset.
-            self.was_pruned_early |= had_wait_queue and not self.has_wait_queue and self.world.profile.has("clock")
+            self.was_pruned_early |= bool(schedule) and not self.schedule and self.world.profile.has("clock")
             return
         if entry.name == "take" or entry.refusal:
             self.polled_at = self.world.now
@@ -78,6 +86,9 @@ class Limiters:
             return
         begun_at, count = self.world.now, self.random.choice([1, 1, 2])
         self.waits += 1
+        if self.random.random() < self.reset_chance and not self.world.is_healed:
+            # If this waiter gives up, its cancellation arrives after its permits were due, or after a reset.
+            self.world.outside.call_later(0.5, self.world.inject, "cut", client, 4)
         await call(lambda limiter: limiter.wait(count, timeout=self.random.choice([None, None, 2])))
         self.admissions.append(admission := Admission(begun_at, self.world.now, count))
         if not self.world.profile.has("clock"):

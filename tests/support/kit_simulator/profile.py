@@ -48,6 +48,8 @@ class Profile:
     upgrade_at: float
     limits: dict[str, int]
     faults: tuple[Fault, ...]
+    #: The start and the length of each snapshot that is written while commands are applied.
+    snapshots: tuple[tuple[float, float], ...] = ()
 
     @classmethod
     def draw(cls, workload: str, seed: int) -> Profile:
@@ -84,6 +86,9 @@ class Profile:
             upgrade_at=round(rng.uniform(0, duration), 3),
             limits=limits,
             faults=tuple(faults),
+            snapshots=tuple(
+                (round(rng.uniform(0, duration), 3), rng.choice([0.5, 3, 8])) for _ in range(rng.choice([0, 0, 1, 2]))
+            ),
         )
 
     def has(self, *kinds: str) -> bool:

@@ -21,6 +21,7 @@ from .cluster import EPOCH
 from .counters import CountersAndSets
 from .dicts import Dicts
 from .groups import Groups
+from .late_calls import LateHolders, LateJobs
 from .limiters import Limiters
 from .limits import shrunk
 from .locks import Barriers, Breaks, Locks, Partitions
@@ -39,7 +40,7 @@ WORKLOADS = (
     QueueGroups,
     Dicts,
     Barriers,
-    Locks,
+    LateHolders,
     Dicts,
     Partitions,
     Breaks,
@@ -50,6 +51,7 @@ WORKLOADS = (
     QueueGroups,
     Channels,
     Caches,
+    LateJobs,
 )
 CLIENTS = 3
 
@@ -132,6 +134,7 @@ async def _simulate(world: World, workload_class) -> None:
         workload.start(world.new_client())
     await world.inject_faults(workload.start)
     await workload.finish()
+    await asyncio.gather(*world.snapshots)
     cluster = world.cluster
     state = cluster.state
 

@@ -14,6 +14,7 @@ from .cluster import Cluster
 from .loop import Process, VirtualLoop
 from .network import RETRY_S, Link, SimulatedCaller
 from .profile import Profile
+from .snapshots import SlowSnapshot
 
 #: The time within which a cancelled call must end: it may wait one second each for a few releases.
 CANCEL_GRACE_S = 4.0
@@ -47,6 +48,7 @@ class World:
         self.outside = Process(loop, "network")
         self.is_healed = False
         self.clients: list[Client] = []
+        self.snapshots: list[asyncio.Task] = []
         self.cluster = Cluster(self)
         self.trace("%s", self.profile)
 
@@ -147,16 +149,23 @@ class World:
         begun = self.now
         self.outside.call_later(self.profile.upgrade_at, self.cluster.upgrade)
         calm_at = end = begun + self.profile.duration
+        self.snapshots = [self.outside.spawn(self._snapshot(*times)) for times in self.profile.snapshots]
         for at, kind, number, seconds in self.profile.faults:
             await asyncio.sleep(begun + at - self.now)
             clients = self.live_clients
-            self._inject(kind, clients[number % len(clients)], seconds, start_client)
+            self.inject(kind, clients[number % len(clients)], seconds, start_client)
             calm_at = max(calm_at, self.now + seconds, self.cluster.full_until)
         await asyncio.sleep(end - self.now)
         self.is_healed = True
         await asyncio.sleep(calm_at - self.now + 0.1)
 
-    def _inject(self, fault: str, client: Client, seconds: float, start_client) -> None:
+    async def _snapshot(self, at: float, seconds: float) -> None:
+        await asyncio.sleep(at)
+        snapshot = SlowSnapshot(self)
+        await asyncio.sleep(seconds)
+        snapshot.finish()
+
+    def inject(self, fault: str, client: Client, seconds: float, start_client=None) -> None:
         self.trace("fault: %s, %s, %.3f s", fault, client.name, seconds)
         if fault in ("election", "outage"):
             self._outage(seconds if fault == "outage" else seconds / 20)
