@@ -27,6 +27,11 @@ _CONNECT_TIMEOUT_S = 5.0
 #: The suffix of a file or directory while the library is writing it.
 _UNFINISHED = ".part"
 _EXPORT_CHUNK_BYTES = 4 << 20
+_INSTALL_ADVICE = (
+    "on each node's machine, stop the node and move its old log_dir away, because copying over an old directory damages "
+    "both. Then copy the node's new directory into an empty log_dir, and start all nodes; the cluster is available once "
+    "a majority is running"
+)
 
 
 _output = click.option(
@@ -203,8 +208,9 @@ def _damaged(found: Mapping[str, Any]) -> str:
 def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, token: str, output: str | None) -> None:
     """Create the directories of a new cluster from the backup FILE, one for each of the --peers.
 
-    Copy each directory into the log_dir on its node's machine, then start all nodes. The cluster is available once a
-    majority is running. The old and new clusters reject each other.
+    On each node's machine, stop the node, move its old log_dir away, and copy the new directory into an empty one.
+    Never copy over an old directory. The cluster is available once a majority is running. The old and new clusters
+    reject each other.
 
     With --id, only that node's directory is created, so you can run the command on its machine. It then prints the
     commands for the other machines, which need a copy of the same FILE. Directories that are created from different
@@ -220,11 +226,8 @@ def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, 
         return
     _render.paragraph(f"created from {file}: {', '.join(report['directories'])}")
     others = [other for other in members if node_id is not None and other != node_id]
+    _render.paragraph(_INSTALL_ADVICE)
     if not others:
-        _render.paragraph(
-            "copy each directory into the log_dir on its node's machine, then start all nodes; the cluster is "
-            "available once a majority is running"
-        )
         return
     _render.paragraph("within a day, run these on the other machines, with a copy of the same file:")
     named = ",".join(f"{member}={addr}" for member, addr in members.items())
@@ -258,9 +261,9 @@ def _check(directory: str, output: str | None) -> None:
     if not found["whole"]:
         node = found.get("node_id", "ID")
         raise CliError(
-            f"{directory} is damaged: {'; '.join(found['problems'])}. If a majority of the cluster is running, remove "
-            f"this node (raftify_cli member remove ADDR {node}), and rejoin with an empty directory. Without a "
-            "majority, see: raftify_cli recover --help",
+            f"{directory} is damaged: {'; '.join(found['problems'])}. If a majority of the cluster is running, start "
+            "the node with a new id and an empty directory, then run: raftify_cli member replace ADDR "
+            f"{node} NEW-ID NEW-ADDR. Without a majority, see: raftify_cli recover --help",
             ExitCode.CORRUPT,
         )
 
@@ -293,8 +296,8 @@ def _recover(
     Stop the surviving nodes first, copy their directories to this machine, and pass them all. The one with the
     newest log is used, with all its entries. Data that only the lost nodes had is lost. DIR is not modified.
 
-    A new directory is created for each of the --peers. Copy each into the log_dir on its node's machine, then start
-    all nodes. If a lost node comes back, it is rejected and stops.
+    A new directory is created for each of the --peers. On each node's machine, move the old log_dir away, and copy the
+    new directory into an empty one. Never copy over an old directory. If a lost node comes back, it is rejected and stops.
 
     Use --skip if every node stops at the same command, even after a restart. In that case, pass the directories of
     all nodes, so that nothing else is lost.
@@ -332,10 +335,7 @@ def _recover(
         _render.paragraph(
             f"the last {report['unconfirmed']} entries may never have been acknowledged; they are now committed"
         )
-    _render.paragraph(
-        "copy each directory into the log_dir on its node's machine, replacing the old one, then start all nodes; the "
-        "cluster is available once a majority is running"
-    )
+    _render.paragraph(_INSTALL_ADVICE)
 
 
 def newest_of(found: Mapping[str, Mapping[str, Any]]) -> str:

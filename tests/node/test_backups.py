@@ -316,6 +316,28 @@ async def test_a_member_of_a_restored_cluster_with_an_empty_directory_is_refused
         assert restored[1].status.leader_id is None
 
 
+@pytest.mark.parametrize("log_engine", ["segment", "lmdb"])
+async def test_a_restored_directory_that_was_copied_over_an_old_one_is_rejected(
+    tmp_path: Path, log_engine: str
+) -> None:
+    def files() -> dict[Path, bytes]:
+        return {path: path.read_bytes() for path in (tmp_path / "logs").rglob("*") if path.is_file()}
+
+    async with one_node(tmp_path / "logs", Pairs(), log_engine=log_engine) as old:
+        await old.backup(tmp_path / "backup")
+        for _ in range(4):  # more segments than the copy overwrites
+            await old.propose(pair("large", "x" * (1 << 20)))
+    peers = {1: old.addr}
+    rebuild(tmp_path / "backup", tmp_path / "restored", peers)
+    shutil.copytree(tmp_path / "restored", tmp_path / "logs", dirs_exist_ok=True)
+    mixed = files()
+    with pytest.raises(WrongDirectory, match=r"two different logs.*Move the node's whole directory away"):
+        await Raft.build(1, old.addr, Pairs(), quick_config(tmp_path / "logs"), peers).run()
+    with pytest.raises(WrongDirectory, match="two different logs"):
+        check(tmp_path / "logs" / "node-1")
+    assert files() == mixed
+
+
 async def test_an_id_that_is_spent_is_refused_with_those_that_can_be_used(tmp_path: Path) -> None:
     async with one_node(tmp_path / "logs", Pairs()) as raft:
         await raft.members.add(2, free_addrs(1)[0], learner=True)

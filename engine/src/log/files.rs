@@ -36,9 +36,10 @@ const CLEAN_FILE: &str = "clean";
 
 /// The advice appended to every corruption error.
 pub(crate) const REMEDY: &str =
-    "this node must not continue with it: remove the node from the cluster, empty its directory and let it \
-     join again. An older copy of the directory is rejected, because it lacks later votes and \
-     acknowledgements. If a majority has lost its data, keep the directory and see raftify_cli recover --help";
+    "this node must not continue with it, so let it join again under a new id: start it with that id and an \
+     empty directory, then run raftify_cli member replace ADDR OLD-ID NEW-ID NEW-ADDR. An older copy of the \
+     directory is rejected, because it lacks later votes and acknowledgements. If a majority has lost its data, \
+     keep the directory and see raftify_cli recover --help";
 
 /// The advice for a log that is out of space. The node has already stopped, so it cannot take a snapshot.
 pub(crate) const FREE_SPACE: &str =
@@ -55,6 +56,16 @@ pub(crate) fn without_remedy(mut error: Error) -> Error {
         error.message = what.trim_end_matches([';', ' ']).to_owned();
     }
     error
+}
+
+/// Returns the error for a directory that holds the files of two logs. `found` names them.
+pub(crate) fn mixed_logs(log_dir: &Path, found: impl std::fmt::Display) -> Error {
+    let what = format_args!(
+        "it holds files of two different logs ({found}), probably because a restored or recovered directory was \
+         copied over an old one. Nothing was changed. Move the node's whole directory away, then copy the new one \
+         into its place"
+    );
+    Error::storage(ErrorCode::WrongDirectory, log_dir, what)
 }
 
 pub(crate) fn too_new(path: &Path, format: u32) -> Error {
@@ -96,8 +107,8 @@ pub(crate) fn still_there(file: &File, path: &Path) -> Result<()> {
         return Ok(());
     }
     let what =
-        "was deleted while the node was using it, so acknowledged data is lost; remove the node from the cluster \
-         and let it join again with an empty directory";
+        "was deleted while the node was using it, so acknowledged data is lost; start the node with a new id and an \
+         empty directory, then run raftify_cli member replace ADDR OLD-ID NEW-ID NEW-ADDR";
     Err(Error { committed: Committed::Unknown, ..Error::storage(ErrorCode::WrongDirectory, path, what) })
 }
 
@@ -120,7 +131,7 @@ pub(crate) fn engine_of(log_dir: &Path) -> Result<LogEngine> {
     match (log_dir.join(DATA_FILE).is_file(), is_segment_log(log_dir)) {
         (true, false) => Ok(LogEngine::Lmdb),
         (false, true) => Ok(LogEngine::Segment),
-        (true, true) => Err(corrupt(log_dir, "the directory contains both an LMDB log and a segment log")),
+        (true, true) => Err(mixed_logs(log_dir, "an LMDB log and a segment log")),
         (false, false) => Err(corrupt(log_dir, "the log file is missing")),
     }
 }

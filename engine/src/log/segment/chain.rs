@@ -9,7 +9,7 @@
 //! segment that is still needed. File names, sizes and timestamps carry no meaning.
 
 use crate::error::Result;
-use crate::log::files::corrupt;
+use crate::log::files::{corrupt, mixed_logs};
 
 use super::frame::{Claim, FrameHeader};
 use super::segment_file::SegmentFile;
@@ -102,6 +102,7 @@ impl Chain {
         free.sort_by_key(|(claim, _)| claim.map_or(0, |claim| claim.generation));
         let newest = take(&mut free, |_| true)?
             .ok_or_else(|| corrupt(log_dir, "none of its segments begins with an intact frame"))?;
+        reject_other_logs(log_dir, &newest, &free)?;
         let end = match frames(&newest.file, |_, _| Ok(()))? {
             Ok(end) => end,
             Err(why) => return Err(fault(&newest.file, 0, why)),
@@ -125,6 +126,19 @@ impl Chain {
         links.reverse();
         Ok(Chain { links, free: free.into_iter().map(|(_, file)| file).collect() })
     }
+}
+
+/// Fails if a segment belongs to another log than `newest`. Generations cannot tell which log the operator meant, and
+/// the other log's segments would be overwritten as free ones.
+fn reject_other_logs(log_dir: &std::path::Path, newest: &Link, others: &[(Option<Claim>, SegmentFile)]) -> Result<()> {
+    for (claim, file) in others {
+        // A claim is not validated, so it may merely be damaged.
+        if claim.is_some_and(|claim| claim.directory != newest.first.directory) && head(file)?.is_some() {
+            let [one, other] = [&newest.file, file].map(|file| file.path().file_name().unwrap_or_default().display());
+            return Err(mixed_logs(log_dir, format_args!("{one} and {other}")));
+        }
+    }
+    Ok(())
 }
 
 /// Removes and returns the segment with the highest generation that matches `wanted` and starts with an intact

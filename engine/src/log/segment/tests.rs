@@ -484,6 +484,27 @@ fn frames_of_another_directory_are_none() {
     assert_eq!(content(&open(put(&torn).path()).unwrap()), held);
 }
 
+#[test]
+fn a_directory_with_segments_of_two_logs_is_rejected_and_left_unchanged() {
+    let (_, _, old, _) = sample();
+    let other = tempfile::tempdir().unwrap();
+    let mut new = founding(1);
+    new.identity.directory = crate::cluster::Uid(12345);
+    drop(open_or_create(other.path(), &small(), || Ok(new)).unwrap());
+    let new = image(other.path());
+    // The new log is copied over the old one, or only one of its segments is added.
+    let stray = Image::from([("00000050.seg".to_owned(), new["00000002.seg"].clone())]);
+    for copied in [new, stray] {
+        let mixed: Image = old.clone().into_iter().chain(copied).collect();
+        let dir = put(&mixed);
+        for error in [open(dir.path()).unwrap_err(), check(dir.path()).unwrap_err()] {
+            assert_eq!(error.code, ErrorCode::WrongDirectory, "{error}");
+            assert!(error.message.contains("two different logs"), "{error}");
+        }
+        assert!(image(dir.path()) == mixed);
+    }
+}
+
 /// A frame may be whole, belong to this directory, and stand right behind the first one, and still
 /// be no part of the log. A recycled segment, or a write that was given up, may have left it there.
 #[test]
@@ -706,7 +727,7 @@ fn another_engine_in_the_settings_does_not_change_a_directory() {
         assert_eq!(inspect(dir.path(), 0, 1).unwrap()["last_index"], 9);
         std::fs::write(dir.path().join("log/data.mdb"), b"x").unwrap();
         std::fs::write(dir.path().join("log/00000077.seg"), b"x").unwrap();
-        assert_eq!(open(dir.path()).unwrap_err().code, ErrorCode::CorruptData);
+        assert_eq!(open(dir.path()).unwrap_err().code, ErrorCode::WrongDirectory);
     }
 }
 

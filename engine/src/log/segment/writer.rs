@@ -114,7 +114,7 @@ impl SegmentWriter {
             return Err(Failure::Broken(Error::storage(
                 ErrorCode::Internal,
                 &self.shared.log_dir,
-                "the log has run out of segment numbers; let the node join again with an empty directory",
+                "the log has run out of segment numbers; let the node join again under a new id, with an empty directory",
             )));
         };
         let file = self.pool.take(self.frame.len(), reserve)?;
