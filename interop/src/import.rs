@@ -121,7 +121,7 @@ impl std::fmt::Display for ImportReport {
         }
         let ids: Vec<String> = self.joining.iter().map(ToString::to_string).collect();
         match ids.as_slice() {
-            [] => write!(f, "start this node; others join it with tickets"),
+            [] => write!(f, "start this node; add other nodes with raftify_cli member add"),
             _ => write!(
                 f,
                 "start this node, then start node {} with empty directories, one at a time: each becomes a \

@@ -64,7 +64,7 @@ def sentences(report: Mapping[str, Any]) -> Iterator[str]:
             "once it has caught up"
         )
     else:
-        yield "start this node; other nodes can then join with tickets"
+        yield "start this node; then add other nodes with: raftify_cli member add"
 
 
 @click.command("import", short_help="Convert a data directory of raftify 0.1.x.")

@@ -295,7 +295,7 @@ async def test_a_wiped_node_is_refused_and_the_cluster_goes_on(tmp_path: Path, r
         error = await wiped.end_of_node()
         assert isinstance(error, WrongDirectory), repr(error)
         assert f"node {wiped.node_id}" in str(error)
-        assert "remove the member" in str(error) and "without an address" in str(error)
+        assert "under a new id" in str(error) and "raftify_cli member replace" in str(error)
         with pytest.raises(RaftError):
             await wiped.call("propose", data="x")
         for number in range(20):
@@ -337,7 +337,7 @@ async def test_an_older_copy_of_a_directory_that_was_put_back_is_found_and_the_c
         error = await old.end_of_node()
         assert isinstance(error, CorruptData), repr(error)
         assert error.path == str(old.directory)
-        for part in (str(old.directory), f"node {old.node_id}", "older copy", "remove", "join again"):
+        for part in (str(old.directory), f"node {old.node_id}", "older copy", "member replace", "join again"):
             assert part in str(error), str(error)
         assert error.index is not None and error.index <= acknowledged
         cluster.members.remove(old)

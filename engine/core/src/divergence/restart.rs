@@ -33,8 +33,10 @@ pub(crate) fn may_restart(diverged_at: u64, (applied, durable): (u64, bool), sna
 /// Returns the advice for repairing a node that diverged at `diverged_at`.
 pub(crate) fn remedy(diverged_at: u64, snapshot: u64, durable: bool) -> &'static str {
     match (snapshot >= diverged_at, durable) {
-        (true, true) => "remove this member, and let it join again with an empty directory and an empty store",
-        (true, false) => "remove this member, and let it join again with an empty directory",
+        (true, true) => {
+            "remove this member, and let it join again under a new id, with an empty directory and an empty store"
+        }
+        (true, false) => "remove this member, and let it join again under a new id, with an empty directory",
         (false, true) => {
             "restart it with an empty store (one whose applied_index is 0), which it rebuilds from its \
              snapshot and log"

@@ -125,9 +125,11 @@ impl Plan<'_> {
                 // In a manual change, that would be an unrequested removal.
                 if step.directory.is_empty() {
                     return refuse(format!(
-                        "{} is the address of member {}; remove or replace that member in the same change, or \
-                         use another address",
-                        step.addr, old.id
+                        "{addr} is the address of member {old}; use another address, or replace that member: \
+                         raftify_cli member replace ADDR {old} {id} {addr}",
+                        addr = step.addr,
+                        old = old.id,
+                        id = step.id
                     ));
                 }
                 self.put(old.id, ConfChangeType::RemoveNode);
@@ -147,7 +149,7 @@ impl Plan<'_> {
         if !step.directory.is_empty() && !recorded.is_empty() && *recorded != step.directory {
             return Err(Error::not_done(
                 ErrorCode::WrongDirectory,
-                format!("node {id} is recorded with a different directory: {WIPED}"),
+                format!("node {id} is recorded with a different directory: {}", wiped()),
             ));
         }
         // In a manual change, a different address most likely means a mistyped id, and would redirect all
@@ -213,11 +215,17 @@ impl Plan<'_> {
     }
 }
 
-/// Advice for a node whose directory differs from the recorded one.
-pub(crate) const WIPED: &str =
-    "its data was wiped or moved. If it was moved, set log_dir to the new location. Otherwise join again, \
-     either with a ticket that was requested without an address (which replaces the member), or after you \
-     remove the member. Both need a leader: if a majority has lost its data, see raftify_cli recover --help";
+/// Advice for a member that cannot continue with its data. It does not mention tickets, which `serve` and `run`
+/// cannot take.
+pub(crate) const REJOIN: &str =
+    "let it join again under a new id: start it with that id and an empty directory, then run raftify_cli member \
+     replace ADDR OLD-ID NEW-ID NEW-ADDR. That needs a leader: if a majority has lost its data, keep all \
+     directories and see raftify_cli recover --help";
+
+/// Returns the advice for a node whose directory differs from the recorded one.
+pub(crate) fn wiped() -> String {
+    format!("its data was wiped or moved. If it was moved, set log_dir to the new location. Otherwise {REJOIN}")
+}
 
 #[cfg(test)]
 mod tests {

@@ -15,7 +15,7 @@ use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::library_format::{check_format, check_peer_format, AnnouncedFormats};
 use crate::local::Local;
-use crate::membership::plan::WIPED;
+use crate::membership::plan::wiped;
 use crate::peers::bootstrap::{founded_before, is_fresh};
 use crate::peers::rivals::place_of;
 use crate::peers::table::PeerTable;
@@ -133,8 +133,9 @@ impl PeerTable {
         if theirs.is_some_and(|theirs| local.cluster.was_recovered_from(theirs)) {
             let text = format!(
                 "this cluster lost a majority, and was recovered without this directory of node {peer}. Data \
-                 that exists only in that directory is not part of the cluster: keep a copy of it, then start \
-                 the node with an empty directory"
+                 that exists only in that directory is not part of the cluster: keep a copy of it, move it \
+                 away, and start the node with the directory that recover created for it. If there is none, add \
+                 the node under a new id"
             );
             return Finding::NotAccepted(Verdict::Removed, text);
         }
@@ -148,15 +149,16 @@ impl PeerTable {
             let text = if local.initial.len() > 1 {
                 format!(
                     "node {peer} belongs to cluster {cluster}, which records node {id} with a different \
-                     directory: {WIPED}"
+                     directory: {}",
+                    wiped()
                 )
             } else {
                 format!(
                     "node {peer} belongs to cluster {cluster}, which this node ({id}) bootstrapped from a \
                      different directory. That directory was wiped or moved, so this node started a new \
                      cluster. Set log_dir to its new location; or remove node {id} from the old cluster and \
-                     join it again with an empty directory; or, to keep the new cluster, stop the old one's \
-                     members or give the new one another cluster_id"
+                     add it under a new id, with an empty directory; or, to keep the new cluster, stop the old \
+                     one's members or give the new one another cluster_id"
                 )
             };
             return Finding::WrongDirectory(text);
@@ -169,7 +171,7 @@ impl PeerTable {
             (Some(_), theirs) => match (local.cluster.member(peer), local.cluster.recorded_directory(peer)) {
                 (Some(_), Some(recorded)) if Some(recorded) != directory => Finding::NotAccepted(
                     Verdict::WrongDirectory,
-                    format!("node {peer} is recorded with a different directory: {WIPED}"),
+                    format!("node {peer} is recorded with a different directory: {}", wiped()),
                 ),
                 (Some(_), Some(_)) if theirs.is_some() => Finding::Accepted,
                 (Some(_), Some(_)) => {
@@ -194,7 +196,8 @@ impl PeerTable {
                         Verdict::ClusterMismatch,
                         format!(
                             "node {peer} was started as an initial member with different peers or a different \
-                             cluster_id; use the same values, or leave it out of its own peers so that it joins"
+                             cluster_id; empty its directory, and start it with the same cluster_id and with the \
+                             cluster's current members in its peers"
                         ),
                     )
                 }
@@ -216,7 +219,7 @@ impl PeerTable {
                         let id = local.id;
                         let text = format!(
                             "node {id} has voted to bootstrap another cluster since it was recorded; remove \
-                             node {id}, and let it join again with an empty directory"
+                             node {id}, and let it join again under a new id, with an empty directory"
                         );
                         return Finding::NotAccepted(Verdict::ClusterMismatch, text);
                     }

@@ -216,7 +216,8 @@ impl PeerTable {
             } else {
                 format!(
                     "a cluster already exists, and node {peer} at {addr} belongs to it. Node {id} is waiting \
-                     to be added to it: raftify_cli member add {addr} {id} {own_addr}"
+                     to be added to it: raftify_cli member add {addr} {id} {own_addr} (if it replaces a lost \
+                     member, use member replace instead)"
                 )
             });
         }

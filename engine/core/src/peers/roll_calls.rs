@@ -23,6 +23,7 @@ use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::log_cache::entry_context::{Context, EntryKind};
+use crate::membership::plan::REJOIN;
 use crate::own_entries::OwnEntries;
 use crate::peers::table::PeerTable;
 use crate::types::cluster::{NodeId, Uid};
@@ -31,12 +32,6 @@ use crate::types::error::{Error, ErrorCode};
 use crate::types::roll_call::{History, Present, RollCall, TermStart};
 use crate::types::wire::{Hello, Verdict};
 use crate::{Actions, Core};
-
-/// Advice for the operator of a directory that is an older copy.
-const REJOIN: &str =
-    "empty the directory and join again, either with a ticket that was requested without an address (which \
-     replaces the member), or after you remove the member. Both need a leader: if a majority has lost its \
-     data, keep the directory and see raftify_cli recover --help";
 
 /// The maximum number of terms that a history lists.
 const MAX_TERMS: usize = 64;
@@ -84,6 +79,10 @@ impl RollCalls {
             self.ahead.iter().rev().filter(|call| known.insert((call.id, call.accepted))).copied().collect();
         newest.reverse();
         newest
+    }
+
+    pub fn commit_index_at_start(&self) -> u64 {
+        self.began_with
     }
 
     pub fn look(&mut self) {

@@ -140,7 +140,7 @@ fn s21_a_directory_that_lacks_what_another_log_says_of_it_stops_and_is_marked() 
                     let error = actions.stop.unwrap().unwrap_err();
                     assert_eq!((error.code, error.index), (ErrorCode::CorruptData, Some(11)), "{story}: {error}");
                     for part in
-                        ["node 1", "older copy", "can no longer participate", "join again", "remove the member", says]
+                        ["node 1", "older copy", "can no longer participate", "join again", "member replace", says]
                     {
                         assert!(error.message.contains(part), "{story}: {error}");
                     }

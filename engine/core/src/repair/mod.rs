@@ -227,7 +227,7 @@ impl Repairs {
         if let Some((index, reason)) = self.backup_due(local, consensus, pipeline).zip(failure) {
             return Some(format!(
                 "the repair at index {index} is paused, because this node cannot save its state as a backup: {reason}. Fix the cause, and the \
-                 backup is retried automatically; or remove this member and let it join again"
+                 backup is retried automatically; or remove this member and let it join again under a new id"
             ));
         }
         let Repair { index, source } = pending_repair(local, consensus)?;

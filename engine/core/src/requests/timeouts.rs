@@ -34,9 +34,9 @@ fn why_no_leader(local: &Local, consensus: &Consensus, peers: &PeerTable) -> Str
         return "a majority of the voters must be running and able to reach each other".into();
     }
     format!(
-        "it does not belong to a cluster yet. Join one with a ticket (raft.join, or raftify_join in C), \
-         or add it through any member: raftify_cli member add ADDR {} {}. To bootstrap a new cluster, \
-         list the node in its own peers",
+        "it does not belong to a cluster yet. If the application has a ticket, call raft.join (raftify_join \
+         in C). Otherwise add the node through any member: raftify_cli member add ADDR {} {}. To bootstrap a \
+         new cluster, list the node in its own peers",
         local.id, local.addr
     )
 }

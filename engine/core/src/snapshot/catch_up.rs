@@ -60,7 +60,8 @@ impl CatchUpBackups {
         let (from, reason) = self.due(applied).zip(self.failure.as_ref())?;
         Some(format!(
             "it cannot catch up, because its state may differ from that of node {from} and cannot be saved as a backup: \
-             {reason}. Fix the cause, and the backup is retried automatically; or remove this member and let it join again"
+             {reason}. Fix the cause, and the backup is retried automatically; or remove this member and let it join again \
+             under a new id"
         ))
     }
 
