@@ -2266,6 +2266,23 @@ raftify_status raftify_client_query(struct raftify_client *client,
                                     struct raftify_error **error);
 
 /**
+ * Runs a query on the current state of one member, which does not contact the others. It works without a
+ * majority, but the result may be out of date, even compared with an earlier result or with this client's
+ * own writes. A node of release 0.3.0 or earlier answers only while it has a leader.
+ *
+ * data, len: as for raftify_query.
+ * token, timeout_ms, error: as for raftify_client_propose.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: ABI 1.
+ */
+raftify_status raftify_client_query_stale(struct raftify_client *client,
+                                          uint64_t token,
+                                          const uint8_t *data,
+                                          size_t len,
+                                          int64_t timeout_ms,
+                                          struct raftify_error **error);
+
+/**
  * Like raftify_reserve_id, but sends the request to the cluster's leader. COMPLETION: `data` is a ticket
  * as JSON.
  *
@@ -2348,7 +2365,8 @@ raftify_status raftify_client_backup(struct raftify_client *client,
 
 /**
  * Requests the status of the first member that responds. COMPLETION: `data` is the same JSON as from
- * raftify_node_status, without "held_index" and "durations".
+ * raftify_node_status, without "held_index" and "durations". A node that has not joined a cluster is chosen
+ * only if no member responds. Its role is "waiting", and its status does not describe the cluster.
  *
  * token, timeout_ms, error: as for raftify_client_propose.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftify_engine::client::{Client, ClientOptions};
-use raftify_engine::request::Request;
+use raftify_engine::request::{Query, Request};
 use raftify_engine::transport::TlsFiles;
 use raftify_engine::{Result, Runtime};
 
@@ -299,6 +299,32 @@ pub unsafe extern "C" fn raftify_client_query(
     unsafe { submit(client, token, timeout_ms, error, || query(data, len, not_before, seen)) }
 }
 
+/// Runs a query on the current state of one member, which does not contact the others. It works without a
+/// majority, but the result may be out of date, even compared with an earlier result or with this client's
+/// own writes. A node of release 0.3.0 or earlier answers only while it has a leader.
+///
+/// data, len: as for raftify_query.
+/// token, timeout_ms, error: as for raftify_client_propose.
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+///   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_client_query_stale(
+    client: *mut ClientHandle,
+    token: u64,
+    data: *const u8,
+    len: usize,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        submit(client, token, timeout_ms, error, || {
+            let data = Bytes::copy_from_slice(slice(data, len, "data")?);
+            Ok(Request::Query(Query { data, stale: true, ..Query::default() }))
+        })
+    }
+}
+
 /// Like raftify_reserve_id, but sends the request to the cluster's leader. COMPLETION: `data` is a ticket
 /// as JSON.
 ///
@@ -411,7 +437,8 @@ pub unsafe extern "C" fn raftify_client_backup(
 }
 
 /// Requests the status of the first member that responds. COMPLETION: `data` is the same JSON as from
-/// raftify_node_status, without "held_index" and "durations".
+/// raftify_node_status, without "held_index" and "durations". A node that has not joined a cluster is chosen
+/// only if no member responds. Its role is "waiting", and its status does not describe the cluster.
 ///
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,

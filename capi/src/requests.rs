@@ -367,7 +367,7 @@ pub unsafe extern "C" fn raftify_query(
 pub(crate) unsafe fn query(data: *const u8, len: usize, not_before: u64, seen: *const u64) -> Result<Request> {
     // SAFETY: guaranteed by the caller.
     let (data, seen) = unsafe { (slice(data, len, "data")?, seen.as_ref().copied()) };
-    Ok(Request::Query(Query { data: Bytes::copy_from_slice(data), not_before, seen, account: None }))
+    Ok(Request::Query(Query { data: Bytes::copy_from_slice(data), not_before, seen, ..Query::default() }))
 }
 
 /// Reserves an id for the node at `addr`, or returns the id that it already has. COMPLETION: `data` is a

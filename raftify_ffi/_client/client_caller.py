@@ -9,7 +9,7 @@ from collections.abc import Awaitable
 from typing import Any, Final
 
 from .._bridge.proposals import Outbox
-from .._errors import Closed, ConnectionFailed, RaftError, RaftTimeout
+from .._errors import Closed, ConnectionFailed, InvalidArgument, RaftError, RaftTimeout
 from .._ffi.event_queue import Answer, query_arguments
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, span
@@ -29,7 +29,7 @@ class ClientCaller(RemoteCaller):
 
     def __init__(self, url: ClusterUrl, session: bool) -> None:
         super().__init__(url.tls)
-        self.addrs, self.prefix = url.addrs, url.prefix
+        self.addrs, self.prefix, self.is_stale = url.addrs, url.prefix, url.is_stale
         #: Whether plain proposals use the session too.
         self.session = session
         self._timeout = url.timeout or _DEFAULT_TIMEOUT_S
@@ -76,11 +76,16 @@ class ClientCaller(RemoteCaller):
 
     def outbox(self, once: bool) -> Outbox | None:
         connection = self._connection
-        if connection is None or self._close_was_called:
+        if connection is None or self._close_was_called or self.is_stale:
             return None
         return (connection.once_outboxes if once else connection.outboxes).here()
 
     async def open_outbox(self, once: bool, timeout: Timeout) -> tuple[Outbox, Timeout]:
+        if self.is_stale:
+            raise InvalidArgument(
+                "this connection makes stale reads, so it is read-only; to write, connect without level=stale or --stale",
+                committed=False,
+            )
         return (await self._checked_connection()).outbox(self._timeout, once=once), timeout
 
     async def request(self, what: str, function: Any, *arguments: Any) -> Any:
@@ -109,7 +114,15 @@ class ClientCaller(RemoteCaller):
         return NativeRepeat(pointer, command, schedule)
 
     def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
+        if self.is_stale and known is None:
+            return self._stale_answer(query, timeout)
         return self.request("query()", lib.raftify_client_query, *query_arguments(query, known), milliseconds(timeout))
+
+    async def ask_stale(self, query: bytes, timeout: Timeout) -> bytes:
+        return (await self._stale_answer(query, timeout)).data
+
+    def _stale_answer(self, query: bytes, timeout: Timeout) -> Awaitable[Answer]:
+        return self.request("query()", lib.raftify_client_query_stale, query, len(query), milliseconds(timeout))
 
     async def status(self, timeout: Timeout = DEFAULT) -> Status:
         try:

@@ -19,7 +19,7 @@ from .tls import TlsConfig, checked_tls
 _FORM: Final = "use raftify://HOST:PORT?node=HOST:PORT&node=HOST:PORT"
 _SCHEMES: Final = ("raftify", "sqlite+raftify")
 _TLS_FILES: Final = ("tls_cert", "tls_key", "tls_ca")
-_OPTIONS: Final = ("node", "timeout", *_TLS_FILES, "tls_server_name")
+_OPTIONS: Final = ("node", "timeout", "level", *_TLS_FILES, "tls_server_name")
 _NODE: Final = re.compile(r"(?:\[[^\s\[\],/@]+\]|[^\s\[\],/@:]+):([0-9]{1,5})")
 _PREFIX: Final = re.compile(r"[\w.-]{0,100}")
 
@@ -36,6 +36,8 @@ class ClusterUrl:
     timeout: float | None = None
     #: The values of the caller's extra options.
     options: Mapping[str, str] = field(default_factory=dict)
+    #: Whether the URL has `level=stale`, which makes a client read-only and all of its queries stale reads.
+    is_stale: bool = False
 
 
 def is_prefix(text: str) -> bool:
@@ -78,7 +80,10 @@ def parse_url(url: str, extra_options: Sequence[str] = ()) -> ClusterUrl:
         raise _invalid(f"the URL's prefix {prefix!r} is invalid; use up to 100 letters, digits, '.', '_' and '-'")
     timeout = duration_option("timeout", options["timeout"]) if "timeout" in options else None
     extra = {name: options[name] for name in extra_options if name in options}
-    return ClusterUrl(tuple(dict.fromkeys(addrs)), _tls(options), prefix, timeout, extra)
+    level = options.get("level", "linearizable").lower()
+    if level not in ("linearizable", "stale"):
+        raise _invalid(f"level={options['level']!r}: it must be linearizable or stale")
+    return ClusterUrl(tuple(dict.fromkeys(addrs)), _tls(options), prefix, timeout, extra, level == "stale")
 
 
 def cluster_of(addrs: Sequence[str], tls: TlsConfig | None) -> ClusterUrl:

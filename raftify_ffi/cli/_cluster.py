@@ -120,7 +120,10 @@ async def connected(addrs: Sequence[str], timeout: float, *, session: bool = Fal
     alive = await first_alive(addrs, timeout)
     from raftify_ffi import RaftServiceClient
 
+    from .._client.caller import caller_of
+
     async with RaftServiceClient.connect(*alive, tls=chosen_tls(), session=session) as client:
+        caller_of(client).is_stale = _endpoints.reads_stale()
         yield client
 
 

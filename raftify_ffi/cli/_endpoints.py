@@ -121,6 +121,12 @@ def chosen_url() -> ClusterUrl | None:
     return (context.obj or {}).get("url") if context else None
 
 
+def reads_stale() -> bool:
+    """Returns whether the running command has --stale, or a URL with `level=stale`."""
+    context, url = click.get_current_context(silent=True), chosen_url()
+    return bool((context and context.params.get("stale")) or (url and url.is_stale))
+
+
 def hint(state: Mapping[str, Any], error: Exception) -> str:
     """Returns a suffix for an error that may be caused by the choice of address, and otherwise an empty string."""
     choice: _Choice | None = state.get("address")

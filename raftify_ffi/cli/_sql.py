@@ -83,6 +83,7 @@ def _session(addrs: Sequence[str], timeout: float) -> Iterator[BlockingSession]:
 
     _cluster.run(_cluster.first_alive(addrs, timeout))
     settings = Settings(addrs, _cluster.chosen_tls(), timeout, pragmas={"foreign_keys": 1})
+    settings.is_stale = _endpoints.reads_stale()
     if (url := _endpoints.chosen_url()) is not None and "statement_timeout" in url.options:
         settings.statement_timeout = duration_option("statement_timeout", url.options["statement_timeout"])
     if click.get_current_context().get_parameter_source("timeout") is not ParameterSource.DEFAULT:
@@ -142,16 +143,25 @@ def _print(rows: Rows) -> None:
     callback=_arguments.path_or_stream,
     help="Import an SQL dump or an SQLite database file into an empty database, in chunks. Use - for stdin.",
 )
+@click.option(
+    "--stale", is_flag=True, help="Only read, from one node whose rows may be out of date. Needs no majority."
+)
 @click.argument("statement", required=False)
 @click.argument("parameters", metavar="[PARAMETER]...", nargs=-1, type=click.UNPROCESSED)
 def sql(
-    addr: str, statement: str | None, parameters: tuple[str, ...], file: str | None, timeout: float, output: str | None
+    addr: str,
+    statement: str | None,
+    parameters: tuple[str, ...],
+    file: str | None,
+    stale: bool,
+    timeout: float,
+    output: str | None,
 ) -> None:
     """Run a statement on a cluster of SqliteStores, and show its rows:
 
         raftify_cli sql "SELECT * FROM stock WHERE item = ?" chair
 
-    Options go first. The parameters are text. A query sees every acknowledged write.
+    Options go first. The parameters are text. A query sees every acknowledged write, unless you pass --stale.
 
     Several statements are one transaction. They may come from stdin:
 
@@ -172,6 +182,8 @@ def sql(
         raise CliError(
             f"the URL has the prefix {url.prefix}, but a cluster has one database; remove it", ExitCode.USAGE
         )
+    if file is not None and stale:
+        raise click.UsageError("--import cannot be combined with --stale, which only reads")
     if file is not None and statement is not None:
         raise click.UsageError("--import cannot be combined with a statement")
     if file is not None or statement == "-":

@@ -20,7 +20,7 @@ def parse_url(url: str, timeout: Duration | None = None) -> Settings:
     try:
         cluster = cluster_url.parse_url(str(url), SQL_OPTIONS)
         refuse_prefix(cluster.prefix)
-        settings, options = Settings(cluster.addrs, cluster.tls), cluster.options
+        settings, options = Settings(cluster.addrs, cluster.tls, is_stale=cluster.is_stale), cluster.options
         if timeout is not None:
             settings.lock_timeout = cluster_url.duration_option("timeout", timeout)
         elif cluster.timeout is not None:

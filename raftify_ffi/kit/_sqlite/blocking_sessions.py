@@ -1,7 +1,7 @@
 """`BlockingSession`: a `Session` for threads, and for any event loop.
 
-All sessions of a process with the same addresses and certificates share one client and its thread. The thread ends when
-its last session is closed or dropped.
+All sessions of a process with the same addresses, certificates and read level share one client and its thread. The thread
+ends when its last session is closed or dropped.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ class _SharedClient:
 
     def __init__(self, settings: Settings) -> None:
         self.client = RaftServiceClient(*settings.addrs, tls=settings.tls)
+        caller_of(self.client).is_stale = settings.is_stale
         self.sessions: set[Session] = set()
         self._closing: set[asyncio.Task[None]] = set()
 
@@ -56,7 +57,11 @@ _CLIENTS: Final[weakref.WeakValueDictionary[Hashable, ProcessThreads[_SharedClie
 
 def _key(settings: Settings) -> Hashable:
     tls = settings.tls
-    return frozenset(settings.addrs), tls and (tls, *map(os.path.abspath, (tls.cert, tls.key, tls.ca)))
+    return (
+        frozenset(settings.addrs),
+        settings.is_stale,
+        tls and (tls, *map(os.path.abspath, (tls.cert, tls.key, tls.ca))),
+    )
 
 
 class _Running:

@@ -83,8 +83,8 @@ class Database:
         """Runs a read-only statement, and returns its rows.
 
         By default the read is linearizable: it reflects every write that any node acknowledged before the call. With
-        `level="stale"`, one node replies without contacting the others, so the rows may be out of date. A node then
-        reads its own state, and a client asks a member that is in contact with a leader.
+        `level="stale"`, one node replies without contacting the others, so the rows may be out of date. That works
+        without a majority. If the client's URL has `level=stale`, every query is a stale read.
         """
         asked = write_query(sql, parameters, self._caller.limit(timeout))
         if level == "linearizable":

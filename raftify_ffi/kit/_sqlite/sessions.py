@@ -70,6 +70,8 @@ class Settings:
     pragmas: dict[str, int] = field(default_factory=dict)
     #: Whether a new session has an open transaction.
     starts_in_transaction: bool = False
+    #: Whether the session is read-only, and its queries are stale reads.
+    is_stale: bool = False
 
 
 def _error(message: str, kind: str = "OperationalError") -> Refused:

@@ -10,6 +10,8 @@
 //! reads). It is then passed to the application outside the command queue: the library keeps applying
 //! commands without waiting for the result.
 //!
+//! A stale query skips the read, so it needs no leader.
+//!
 //! A query ends at its request's deadline (`Core::expire`), whatever the application does. A failed query is
 //! always reported as not committed. Once no caller waits for a query, the next tick cancels it in the application.
 //!
@@ -37,6 +39,7 @@ use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::{MachineQuery, Outcome};
 use crate::types::reply_budget::{Account, Reservation, ResultKind};
 use crate::types::request::{Query, Reply, Token, MAX_ANSWER};
+use crate::types::status::Role;
 use crate::{Actions, Core};
 
 /// The limits on the number and total size of outstanding queries. A single query may be larger.
@@ -48,7 +51,7 @@ const LOST: Micros = 30_000_000;
 /// How long room stays reserved for a result. A slower query must not delay the queries of other clients.
 const RESERVATION_US: Micros = 1_000_000;
 
-/// A linearizable query that has no reply yet.
+/// A linearizable or stale query that has no reply yet.
 #[derive(Debug)]
 pub(crate) struct PendingQuery {
     pub data: Bytes,
@@ -130,7 +133,7 @@ pub(super) fn accept_query(
     if let Err(error) = requests.check_query(local, &query) {
         return requests.answer(token, Err(error));
     }
-    let Query { data, not_before, seen, account } = query;
+    let Query { data, not_before, seen, account, .. } = query;
     let account = account.unwrap_or_else(|| queries.default_account.clone());
     let Some(seen) = seen else {
         requests.query_count = requests.query_count.saturating_add(1);
@@ -144,6 +147,21 @@ pub(super) fn accept_query(
     };
     requests.watches.add(&data, requests.pending.next(), account, seen, not_before, local.now);
     requests.accept(local, token, Operation::Watch(data), timeout);
+}
+
+/// Checks that this node has a state of its cluster to answer a stale query from. The error makes a client try
+/// another node.
+pub(super) fn check_stale_state(local: &Local, role: Role, pipeline: &ApplyPipeline, replay_to: u64) -> Result<()> {
+    let reason = if role == Role::Waiting || local.cluster.incarnation.is_empty() {
+        "it has not joined a cluster yet"
+    } else if pipeline.applied_index() < replay_to {
+        "it is still replaying its log"
+    } else if pipeline.suspect.is_some() {
+        "its state may have diverged"
+    } else {
+        return Ok(());
+    };
+    Err(Error::not_done(ErrorCode::NoLeader, format!("node {} cannot serve a stale read: {reason}", local.id)))
 }
 
 fn too_large(bytes: usize) -> Error {
@@ -206,6 +224,30 @@ impl Requests {
 }
 
 impl Queries {
+    /// Accepts a stale query, and queues it for the application immediately.
+    pub(super) fn accept_stale(
+        &mut self,
+        local: &Local,
+        requests: &mut Requests,
+        token: Token,
+        query: Query,
+        timeout: Option<Micros>,
+    ) {
+        if let Err(error) = requests.check_query(local, &query) {
+            return requests.answer(token, Err(error));
+        }
+        let (request, account) =
+            (requests.pending.next(), query.account.unwrap_or_else(|| self.default_account.clone()));
+        requests.query_count = requests.query_count.saturating_add(1);
+        requests.accept(
+            local,
+            token,
+            Operation::Query(PendingQuery { data: query.data, account, last_size: 0 }),
+            timeout,
+        );
+        self.queue_query(requests, request);
+    }
+
     /// Queues a query for the application once its read has completed. Returns false if the request is not a
     /// query.
     pub(super) fn queue_query(&mut self, requests: &mut Requests, request: u64) -> bool {

@@ -53,6 +53,20 @@ fn question(data: &'static str) -> Request {
 }
 
 #[test]
+fn a_stale_query_waits_for_nothing_but_needs_a_state_that_can_be_trusted() {
+    let stale = || Request::Query(Query { data: "total".into(), stale: true, ..Query::default() });
+    let mut core = asked_leader();
+    core.submit(1, Request::Propose("x".into()), None);
+    core.submit(2, stale(), None);
+    assert_eq!(serve(&mut core).queries.len(), 1, "the command has not been applied");
+    core.pipeline.suspect = Some(3);
+    core.submit(3, stale(), None);
+    let said = serve(&mut core);
+    assert!(matches!(&said.told[..], [(3, Err(error))] if error.message.contains("may have diverged")));
+    assert_eq!(said.queries, []);
+}
+
+#[test]
 fn a_query_sees_what_was_acknowledged_before_it() {
     let mut core = asked_leader();
     core.submit(1, Request::Propose("x".into()), None);
@@ -142,7 +156,7 @@ fn a_query_is_cancelled_once_when_its_caller_leaves_withdraws_or_times_out() {
 
 #[test]
 fn a_watched_query_is_cancelled_with_its_last_watcher_and_runs_again_for_the_next() {
-    let watch = || Request::Query(Query { data: "slow".into(), not_before: 0, seen: Some(0), account: None });
+    let watch = || Request::Query(Query { data: "slow".into(), not_before: 0, seen: Some(0), ..Query::default() });
     let mut core = asked_leader();
     core.submit(1, watch(), None);
     core.submit(2, watch(), None);
@@ -159,7 +173,7 @@ fn a_watched_query_is_cancelled_with_its_last_watcher_and_runs_again_for_the_nex
 }
 
 fn question_of(account: &Account, data: &'static str, seen: Option<u64>) -> Request {
-    Request::Query(Query { data: data.into(), not_before: 0, seen, account: Some(account.clone()) })
+    Request::Query(Query { data: data.into(), seen, account: Some(account.clone()), ..Query::default() })
 }
 
 /// Answers every query with a result of this size until the core asks no more. Returns the number of runs, and the

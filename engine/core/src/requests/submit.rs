@@ -9,7 +9,8 @@ use crate::machine_versions::check_joiner;
 use crate::membership::change::Change;
 use crate::peers::table::PeerTable;
 use crate::requests::operation::Operation;
-use crate::requests::queries::accept_query;
+use crate::requests::queries::{accept_query, check_stale_state};
+use crate::status::role;
 use crate::types::address;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::raft_message::decode_message;
@@ -72,6 +73,13 @@ impl Core {
                 Ok(()) => self.reads.accept_read(&self.local, &mut self.requests, token, Operation::Read, timeout),
                 Err(error) => self.requests.answer(token, Err(error)),
             },
+            Request::Query(query) if query.stale => {
+                let role = role(&self.local, &self.consensus, &self.peers);
+                match check_stale_state(&self.local, role, &self.pipeline, self.roll_calls.commit_index_at_start()) {
+                    Ok(()) => self.queries.accept_stale(&self.local, &mut self.requests, token, query, timeout),
+                    Err(error) => self.requests.answer(token, Err(error)),
+                }
+            }
             Request::Query(query) => {
                 accept_query(&self.local, &mut self.requests, &mut self.reads, &self.queries, token, query, timeout)
             }

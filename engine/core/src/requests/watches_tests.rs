@@ -8,7 +8,7 @@ use crate::types::machine::{MachineAnswer, MachineQuery, Outcome};
 use crate::types::request::{AdminCommand, Query, Request};
 
 fn watch(seen: &'static str, not_before: u64) -> Request {
-    Request::Query(Query { data: "total".into(), not_before, seen: Some(crc64(seen.as_bytes())), account: None })
+    Request::Query(Query { data: "total".into(), not_before, seen: Some(crc64(seen.as_bytes())), ..Query::default() })
 }
 
 /// Lets so many milliseconds pass, and returns the number of queries that the program gets. Each is
@@ -63,7 +63,7 @@ fn those_who_watch_are_told_at_most_every_50_ms_and_of_the_last_change() {
         let mut core = asked_leader();
         let query = |seen: &str| {
             let data = format!("total{}", "!".repeat(size)).into();
-            Request::Query(Query { data, not_before: 0, seen: Some(crc64(seen.as_bytes())), account: None })
+            Request::Query(Query { data, not_before: 0, seen: Some(crc64(seen.as_bytes())), ..Query::default() })
         };
         core.submit(1, query("none"), None);
         pass(&mut core, 0, "none");
@@ -95,7 +95,7 @@ fn each_of_many_who_wait_for_their_turn_is_told_at_once_and_alone() {
         let data = turn(token).into();
         core.submit(
             token,
-            Request::Query(Query { data, not_before: 0, seen: Some(crc64(b"wait")), account: None }),
+            Request::Query(Query { data, not_before: 0, seen: Some(crc64(b"wait")), ..Query::default() }),
             None,
         );
     }
@@ -117,7 +117,7 @@ fn watch_key(key: u64, seen: &str) -> Request {
 
 fn watch_large(size: usize, key: u64, seen: &str) -> Request {
     let data = format!("{}key {key}", "!".repeat(size)).into();
-    Request::Query(Query { data, not_before: 0, seen: Some(crc64(seen.as_bytes())), account: None })
+    Request::Query(Query { data, not_before: 0, seen: Some(crc64(seen.as_bytes())), ..Query::default() })
 }
 
 /// Returns the outcome that names these queries as those whose answers may be others now.

@@ -74,8 +74,10 @@ pub struct Query {
     /// never sees an older state. A query without `seen` does not need it.
     pub not_before: u64,
     /// The digest of the result that the caller already has. If set, the query is a watch, and the reply
-    /// comes once the result changes. Otherwise the query is linearizable (S16, reads).
+    /// comes once the result changes. Otherwise the query is linearizable (S16, reads), unless it is stale.
     pub seen: Option<u64>,
+    /// Whether the node answers from its current state, without contacting the other members.
+    pub stale: bool,
     /// The account that pays for the result. The node that receives the query sets it.
     pub account: Option<Account>,
 }
@@ -136,6 +138,10 @@ pub enum Request {
 }
 
 impl Request {
+    pub fn is_stale_query(&self) -> bool {
+        matches!(self, Request::Query(query) if query.stale)
+    }
+
     /// Whether the request proposes a command that starts with this prefix. An empty prefix reserves
     /// nothing.
     pub fn is_reserved(&self, prefix: &[u8]) -> bool {

@@ -94,7 +94,14 @@ struct QueryWire {
     /// absent, the query is linearizable.
     #[prost(fixed64, optional, tag = "3")]
     seen: Option<u64>,
+    /// Whether the node answers from its current state. It then ignores `seen`.
+    #[prost(bool, tag = "4")]
+    stale: bool,
 }
+
+/// The `seen` of a stale query. A node that does not know `stale` takes the query for a watch, and answers it
+/// immediately as long as it has a leader.
+const UNSEEN_DIGEST: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct InSessionWire {
@@ -384,8 +391,9 @@ fn request_to_wire(request: &Request) -> RequestWire {
         Request::OpenSession => RequestWire::OpenSession(()),
         Request::CloseSession(session) => RequestWire::CloseSession(*session),
         Request::Read => RequestWire::Read(()),
-        Request::Query(Query { data, not_before, seen, .. }) => {
-            RequestWire::Query(QueryWire { data: data.to_vec(), not_before: *not_before, seen: *seen })
+        Request::Query(Query { data, not_before, seen, stale, .. }) => {
+            let seen = if *stale { Some(UNSEEN_DIGEST) } else { *seen };
+            RequestWire::Query(QueryWire { data: data.to_vec(), not_before: *not_before, seen, stale: *stale })
         }
         Request::ReserveId { addr } => RequestWire::ReserveId(addr.clone()),
         Request::Join { id, addr, directory, learner, versions, format } => RequestWire::Join(JoinWire {
@@ -443,8 +451,8 @@ fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Re
         RequestWire::OpenSession(()) => Request::OpenSession,
         RequestWire::CloseSession(session) => Request::CloseSession(session),
         RequestWire::Read(()) => Request::Read,
-        RequestWire::Query(QueryWire { data, not_before, seen }) => {
-            Request::Query(Query { data: data.into(), not_before, seen, account: None })
+        RequestWire::Query(QueryWire { data, not_before, seen, stale }) => {
+            Request::Query(Query { data: data.into(), not_before, seen: seen.filter(|_| !stale), stale, account: None })
         }
         RequestWire::ReserveId(addr) => Request::ReserveId { addr },
         RequestWire::Join(JoinWire { id, addr, directory, learner, versions, format }) => {
@@ -630,8 +638,13 @@ pub(in crate::transport) mod tests {
             any::<u64>().prop_map(Request::CloseSession),
             Just(Request::Read),
             (any::<Vec<u8>>(), any::<u64>(), any::<Option<u64>>()).prop_map(|(data, not_before, seen)| Request::Query(
-                Query { data: data.into(), not_before, seen, account: None }
+                Query { data: data.into(), not_before, seen, ..Query::default() }
             )),
+            any::<Vec<u8>>().prop_map(|data| Request::Query(Query {
+                data: data.into(),
+                stale: true,
+                ..Query::default()
+            })),
             any::<String>().prop_map(|addr| Request::ReserveId { addr }),
             (any::<u64>(), any::<String>(), any::<Vec<u8>>(), any::<bool>(), prop::collection::vec(1..9u32, 0..4))
                 .prop_map(|(id, addr, directory, learner, numbers)| {
