@@ -25,6 +25,7 @@ mod session;
 mod session_window;
 mod shortcut;
 mod silence;
+mod unjoined;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -530,6 +531,14 @@ fn overdue(cluster: &Cluster, progress: &Progress, committed: Committed, request
         Some(last) if *request == Request::Status => Error::not_done(
             ErrorCode::ConnectionFailed,
             format!("no node responded within {after:?} at {}: {}", cluster.addrs.join(", "), last.message),
+        ),
+        Some(last) if request.is_stale_query() => Error::not_done(
+            ErrorCode::NoLeader,
+            format!(
+                "no member served the stale read within {after:?} at {}: {}",
+                cluster.addrs.join(", "),
+                last.message
+            ),
         ),
         Some(last) => Error::not_done(
             ErrorCode::NoLeader,

@@ -231,7 +231,10 @@ class BlockingClient:
         return self._run("status()", lambda client: client.status(timeout=timeout))
 
     def get_peers(self, *, timeout: Timeout = DEFAULT) -> str:
-        """Returns the addresses of all members, the term and the leader, as JSON text."""
+        """Returns the addresses of all members, the term and the leader, as JSON text.
+
+        See `RaftServiceClient.get_peers` for details.
+        """
         return self._run("get_peers()", lambda client: client.get_peers(timeout=timeout))
 
 

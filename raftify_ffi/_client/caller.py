@@ -7,19 +7,19 @@ find the class name and version under which a command is sent. The rest is share
 from __future__ import annotations
 
 import asyncio
-import random
+import contextlib
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from .._bridge.proposals import Outbox
-from .._errors import InvalidArgument, QuotaExceeded, Refused
+from .._errors import ConnectionFailed, InvalidArgument, NoLeader, QuotaExceeded, RaftTimeout, Refused
 from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
 from .._model.call_format import headroom_prefix
 from .._model.reentrancy import inside_store, refuse_inside_store
-from .._model.status import Status
+from .._model.status import Role, Status, not_joined
 from .._model.tls import TlsConfig
 from .._model.watch import Question, Watch, answer_to
 from .._replicated.calls import Path
@@ -29,6 +29,9 @@ from .routes import Route, Routes
 
 T = TypeVar("T")
 
+#: How often to ask a node whether it has joined its cluster, in seconds.
+_JOIN_POLL_S: Final = 0.1
+
 
 class Caller(ABC):
     """Sends commands and queries to one cluster. Its methods may be called on any event loop."""
@@ -37,6 +40,8 @@ class Caller(ABC):
     prefix = ""
     #: Whether plain proposals use the session too.
     session = False
+    #: Whether every query is a stale read. Commands are then rejected, because they could be based on old data.
+    is_stale = False
     #: The addresses that a client was created with.
     addrs: tuple[str, ...] = ()
 
@@ -63,11 +68,25 @@ class Caller(ABC):
 
     @abstractmethod
     def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
-        """Runs a linearizable query. With `known`, it waits for a different answer instead."""
+        """Runs a query, which is linearizable unless `is_stale` is set. With `known`, it waits for a different answer instead."""
 
     @abstractmethod
     async def status(self, timeout: Timeout = DEFAULT) -> Status:
         """Returns the status of one node, which includes the leader and the active library format."""
+
+    async def member_status(self, timeout: Timeout = DEFAULT) -> Status:
+        """Returns the status of a member. Use it for every question about the cluster, because a node that has not
+        joined only knows the peers that it was started with. Raises `NoLeader` if only such nodes answer in time.
+        """
+        begun = time.monotonic()
+        status = await self.status(timeout)
+        while status.role is Role.WAITING:
+            await asyncio.sleep(_JOIN_POLL_S)
+            if (left := self._left(timeout, begun)) == 0:
+                raise NoLeader(not_joined(status.node_id, status.addr), committed=False)
+            with contextlib.suppress(RaftTimeout, ConnectionFailed):
+                status = await self.status(left)
+        return status
 
     # ---- commands and queries as bytes -------------------------------------------------------------------------------
 
@@ -95,9 +114,8 @@ class Caller(ABC):
             raise
 
     async def ask_stale(self, query: bytes, timeout: Timeout) -> bytes:
-        """Runs a query on one node, which does not contact the others."""
-        # A node replies immediately if its answer differs from the known one.
-        return (await self.ask(query, Answer(b"", 0, random.getrandbits(64)), timeout)).data
+        """Runs a query whose result may be out of date. Nodes and clients override this, so that it needs no leader."""
+        return (await self.ask(query, None, timeout)).data
 
     async def answer(self, question: Question[T], timeout: Timeout) -> T:
         """Runs a query, and returns its decoded result."""

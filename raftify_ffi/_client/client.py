@@ -12,6 +12,7 @@ import os
 import time
 import weakref
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from types import TracebackType
 from typing import Any, Literal, overload
 
@@ -237,7 +238,8 @@ class RaftServiceClient:
     async def query(self, data: Buffer, *, timeout: Timeout = DEFAULT) -> bytes:
         """Passes `data` to the store's `query` method on one of the nodes, and returns the result.
 
-        The read is linearizable: it reflects every write acknowledged before this call.
+        The read is linearizable: it reflects every write acknowledged before this call. It is a stale read if the
+        client's URL has `level=stale`.
         """
         return (await self._caller.ask(command_bytes(data), None, timeout)).data
 
@@ -271,7 +273,7 @@ class RaftServiceClient:
         """
         request = self._take("change_config", "prepare_change_config", change)
         begun = time.monotonic()
-        status = await self.status(timeout=timeout)
+        status = await self._caller.member_status(timeout)
         changes = changes_of(request, set(status.voters), set(status.learners))
         limit = seconds(timeout, None)
         left = timeout if limit is None else max(0.0, begun + limit - time.monotonic())
@@ -333,13 +335,19 @@ class RaftServiceClient:
     async def status(self, *, timeout: Timeout = DEFAULT) -> Status:
         """Returns the status of the first node that replies.
 
-        Only the addresses that you gave the client are asked, so you can use this to monitor a single node.
+        Only the addresses that you gave the client are asked, so you can use this to monitor a single node. A node
+        that has not joined a cluster replies only if no member does. Its role is `Role.WAITING`, and its status does
+        not describe the cluster.
         """
         return await self._caller.status(timeout)
 
     async def get_peers(self, *, timeout: Timeout = DEFAULT) -> str:
-        """Returns the addresses of all members, the term and the leader, as JSON text."""
-        status = await self.status(timeout=timeout)
+        """Returns the addresses of all members, the term and the leader, as JSON text.
+
+        Raises:
+            NoLeader: Only nodes that have not joined a cluster replied.
+        """
+        status = await self._caller.member_status(timeout)
         peers = {node_id: peer.addr for node_id, peer in status.peers.items()}
         peers.setdefault(status.node_id, status.addr)
         facts: Mapping[str, Any] = {
@@ -423,12 +431,13 @@ class RaftServiceClient:
             "_prefix": caller.prefix,
             "_timeout": caller.default_timeout,
             "_session": caller.session,
+            "_is_stale": caller.is_stale,
         }
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Restores the settings. An older release's pickle lacks the newer ones."""
         url = ClusterUrl(tuple(state["_addrs"]), state.get("_tls"), state.get("_prefix", ""), state.get("_timeout"))
-        self._set_up(url, state.get("_session", False))
+        self._set_up(replace(url, is_stale=state.get("_is_stale", False)), state.get("_session", False))
 
     def __repr__(self) -> str:
         return f"<RaftServiceClient of {', '.join(self._caller.addrs)}{', closed' if self._caller.is_closed else ''}>"

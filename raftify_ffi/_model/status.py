@@ -261,3 +261,11 @@ class SnapshotInfo:
         """Parses the library's JSON description of a snapshot."""
         facts = json.loads(text)
         return cls(index=facts["index"], term=facts["term"], size=facts["size"], path=facts["path"])
+
+
+def not_joined(node_id: int, addr: str) -> str:
+    """Returns the error message for a question about the cluster that only a node outside it has answered."""
+    return (
+        f"node {node_id} at {addr} has not joined a cluster yet, and no member answered; pass the address of a running "
+        "member, or start the other initial members"
+    )

@@ -20,9 +20,7 @@ def leader_show(addr: str, timeout: float, output: str | None) -> None:
     """Show the id, address and term of the leader."""
     addrs = _cluster.split_addrs([addr])
     view = _cluster.run(_status.look(addrs, timeout))
-    newest = view.newest()
-    if newest is None:
-        raise view.first_failure()
+    newest = view.member_status()
     leader = newest["leader_id"]
     if leader is None:
         raise CliError(

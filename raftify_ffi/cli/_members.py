@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-import json
-from typing import TYPE_CHECKING, Any
+import time
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -12,7 +13,9 @@ from . import _cluster, _options, _render
 from ._exit import CliError, ExitCode
 
 if TYPE_CHECKING:
-    from raftify_ffi import RaftServiceClient
+    from raftify_ffi import RaftServiceClient, Status
+
+_POLL_INTERVAL_S: Final = 0.1
 
 
 @click.group()
@@ -25,23 +28,15 @@ def member() -> None:
 @_options.online
 def member_list(addr: str, timeout: float, output: str | None) -> None:
     """List the voters and learners with their addresses."""
-    addrs = _cluster.split_addrs([addr])
-
-    async def work() -> dict[str, Any]:
-        async with _cluster.connected(addrs, timeout) as client:
-            status: dict[str, Any] = json.loads(await client.debug_node(timeout=timeout))
-            return status
-
-    status = _cluster.run(work())
-    addresses = {int(key): peer.get("addr") for key, peer in (status.get("peers") or {}).items()}
-    addresses[status["node_id"]] = status["addr"]
+    status = _cluster.change(_cluster.split_addrs([addr]), timeout, lambda client: _member_status(client, timeout))
+    addresses = _addresses(status)
     members: list[dict[str, Any]] = [
-        {"id": id_, "addr": addresses.get(id_), "kind": kind, "leader": id_ == status["leader_id"]}
-        for kind in ("voter", "learner")
-        for id_ in sorted(status[kind + "s"])
+        {"id": id_, "addr": addresses.get(id_), "kind": kind, "leader": id_ == status.leader_id}
+        for kind, ids in (("voter", status.voters), ("learner", status.learners))
+        for id_ in sorted(ids)
     ]
     if _render.wants_json(output):
-        _render.print_json({"term": status["term"], "leader_id": status["leader_id"], "members": members})
+        _render.print_json({"term": status.term, "leader_id": status.leader_id, "members": members})
         return
     rows = [[m["id"], m["addr"], m["kind"], "*" if m["leader"] else ""] for m in members]
     _render.console().print(_render.table(None, ("id", "addr", "kind", "leader"), rows))
@@ -56,8 +51,8 @@ def member_list(addr: str, timeout: float, output: str | None) -> None:
 def member_add(addr: str, node_id: int, node_addr: str, learner: bool, timeout: float, output: str) -> None:
     """Add the node NODE_ID at NODE_ADDR to the cluster. It becomes a voter once it has caught up.
 
-    NODE_ID must never have been used by a member. Start the node with an empty directory and no initial members,
-    before or after this command.
+    NODE_ID must never have been used by a member. Start the node before or after this command, with an empty
+    directory, and with the current members among its peers.
     """
     addrs = _cluster.split_addrs([addr])
     _cluster.parse_addr(node_addr)
@@ -126,19 +121,26 @@ def member_replace(addr: str, old_id: int, new_id: int, new_addr: str, timeout: 
     """
     addrs = _cluster.split_addrs([addr])
     _cluster.parse_addr(new_addr)
-    _cluster.change(addrs, timeout, lambda client: replace_member(client, old_id, new_id, new_addr, timeout))
-    _render.say(
-        output,
-        f"node {new_id} at {new_addr} has replaced node {old_id}",
-        {"id": new_id, "addr": new_addr, "kind": "voter", "replaces": old_id},
+    changed = _cluster.change(addrs, timeout, lambda client: replace_member(client, old_id, new_id, new_addr, timeout))
+    # A repeated command succeeds. But a user who mistyped OLD_ID must not read that it was replaced.
+    said = (
+        f"node {new_id} at {new_addr} has replaced node {old_id}"
+        if changed
+        else f"node {new_id} at {new_addr} is a voter, and node {old_id} is not a member: there is nothing to replace"
     )
+    _render.say(output, said, {"id": new_id, "addr": new_addr, "kind": "voter", "replaces": old_id})
 
 
-async def members_of(client: RaftServiceClient, timeout: float) -> dict[int, str]:
-    status: _cluster.Status = json.loads(await client.debug_node(timeout=timeout))
-    addresses = {int(key): str(peer["addr"]) for key, peer in (status.get("peers") or {}).items()}
-    addresses[status["node_id"]] = status["addr"]
-    return {id_: addresses[id_] for id_ in (*status["voters"], *status["learners"]) if id_ in addresses}
+async def _member_status(client: RaftServiceClient, timeout: float) -> Status:
+    from .._client.caller import caller_of
+
+    return await caller_of(client).member_status(timeout)
+
+
+def _addresses(status: Status) -> dict[int, str]:
+    """Returns the members' addresses by id."""
+    addresses = {id_: peer.addr for id_, peer in status.peers.items()} | {status.node_id: status.addr}
+    return {id_: addresses[id_] for id_ in (*status.voters, *status.learners) if id_ in addresses}
 
 
 async def add_member(client: RaftServiceClient, node_id: int, addr: str, learner: bool, timeout: float) -> None:
@@ -158,15 +160,16 @@ async def add_member(client: RaftServiceClient, node_id: int, addr: str, learner
         ) from error
 
 
-async def replace_member(client: RaftServiceClient, old_id: int, node_id: int, addr: str, timeout: float) -> None:
-    """Removes one member and adds another in the same step. If that was done before, nothing is left
-    to do."""
+async def replace_member(client: RaftServiceClient, old_id: int, node_id: int, addr: str, timeout: float) -> bool:
+    """Removes one member and adds another in the same step, and waits until that is a voter. Returns False if the
+    members had already been changed."""
     from raftify_ffi import RaftTimeout
 
-    members = await members_of(client, timeout)
+    members = _addresses(await _member_status(client, timeout))
     if old_id not in members:
         if members.get(node_id) == addr:
-            return
+            await _wait_until_voter(client, node_id, addr, timeout)
+            return False
         known = ", ".join(f"{one} at {its}" for one, its in members.items())
         raise CliError(f"node {old_id} is not a member; the members are {known}", ExitCode.REJECTED)
     try:
@@ -179,6 +182,19 @@ async def replace_member(client: RaftServiceClient, old_id: int, node_id: int, a
             f"within {timeout:g} s; {await _learner_advice(client, node_id, timeout)}",
             ExitCode.TIMEOUT,
         ) from error
+    return True
+
+
+async def _wait_until_voter(client: RaftServiceClient, node_id: int, addr: str, timeout: float) -> None:
+    deadline = time.monotonic() + timeout
+    while node_id not in (await _member_status(client, timeout)).voters:
+        if time.monotonic() >= deadline:
+            raise CliError(
+                f"node {node_id} at {addr} is still a learner after {timeout:g} s; "
+                f"{await _learner_advice(client, node_id, timeout)}",
+                ExitCode.TIMEOUT,
+            )
+        await asyncio.sleep(_POLL_INTERVAL_S)
 
 
 async def _learner_advice(client: RaftServiceClient, node_id: int, timeout: float) -> str:
@@ -194,7 +210,7 @@ async def _learner_advice(client: RaftServiceClient, node_id: int, timeout: floa
 
 async def remove_member(client: RaftServiceClient, node_id: int, timeout: float) -> bool:
     """Removes a member. Returns whether the node was one."""
-    was_member = node_id in await members_of(client, timeout)
+    was_member = node_id in _addresses(await _member_status(client, timeout))
     await client.members.remove(node_id, timeout=timeout)
     return was_member
 

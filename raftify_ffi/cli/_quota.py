@@ -41,9 +41,7 @@ def quota() -> None:
 def quota_show(addr: str, timeout: float, output: str | None) -> None:
     """Show the size of the state and its quota."""
     view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout))
-    newest = view.newest()
-    if newest is None:
-        raise view.first_failure()
+    newest = view.member_status()
     if not (facts := newest.get("quota")):
         raise CliError(
             f"node {newest['node_id']} does not report the size of its state; upgrade it, or add state_size() to its store",

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from .._model.certificate_expiry import certificate_warning
 from .._model.quota import quota_usage, quota_warning
+from .._model.status import not_joined
 from .._model.store_kind import STORE_MISMATCH_ADVICE
 from . import _differences, _render
 from ._cluster import node_status
@@ -69,7 +70,8 @@ class View:
     def ids(self) -> dict[str, int]:
         """Returns the ids of the members by their addresses, as the nodes that answer know them."""
         own = {str(status["addr"]): int(status["node_id"]) for status in self.statuses}
-        peers = (status.get("peers") or {} for status in self.statuses)
+        members = [status for status in self.statuses if status["role"] != "waiting"]
+        peers = (status.get("peers") or {} for status in members or self.statuses)
         named = {peer["addr"]: int(key) for known in peers for key, peer in known.items() if peer.get("addr")}
         return {**own, **named} or dict(self.known)
 
@@ -148,9 +150,23 @@ class View:
         It describes the cluster best."""
         return max(
             self.statuses,
-            key=lambda s: (s["role"] != "removed", s["term"], s["role"] == "leader", s["commit_index"]),
+            key=lambda s: (
+                s["role"] not in ("removed", "waiting"),
+                s["term"],
+                s["role"] == "leader",
+                s["commit_index"],
+            ),
             default=None,
         )
+
+    def member_status(self) -> dict[str, Any]:
+        """Like `newest`, but raises `CliError` unless a member has answered."""
+        newest = self.newest()
+        if newest is None:
+            raise self.first_failure()
+        if newest["role"] == "waiting":
+            raise CliError(not_joined(newest["node_id"], newest["addr"]), ExitCode.UNHEALTHY)
+        return newest
 
     def members_only(self) -> View:
         """Returns the view without the addresses that belong to no member, such as that of a replaced machine.

@@ -30,9 +30,7 @@ _timeout_option = click.option(
 def _cluster_view(addr: str, timeout: float) -> tuple[_status.View, dict[str, Any]]:
     """Returns the members' statuses, and the one that describes the cluster best. Raises if there is no leader."""
     view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout))
-    newest = view.newest()
-    if newest is None:
-        raise view.first_failure()
+    newest = view.member_status()
     if newest["leader_id"] is None:
         raise CliError(f"nothing was done: {view.judge()[1]}", ExitCode.UNHEALTHY)
     return view, newest
@@ -167,8 +165,7 @@ def acknowledge(addr: str, timeout: float, output: str) -> None:
     snapshot. The cluster counts as unhealthy until you acknowledge that. The exit code is 5 if a member does not answer.
     """
     view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout)).members_only()
-    if not view.statuses:
-        raise view.first_failure()
+    view.member_status()  # raises unless a member has answered
     cleared = [
         {"node_id": status["node_id"], **dataclasses.asdict(state)}
         for node_addr, status in view.answers.items()

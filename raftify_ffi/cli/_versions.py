@@ -40,9 +40,7 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
     members still need the previous version's class.
     """
     view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout))
-    newest = view.newest()
-    if newest is None:
-        raise view.first_failure()
+    newest = view.member_status()
     versions = newest.get("versions") or {"in_force": 1, "since_index": 0, "known": {}}
     snapshots = {status["node_id"]: status["snapshot_index"] for status in view.statuses}
     in_force, since = versions["in_force"], versions["since_index"]

@@ -134,13 +134,14 @@ class Kubernetes:
         for number in numbers:
             eventually(f"the {probe} of pod {number} passes", lambda number=number: self.passes(number, probe))
 
-    def run_script(self, name: str, **variables: str) -> None:
+    def run_script(self, name: str, edit: tuple[str, str] = ("", ""), **variables: str) -> None:
         cases = "".join(
             f"{pod}) {one.shell_command('/data' if '/data' in one.mounts else '/backups')};; "
             for pod, one in self.pods.items()
         )
         shim = f'kubectl() {{ shift; [ "$1" != -i ] || shift; local name=$1; shift 2; case $name in {cases} *) false;; esac; }}'
-        script = SCRIPTS[name].replace("raftify-kit", f"raftify-{self.kind}")
+        assert edit[0] in SCRIPTS[name]
+        script = SCRIPTS[name].replace(*edit).replace("raftify-kit", f"raftify-{self.kind}")
         output(self.overlay, "bash", "-ec", f"{shim}\n{script}", **variables)
 
     def total(self) -> int:
@@ -151,7 +152,7 @@ class Kubernetes:
 
 @pytest.mark.deep
 @pytest.mark.hangs_after(600)
-@pytest.mark.parametrize(("kind", "order"), [("kit", (2, 0, 1)), ("sql", (1, 2, 0))])
+@pytest.mark.parametrize(("kind", "order"), [("kit", (2, 0, 1)), ("sql", (1, 2, 0)), ("kit", (0, 1, 2))])
 def test_kubernetes_keeps_writes_through_restarts_a_lost_volume_and_a_restore(
     kind: str, order: tuple[int, ...], network: Network
 ) -> None:
@@ -191,15 +192,17 @@ def test_kubernetes_keeps_writes_through_restarts_a_lost_volume_and_a_restore(
     total = int(writer.wait_for_line("total", PATIENCE).split()[1])
     assert cluster.total() == total
 
-    # A lost volume.
-    cluster.stop(2)
-    shutil.rmtree(cluster.pods["raftify-2"].mounts["/data"])
-    cluster.apply(",3=", ",4=")
-    cluster.start(2)
-    cluster.publish(2)
-    cluster.wait_for("readinessProbe", 0, 1)
-    cluster.run_script("replace")
-    cluster.wait_for("readinessProbe", 2)
+    # A lost volume. Each case loses another one.
+    lost, *others = order
+    cluster.stop(lost)
+    shutil.rmtree(cluster.pods[f"raftify-{lost}"].mounts["/data"])
+    cluster.apply(f"{lost + 1}=raftify-{lost}", f"4=raftify-{lost}")
+    cluster.start(lost)
+    cluster.publish(lost)
+    cluster.wait_for("livenessProbe", lost)
+    cluster.wait_for("readinessProbe", *others)
+    cluster.run_script("replace", ("3 4 raftify-2", f"{lost + 1} 4 raftify-{lost}"))
+    cluster.wait_for("readinessProbe", lost)
     assert cluster.total() == total
 
     # A backup, which replaces an old one. Then the data is deleted by mistake.
@@ -217,7 +220,7 @@ def test_kubernetes_keeps_writes_through_restarts_a_lost_volume_and_a_restore(
     for number in range(3):
         assert cluster.create_pod(f"raftify-{number}", cluster.template)[1] == ["sleep", "infinity"]
     cluster.create_pod("raftify-restore", cluster.objects["Pod", "raftify-restore"]["spec"])
-    cluster.run_script("restore", backup=backup, ids="1 2 4")
+    cluster.run_script("restore", backup=backup, ids="1 2 3".replace(str(lost + 1), "4"))
     cluster.apply("components:", "# components:")
     for number in order:
         cluster.start(number)

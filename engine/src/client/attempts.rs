@@ -17,6 +17,7 @@ use super::cluster::Cluster;
 use super::direct::{FirstAnswer, FirstSending};
 use super::search::Reason;
 use super::session_window::CommandSlot;
+use super::unjoined::attempt_on_member;
 use super::{for_the_node, has_left, FOR_THE_ANSWER};
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
@@ -146,16 +147,21 @@ impl Progress {
         }
     }
 
+    /// Notes that nothing is in flight.
+    pub(super) fn mark_unsent(&self) {
+        *lock(&self.sent) = Sent::default();
+    }
+
     fn attempt_failed(&self, error: &Error) {
         let known = self.earlier().and(error.committed);
         *lock(&self.earlier) = Some(known);
-        *lock(&self.sent) = Sent::default();
+        self.mark_unsent();
     }
 
     /// Turns the last attempt's result into the result of all attempts.
     fn settled(&self, result: Result<Reply>) -> Result<Reply> {
         result.map_err(|mut error| {
-            *lock(&self.sent) = Sent::default();
+            self.mark_unsent();
             let all = error.committed_after(self.earlier());
             if all != error.committed {
                 let more = match all {
@@ -203,7 +209,9 @@ async fn until_final(
             .map_or_else(|| cluster.pick_for(&call.request(deadline, progress)), |first| first.route.addr.clone());
         let result = match first {
             Some(first) => go_on(cluster, &call.request(deadline, progress), first, patience, progress).await,
-            None => attempt(cluster, &call.request(deadline, progress), &addr, deadline, patience, progress).await,
+            None => {
+                attempt_on_member(cluster, &call.request(deadline, progress), &addr, deadline, patience, progress).await
+            }
         };
         let error = match result {
             // The node replied at the deadline it was given. A retry would only hide its reason.

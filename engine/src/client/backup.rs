@@ -1,5 +1,6 @@
 //! The client side of a backup: choosing a node, and deciding when to give up.
 
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,14 +43,21 @@ pub(super) async fn backup(
 
 async fn from_any(cluster: &Arc<Cluster>, path: &Path, limit: Option<Duration>) -> Result<Reply> {
     let mut reasons: Vec<Error> = Vec::new();
-    for addr in &cluster.addrs {
+    let mut addrs: VecDeque<(&String, bool)> = cluster.addrs.iter().map(|addr| (addr, false)).collect();
+    while let Some((addr, is_postponed)) = addrs.pop_front() {
+        let is_last = addrs.iter().all(|(_, is_postponed)| *is_postponed);
+        // A node that has not joined a cluster would wait a long time for a leader, so it is asked last.
+        if !is_postponed && !is_last && cluster.is_unjoined(addr).await {
+            addrs.push_back((addr, true));
+            continue;
+        }
         let place = path.to_path_buf();
         let begun = tokio::task::spawn_blocking(move || BackupFile::begin(&place)).await;
         let file =
             begun.map_err(|_| Error::not_done(ErrorCode::Internal, "the thread that writes the file failed"))??;
         // Giving up on the last address could only make the backup fail.
         let gone = || async move {
-            match cluster.addrs.last() == Some(addr) {
+            match is_last {
                 true => std::future::pending().await,
                 false => cluster.gone_silent(addr).await,
             }

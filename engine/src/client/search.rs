@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::Cluster;
+use super::unjoined::has_not_joined;
 use crate::request::{Reply, Request};
 use crate::status::Status;
 use crate::transport::peer::dial::jitter;
-use crate::transport::rpc::client::Sent;
 
 /// How long a request waits before other members are probed, and the minimum interval between a client's searches.
 /// The delay grows by 50% with each search, so that waiting clients do not overload a slow cluster.
@@ -142,18 +142,14 @@ impl Cluster {
         self.follow(addr, found)
     }
 
-    /// Whether the node answers at all.
+    /// Whether the node answers at all, and has joined a cluster.
     pub(super) async fn answers(&self, addr: &str) -> bool {
         self.asked_who_leads(addr).await.is_some()
     }
 
-    /// Returns the leader according to a node. The outer `None` means that the node did not respond in time.
+    /// Returns the leader according to a node. The outer `None` means that no member responded in time.
     pub(super) async fn asked_who_leads(&self, addr: &str) -> Option<Option<String>> {
-        let asked = async {
-            let (_, connection) = self.channel(addr).await?;
-            connection.ask(addr, &Request::Status, Some(ANSWER), &Sent::default()).await
-        };
-        match timeout(ANSWER, asked).await.ok()?.ok()? {
+        match timeout(ANSWER, self.status_of(addr)).await.ok()?.filter(|status| !has_not_joined(status))? {
             Reply::Text(status) => Some(leader_of(&status)),
             _ => None,
         }
