@@ -112,7 +112,7 @@ async def test_a_lost_majority_is_told_about_recover(tmp_path: Path, caplog: pyt
         await until(lambda: any("no majority" in line and "raftify_cli recover" in line for line in caplog.messages))
         shutil.rmtree(tmp_path / "node-2")
         async with Raft.build(2, peers[2], KeyValue(), quick_config(tmp_path), peers) as wiped:
-            with pytest.raises(WrongDirectory, match="if a majority has lost its data, see raftify_cli recover"):
+            with pytest.raises(WrongDirectory, match=r"if a majority has lost its data, .* see raftify_cli recover"):
                 await wiped.wait()
 
 
