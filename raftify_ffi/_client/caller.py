@@ -13,6 +13,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable
 from typing import Any, Final, Protocol, TypeVar
 
+import msgspec
+
 from .._bridge.proposals import Outbox
 from .._errors import ConnectionFailed, InvalidArgument, NoLeader, QuotaExceeded, RaftTimeout, Refused
 from .._ffi.event_queue import Answer
@@ -22,6 +24,7 @@ from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Role, Status, not_joined
 from .._model.tls import TlsConfig
 from .._model.watch import Question, Watch, answer_to
+from .._model.wrong_cluster import check_cluster_kind, unreadable_result
 from .._replicated.calls import Path
 from .._replicated.methods import Method, Query
 from .abandoned_batches import AbandonedBatches
@@ -112,6 +115,9 @@ class Caller(ABC):
         except asyncio.CancelledError:
             outbox.give_up(future)
             raise
+        except Refused as refusal:
+            check_cluster_kind(data, refusal)
+            raise
 
     async def ask_stale(self, query: bytes, timeout: Timeout) -> bytes:
         """Runs a query whose result may be out of date. Nodes and clients override this, so that it needs no leader."""
@@ -164,6 +170,8 @@ class Caller(ABC):
                 data = headroom_prefix(headroom) + data
             try:
                 return route.result(await self.propose(data, left, once))  # type: ignore[no-any-return]
+            except msgspec.DecodeError as error:
+                raise unreadable_result(error) from None
             except QuotaExceeded as error:
                 if not headroom or full is not None:
                     raise

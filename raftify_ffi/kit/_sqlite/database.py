@@ -8,9 +8,10 @@ from typing import Any, Final, Literal, TypeVar
 from ..._client.blocking import BlockingClient, threads_of
 from ..._client.blocking_watch import BlockingWatch
 from ..._client.caller import Caller, Cluster, caller_of
-from ..._errors import InvalidArgument, InvalidConfig
+from ..._errors import InvalidArgument, InvalidConfig, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Plain
+from ..._model.wrong_cluster import check_cluster_kind
 from .calls import calls_of
 from .format import Begin, Parameters, Rows, read_rows, write_command, write_query, write_statement
 from .scripts import located_statements, naming_lines
@@ -87,11 +88,15 @@ class Database:
         without a majority. If the client's URL has `level=stale`, every query is a stale read.
         """
         asked = write_query(sql, parameters, self._caller.limit(timeout))
-        if level == "linearizable":
-            return read_rows((await self._caller.ask(asked, None, timeout)).data)
-        if level != "stale":
+        if level not in ("linearizable", "stale"):
             raise InvalidArgument(f'level={level!r}: the levels are "linearizable" and "stale"')
-        return read_rows(await self._caller.ask_stale(asked, timeout))
+        try:
+            if level == "stale":
+                return read_rows(await self._caller.ask_stale(asked, timeout))
+            return read_rows((await self._caller.ask(asked, None, timeout)).data)
+        except Refused as refusal:
+            check_cluster_kind(asked, refusal)
+            raise
 
     def watch(self, sql: str, parameters: Parameters = ()) -> AsyncIterator[Rows]:
         """Returns an async iterator that yields a query's current rows, and new ones whenever they change.
