@@ -111,7 +111,9 @@ class LateJobModel:
             is_alone = is_latest and self.last_token[job.number] == job.token and job.number not in self.revived
             assert not (report == "late" and may_be_late and is_stored and is_alone), f"a late done of {job} has failed"
         elif report == "late":
-            assert is_latest or job.number in self.revived, f"a late done has deleted {job} after another attempt"
+            # After a release or a revival, a later attempt has the same number.
+            shares_its_number = job.token not in self.attempts[job.number] or job.number in self.revived
+            assert is_latest or shares_its_number, f"a late done has deleted {job} after another attempt"
         else:
             assert was_held, f"a late {report} of {job} has reported success"
         assert not (has_succeeded and report in ("done", "late") and is_stored), f"a late done has left {job} stored"
