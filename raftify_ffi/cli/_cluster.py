@@ -8,7 +8,7 @@ import json
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Status = Mapping[str, Any]
+
+#: How long to wait for the other addresses if one has accepted a connection. A machine that is down never refuses one.
+_PROBE_WAIT_S: Final = 0.5
 
 
 def parse_addr(text: str) -> tuple[str, int]:
@@ -106,13 +109,20 @@ async def probe(addr: str, timeout: float) -> None:
 
 
 async def first_alive(addrs: Sequence[str], timeout: float) -> list[str]:
-    """Returns the addresses at which a node listens, in the given order. If there are none, raises
-    the failure of the first."""
-    outcomes = await asyncio.gather(*(probe(addr, timeout) for addr in addrs), return_exceptions=True)
-    failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
-    if len(failures) == len(addrs):
-        raise failures[0]
-    return [addr for addr, outcome in zip(addrs, outcomes, strict=True) if outcome is None]
+    """Returns the addresses at which a node listens, in the given order, and then those that are slow to connect. If
+    every connection fails, raises the failure of the first."""
+    probes = {addr: asyncio.ensure_future(probe(addr, timeout)) for addr in addrs}
+    try:
+        while True:
+            done, pending = await asyncio.wait(probes.values(), timeout=_PROBE_WAIT_S)
+            if alive := [addr for addr, task in probes.items() if task in done and task.exception() is None]:
+                return alive + [addr for addr, task in probes.items() if task in pending]
+            if not pending:
+                await probes[addrs[0]]  # raises its failure
+    finally:
+        for task in probes.values():
+            task.cancel()
+        await asyncio.gather(*probes.values(), return_exceptions=True)
 
 
 @asynccontextmanager

@@ -2,10 +2,37 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Sequence
+from typing import Final
+
 import click
 
 from . import _cluster, _options, _render, _status
 from ._exit import CliError, ExitCode
+
+#: How long a command that needs only the leader waits for the other members.
+_MEMBER_WAIT_S: Final = 1.0
+
+
+async def find_leader(addrs: Sequence[str], timeout: float) -> _status.View:
+    """Like `_status.look`, but stops waiting for silent nodes once a leader has answered."""
+
+    async def poll() -> _status.View:
+        while True:
+            await asyncio.sleep(_MEMBER_WAIT_S)
+            view = await _status.look(addrs, _MEMBER_WAIT_S)
+            if (newest := view.newest()) is not None and newest["role"] == "leader":
+                return view
+
+    tasks = [asyncio.ensure_future(_status.look(addrs, timeout)), asyncio.ensure_future(poll())]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return done.pop().result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 @click.group()
@@ -19,7 +46,7 @@ def leader() -> None:
 def leader_show(addr: str, timeout: float, output: str | None) -> None:
     """Show the id, address and term of the leader."""
     addrs = _cluster.split_addrs([addr])
-    view = _cluster.run(_status.look(addrs, timeout))
+    view = _cluster.run(find_leader(addrs, timeout))
     newest = view.member_status()
     leader = newest["leader_id"]
     if leader is None:

@@ -8,8 +8,9 @@ import click
 
 from .._model.quota import format_size, quota_usage
 from .._model.sizes import SIZE_FORMS, to_bytes
-from . import _cluster, _options, _paging, _render, _service, _status
+from . import _cluster, _options, _paging, _render, _service
 from ._exit import CliError, ExitCode
+from ._leader import find_leader
 
 
 class Size(click.types.IntParamType):
@@ -40,7 +41,7 @@ def quota() -> None:
 @_options.online
 def quota_show(addr: str, timeout: float, output: str | None) -> None:
     """Show the size of the state and its quota."""
-    view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout))
+    view = _cluster.run(find_leader(_cluster.split_addrs([addr]), timeout))
     newest = view.member_status()
     if not (facts := newest.get("quota")):
         raise CliError(
