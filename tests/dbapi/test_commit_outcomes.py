@@ -202,14 +202,14 @@ def deep(*values: object) -> list[object]:
     return [pytest.param(value, marks=pytest.mark.deep) for value in values]
 
 
-@pytest.mark.parametrize("kind", [DbApi, Django, *deep(Blocking, Async, SqlAlchemy, AsyncSqlAlchemy)])
+@pytest.mark.parametrize("kind", [Django, *deep(Blocking, Async, DbApi, SqlAlchemy, AsyncSqlAlchemy)])
 @pytest.mark.parametrize("seed", [0, *deep(*range(1, 8))])
 def test_a_commit_has_the_outcome_that_the_application_saw(
     nodes: Nodes, db: dbapi.Connection, monkeypatch: pytest.MonkeyPatch, kind: type[Driver], seed: int
 ) -> None:
     choices = random.Random(f"{seed} {kind.__name__}")
     faults = Faults(nodes, random.Random(choices.random()))
-    transactions = [Transaction() for _ in range(12)]
+    transactions = [Transaction() for _ in range(30)]
 
     def run() -> None:
         with ExitStack() as resources:

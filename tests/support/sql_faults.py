@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from leader_failures import Failure
 from polling import until
 
 from raftify_ffi import ConnectionFailed, RaftError
@@ -23,8 +24,9 @@ from raftify_ffi.testing import Cluster
 T = TypeVar("T")
 
 TIMEOUT_S = 60.0
-_CLUSTER_FAULTS = ["idle timeout", "idle timeout", "transfer", "kill", "partition"]
-_CLIENT_FAULTS = ["signal before", "signal after", "deadline", "lost reply"] * 2
+#: Elections are slow, so they are rare.
+_CLUSTER_FAULTS = ["transfer", "kill", "silence", "partition", *["idle timeout"] * 8]
+_CLIENT_FAULTS = ["signal before", "signal after", "deadline", "lost reply"] * 6
 
 
 class Nodes:
@@ -45,7 +47,7 @@ class Nodes:
         return f"raftify://{first}?timeout={TIMEOUT_S}" + "".join(f"&node={addr}" for addr in others)
 
     async def suffer(self, fault: str) -> None:
-        """Causes a fault, and repairs it."""
+        """Causes a fault, and waits until the cluster has a leader again."""
         leader = await self.cluster.wait_for_leader()
         if fault == "idle timeout":
             if (tx := leader.store._node.opened.leader._open) is not None:
@@ -53,12 +55,17 @@ class Nodes:
         elif fault == "transfer":
             with contextlib.suppress(RaftError):  # an election can interfere
                 await leader.raft.transfer_leader()
-        elif fault == "kill":
-            await leader.restart()
+        elif fault in ("kill", "silence"):
+            await Failure(is_silent=fault == "silence").fail(leader)
         else:
             with self.cluster.partition([leader]):
                 await self.cluster.wait_for_leader()
         await self.cluster.wait_for_leader()
+
+    async def restart_failed(self) -> None:
+        for node in self.cluster.nodes:
+            if not node.is_running:
+                await Failure(is_silent=True).restart(node)
 
 
 @contextlib.contextmanager
@@ -91,20 +98,21 @@ class Faults:
         #: The fault strikes at the commit, or after this many other requests.
         self._requests_left = 0
         self._delay_s = 0.0
-        self._repairs: list[Future[None]] = []
+        self._pending: list[Future[None]] = []
 
     @contextlib.contextmanager
     def armed(self, log: list[str]) -> Iterator[None]:
         """Causes a random fault in the block, unless it sends too few requests."""
         choose, self._log = self._choices.choice, log
-        self._fault = choose([*_CLUSTER_FAULTS, *_CLIENT_FAULTS, "", ""])
+        self._fault = choose([*_CLUSTER_FAULTS, *_CLIENT_FAULTS])
         self._requests_left, self._delay_s = choose([0, 1, 2, 3, 4, 5, 6, 8, 99, 99, 99]), choose([0, 0.001, 0.003])
         try:
             yield
         finally:
             self._fault = ""
-            while self._repairs:
-                self._repairs.pop().result()
+            while self._pending:
+                self._pending.pop().result()
+                self._nodes.start(self._nodes.restart_failed()).result()
 
     def strike_next(self, fault: str) -> None:
         self._fault, self._requests_left, self._delay_s = fault, 0, 0.0
@@ -127,9 +135,9 @@ class Faults:
 
     async def _strike(self, fault: str, send: Callable[..., Awaitable[bytes]]) -> bytes:
         if fault in _CLUSTER_FAULTS:
-            self._repairs.append(repair := self._nodes.start(self._nodes.suffer(fault)))
+            self._pending.append(pending := self._nodes.start(self._nodes.suffer(fault)))
             if not self._delay_s:  # otherwise the request races with the fault
-                await until(repair.done)
+                await until(pending.done)
             return await send()
         if fault == "deadline":
             return await send(self._delay_s + 0.001)
