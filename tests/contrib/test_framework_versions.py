@@ -6,12 +6,15 @@ import runpy
 import sys
 from types import ModuleType
 
+import cryptography
 import django
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 from locations import ROOT
 
 from raftify_ffi._util.frameworks import SUPPORTED
+from raftify_ffi.cli._certificates import tls_init
+from raftify_ffi.cli._exit import CliError
 
 #: For each framework, an adapter and a module that it imports from the framework or through one of its own.
 ADAPTERS = {
@@ -48,6 +51,12 @@ def test_the_cache_of_an_old_django_warns_and_its_database_raises(monkeypatch, c
     assert problem in caplog.text
     with pytest.raises(ImproperlyConfigured, match=problem):
         runpy.run_module("raftify_ffi.contrib.django.db.base")
+
+
+def test_tls_init_names_an_old_cryptography(monkeypatch, tmp_path):
+    monkeypatch.setattr(cryptography, "__version__", "38.0.4")
+    with pytest.raises(CliError, match=r"requires cryptography 42 or later, but 38\.0\.4 is installed"):
+        tls_init.callback(str(tmp_path), ("ann=localhost",), (), 1, None)
 
 
 def test_the_supported_versions_are_those_of_the_extras():

@@ -58,7 +58,7 @@ ERRORS = (Abandon, RaftError, sqlite3.Error, sqlalchemy.exc.SQLAlchemyError, dja
 class Transaction:
     """What the application knows about one transaction."""
 
-    #: The rows that it has tried to insert, and those that it has inserted and not undone.
+    #: The ids of every attempted insert, and of the successful inserts that were not rolled back.
     tried: set[int] = field(default_factory=set)
     kept: set[int] = field(default_factory=set)
     #: None if the outcome is unknown.
