@@ -1133,6 +1133,8 @@ struct raftify_config *raftify_config_new(void);
  *   versions                      -          supported state machine versions: see below
  *   activate_versions             false      activate the next version automatically
  *   switch_version                0          a version that needs equal bytes on all nodes: see below
+ *   switch_blocker                -          why this node is not ready for that version: see below
+ *   switch_checked_index          -          the request that its latest checks answer: see below
  *   format                        1          newest supported library format: see below
  *   requested_format              0          newest library format to activate: see below
  *   activate_format               true       the node may raise the library format: see below
@@ -1188,6 +1190,12 @@ struct raftify_config *raftify_config_new(void);
  * automatically, from any earlier version, once every member supports it and a comparison has found no
  * difference. One member's snapshot then replaces the other states, as in raftify_repair. The state machine
  * must be able to restore and hash the states of all earlier versions.
+ *
+ * "switch_blocker", "switch_checked_index": these let the state machine check that it is ready for
+ * "switch_version". While "switch_blocker" has a text, the node announces neither that version nor a library
+ * format above 2. If "switch_checked_index" is set, initially to 0, the leader also waits for a final check.
+ * Whenever the status's "switch_check_index" rises, repeat your checks. Then call raftify_node_set for
+ * "switch_blocker", which an empty value clears, and afterwards set "switch_checked_index" to that index.
  *
  * "format": the newest library format that the state machine supports. Formats version the commands
  * of the Python package's own state machines, so other applications need it only for "prepare". A node stops with
@@ -1471,7 +1479,8 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
  * "languages" is a string that is present if the members' state machines run in different languages.
  * "other_code":{"2":"…"} has the "code" setting of each connected member where it differs from this node's,
- * and "code_notice" and "store_notice" are present if those settings are.
+ * and "code_notice" and "store_notice" are present if those settings are. Until a switch begins, there are also
+ * "switch_blocker" and "switch_check_index", if the state machine makes checks for it: see raftify_config_set.
  *
  * If the state machine reports its size, there is "quota":{"size", "limit", "enforced"}. "size" and "limit"
  * are in bytes, and "limit" is null if the cluster has no state quota.

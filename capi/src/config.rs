@@ -116,6 +116,8 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   versions                      -          supported state machine versions: see below
 ///   activate_versions             false      activate the next version automatically
 ///   switch_version                0          a version that needs equal bytes on all nodes: see below
+///   switch_blocker                -          why this node is not ready for that version: see below
+///   switch_checked_index          -          the request that its latest checks answer: see below
 ///   format                        1          newest supported library format: see below
 ///   requested_format              0          newest library format to activate: see below
 ///   activate_format               true       the node may raise the library format: see below
@@ -171,6 +173,12 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// automatically, from any earlier version, once every member supports it and a comparison has found no
 /// difference. One member's snapshot then replaces the other states, as in raftify_repair. The state machine
 /// must be able to restore and hash the states of all earlier versions.
+///
+/// "switch_blocker", "switch_checked_index": these let the state machine check that it is ready for
+/// "switch_version". While "switch_blocker" has a text, the node announces neither that version nor a library
+/// format above 2. If "switch_checked_index" is set, initially to 0, the leader also waits for a final check.
+/// Whenever the status's "switch_check_index" rises, repeat your checks. Then call raftify_node_set for
+/// "switch_blocker", which an empty value clears, and afterwards set "switch_checked_index" to that index.
 ///
 /// "format": the newest library format that the state machine supports. Formats version the commands
 /// of the Python package's own state machines, so other applications need it only for "prepare". A node stops with

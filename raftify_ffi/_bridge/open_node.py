@@ -102,6 +102,8 @@ class Opening:
             settings["versions"], settings["activate_versions"] = ",".join(versions), store.activates_versions
         if store.switch_version:
             settings["switch_version"] = store.switch_version
+            settings["switch_checked_index"] = 0
+            settings["switch_blocker"] = "the checks for the switch to pages have not finished yet"
         if learners := learners_of(self._peers or {}):
             settings["initial_learners"] = ",".join(map(str, learners))
         if "log_dir" in settings:

@@ -435,7 +435,7 @@ def table_of(name: str) -> str | None:
         "[raft]": inspect.signature(RaftConfig).parameters,
         "[tls]": (*tls, *(f"tls_{one}" for one in tls)),
         "[serve]": _SERVE_OPTIONS,
-        "[serve.sql_setting]": (*SQL_DURATIONS, *SQL_SIZES),
+        "[serve.sql_setting]": (*SQL_DURATIONS, *SQL_SIZES, "skip_schema_check"),
     }
     return next((table for table, known in tables.items() if name in known), None)
 

@@ -156,6 +156,8 @@ class Status:
     store_notice: str | None = None
     #: The results that clients have not read yet. None if the node is not running, or is too old to report them.
     replies: ReplyStatus | None = None
+    #: Why this node keeps its SQL cluster from switching to pages, and how to fix that.
+    switch_blocker: str | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""
@@ -175,6 +177,7 @@ class Status:
             "certificate_renewal_due",
             "store_notice",
             "replies",
+            "switch_blocker",
         ):
             if facts[name] is None:
                 del facts[name]
@@ -218,6 +221,7 @@ class Status:
             certificate_renewal_due=facts.get("certificate_renewal_due"),
             store_notice=facts.get("store_notice"),
             replies=_replies(facts.get("replies")),
+            switch_blocker=facts.get("switch_blocker"),
         )
 
 

@@ -1,7 +1,7 @@
 """`Store`: the one interface between a node and its state, and the optional `Digests`, `Quota` and `Prepare`.
 
 It is implemented for replicated classes (`_replicated/machine.py`), for SQL (`kit/_sqlite/node_store.py`), and for an
-application's own store (`_apply/byte_store.py`). Apart from queries, a node calls one method at a time.
+application's own store (`_apply/byte_store.py`). Apart from queries and `check_switch`, a node calls one method at a time.
 """
 
 from __future__ import annotations
@@ -144,6 +144,16 @@ class Host(NamedTuple):
     state_quota: Callable[[], int | None] = lambda: None
 
 
+class SwitchRequest(NamedTuple):
+    """Asks a store whether it is ready for the switch (S35, switch)."""
+
+    #: The log index of the leader's latest request, or 0. Once it changes, no earlier result may be reused.
+    log_index: int
+    #: The node's data directory.
+    directory: Path
+    members: Sequence[int]
+
+
 class Store(ABC):
     """The state of one node."""
 
@@ -210,6 +220,11 @@ class Store(ABC):
     async def upgrade(self, version: int, index: int, format: int) -> None:
         """Called at the entry that activates a version. An exception is that entry's outcome."""
         return None
+
+    async def check_switch(self, request: SwitchRequest) -> str | None:
+        """Called repeatedly until `switch_version` is active, while other methods run. Returns what an operator must fix
+        before the switch, an empty string if nothing, or None if the store cannot tell now."""
+        return ""
 
     def reached(self, index: int) -> None:
         """Called with the applied index before a snapshot and after a restore. The last entries need not be commands."""

@@ -47,6 +47,8 @@ def _notices(status: Status, overview: Overview | None, now: float) -> list[tupl
     }
     notices = [(f"{text}; for details, run raftify_cli status", True) for text, found in problems.items() if found]
     notices.append((status.store_notice or "", False))
+    if status.switch_blocker:  # its text has paths and names from the schema
+        notices.append(("this node is not ready for the switch to pages; for details, run raftify_cli status", False))
     if quota and quota.limit is not None:
         is_full = quota.enforced and quota.size >= quota.limit
         notices.append((quota_warning(quota.size, quota.limit, quota.enforced, status.addr), is_full))

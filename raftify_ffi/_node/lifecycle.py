@@ -19,6 +19,7 @@ import json
 import time
 import warnings
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Final
 
 from .._apply.applier import Applier
@@ -34,6 +35,7 @@ from .._ffi.library import lib
 from .._ffi.logs import LEVEL_POLL_INTERVAL_S, hand_over, level_name, loggers_of
 from .._ffi.pointer import Pointer
 from .._ffi.timeouts import milliseconds
+from .._model.background import spawn
 from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config
 from .._model.events import event_from_json
 from .._model.native_config import checked
@@ -50,6 +52,7 @@ from .changed_code import CodeWatch
 from .final_snapshot import take_final_snapshot
 from .rebuild import Rebuild
 from .requests import NodeCalls
+from .switch_check import check_until_switch
 
 _EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
 _EVENT_APPLY: Final[int] = lib.RAFTIFY_EVENT_APPLY
@@ -113,6 +116,7 @@ class RunningNode(NodeCalls):
         self._applier_task: asyncio.Task[None] | None = None
         self._applier_done = asyncio.Event()
         self._queries: Queries | None = None
+        self._switch_check: asyncio.Task[None] | None = None
 
         # Shutdown.
         #: Whether the node was asked to stop.
@@ -302,6 +306,10 @@ class RunningNode(NodeCalls):
         self._queries = Queries(pointer, self.node_id, self._store.query, self.applier, self._loggers["raft"])
         self._applier_task = self.applier.start(self._serve_store(self.applier))
         self.bridge.keep(self._applier_task)
+        if self._store.switch_version and self.directory is not None:
+            checks = check_until_switch(self._store, Path(self.directory), self._status_text, self.change_setting)
+            self._switch_check = spawn(f"the switch checks of node {self.node_id}", checks)
+            self.bridge.keep(self._switch_check)
 
     def _repair_index(self) -> int:
         """Returns the `repair_index` of the state's id. May be called from any thread."""
@@ -527,6 +535,8 @@ class RunningNode(NodeCalls):
                 self._ready.cancel()  # `_start` raises its own error
             else:
                 self._ready.set_exception(error or self._closed_while_it_started())
+        if self._switch_check is not None:
+            self._switch_check.cancel()
         try:
             await self._store.close()
         finally:

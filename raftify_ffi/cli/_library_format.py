@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from .._model.store_kind import SQL_PAGES_VERSION
+
 
 def format_of(status: Mapping[str, Any]) -> Mapping[str, Any]:
     """Returns the library format in a node's status. A node omits it if no member supports a format above 1."""
@@ -25,4 +27,10 @@ def describe_format(status: Mapping[str, Any]) -> str:
 
 def _reason(status: Mapping[str, Any], node: int) -> str:
     peer = (status.get("peers") or {}).get(str(node)) or {}
-    return "needs an upgrade" if node == status["node_id"] or peer.get("connected") else "not connected"
+    if node != status["node_id"] and not peer.get("connected"):
+        return "not connected"
+    supported = format_of(status)["supported"]
+    is_upgraded = supported.get(str(node), 1) >= max(supported.values(), default=1)
+    known = (status.get("versions") or {}).get("known", {}).values()
+    is_sql = "switch_check_index" in status or any(SQL_PAGES_VERSION in versions for versions in known)
+    return "not ready for the switch to pages" if is_upgraded and is_sql else "needs an upgrade"

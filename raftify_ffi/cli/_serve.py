@@ -41,10 +41,12 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
             settings[name] = value
         elif name in SQL_SIZES:
             settings[name] = Size().convert(value, param, ctx)
+        elif name == "skip_schema_check":
+            settings[name] = click.BOOL.convert(value or "true", param, ctx)
         elif name == "versions":
             settings[name] = [version.strip() for version in value.split(",")]
         else:
-            names = ", ".join((*SQL_DURATIONS, *SQL_SIZES))
+            names = ", ".join((*SQL_DURATIONS, *SQL_SIZES, "skip_schema_check"))
             raise click.BadParameter(f"{name!r} is not a setting; use NAME=VALUE with {names} or versions")
     return settings
 

@@ -120,6 +120,14 @@ class View:
         quota = newest.get("quota")
         return quota_warning(quota["size"], quota["limit"], quota["enforced"], newest["addr"]) if quota else ""
 
+    def switch_blockers(self) -> list[str]:
+        """Returns why members keep an SQL cluster from switching to pages. Members with the same reason share a text."""
+        nodes: dict[str, list[int]] = {}
+        for status in sorted(self.statuses, key=lambda status: status["node_id"]):
+            if status.get("switch_blocker"):
+                nodes.setdefault(status["switch_blocker"], []).append(status["node_id"])
+        return [f"node{'s' * (len(ids) > 1)} {', '.join(map(str, ids))}: {text}" for text, ids in nodes.items()]
+
     def release_of(self, node: int | None) -> str | None:
         """Returns the release that the other members last saw on a node."""
         peers = ((status.get("peers") or {}).get(str(node), {}) for status in self.statuses)
@@ -312,6 +320,7 @@ class View:
         if newest["leader_id"] is None or self._lacks_majority():
             return _without_majority(silent) if 2 * len(silent) >= len(voters) else []
         found = [Advice(newest["store_notice"], ())] if newest.get("store_notice") else []
+        found += [Advice(f"warning: {text}", ()) for text in self.switch_blockers()]
         if _differences.known(newest):
             found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest["addr"]),)))
         if _differences.replaced(self.statuses):

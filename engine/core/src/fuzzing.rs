@@ -310,6 +310,8 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         format: input.int_in_range(0..=3)?,
         requested_format: input.int_in_range(0..=4)?,
         store_kind: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
+        switch_checked_index: None,
+        switch_revision: 0,
         digest_version: input.int_in_range(0..=2)?,
         repairs: input.arbitrary()?,
         release: String::new(),

@@ -115,7 +115,7 @@ use requests::queries::Queries;
 use requests::read_index::PendingReads;
 use requests::Requests;
 use snapshot::Snapshots;
-use switch::Switch;
+use switch::{AnnouncedChecks, Switch};
 use verification::Checks;
 
 /// The index of the bootstrap snapshot. A new cluster's log starts after it, so a node that joins later
@@ -153,6 +153,7 @@ pub struct Core {
     checks: Checks,
     repairs: Repairs,
     switch: Switch,
+    announced_checks: AnnouncedChecks,
     snapshots: Snapshots,
 
     peers: PeerTable,
@@ -346,6 +347,7 @@ impl Core {
                 self.send_now(message);
             }
             self.consensus.report_unsent();
+            self.announced_checks.update(&self.local, &self.peers, &mut self.out);
             self.forget_ended();
             self.consensus.log_mut().free_some();
         }

@@ -25,13 +25,14 @@ use crate::local::Local;
 use crate::log_cache::entry_context::EntryKind;
 use crate::own_entries::OwnEntries;
 use crate::peers::table::PeerTable;
+use crate::switch::{blocker, SWITCH_FORMAT};
 use crate::types::cluster::{ClusterState, Member, NodeId};
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine_version::MachineVersion;
 use crate::types::status::FormatStatus;
 use crate::types::wire::{Hello, Verdict};
-use crate::{Actions, Config};
+use crate::Actions;
 
 /// The library formats of a node's state machine.
 #[derive(Clone, Copy, Debug)]
@@ -49,8 +50,11 @@ impl AnnouncedFormats {
         Self { supported, requested: if requested == 0 { supported } else { requested.min(supported) } }
     }
 
-    pub fn of(config: &Config) -> Self {
-        Self::new(config.format, config.requested_format)
+    /// This node's formats. The switch's format ends the option to roll back, so it waits for the checks (S35, switch).
+    pub fn of(local: &Local) -> Self {
+        let own = Self::new(local.config.format, local.config.requested_format);
+        let limit = if blocker(local).is_some() { SWITCH_FORMAT.saturating_sub(1) } else { u32::MAX };
+        Self { requested: own.requested.min(limit), ..own }
     }
 }
 
@@ -113,7 +117,7 @@ pub(crate) fn check_format(local: &Local, hello: &Hello) -> (Verdict, String) {
 /// The formats that a member has announced. `None` if it never sent a handshake.
 fn announced_formats(local: &Local, peers: &PeerTable, id: NodeId) -> Option<AnnouncedFormats> {
     match id == local.id {
-        true => Some(AnnouncedFormats::of(&local.config)),
+        true => Some(AnnouncedFormats::of(local)),
         false => peers.info(id).map(|info| info.formats),
     }
 }
@@ -161,7 +165,7 @@ impl FormatProposal {
         // any log that it inherits, but during the bootstrap it must not wait: the first command would get ahead.
         let is_bootstrap = local.cluster.incarnation.is_empty();
         let may_grow = consensus.has_pending_conf() && !is_bootstrap;
-        if active >= AnnouncedFormats::of(&local.config).requested || may_grow {
+        if active >= AnnouncedFormats::of(local).requested || may_grow {
             return;
         }
         // The change cannot be undone, so the state machine must first get through the existing log.

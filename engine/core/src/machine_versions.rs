@@ -26,7 +26,7 @@ use crate::requests::operation::Operation;
 use crate::requests::pending::{Pending, RequestState};
 use crate::requests::propose::{Planned, Proposed};
 use crate::requests::Requests;
-use crate::switch::{is_switching, precedes_switch, SwitchEntry};
+use crate::switch::{blocker, is_switching, precedes_switch, SwitchEntry};
 use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
@@ -349,9 +349,11 @@ impl Program {
     /// The versions to announce in this node's `Hello`. Empty if no node uses versions.
     pub(crate) fn told_versions(&self, local: &Local) -> Vec<MachineVersion> {
         let used = self.heard || self.named_version(local).is_some();
-        match local.config.versions.is_empty() && used {
-            true => vec![MachineVersion::FIRST],
-            false => local.config.versions.clone(),
+        match local.config.versions.as_slice() {
+            [] if used => vec![MachineVersion::FIRST],
+            // The last one is the switch's, which must wait for this node's checks (S35, switch).
+            [earlier @ .., _] if !earlier.is_empty() && blocker(local).is_some() => earlier.to_vec(),
+            versions => versions.to_vec(),
         }
     }
 

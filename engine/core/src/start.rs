@@ -27,6 +27,7 @@ use crate::peers::own_address::OwnAddress;
 use crate::peers::roll_calls::RollCalls;
 use crate::peers::table::PeerTable;
 use crate::replication::pending_writes::PendingWrites;
+use crate::switch::AnnouncedChecks;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::config::Config;
 use crate::types::entry::Entry;
@@ -216,6 +217,7 @@ impl Core {
             cluster,
         };
         let mut core = Core {
+            announced_checks: AnnouncedChecks::of(&local),
             local,
             consensus,
             rng: Rng::new(seed),

@@ -12,6 +12,7 @@ use crate::machine_versions::founders_without_version;
 use crate::peers::code::other_code;
 use crate::peers::languages::languages;
 use crate::peers::table::PeerTable;
+use crate::switch;
 use crate::types::cluster::NodeId;
 use crate::types::status::{PeerStatus, Role, Status};
 
@@ -129,6 +130,8 @@ impl Core {
             quota: self.quota_status(),
             code_notice: self.local.config.code_notice.clone(),
             store_notice: self.local.config.store_notice.clone(),
+            switch_blocker: switch::blocker(&self.local).cloned(),
+            switch_check_index: switch::check_index(&self.local),
             other_code: other_code(&self.local, &self.peers),
             verification: self.checks.verification_status(&self.local, &self.consensus, &self.peers, &self.snapshots),
             repair: self.repairs.repair_status(&self.local, &self.consensus, &self.peers, &self.pipeline),

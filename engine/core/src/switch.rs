@@ -2,11 +2,14 @@
 //! switch). SQL goes from statements to pages this way.
 //!
 //! ```text
-//!  comparison without differences ─► version entry ─► repair from the leader ─► a majority has the copy ─► confirmation
-//!                                    └──────────────────── no commands are logged ─────────────────────────┘
+//!  equal states ─► members' checks ─► version entry ─► repair from the leader ─► a majority has the copy ─► confirmation
+//!                                     └──────────────────── no commands are logged ─────────────────────────┘
 //! ```
 //!
 //! The cluster state says which of these entries exist, so any leader can take the next step.
+//!
+//! A member that has not passed its checks announces neither the version nor the library format that the switch needs.
+//! That also stops a leader whose release knows nothing of the checks.
 
 use prost::Message as _;
 
@@ -24,13 +27,13 @@ use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine_version::MachineVersion;
-use crate::{AdminCommand, Core};
+use crate::{Actions, AdminCommand, Core};
 
 /// The first library format that permits the switch.
 pub const SWITCH_FORMAT: u32 = 3;
 
-/// The pause after a comparison that left a member out, in units of two election timeouts.
-const RETRY_GRACES: u64 = 15;
+/// The longest pause before a comparison, in units of two election timeouts.
+const MAX_PAUSE_GRACES: u64 = 15;
 
 /// The data of the switch's two entries. It extends [`MachineVersion`], because they are version entries.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -53,6 +56,65 @@ pub fn confirmed_copy(entry: &Entry) -> Option<u64> {
 /// Whether the state machine can hold a state of this version even if it cannot apply the version's commands.
 pub(crate) fn precedes_switch(local: &Local, version: &MachineVersion) -> bool {
     version.number < local.config.switch_version
+}
+
+/// Whether this node's cluster exists, and has yet to begin the switch.
+fn is_pending(local: &Local) -> bool {
+    !local.cluster.incarnation.is_empty() && precedes_switch(local, &local.cluster.machine_version())
+}
+
+/// Why this node's state machine is not ready for a pending switch.
+pub(crate) fn blocker(local: &Local) -> Option<&String> {
+    local.config.switch_blocker.as_ref().filter(|_| is_pending(local))
+}
+
+/// The index of the request for which the state machine must repeat its checks, or 0. `None` if it has none to make.
+///
+/// That is the latest request to verify, once its pass has ended. The reply is a new handshake, which would leave this
+/// node out of a running pass.
+pub(crate) fn check_index(local: &Local) -> Option<u64> {
+    local.config.switch_checked_index.filter(|_| is_pending(local))?;
+    let record = local.cluster.checks.as_ref().filter(|_| local.cluster.format().number >= SWITCH_FORMAT);
+    let ended =
+        record.filter(|record| record.last.as_ref().is_some_and(|pass| pass.started_index > record.requested_index));
+    Some(ended.map_or(0, |record| record.requested_index))
+}
+
+/// Whether every member that makes checks has repeated them for the request at `index`.
+fn have_checked(local: &Local, peers: &PeerTable, index: u64) -> bool {
+    let checked_index = |id: NodeId| match id == local.id {
+        true => local.config.switch_checked_index,
+        false => peers.info(id).map_or(Some(0), |info| info.switch_checked_index),
+    };
+    local.cluster.members().iter().all(|member| checked_index(member.id).is_none_or(|checked| checked >= index))
+}
+
+/// What this node's handshakes say about its checks.
+pub(crate) struct AnnouncedChecks {
+    /// Whether it has a blocker, and its checked index.
+    state: (bool, Option<u64>),
+    /// The number of changes. Handshakes use several connections, so they can arrive out of order.
+    pub revision: u64,
+}
+
+impl AnnouncedChecks {
+    pub(crate) fn of(local: &Local) -> Self {
+        AnnouncedChecks { state: (blocker(local).is_some(), local.config.switch_checked_index), revision: 0 }
+    }
+
+    /// After a change, repeats the handshake with each member that may take part in a switch. That includes the
+    /// disconnected ones, because a handshake with them may be under way.
+    pub(crate) fn update(&mut self, local: &Local, peers: &PeerTable, out: &mut Actions) {
+        let state = Self::of(local).state;
+        if state == self.state {
+            return;
+        }
+        *self = AnnouncedChecks { state, revision: self.revision.saturating_add(1) };
+        out.hello_changed = true;
+        let is_older = |id| peers.info(id).is_some_and(|info| info.connected && info.formats.supported < SWITCH_FORMAT);
+        let members = local.cluster.members().iter().map(|member| member.id);
+        out.disconnect.extend(members.filter(|id| *id != local.id && !is_older(*id)));
+    }
 }
 
 /// Whether commands must wait, because the members may have different bytes.
@@ -83,7 +145,12 @@ pub(crate) struct Switch {
     appended: u64,
     /// The index of its request to verify, while every member has stayed ready for the switch.
     verify_index: Option<u64>,
-    verify_not_before: Micros,
+    /// The members that the pass for that request has compared, once it has ended.
+    verified: Option<Vec<NodeId>>,
+    /// Since when every member has been ready and connected, while no comparison was running.
+    ready_since: Option<Micros>,
+    /// The number of comparisons that have left a member out.
+    failed_passes: u32,
     /// Since when it has been unable to get the copy from any member.
     stranded_since: Option<Micros>,
 }
@@ -108,29 +175,58 @@ impl Switch {
         }
         let is_due = precedes_switch(local, &local.cluster.machine_version())
             && local.cluster.format().number >= SWITCH_FORMAT
+            && blocker(local).is_none()
             && local.cluster.checks.as_ref().is_none_or(|checks| checks.differences.is_empty());
         match is_due.then(|| check_members(local, peers, local.config.switch_version)) {
-            Some(Ok(version)) => self.next_verify_step(local, version),
+            Some(Ok(version)) => self.next_verify_step(local, consensus, peers, version),
             _ => {
-                self.verify_index = None;
+                (self.verify_index, self.ready_since) = (None, None);
                 None
             }
         }
     }
 
-    /// Has all members compared, and begins the switch if none was left out.
-    fn next_verify_step(&mut self, local: &Local, MachineVersion { number, hash, .. }: MachineVersion) -> Option<Step> {
+    /// Has all members compared, and begins the switch if none was left out and all have repeated their checks.
+    fn next_verify_step(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        MachineVersion { number, hash, .. }: MachineVersion,
+    ) -> Option<Step> {
         let begin = Step::Append(SwitchEntry { number, hash, copy_index: Some(0) });
         if known_bugs::on(Bug::SwitchesUnverified) {
             return Some(begin);
         }
+        let mut members = local.cluster.members().iter().map(|member| member.id);
         let Some(requested) = self.verify_index else {
-            return (local.now >= self.verify_not_before).then_some(Step::Admin(AdminCommand::Verify));
+            let is_connected = members.all(|id| peers.reachable_start(local, consensus, id).is_some());
+            self.ready_since = self.ready_since.or(Some(local.now)).filter(|_| is_connected);
+            let is_time = local.now >= self.ready_since?.saturating_add(self.pause(local));
+            return is_time.then_some(Step::Admin(AdminCommand::Verify));
         };
-        let pass = local.cluster.checks.as_ref()?.last.as_ref().filter(|pass| pass.started_index > requested)?;
-        self.verify_index = None;
-        self.verify_not_before = local.now.saturating_add(local.grace().saturating_mul(RETRY_GRACES));
-        local.cluster.members().iter().all(|member| pass.compared.contains(&member.id)).then_some(begin)
+        if self.verified.is_none() {
+            let pass = local.cluster.checks.as_ref()?.last.as_ref().filter(|pass| pass.started_index > requested)?;
+            self.verified = Some(pass.compared.clone());
+        }
+        // Even if the pass has failed, because the handshakes that report these checks would disturb the next one.
+        if !have_checked(local, peers, requested) {
+            return None;
+        }
+        if members.all(|id| self.verified.as_ref().is_some_and(|compared| compared.contains(&id))) {
+            return Some(begin);
+        }
+        (self.verify_index, self.ready_since) = (None, None);
+        self.failed_passes = self.failed_passes.saturating_add(1);
+        None
+    }
+
+    /// The wait before a comparison: two ticks, for the reconnection of a member that has just become ready. It grows
+    /// after each pass that has left a member out.
+    fn pause(&self, local: &Local) -> Micros {
+        let tick = u64::try_from(local.config.tick_interval.as_micros()).unwrap_or(u64::MAX);
+        let pause = tick.saturating_mul(2).saturating_mul(4_u64.saturating_pow(self.failed_passes));
+        pause.min(local.grace().saturating_mul(MAX_PAUSE_GRACES))
     }
 
     /// Copies this leader's state, or confirms the copy. No command follows an unconfirmed copy, so a leader that cannot
@@ -198,7 +294,12 @@ impl Core {
         };
         if let Proposed::At(index, _) = proposed {
             self.switch.appended = index;
+            self.switch.verified = None;
             self.switch.verify_index = matches!(step, Step::Admin(AdminCommand::Verify)).then_some(index);
         }
     }
 }
+
+#[cfg(test)]
+#[path = "switch_tests.rs"]
+mod tests;

@@ -12,6 +12,7 @@ use super::inbox::closed;
 use crate::cluster::ClusterState;
 use crate::core::SnapshotFile;
 use crate::error::{Error, ErrorCode, Result};
+use crate::log::files::disk_space;
 use crate::log::SnapshotMeta;
 use crate::snapshots::{IncomingSnapshot, SnapshotBytes, SnapshotDir, SnapshotReader, SnapshotWriter};
 use crate::sys::locks::lock;
@@ -246,7 +247,11 @@ impl SnapshotFiles {
     pub fn prune(&self, keep: &SnapshotMeta, first_index: u64) {
         // If a file cannot be removed now, the next snapshot retries it.
         if let Ok(removed) = self.dir.prune(keep, first_index) {
-            removed.give_back_aside();
+            // On a tight disk the space is freed at once, because restoring the kept snapshot may need it.
+            let free = self.dir.path(keep).parent().and_then(disk_space).map_or(u64::MAX, |(free, _)| free);
+            if free / 2 > keep.size {
+                removed.give_back_aside();
+            }
         }
     }
 

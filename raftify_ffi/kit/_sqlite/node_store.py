@@ -14,14 +14,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ..._apply.faults import LocalFault
 from ..._errors import Closed
 from ..._model.digests import StateDigest
 from ..._model.prepare import PrepareBatch, Verdict
 from ..._model.store import Answer
-from ..._model.store_interface import Apply, Batch, Digests, Prepare, Quota, Store
+from ..._model.store_interface import Apply, Batch, Digests, Prepare, Quota, Store, SwitchRequest
 from ..._model.store_kind import SQL_PAGES_NAME, SQL_PAGES_VERSION, SQL_STORE, sqlite_version_hash
 from ..._replicated.formats import NEWEST_FORMAT, PREPARED_SQL_FORMAT, SQL_FORMAT
 from ..._util.threads import in_thread
@@ -33,6 +33,9 @@ from .pages.database import OnConnect, PageDatabase, failing, try_on_connect
 from .pages.reindex import is_at_switch, mark_switch
 from .queries import Queries
 from .watches import Watches
+
+if TYPE_CHECKING:
+    from .switch.checks import SwitchChecks
 
 #: Nodes compare their states only while they all have the same number.
 _DIGEST_VERSION: Final = 1
@@ -56,10 +59,14 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         query: Callable[[bytes], Answer],
         on_opened: Callable[[SqlNodeStore | None], None],
         on_connect: OnConnect | None = None,
+        skip_schema_check: bool = False,
     ) -> None:
         """`on_opened` gets this store when it is opened, and None when it is closed."""
         self._path, self._sqlite, self._versions, self._limits = path, sqlite, versions, limits
         self._query, self._on_opened, self._on_connect = query, on_opened, on_connect
+        self._skip_schema_check = skip_schema_check
+        #: Exists while the file is statement-based, and no snapshot is being restored.
+        self._switch_checks: SwitchChecks | None = None
         self._is_open = False
         self.opened: OpenDatabase | None = None
         #: Exists while queries must wait, because the file is changing its mode, or is locked for its first data.
@@ -113,6 +120,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         self.opened = await StatementDatabase.open(
             self._path, self._sqlite, self._versions, self._limits, self.watched, self.host, bool(self.switch_version)
         )
+        self._start_switch_checks()
 
     async def close(self) -> None:
         closing, self.opened = self.opened, None
@@ -123,6 +131,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
             self._earlier_queries.pop().close()
         if closing is not None:
             closing.queries.close()
+            await self._stop_switch_checks()
             await closing.close()
 
     async def _reset_diverged(self, command: bytes, backup: Path) -> bool:
@@ -135,6 +144,20 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         return True
 
     # ---- changing the mode -------------------------------------------------------------------------------------------
+
+    def _start_switch_checks(self) -> None:
+        if self.switch_version and not self._has_pages:
+            from .switch.checks import SwitchChecks
+
+            self._switch_checks = SwitchChecks(self._path, self._limits, self._on_connect, self._skip_schema_check)
+
+    async def _stop_switch_checks(self) -> None:
+        checks, self._switch_checks = self._switch_checks, None
+        if checks is not None:
+            await checks.stop()
+
+    async def check_switch(self, request: SwitchRequest) -> str | None:
+        return None if self._switch_checks is None else await self._switch_checks.run(request)
 
     async def upgrade(self, version: int, index: int, format: int) -> None:
         if (version == SQL_PAGES_VERSION) == self._has_pages:
@@ -174,7 +197,9 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
                 if has_pages:
                     return await self._open_pages(lambda database: database.restore(chunks))
                 await self._open_statements()
+            await self._stop_switch_checks()
             await self._database.restore(chunks)
+            self._start_switch_checks()
 
     @contextlib.contextmanager
     def _holding_queries(self) -> Iterator[None]:
@@ -190,6 +215,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
 
         closing, self.opened = self._database, None
         self._earlier_queries.append(closing.queries)
+        await self._stop_switch_checks()
         await closing.close()
         if clear:
             await in_thread(lambda: clear_file(self._path))

@@ -49,6 +49,8 @@ class SqliteStore:
             parameters an interactive transaction may have.
         max_wal_bytes: How large the write-ahead log may grow before the node ends the read transactions and queries
             that keep it from being reset.
+        skip_schema_check: Only for a cluster that still replicates statements: switch to pages even if the bundled
+            SQLite rejects some views, triggers or constraints. Statements that use them then fail.
 
     Example:
         ```python
@@ -71,6 +73,7 @@ class SqliteStore:
         max_write_bytes: int = 1 << 30,
         max_transaction_size: int = 15 << 20,
         max_wal_bytes: int = 1 << 30,
+        skip_schema_check: bool = False,
     ) -> None:
         self._limits = WriteLimits(
             checked("write_timeout", "seconds", write_timeout),
@@ -96,7 +99,13 @@ class SqliteStore:
                 field="on_connect",
                 value=on_connect,
             )
-        self._on_connect = on_connect
+        if not isinstance(skip_schema_check, bool):
+            raise InvalidConfig(
+                f"skip_schema_check must be True or False, not {skip_schema_check!r}",
+                field="skip_schema_check",
+                value=skip_schema_check,
+            )
+        self._on_connect, self._skip_schema_check = on_connect, skip_schema_check
         # After the switch to pages, the list has no effect, so it need not name a later SQLite.
         known = (*(versions or ()), *(() if sqlite in (versions or ()) else (sqlite,)))
         if len(set(known)) < len(known):
@@ -159,7 +168,14 @@ class SqliteStore:
     def __raftify_store__(self) -> SqlNodeStore:
         """Returns the interface through which a node calls this store."""
         return SqlNodeStore(
-            self._path, self._sqlite, self._versions, self._limits, self.query, self._set_node, self._on_connect
+            self._path,
+            self._sqlite,
+            self._versions,
+            self._limits,
+            self.query,
+            self._set_node,
+            self._on_connect,
+            self._skip_schema_check,
         )
 
     def _set_node(self, node: SqlNodeStore | None) -> None:

@@ -44,6 +44,10 @@ pub(crate) struct PeerInfo {
     pub versions: Vec<MachineVersion>,
     /// The library formats that the peer supports and requests (S24, library format).
     pub formats: AnnouncedFormats,
+    /// The latest request for which the peer has made its checks; `None` if it makes none (S35, switch).
+    pub switch_checked_index: Option<u64>,
+    /// The start number and `switch_revision` of the handshake that has announced the three fields above.
+    pub switch_revision: (u64, u64),
     /// How the peer's state machine hashes its state; 0 if it does not (S25, state digests).
     pub digest_version: u32,
     /// Whether the peer can take part in a repair (S26, repair).
@@ -194,6 +198,8 @@ impl PeerTable {
     pub(crate) fn remember_peer(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions, hello: &Hello) {
         self.make_room_for_unknown(local, out, hello.node_id);
         let before = self.infos.get(&hello.node_id);
+        let newer = before
+            .filter(|info| info.switch_revision.0 == hello.start && info.switch_revision.1 > hello.switch_revision);
         let info = PeerInfo {
             directory: Uid::from_bytes(&hello.directory),
             incarnation: Uid::from_bytes(&hello.incarnation),
@@ -203,8 +209,10 @@ impl PeerTable {
                 && hello.found.is_empty(),
             past: hello.history.as_deref().map(History::without_calls),
             is_suspect: false,
-            versions: machine_versions::kept(hello),
-            formats: AnnouncedFormats::new(hello.format, hello.requested_format),
+            versions: newer.map_or_else(|| machine_versions::kept(hello), |info| info.versions.clone()),
+            formats: newer.map_or(AnnouncedFormats::new(hello.format, hello.requested_format), |info| info.formats),
+            switch_checked_index: newer.map_or(hello.switch_checked_index, |info| info.switch_checked_index),
+            switch_revision: newer.map_or((hello.start, hello.switch_revision), |info| info.switch_revision),
             digest_version: hello.digest_version,
             repairs: hello.repairs,
             release: language_name(&hello.release),

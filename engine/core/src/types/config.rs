@@ -19,7 +19,7 @@ const MAX_LANGUAGE: usize = 64;
 /// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
 pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
 /// The settings that the state machine changes at run time. They are not offered to operators.
-const SET_BY_MACHINE: [&str; 7] = [
+const SET_BY_MACHINE: [&str; 9] = [
     "activate_format",
     "machine_paused",
     "prepare_command_size",
@@ -27,6 +27,8 @@ const SET_BY_MACHINE: [&str; 7] = [
     "code_error",
     "code_notice",
     "store_notice",
+    "switch_blocker",
+    "switch_checked_index",
 ];
 
 /// The storage engine for the log of a new directory. An existing directory keeps the engine that it was
@@ -206,6 +208,10 @@ settings! {
     activate_versions: bool = false, boolean;
     /// The last of `versions`, if it needs the same bytes on every node; otherwise 0 (S35, switch).
     switch_version: u32 = 0, small_number;
+    /// Why the state machine is not ready for that version, and what to do about it.
+    switch_blocker: Option<String> = None, code_text;
+    /// The latest request for which the state machine has checked that it is ready. `None` if it makes no checks.
+    switch_checked_index: Option<u64> = None, number_or_empty;
     /// The newest library format that the state machine supports (S24, library format).
     format: u32 = 1, format_number;
     /// The newest library format that the state machine wants activated, at most `format`. 0 means `format`.

@@ -76,6 +76,12 @@ pub struct Status {
     /// A notice from the state machine, such as a lock that has been held for long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_notice: Option<String>,
+    /// Why this node keeps its cluster from switching, and what to do about it (S35, switch).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub switch_blocker: Option<String>,
+    /// The request for which the state machine must make its checks, or 0. `None` unless a switch is pending.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub switch_check_index: Option<u64>,
     /// The code fingerprints of the connected members whose fingerprint differs from this node's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub other_code: BTreeMap<NodeId, String>,

@@ -74,6 +74,12 @@ pub struct Hello {
     /// What the sender's state machine is. Empty if the application does not declare it.
     #[prost(string, tag = "41")]
     pub store_kind: String,
+    /// The latest request for which the sender has made its checks before a switch (S35, switch). `None` if it makes none.
+    #[prost(uint64, optional, tag = "45")]
+    pub switch_checked_index: Option<u64>,
+    /// How often those checks have changed this message since the sender's start.
+    #[prost(uint64, tag = "46")]
+    pub switch_revision: u64,
     /// The incarnation of a cluster that a fresh initial member discovered directly at one of its `peers`, 16
     /// bytes; empty if there is none.
     #[prost(bytes = "vec", tag = "20")]

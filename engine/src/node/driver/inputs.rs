@@ -104,7 +104,13 @@ impl Driver {
         let changed = self.options.config.change(name, value);
         let is_routine = matches!(
             name,
-            "activate_format" | "machine_paused" | "prepare_command_size" | "prepare_room" | "store_notice"
+            "activate_format"
+                | "machine_paused"
+                | "prepare_command_size"
+                | "prepare_room"
+                | "store_notice"
+                | "switch_blocker"
+                | "switch_checked_index"
         );
         let level = if is_routine { slog::Level::Debug } else { slog::Level::Info };
         self.log(level, "raft", || match &changed {

@@ -206,6 +206,8 @@ mod tests {
             quota: None,
             code_notice: None,
             store_notice: None,
+            switch_blocker: None,
+            switch_check_index: None,
             other_code: Default::default(),
             verification: None,
             repair: None,

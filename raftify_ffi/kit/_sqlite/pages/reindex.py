@@ -20,7 +20,7 @@ from .file import PageFile
 from .native import Stopped, Writer
 
 #: Finds the indexes with an expression, a virtual column or a `WHERE` clause.
-_COMPUTED_INDEXES: Final = """
+COMPUTED_INDEXES: Final = """
     SELECT DISTINCT i.name FROM sqlite_master t, pragma_index_list(t.name) i, pragma_index_xinfo(i.name) c
     WHERE t.type = 'table' AND t.rootpage
     AND (i.partial OR c.cid = -2 OR c.cid IN (SELECT cid FROM pragma_table_xinfo(t.name) WHERE hidden = 2))
@@ -54,7 +54,7 @@ def is_at_switch(path: Path, applied: int) -> bool:
 def rebuild_computed_indexes(file: PageFile, writer: Writer) -> list[str]:
     """Returns warnings for what the write connection could not do. An exception would stop every node."""
     try:
-        names = writer.execute(_COMPUTED_INDEXES).fetchall()
+        names = writer.execute(COMPUTED_INDEXES).fetchall()
     except _FAILURES as error:
         return [_warning("REINDEX", error)]
     applied = file.database.status().applied
