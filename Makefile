@@ -1,7 +1,7 @@
 # In a fresh clone, run `make setup` and then `make test`. They need Rust, a C compiler, make and Python 3.10 or
 # newer.
 #
-# Everything is compiled in one target directory: once in the dev profile (cargo test), and once in the release
+# Everything is compiled in one target directory: in the dev profile (cargo test), and in the release
 # profile (the wheel). The tests of the C example and of the package reuse the output in target/release. All Rust
 # tests are built with the same flags (RUST). Otherwise their dependencies would have different features and be
 # recompiled.
@@ -154,21 +154,23 @@ $(INSTALLED): $(TOOLS) $(SOURCES)
 
 # ---- the steps of the tiers; each can be run alone
 
+# $(call if_installed,COMMAND,COMPONENT) skips the rest of the recipe's line if rustup's component is missing, except in CI.
+if_installed = $(if $(filter true,$(CI)),,cargo $(1) --version >/dev/null 2>&1 || { echo "$@: skipped; it needs: rustup component add $(2)"; exit; };)
+
 rust-fmt: $(TOOLS) ## check the formatting of the Rust code
-	cargo fmt --all --check
+	@$(call if_installed,fmt,rustfmt) cargo fmt --all --check
 
 # Clippy versions differ in their warnings, so warnings are errors only with this version.
 CLIPPY := 1.95.0
 DENY := $(if $(findstring $(CLIPPY),$(shell rustc --version 2>/dev/null)),-D warnings)
 
 rust-lint: $(TOOLS) ## run clippy with warnings as errors
-	cargo clippy $(RUST) --all-targets -- $(DENY)
+	@$(call if_installed,clippy,clippy) cargo clippy $(RUST) --all-targets -- $(DENY)
 
 # The known bugs are compiled in but disabled by default, so one build serves all tests.
-RUST := --workspace --locked --features raftify-engine/known-bugs
-# The engine's unit tests run quickly but take minutes to optimise. The simulator is slow enough to be worth
-# optimising.
-PLAIN := --config 'profile.dev.package.raftify-engine.opt-level=0' --config 'profile.dev.package.raftify-core.opt-level=0'
+RUST := --workspace --locked --features raftify-sim/known-bugs
+# Only the simulator needs an optimised core. The core's unit tests run quickly, but take minutes to optimise.
+PLAIN := --config 'profile.dev.package.raftify-core.opt-level=0'
 
 # The seed of the simulator, the property tests and the model checker. Only `deep-seeds` and `soak` change it.
 SEED ?= 1
@@ -176,24 +178,23 @@ export PROPTEST_RNG_SEED = $(SEED)
 export SCHEDULES_SEED = $(SEED)
 # The modules whose unit tests open sockets or start nodes.
 WITH_NODES := node:: client transport::
-# The integration tests: those of the simulator, and all others.
-SIMULATED := sim known_bugs
-RUST_TESTS := $(basename $(notdir $(wildcard engine/tests/*.rs capi/tests/*.rs))) upstream
+# The integration tests, apart from the simulator.
+RUST_TESTS := $(addprefix --test ,abi cluster fork header signals upstream)
 # `sim` and `known-bugs` run these two tests.
 SEARCHES := --skip seeds_keep_every_promise --skip every_known_bug_is_found
 
 .PHONY: rust-build
 rust-build: $(TOOLS) ## compile all Rust tests without running them
-	cargo test $(RUST) --no-run --test '*'
-	cargo test $(RUST) --no-run --lib $(PLAIN)
+	cargo test $(RUST) --no-run --lib $(RUST_TESTS) $(PLAIN)
+	cargo test $(RUST) --no-run --test sim
 
 rust-unit: $(TOOLS) ## run the unit tests, the model checker and the simulator's scenarios
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet $(WITH_NODES:%=--skip %)
-	cargo test $(RUST) --no-fail-fast $(SIMULATED:%=--test %) -- --quiet $(SEARCHES)
+	cargo test $(RUST) --no-fail-fast --test sim -- --quiet $(SEARCHES)
 
 rust-test: $(TOOLS) ## run the Rust tests of real nodes and of the C ABI, and check that the header is current
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet $(WITH_NODES)
-	cargo test $(RUST) --no-fail-fast $(RUST_TESTS:%=--test %) -- --quiet
+	cargo test $(RUST) --no-fail-fast $(RUST_TESTS) $(PLAIN) -- --quiet
 
 SIM := cargo test $(RUST) --test sim -- seeds_keep_every_promise --nocapture
 
@@ -205,7 +206,7 @@ sim: $(TOOLS) ## run the simulator from SEED: SIM_SEEDS runs of a few seconds in
 	RAFTIFY_SIM_BASE=$(SEED) RAFTIFY_SIM_SEEDS=$(LONG_SEEDS) RAFTIFY_SIM_SECONDS=60 $(SIM)
 
 known-bugs: $(TOOLS) ## reintroduce each known bug of the engine, and check that the simulator finds it
-	cargo test $(RUST) --test known_bugs -- every_known_bug_is_found --nocapture
+	cargo test $(RUST) --test sim -- every_known_bug_is_found --nocapture
 
 soak: $(TOOLS) ## run the simulator on all cores for HOURS (default 1) or until a seed fails, and save the shrunk script
 	RAFTIFY_SIM_BASE=time RAFTIFY_SIM_HOURS=$(or $(HOURS),1) $(SIM)
@@ -224,7 +225,6 @@ fuzz: $(TOOLS) ## fuzz every decoder, or only TARGETS, for MINUTES (default 1) e
 	done; \
 	[ -z "$$broken" ] || { echo "fuzz: broken promises:$$broken; what broke them lies in fuzz/artifacts"; exit 1; }
 
-MEMCHECKED := arguments client node fork
 # Cargo runs test programs through the runner that this platform-specific variable names.
 RUNNER = CARGO_TARGET_$(shell rustc -vV | sed -n 's/^host: //p' | tr 'a-z-' 'A-Z_')_RUNNER
 
@@ -232,8 +232,8 @@ memcheck: export RAFTIFY_TEST_TICK = 0.2
 memcheck: $(TOOLS) ## run the C ABI tests under valgrind, if it is installed
 	@if command -v valgrind >/dev/null; then \
 		export $(RUNNER)=$(CURDIR)/capi/tests/memcheck.sh; \
-		cargo test $(RUST) --lib $(PLAIN); \
-		cargo test $(RUST) $(MEMCHECKED:%=--test %); \
+		cargo test $(RUST) --lib --test fork $(PLAIN); \
+		cargo test $(RUST) --test abi $(PLAIN) -- arguments:: client:: node::; \
 	elif [ "$(CI)" = true ]; then echo "memcheck: valgrind is not installed, and CI=true does not allow skipping it" >&2; exit 1; \
 	else echo "memcheck: skipped, valgrind is not installed"; fi
 
@@ -253,7 +253,7 @@ test-upstream: $(TOOLS) ## regenerate tests/data/upstream with the raftify 0.1.x
 	cargo clippy --manifest-path interop/upstream/Cargo.toml --locked --target-dir $(UPSTREAM) -- $(DENY)
 	cargo build --manifest-path interop/upstream/Cargo.toml --locked --target-dir $(UPSTREAM)
 	$(UPSTREAM)/debug/raftify-upstream write tests/data/upstream
-	RAFTIFY_UPSTREAM=$(UPSTREAM)/debug/raftify-upstream cargo test $(RUST) --test upstream -- --include-ignored
+	RAFTIFY_UPSTREAM=$(UPSTREAM)/debug/raftify-upstream cargo test $(RUST) --test upstream $(PLAIN) -- --include-ignored
 
 # The releases whose nodes and clients interoperate with the current code. Each is built once, and they share
 # compiled dependencies. Cargo treats them as the same crates, and rebuilds those only because tar -m gives their
@@ -263,7 +263,7 @@ $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	rm -rf $(@D)
 	mkdir -p $(@D)
 	git archive $* | tar -xm -C $(@D)
-	cargo build --manifest-path $(@D)/Cargo.toml --locked --package raftify-capi $(PLAIN) --target-dir $(dir $(@D))target
+	cargo build --manifest-path $(@D)/Cargo.toml --locked --package raftify-capi $(PLAIN) $(subst core,engine,$(PLAIN)) --target-dir $(dir $(@D))target
 	cp $(dir $(@D))target/debug/libraftify_capi.[sd][oy]* $(@D)/raftify_ffi
 	$(BIN)/python $(@D)/raftify_ffi/_build_ffi.py
 	@touch $@
@@ -287,7 +287,7 @@ test-raftify-py: $(INSTALLED) ## build raftify-py 0.1.67 and run its client prog
 	$(BIN)/pytest tests/compat/test_raftify_py_clients.py
 
 header: $(TOOLS) ## regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
-	RAFTIFY_WRITE_HEADER=1 cargo test --package raftify-capi --locked --test header
+	RAFTIFY_WRITE_HEADER=1 cargo test $(RUST) --test header $(PLAIN)
 
 .PHONY: blocking
 blocking: $(TOOLS) ## regenerate the blocking methods that only forward to an async one (a test fails while they are stale)
@@ -305,11 +305,8 @@ py-lint: $(TOOLS) ## ruff
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-py-types: $(INSTALLED) ## mypy --strict: the source, the wheel as a user sees it, and the examples against the wheel
-	$(BIN)/mypy --strict
-	cd $(VENV) && $(BIN)/mypy --strict -p raftify_ffi
-	cd examples/python && $(BIN)/mypy --strict main.py
-	cd examples/programs && $(BIN)/mypy --strict *.py
+py-types: $(TOOLS) ## mypy --strict on the source and the Python examples
+	$(BIN)/mypy
 
 DOCS_ENV := $(VENV)/docs
 
@@ -354,6 +351,7 @@ $(ENVS)/%/.installed: $(ENVS)/%/.tools $(INSTALLED)
 PYTEST = RAFTIFY_TEST_PROFILE=release $(<D)/bin/pytest -q -n 6 --durations=10
 PYTEST_ARGS ?= -m 'not deep'
 SMOKE_ENVS := oldest newest
+SMOKE_FILES = $(shell grep -rl --include='test_*.py' mark.smoke tests)
 
 .PHONY: py-collect py-unit py-smoke
 
@@ -371,7 +369,7 @@ py-smoke: ## run the smoke tests on the oldest and the newest Python
 	@for env in $(SMOKE_ENVS); do \
 		python=$(OLDEST_PYTHON); [ $$env = oldest ] || python=$(NEWEST_PYTHON); \
 		if [ "$(CI)" != true ] && ! .ci/python $$python >/dev/null; then echo "py-smoke: skipped Python $$python"; continue; fi; \
-		$(MAKE) --no-print-directory py-test TEST_ENV=$$env PYTEST_ARGS="-n 3 -m smoke"; \
+		$(MAKE) --no-print-directory py-test TEST_ENV=$$env PYTEST_ARGS="-n 3 -m 'smoke and not deep' $(SMOKE_FILES)"; \
 	done
 
 # ---- the parts of `make test-deep`; each can be run alone
@@ -401,14 +399,18 @@ deep-slow: $(INSTALLED) $(DEPLOY_TOOLS) ## the tests that take too long for `mak
 	cargo test $(RUST) --lib $(PLAIN) -- --ignored storage::
 	@: 'compile the Go benchmark nodes first, so that the build does not count towards the timeout of a test'
 	! command -v go >/dev/null || $(MAKE) --no-print-directory -C benches/peers hashicorp etcd
-	$(PYTEST) -m deep $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES) tests/integrations)
+	$(PYTEST) -m 'deep and not statements' $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES) tests/integrations)
+
+# Each seeded Python test runs this many seeds, or fewer if they take longer than this many seconds.
+PY_SEEDS ?= 200
+PY_SEED_SECONDS ?= 60
 
 deep-seeds: SEED := $(shell date +%s)
 deep-seeds: $(INSTALLED) ## both simulators, the property tests and the model checker with fresh seeds (SEED=n repeats a run)
 	@echo "to repeat this run: make deep-seeds SEED=$(SEED)"
 	@$(MAKE) --no-print-directory sim SEED=$(SEED) SIM_SEEDS=1500 LONG_SEEDS=40
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet
-	TEST_SEED=$(SEED) $(PYTEST) -m seeded
+	TEST_SEED=$(SEED) TEST_SEEDS=$(PY_SEEDS) TEST_SEED_SECONDS=$(PY_SEED_SECONDS) $(PYTEST) -m seeded
 	KIT_SIM_BASE=$(SEED) KIT_SIM_SEEDS=340 $(PYTEST) -n 2 $(KIT_SIMULATOR) -k keeps_its_promises
 
 deep-known-bugs: known-bugs $(INSTALLED) ## check that both simulators and the model checker find their known bugs
@@ -419,11 +421,13 @@ deep-memory: memcheck sanitize ## the C ABI under valgrind and AddressSanitizer
 
 deep-packaging: $(INSTALLED) test-dist ## the source distribution, the wheels on every Python, `make install`, and the fuzz targets' build
 	$(PYTEST) -m deep $(PACKAGING)
+	cd $(VENV) && $(BIN)/mypy --strict -p raftify_ffi
 	cargo check --manifest-path fuzz/Cargo.toml --locked
 
 deep-languages: $(INSTALLED) ## the examples in C, C++, Go, Java and JavaScript
 	$(PYTEST) $(LANGUAGES)
 
-deep-upgrades: test-older test-upstream test-raftify-py ## rolling upgrades from every release, and interoperation with raftify and raftify-py
+deep-upgrades: $(INSTALLED) test-older test-upstream test-raftify-py ## rolling upgrades from every release, the SQL engine of 0.2.0, and interoperation with raftify and raftify-py
+	$(PYTEST) -m statements
 
 deep-integrations: test-integrations ## the test suites of SQLAlchemy, Celery, kombu, APScheduler, Django and limits

@@ -68,6 +68,11 @@ fn the_header_is_clean_c_and_cpp() {
         ("CXX", "c++", "-std=c++11", "h.cpp"),
         ("CXX", "c++", "-std=c++17", "h.cpp"),
     ] {
+        let is_missing = compiler(variable, default).arg("--version").output().is_err();
+        if is_missing && variable == "CXX" && std::env::var("CI").as_deref() != Ok("true") {
+            eprintln!("skipped {standard}: there is no C++ compiler");
+            continue;
+        }
         let source = dir.path().join(name);
         // The header is included twice, to test its guard, and alone, to test that it includes what
         // it needs.

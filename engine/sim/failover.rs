@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftify_engine::{Committed, ErrorCode};
+use raftify_core::{Committed, ErrorCode};
 
 use crate::sim::act::Act;
 use crate::sim::finish;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftify_engine::cluster::ClusterState;
-use raftify_engine::status::Role;
-use raftify_engine::ErrorCode;
+use raftify_core::types::cluster::ClusterState;
+use raftify_core::types::status::Role;
+use raftify_core::ErrorCode;
 
 use crate::sim::act::{Act, Alter};
 use crate::sim::finish;

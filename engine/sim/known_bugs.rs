@@ -6,20 +6,15 @@
 //! `make known-bugs` prints the promise that each fault broke, and the number of seeds that it
 //! took. `RAFTIFY_SIM_BUG=Name` looks for one fault alone, and `RAFTIFY_SIM_BASE=s` begins at
 //! another seed.
-#![cfg(feature = "known-bugs")]
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
-
-#[allow(dead_code)]
-mod sim;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use raftify_engine::core::known_bugs::{put_back, Bug};
+use raftify_core::known_bugs::{put_back, Bug};
 
-use sim::disk::Sabotage;
-use sim::record::{try_seed, Failure};
-use sim::shrink::Shrinker;
+use crate::sim::disk::Sabotage;
+use crate::sim::record::{try_seed, Failure};
+use crate::sim::shrink::Shrinker;
 
 /// A known fault: in the core, or in the simulator's own disk and operator.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -163,7 +158,7 @@ fn keep_a_script() {
     let mut small = Shrinker::shrink(&failure, Duration::from_secs(120));
     put_back(None);
     small.script.bug = Some(name.clone());
-    let path = format!("{}/sim/kept/{name}.json", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/kept/{name}.json", env!("CARGO_MANIFEST_DIR"));
     std::fs::write(&path, serde_json::to_string_pretty(&small.script).unwrap() + "\n").unwrap();
     println!("{path}: {} steps of {}: {}", small.script.steps.len(), failure.script.steps.len(), small.message);
 }
@@ -177,7 +172,7 @@ fn named(name: &str) -> Bug {
 #[test]
 fn kept_scripts_find_their_bug() {
     let mut found = 0;
-    for script in sim::record::kept() {
+    for script in crate::sim::record::kept() {
         let Some(name) = script.bug.as_deref() else { continue };
         put_back(Some(named(name)));
         let result = script.try_run();

@@ -12,12 +12,14 @@
 //! - `RAFTIFY_SIM_HOURS=h` runs seeds for `h` hours.
 //!
 //! A run that fails is shrunk, and its script is written to a file. Replay it with
-//! `cargo run -p raftify-engine --example sim -- --script FILE`, or the seed with `-- --seed N`.
+//! `cargo run -p raftify-sim --example replay -- --script FILE`, or the seed with `-- --seed N`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod failover;
 mod founding;
 mod fragments;
+#[cfg(feature = "known-bugs")]
+mod known_bugs;
 mod resets;
 mod rules;
 mod sim;
@@ -66,10 +68,10 @@ fn keep(failure: &Failure) -> PathBuf {
         small.script.steps.len(),
         failure.script.steps.len()
     );
-    eprintln!("replay: cargo run -p raftify-engine --example sim -- --script {}", path.display());
+    eprintln!("replay: cargo run -p raftify-sim --example replay -- --script {}", path.display());
     let seconds =
         std::env::var("RAFTIFY_SIM_SECONDS").map_or_else(|_| String::new(), |s| format!("RAFTIFY_SIM_SECONDS={s} "));
-    eprintln!("or:     {seconds}cargo run -p raftify-engine --example sim -- --seed {seed}");
+    eprintln!("or:     {seconds}cargo run -p raftify-sim --example replay -- --seed {seed}");
     path
 }
 

@@ -1,5 +1,5 @@
 //! Prints what happens in one seed:
-//! `cargo run -p raftify-engine --example sim -- --seed N [--quiet]`. With `--script FILE` it
+//! `cargo run -p raftify-sim --example replay -- --seed N [--quiet]`. With `--script FILE` it
 //! replays a script. With `--count M` it runs so many seeds, and prints the failures and what
 //! happened in the others. `RAFTIFY_SIM_SECONDS=t` makes the runs as long as the test does. With `--fingerprint` it
 //! prints a hash of each run, for comparison before and after a refactoring.

@@ -1,9 +1,9 @@
 //! Scenarios in which a stream between a follower and the leader is reset while a request is in flight (S15, three
 //! outcomes). The oracle checks that no command is applied twice.
 
-use raftify_engine::prepare::PrepareMode;
-use raftify_engine::request::{AdminCommand, MemberChange, Reply, Request, Token};
-use raftify_engine::{Error, ErrorCode};
+use raftify_core::types::prepare::PrepareMode;
+use raftify_core::types::request::{AdminCommand, MemberChange, Reply, Request, Token};
+use raftify_core::{Error, ErrorCode};
 
 use crate::sim::clients::Op;
 use crate::sim::finish;

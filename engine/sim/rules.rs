@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use raftify_engine::request::{AdminCommand, MemberChange, Reply, Request};
-use raftify_engine::status::Role;
-use raftify_engine::{Committed, ErrorCode};
+use raftify_core::types::request::{AdminCommand, MemberChange, Reply, Request};
+use raftify_core::types::status::Role;
+use raftify_core::{Committed, ErrorCode};
 
 use crate::sim::act::Act;
 use crate::sim::clients::Op;
@@ -281,7 +281,7 @@ fn s11_every_member_knows_which_founding_the_cluster_is_of_also_one_that_joined(
     world.done(leader, 30);
     let joined = world.grow(leader, "host:4");
     world.settle();
-    let founding = raftify_engine::core::founding_digest("sim", &world.hosts[&1].founding);
+    let founding = raftify_core::founding_digest("sim", &world.hosts[&1].founding);
     for id in [1, 2, 3, joined] {
         let core = &world.hosts[&id].life.as_ref().unwrap().core;
         assert_eq!(core.cluster().founding_digest, founding, "node {id}");
@@ -316,8 +316,8 @@ fn s12_ids_are_never_handed_out_twice_and_spent_ones_are_refused() {
     let leader = world.settle();
     let joined = world.grow(leader, "host:4");
     assert_eq!(joined, 4);
-    let remove = raftify_engine::request::MemberChange::Remove { id: joined };
-    let change = raftify_engine::request::Request::ChangeMembers(vec![remove]);
+    let remove = raftify_core::types::request::MemberChange::Remove { id: joined };
+    let change = raftify_core::types::request::Request::ChangeMembers(vec![remove]);
     let token = world.ask(leader, Op::Change, change, Some(5 * SECOND)).unwrap();
     world.outcome(token).unwrap();
     let token = world.join(leader, joined, false, Some(5 * SECOND)).unwrap();
@@ -604,7 +604,7 @@ fn restart_ahead_of_notes(world: &mut World, id: u64) {
     world.done(leader, 5);
     world.run_for(SECOND);
     let machine = std::mem::take(&mut world.hosts.get_mut(&id).unwrap().life.as_mut().unwrap().machine).reopen(0);
-    assert!(machine.applied > raftify_engine::core::noted_applied(&notes[0]));
+    assert!(machine.applied > raftify_core::noted_applied(&notes[0]));
     world.kill(id, false);
     let host = world.hosts.get_mut(&id).unwrap();
     (host.kept, host.notes) = (Some(machine), notes);
@@ -879,7 +879,7 @@ fn deploy(world: &mut World, id: u64, versions: &[u32]) {
     world.settle();
 }
 
-fn set_version(world: &mut World, id: u64, version: u32) -> Result<Reply, raftify_engine::Error> {
+fn set_version(world: &mut World, id: u64, version: u32) -> Result<Reply, raftify_core::Error> {
     let token =
         world.ask(id, Op::Version, Request::Admin(AdminCommand::SetVersion(version)), Some(5 * SECOND)).unwrap();
     world.outcome(token)

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftify_engine::request::{Reply, Request};
-use raftify_engine::status::Role;
-use raftify_engine::Committed;
+use raftify_core::types::request::{Reply, Request};
+use raftify_core::types::status::Role;
+use raftify_core::Committed;
 
 use crate::sim::act::{Act, Alter};
 use crate::sim::clients::Op;

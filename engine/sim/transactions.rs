@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use raftify_engine::core::PREPARE_FORMAT;
-use raftify_engine::prepare::PrepareMode;
-use raftify_engine::request::{Reply, Request};
-use raftify_engine::{Committed, ErrorCode};
+use raftify_core::types::prepare::PrepareMode;
+use raftify_core::types::request::{Reply, Request};
+use raftify_core::PREPARE_FORMAT;
+use raftify_core::{Committed, ErrorCode};
 
 use crate::sim::clients::Op;
 use crate::sim::finish;

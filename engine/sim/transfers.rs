@@ -1,6 +1,6 @@
 //! Scenarios for leadership transfers in which the leader chooses its successor.
 
-use raftify_engine::request::{Reply, Request};
+use raftify_core::types::request::{Reply, Request};
 
 use crate::sim::clients::Op;
 use crate::sim::finish;

@@ -2,7 +2,7 @@
 //! to repeat it. A run is determined by its seed, its profile and its list of acts (S20, separate
 //! random streams).
 
-use raftify_engine::request::MemberChange;
+use raftify_core::types::request::MemberChange;
 use serde::{Deserialize, Serialize};
 
 use super::files::Spoil;

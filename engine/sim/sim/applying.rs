@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use raftify_engine::core::SnapshotFile;
-use raftify_engine::log::SnapshotMeta;
-use raftify_engine::machine::{MachineAnswer, MachineRequest};
-use raftify_engine::prepare::{PrepareMode, PrepareVerdict};
-use raftify_engine::request::{Completion, Reply};
-use raftify_engine::{Error, ErrorCode};
+use raftify_core::types::log_state::SnapshotMeta;
+use raftify_core::types::machine::{MachineAnswer, MachineRequest};
+use raftify_core::types::prepare::{PrepareMode, PrepareVerdict};
+use raftify_core::types::request::{Completion, Reply};
+use raftify_core::SnapshotFile;
+use raftify_core::{Error, ErrorCode};
 
 use super::disk::Sabotage;
 use super::draws::skewed;

@@ -2,8 +2,8 @@
 //! [`super::oracle`].
 
 use raft::eraftpb::{Message, MessageType};
-use raftify_engine::core::{Core, Outbound, PeerMessage};
-use raftify_engine::status::Role;
+use raftify_core::types::status::Role;
+use raftify_core::{Core, Outbound, PeerMessage};
 
 use super::machine;
 use super::world::{Place, World};

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use raftify_engine::cluster::ClusterState;
-use raftify_engine::core::Core;
-use raftify_engine::prepare::PrepareMode;
-use raftify_engine::request::{AdminCommand, Completion, MemberChange, Reply, Request, Timeout, Token};
-use raftify_engine::{Committed, Error, ErrorCode};
+use raftify_core::types::cluster::ClusterState;
+use raftify_core::types::prepare::PrepareMode;
+use raftify_core::types::request::{AdminCommand, Completion, MemberChange, Reply, Request, Timeout, Token};
+use raftify_core::Core;
+use raftify_core::{Committed, Error, ErrorCode};
 
 use super::act::{Act, Alter};
 use super::draws::pick;

@@ -9,10 +9,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raft::eraftpb::{EntryType, HardState};
-use raftify_engine::cluster::ClusterState;
-use raftify_engine::core::new_log;
-use raftify_engine::entry::Entry;
-use raftify_engine::log::{ClusterRecord, Identity, LogState, LogWrite, SnapshotMeta};
+use raftify_core::new_log;
+use raftify_core::types::cluster::ClusterState;
+use raftify_core::types::entry::Entry;
+use raftify_core::types::log_state::{ClusterRecord, Identity, LogState, LogWrite, SnapshotMeta};
 use serde::{Deserialize, Serialize};
 
 use super::files::Files;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use raftify_engine::core::Rng;
+use raftify_core::Rng;
 
 use super::machine::mix;
 

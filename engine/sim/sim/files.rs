@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raftify_engine::log::{LogState, SnapshotMeta};
+use raftify_core::types::log_state::{LogState, SnapshotMeta};
 use serde::{Deserialize, Serialize};
 
 use super::disk::Sabotage;

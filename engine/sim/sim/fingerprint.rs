@@ -4,7 +4,7 @@ use std::fmt::{self, Write};
 use std::hash::{DefaultHasher, Hasher};
 
 use prost_raft::Message as _;
-use raftify_engine::core::{Actions, PeerMessage};
+use raftify_core::{Actions, PeerMessage};
 
 /// Comparable only between builds of the same Rust version.
 #[derive(Default)]

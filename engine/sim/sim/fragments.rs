@@ -3,10 +3,10 @@
 //! The number of a command decides how many fragments it has. Each fragment names its command, its position, and the
 //! state that it was prepared on.
 
-use raftify_engine::core::FRAGMENT_FORMAT;
-use raftify_engine::machine::ApplyEntry;
-use raftify_engine::prepare::{PrepareBatch, PrepareVerdict};
-use raftify_engine::Rng;
+use raftify_core::types::machine::ApplyEntry;
+use raftify_core::types::prepare::{PrepareBatch, PrepareVerdict};
+use raftify_core::Rng;
+use raftify_core::FRAGMENT_FORMAT;
 
 use super::clients::SCRIPTED;
 use super::machine::{self, key, Machine};

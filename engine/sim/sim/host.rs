@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft::eraftpb::MessageType;
-use raftify_engine::cluster::ClusterState;
-use raftify_engine::core::PREPARE_FORMAT;
-use raftify_engine::core::{Actions, Core, CoreOptions, Outbound, PeerMessage, SessionNotes};
-use raftify_engine::machine::MachineAnswer;
-use raftify_engine::prepare::PrepareMode;
-use raftify_engine::request::Ticket;
-use raftify_engine::status::{Event as Told, Role};
-use raftify_engine::{Error, ErrorCode};
+use raftify_core::types::cluster::ClusterState;
+use raftify_core::types::machine::MachineAnswer;
+use raftify_core::types::prepare::PrepareMode;
+use raftify_core::types::request::Ticket;
+use raftify_core::types::status::{Event as Told, Role};
+use raftify_core::PREPARE_FORMAT;
+use raftify_core::{Actions, Core, CoreOptions, Outbound, PeerMessage, SessionNotes};
+use raftify_core::{Error, ErrorCode};
 
 use super::checks::voters_of;
 use super::disk::{Disk, Image};

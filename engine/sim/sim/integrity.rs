@@ -2,10 +2,10 @@
 //!
 //! A corrupt machine has a *taint*, which changes its digests and snapshots but none of its results.
 
-use raftify_engine::core::Core;
-use raftify_engine::log::SnapshotMeta;
-use raftify_engine::status::Status;
-use raftify_engine::verification::{Difference, DigestPart, RepairPhase, SliceDigest};
+use raftify_core::types::log_state::SnapshotMeta;
+use raftify_core::types::status::Status;
+use raftify_core::types::verification::{Difference, DigestPart, RepairPhase, SliceDigest};
+use raftify_core::Core;
 
 use super::act::Act;
 use super::draws::pick;

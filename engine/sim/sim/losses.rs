@@ -5,10 +5,10 @@
 //! nothing may be lost that would leave a configuration without a majority, and no healthy member
 //! may be taken out of the voting where that would do so. No cluster survives such an operator.
 
-use raftify_engine::cluster::ClusterState;
-use raftify_engine::request::Request;
-use raftify_engine::roll_call::{History, Past};
-use raftify_engine::Uid;
+use raftify_core::types::cluster::ClusterState;
+use raftify_core::types::cluster::Uid;
+use raftify_core::types::request::Request;
+use raftify_core::types::roll_call::{History, Past};
 
 use super::act::Alter;
 use super::clients::Op;

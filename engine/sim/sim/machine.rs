@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use raftify_engine::machine::MachineRequest;
+use raftify_core::types::machine::MachineRequest;
 
 use super::fragments::Fragments;
 use super::transactions::Transaction;

@@ -39,7 +39,7 @@ pub mod writing;
 use act::Act;
 use draws::Draws;
 use fingerprint::Fingerprint;
-use raftify_engine::status::Role;
+use raftify_core::types::status::Role;
 use world::{Event, Profile, World, MILLI, SECOND};
 
 /// The result of a run.
@@ -180,7 +180,7 @@ pub fn finish(world: &mut World) {
         world.run_until_so(6 * SECOND, |w| w.result(write).is_some() && w.result(read).is_some());
         let done = |token| match world.result(token) {
             Some(Ok(_)) => true,
-            Some(Err(error)) => error.code == raftify_engine::ErrorCode::ApplyFailed,
+            Some(Err(error)) => error.code == raftify_core::ErrorCode::ApplyFailed,
             None => false,
         };
         if done(write) && done(read) {

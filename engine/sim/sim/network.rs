@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use prost_raft::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use raftify_engine::core::{Outbound, PeerMessage, SnapshotSend};
-use raftify_engine::log::SnapshotMeta;
-use raftify_engine::verification::TransferPurpose;
-use raftify_engine::wire::{Hello, Verdict, Welcome};
+use raftify_core::types::log_state::SnapshotMeta;
+use raftify_core::types::verification::TransferPurpose;
+use raftify_core::types::wire::{Hello, Verdict, Welcome};
+use raftify_core::{Outbound, PeerMessage, SnapshotSend};
 
 use super::draws::skewed;
 use super::files;

@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
-use raftify_engine::entry::Entry;
-use raftify_engine::ClusterState;
+use raftify_core::types::entry::Entry;
+use raftify_core::ClusterState;
 
 use super::history::History;
 use super::machine::mix;

@@ -4,9 +4,9 @@
 //! An answer without an entry names the state that it came from. That state must be committed, and the answer counts as
 //! a read of the command's register in the linearizability check.
 
-use raftify_engine::prepare::{PrepareBatch, PrepareMode, PrepareVerdict};
-use raftify_engine::request::Reply;
-use raftify_engine::{Committed, Error, ErrorCode, Rng};
+use raftify_core::types::prepare::{PrepareBatch, PrepareMode, PrepareVerdict};
+use raftify_core::types::request::Reply;
+use raftify_core::{Committed, Error, ErrorCode, Rng};
 
 use super::clients::SCRIPTED;
 use super::fragments::fragment_count;

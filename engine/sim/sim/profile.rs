@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use raftify_engine::config::Config;
-use raftify_engine::core::{FRAGMENT_FORMAT, SWITCH_FORMAT};
-use raftify_engine::prepare::PrepareMode;
+use raftify_core::types::config::Config;
+use raftify_core::types::prepare::PrepareMode;
+use raftify_core::{FRAGMENT_FORMAT, SWITCH_FORMAT};
 use serde::{Deserialize, Serialize};
 
 use super::disk::Sabotage;
@@ -385,7 +385,7 @@ impl Profile {
     }
 
     /// Draws the faults for S31 (fast failover), and makes a few runs steady.
-    fn draw_resets(&mut self, rng: &mut raftify_engine::core::Rng) {
+    fn draw_resets(&mut self, rng: &mut raftify_core::Rng) {
         self.resets = pick(rng, &[0.0, 0.5, 1.0, 1.0]);
         for kind in [Kind::KillLeader, Kind::Reset] {
             if self.resets > 0.0 && rng.chance(0.3) {
@@ -424,7 +424,7 @@ fn plain() -> Config {
     Config { founding_wait: Duration::ZERO, drain_timeout: Duration::ZERO, ..Config::default() }
 }
 
-fn draw_config(rng: &mut raftify_engine::core::Rng, config: &mut Config) {
+fn draw_config(rng: &mut raftify_core::Rng, config: &mut Config) {
     config.check_quorum = !rng.chance(0.05);
     config.pre_vote = !rng.chance(0.15);
     config.snapshot_entries = pick(rng, &[0, 7, 20, 60, 200]);
@@ -454,7 +454,7 @@ fn draw_config(rng: &mut raftify_engine::core::Rng, config: &mut Config) {
 mod settings {
     use std::collections::BTreeMap;
 
-    use raftify_engine::config::Config;
+    use raftify_core::types::config::Config;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     fn texts(config: &Config) -> BTreeMap<&'static str, String> {

@@ -105,7 +105,7 @@ impl Script {
 
 /// Reads the scripts in `sim/kept`.
 pub fn kept() -> Vec<Script> {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("sim/kept");
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("kept");
     let mut paths: Vec<_> = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|f| f.path()).collect();
     paths.sort();
     let json = paths.iter().filter(|path| path.extension().is_some_and(|e| e == "json"));

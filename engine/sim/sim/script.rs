@@ -1,7 +1,7 @@
 //! Functions for named scenarios: a quiet cluster, and one thing that goes wrong.
 
-use raftify_engine::request::Reply;
-use raftify_engine::Error;
+use raftify_core::types::request::Reply;
+use raftify_core::Error;
 
 use super::draws::Draws;
 use super::world::{Profile, World, SECOND};
@@ -62,7 +62,7 @@ impl World {
         let tokens: Vec<u64> = (0..count).map(|_| self.propose(id, Some(10 * SECOND)).unwrap().0).collect();
         for token in tokens {
             if let Err(error) = self.outcome(token) {
-                assert_eq!(error.code, raftify_engine::ErrorCode::ApplyFailed, "{error}");
+                assert_eq!(error.code, raftify_core::ErrorCode::ApplyFailed, "{error}");
             }
         }
     }
@@ -80,7 +80,7 @@ impl World {
     /// its id.
     pub fn grow(&mut self, via: u64, addr: &str) -> u64 {
         use super::clients::Op;
-        use raftify_engine::request::Request;
+        use raftify_core::types::request::Request;
         let addr = addr.to_string();
         let token = self.ask(via, Op::Reserve(addr.clone()), Request::ReserveId { addr }, Some(10 * SECOND)).unwrap();
         let Ok(Reply::Ticket(ticket)) = self.outcome(token) else { panic!("no ticket") };

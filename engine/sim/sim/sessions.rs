@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftify_engine::request::{Attempt, InSession, Reply, Request};
-use raftify_engine::{Committed, Error, ErrorCode};
+use raftify_core::types::request::{Attempt, InSession, Reply, Request};
+use raftify_core::{Committed, Error, ErrorCode};
 
 use super::clients::Op;
 use super::machine;

@@ -3,8 +3,8 @@
 //! The number of a command decides whether it begins a transaction, which then lasts for a few batches. Meanwhile some
 //! commands count as its statements, and all others wait.
 
-use raftify_engine::prepare::{PrepareBatch, PrepareVerdict};
-use raftify_engine::Rng;
+use raftify_core::types::prepare::{PrepareBatch, PrepareVerdict};
+use raftify_core::Rng;
 
 use super::clients::SCRIPTED;
 use super::machine::{self, key, Machine};

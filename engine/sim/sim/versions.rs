@@ -1,7 +1,7 @@
 //! Deploys: members get other programs, and versions of the state machine come into force (S22,
 //! versions).
 
-use raftify_engine::core::types::machine_version::MachineVersion;
+use raftify_core::types::machine_version::MachineVersion;
 
 use super::act::Act;
 use super::draws::pick;

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 use raft::eraftpb::Message;
-use raftify_engine::cluster::ClusterState;
-use raftify_engine::core::{founding_digest, Fetch, PeerMessage};
-use raftify_engine::log::{Identity, SnapshotMeta};
-use raftify_engine::verification::TransferPurpose;
-use raftify_engine::wire::{Hello, Welcome};
-use raftify_engine::Uid;
+use raftify_core::types::cluster::ClusterState;
+use raftify_core::types::cluster::Uid;
+use raftify_core::types::log_state::{Identity, SnapshotMeta};
+use raftify_core::types::verification::TransferPurpose;
+use raftify_core::types::wire::{Hello, Welcome};
+use raftify_core::{founding_digest, Fetch, PeerMessage};
 
 use super::act::{Act, Step};
 use super::clients::Clients;

@@ -1,9 +1,9 @@
 //! A node's writes to its disk, and its reads from there. One sync is in flight at a time, and the
 //! writes that are queued meanwhile form the next one.
 
-use raftify_engine::core::Fetch;
-use raftify_engine::log::LogWrite;
-use raftify_engine::{Error, ErrorCode};
+use raftify_core::types::log_state::LogWrite;
+use raftify_core::Fetch;
+use raftify_core::{Error, ErrorCode};
 
 use super::disk::Sabotage;
 use super::draws::skewed;

@@ -1,12 +1,8 @@
 //! Tests of a client through the C ABI, with a real cluster of one node.
-#![allow(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
-
-mod common;
 
 use std::ptr::{null, null_mut};
 
-use common::*;
+use crate::common::*;
 use raftify_capi::*;
 
 #[test]

@@ -1,9 +1,5 @@
 //! Tests of a real node through the C ABI: every token completes once, a restart keeps everything
 //! that was acknowledged, and both forms of the state machine work.
-#![allow(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
-
-mod common;
 
 use std::collections::BTreeMap;
 use std::ffi::c_void;
@@ -11,7 +7,7 @@ use std::ptr::{null, null_mut};
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 use std::sync::Mutex;
 
-use common::*;
+use crate::common::*;
 use raftify_capi::*;
 
 fn command(token: u64) -> Vec<u8> {
@@ -84,7 +80,7 @@ fn every_accepted_request_completes_exactly_once_and_closed_comes_last() {
     assert!(snapshot["index"].as_u64().unwrap() >= last, "{snapshot}");
 
     let (mut text, mut len) = (null_mut(), 0);
-    let (dir, dir_len) = common::text(rig.dir.path().to_str().unwrap());
+    let (dir, dir_len) = crate::common::text(rig.dir.path().to_str().unwrap());
     ok(unsafe { raftify_inspect(dir, dir_len, 0, 5, &mut text, &mut len, &mut error) }, error);
     let inside: serde_json::Value =
         serde_json::from_slice(unsafe { std::ffi::CStr::from_ptr(text) }.to_bytes()).unwrap();

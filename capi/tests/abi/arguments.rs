@@ -1,15 +1,11 @@
 //! Tests of wrong arguments: every function refuses NULL, short and wrong arguments by name, and
 //! does not write to its out parameters.
-#![allow(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
-
-mod common;
 
 use std::ffi::{c_void, CStr};
 use std::ptr::{null, null_mut};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use common::*;
+use crate::common::*;
 use raftify_capi::*;
 
 const INVALID: i32 = RAFTIFY_ERR_INVALID_ARGUMENT;
@@ -158,7 +154,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
     }
     // This catches a new function that has no test for NULL: every function of the header has to be
     // named in this file.
-    let (header, here) = (include_str!("../../include/raftify.h"), include_str!("arguments.rs"));
+    let (header, here) = (include_str!("../../../include/raftify.h"), include_str!("arguments.rs"));
     for word in header.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '(') {
         if let Some((name, _)) = word.split_once('(').filter(|(name, _)| name.starts_with("raftify_")) {
             let elsewhere = ["raftify_struct_layout", "raftify_after_fork_in_child"].contains(&name);
@@ -211,10 +207,10 @@ fn settings_are_checked_by_name_text_and_value() {
         assert_eq!(set(name.as_bytes(), value.as_bytes(), null_mut()), RAFTIFY_ERR_INVALID_CONFIG);
     }
     for level in ["off", "critical", "error", "warning", "info", "debug", "trace"] {
-        common::set(config, "log_level", level);
+        crate::common::set(config, "log_level", level);
     }
     assert_eq!(unsafe { raftify_config_validate(config, null_mut()) }, 0);
-    common::set(config, "heartbeat_tick", "10");
+    crate::common::set(config, "heartbeat_tick", "10");
     assert_eq!(unsafe { raftify_config_validate(config, null_mut()) }, RAFTIFY_ERR_INVALID_CONFIG);
     unsafe { raftify_config_free(config) };
 }
@@ -281,9 +277,9 @@ fn a_node_that_is_refused_has_destroyed_its_machine_exactly_once() {
     let whole = size_of::<Machine>();
     let (runtime, queue, config) = (new_runtime(), new_queue(RAFTIFY_WAKE_NONE), raftify_config_new());
     let dir = tempfile::tempdir().unwrap();
-    common::set(config, "log_dir", dir.path().to_str().unwrap());
+    crate::common::set(config, "log_dir", dir.path().to_str().unwrap());
     // These settings are refused, so that no node starts even if everything else is right.
-    common::set(config, "heartbeat_tick", "10");
+    crate::common::set(config, "heartbeat_tick", "10");
     let (addr, addr_len) = text("127.0.0.1:1");
     let start = |peers: &[Peer], given: i32, machine: *const Machine, e: *mut *mut ErrorObject| unsafe {
         let mut node = null_mut();

@@ -1,13 +1,9 @@
 //! Tests of state digests and repair through the C ABI, with a real cluster of one node.
-#![allow(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
-
-mod common;
 
 use std::ffi::c_void;
 use std::ptr::{null, null_mut};
 
-use common::*;
+use crate::common::*;
 use raftify_capi::*;
 use serde_json::{json, Value};
 

@@ -1,14 +1,9 @@
-//! Tests of certificates through the C ABI. They are apart from the client's tests because those
-//! run under valgrind. Valgrind does not follow the assembly of ring: it takes the data that ring
-//! has decrypted for memory that was never written.
-#![allow(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
-
-mod common;
+//! Tests of certificates through the C ABI. `make memcheck` leaves them out, because valgrind does not follow the
+//! assembly of ring: it takes the data that ring has decrypted for memory that was never written.
 
 use std::ptr::{null, null_mut};
 
-use common::*;
+use crate::common::*;
 use raftify_capi::*;
 
 /// Writes the files of a CA and of a certificate for 127.0.0.1, and returns them as settings.

@@ -1,13 +1,9 @@
 //! The state quota for a state machine in push form.
-#![allow(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
-
-mod common;
 
 use std::ffi::c_void;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use common::*;
+use crate::common::*;
 use raftify_capi::*;
 
 static SIZE: AtomicU64 = AtomicU64::new(0);

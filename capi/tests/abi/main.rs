@@ -1,0 +1,13 @@
+//! Tests of the C ABI. Those of forks and signals affect their whole process, so they are separate programs.
+#![allow(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
+
+mod arguments;
+mod client;
+#[path = "../common/mod.rs"]
+mod common;
+mod digests;
+mod node;
+mod query;
+mod quota;
+mod tls;
