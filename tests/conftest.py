@@ -17,6 +17,7 @@ import runpy
 import signal
 import subprocess
 import sys
+import uuid
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -69,8 +70,8 @@ def hangs_after(test: pytest.Item) -> float:
 def pytest_configure(config: pytest.Config) -> None:
     if not config.pluginmanager.has_plugin("raftify"):  # the entry point of an installed package names it
         config.pluginmanager.register(importlib.import_module("_raftify_pytest"), "raftify")
-    config.pluginmanager.import_plugin("skips")
-    config.pluginmanager.import_plugin("tiers")
+    for plugin in ("skips", "leader_failures", "process_limit", "seeds", "tiers"):
+        config.pluginmanager.import_plugin(plugin)
     # This is the real stderr, even if pytest captures it later.
     config.stash[_stderr] = os.dup(2)
 
@@ -142,6 +143,13 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _frozen_garbage_is_collected() -> Iterator[None]:
+    yield
+    gc.unfreeze()
+    gc.collect()
+
+
 class _Complaints(logging.Handler):
     """Collects the errors that event loops log because no caller awaits them: exceptions in a
     callback or in a task that is gone, and tasks that were destroyed."""
@@ -166,6 +174,7 @@ def _no_loop_complains(request: pytest.FixtureRequest, caplog: pytest.LogCapture
     request.node.funcargs.clear()
     caplog.get_records("call").clear()
     gc.collect()
+    gc.freeze()  # later tests need not look through what has survived, such as modules and reports
     logger.removeHandler(complaints)
     assert not complaints.unexpected, "\n".join(complaints.unexpected)
 
@@ -179,11 +188,36 @@ def _own_import_path() -> Iterator[None]:
     sys.path[:] = before
 
 
+@pytest.fixture(scope="session")
+def kit_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+    """A node of `raftify_cli serve` that a worker's tests share. Never stop it, and use names that no other test has."""
+    from kit_nodes import kit_nodes
+
+    with kit_nodes(tmp_path_factory.mktemp("kit")) as nodes:
+        yield nodes
+
+
+@pytest.fixture
+def kit_url(kit_node: Any) -> str:
+    """The URL of the shared node, with a prefix of the test's own."""
+    return str(kit_node.url(uuid.uuid4().hex))
+
+
+@pytest.fixture(scope="session")
+def sql_addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The address of a node of `raftify_cli serve --sql` that a worker's tests share. Empty it with `drop_all`."""
+    from sql_nodes import serve
+
+    with serve(tmp_path_factory.mktemp("sql")) as addr:
+        yield addr
+
+
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """A directory on a file system of 16 MiB."""
-    from skips import not_applicable
+    from skips import need, not_applicable
 
+    need("mount")
     disk = tmp_path / "disk"
     disk.mkdir()
     done = subprocess.run(

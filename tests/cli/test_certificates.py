@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 
 import pytest
+from cli_runner import raftify_cli
 from cluster import nodes_in_one_loop
-from processes import run_command
 from stores import KeyValue
 from terminals import in_terminal
 
@@ -20,7 +20,7 @@ from raftify_ffi.cli._exit import CliError
 
 def tls_init(directory: Path, *hosts: str, output: str = "json") -> subprocess.CompletedProcess[str]:
     options = ["-o", output, *(part for host in hosts for part in ("--host", host))]
-    return run_command([sys.executable, "-m", "raftify_ffi.cli", "tls", "init", "ca", *options], directory)
+    return raftify_cli(directory, "tls", "init", "ca", *options)
 
 
 def files(directory: Path, name: str) -> TlsConfig:

@@ -19,10 +19,10 @@ from uuid import UUID
 import msgspec
 import pytest
 from child_environment import environment
-from cli_runner import answer, failure
+from cli_runner import answer, failure, raftify_cli
 from leader_failures import Failure
 from parts import Shop
-from processes import Process, run_command
+from processes import Process
 from stores import KeyValue
 from typing_extensions import NotRequired, TypedDict
 
@@ -216,8 +216,7 @@ async def test_a_command_is_called_by_its_name(tmp_path: Path, raft_cluster: Raf
     addrs = ",".join(cluster.addrs.values())
 
     async def cli(*arguments: str, what: str = "call") -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "raftify_ffi.cli", what, "--timeout", "60"]
-        return await asyncio.to_thread(run_command, [*command, *arguments], tmp_path, environment())
+        return await asyncio.to_thread(raftify_cli, tmp_path, what, "--timeout", "60", *arguments)
 
     assert answer(await cli("--", addrs, "deposit", "--timeout")) == 1
     assert answer(await cli("--json", '{"note": null}', addrs, "deposit", "ann", "10")) == 10
@@ -251,8 +250,9 @@ async def test_the_methods_of_a_part_are_called_with_its_path(tmp_path: Path, ra
     cluster = await raft_cluster(Shop, nodes=1)
 
     async def cli(what: str, at: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "raftify_ffi.cli", what, "--timeout", "60", "--at", at, cluster.addrs[1]]
-        return await asyncio.to_thread(run_command, [*command, *arguments], tmp_path, environment())
+        return await asyncio.to_thread(
+            raftify_cli, tmp_path, what, "--timeout", "60", "--at", at, cluster.addrs[1], *arguments
+        )
 
     at = '["shelves", 5, "locks", [1, 2]]'
     assert answer(await cli("call", at, "claim", "ann", "60")) > 0
@@ -271,9 +271,7 @@ class Asked(KeyValue):
 
 async def test_a_store_of_bytes_is_asked_with_its_own_words(tmp_path: Path, raft_cluster: RaftClusters) -> None:
     async def cli(*arguments: str) -> subprocess.CompletedProcess[str]:
-        return await asyncio.to_thread(
-            run_command, [sys.executable, "-m", "raftify_ffi.cli", *arguments], tmp_path, environment()
-        )
+        return await asyncio.to_thread(raftify_cli, tmp_path, *arguments)
 
     for store in (KeyValue, Asked):
         cluster = await raft_cluster(store, nodes=1)

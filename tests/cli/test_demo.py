@@ -19,6 +19,7 @@ from typing import Any
 
 import pytest
 from browser import Browser, open_browser
+from cli_runner import raftify_cli
 from processes import Process, free_ports, run_command
 
 import raftify_ffi.demo as demo_package
@@ -204,8 +205,8 @@ def test_every_button_does_what_it_says(demo: Demo) -> None:
 
     # The CLI command that the page shows beside a button has the same effect.
     spare = whole["spare"]
-    added = [*CLI[:-1], "member", "add", whole["nodes"][0]["addr"], str(spare["id"]), spare["addr"], "--timeout", "60"]
-    assert run_command(added, demo.data, timeout=2 * TIMEOUT).returncode == 0
+    added = ["member", "add", whole["nodes"][0]["addr"], str(spare["id"]), spare["addr"], "--timeout", "60"]
+    assert raftify_cli(demo.data, *added).returncode == 0
     demo.press("/nodes/1/replace")
 
     def has_moved(frame: Frame) -> bool:

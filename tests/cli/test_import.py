@@ -6,15 +6,12 @@ from __future__ import annotations
 import hashlib
 import json
 import shutil
-import subprocess
-import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
+from cli_runner import answer, raftify_cli
 from cluster import free_addrs, quick_config
 from locations import DATA
-from processes import run_command
 
 from raftify_ffi import Raft
 from raftify_ffi.cli._exit import ExitCode
@@ -45,15 +42,6 @@ def old(tmp_path: Path) -> Path:
 
 def content(directory: Path) -> dict[str, str]:
     return {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in sorted(directory.iterdir())}
-
-
-def raftify_cli(directory: Path, *args: str) -> subprocess.CompletedProcess[str]:
-    return run_command([sys.executable, "-m", "raftify_ffi.cli", *args], directory)
-
-
-def answer(done: subprocess.CompletedProcess[str]) -> Any:
-    assert (done.returncode, done.stderr) == (0, ""), done.stdout + done.stderr
-    return json.loads(done.stdout)
 
 
 def test_a_directory_of_upstreams_is_shown_like_ours(old: Path, tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
+from cli_runner import raftify_cli
 from processes import Process, free_ports, run_command
 
 from raftify_ffi import connect_blocking
@@ -83,9 +84,7 @@ def test_three_commands_are_a_service_that_goes_on_without_one_of_them(
 
 
 def leader_of(addrs: str, directory: Path) -> str:
-    asked = run_command(
-        [*CLI, "query", "--at", '["leases"]', addrs, "leader", "election/mailer"], directory, ENVIRONMENT
-    )
+    asked = raftify_cli(directory, "query", "--at", '["leases"]', addrs, "leader", "election/mailer")
     return asked.stdout.strip() or asked.stderr
 
 
@@ -120,7 +119,7 @@ def test_a_program_is_killed_with_all_it_has_started_when_the_command_is(
 ) -> None:
     _, addrs = service
     if command == "queue work":
-        assert run_command([*CLI, "queue", "put", addrs[1], "report", "a"], tmp_path, ENVIRONMENT).returncode == 0
+        assert raftify_cli(tmp_path, "queue", "put", addrs[1], "report", "a").returncode == 0
     program = ("sh", "-c", "trap '' TERM; echo begins; sleep 600; true")
     with started(tmp_path, *command.split(), addrs[1], "report", "--", *program) as one:
         one.wait_for_line("begins", PATIENCE)
@@ -147,7 +146,7 @@ def test_a_lock_outlives_a_leader_that_hangs(
 ) -> None:
     nodes, addrs = service
     all_of_them = ",".join(addrs.values())
-    shown = run_command([*CLI, "leader", "show", "-o", "json", all_of_them], tmp_path, ENVIRONMENT)
+    shown = raftify_cli(tmp_path, "leader", "show", "-o", "json", all_of_them)
     leader = json.loads(shown.stdout)["leader_id"]
     with started(
         tmp_path, "lock", "--ttl", "8", all_of_them, "report", "sh", "-c", "echo has it; sleep 12; echo end"

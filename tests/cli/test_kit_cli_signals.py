@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -28,12 +27,9 @@ sys.exit(int(sys.argv[1]))
 pytestmark = pytest.mark.xdist_group("kit_cli_signals")
 
 
-@pytest.fixture(scope="module")
-def addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    addr = f"127.0.0.1:{free_ports(1)[0]}"
-    with Process([*CLI, "serve", "--peers", f"1={addr}"], tmp_path_factory.mktemp("node")) as node:
-        node.wait_for_line("serves at", PATIENCE)
-        yield addr
+@pytest.fixture
+def addr(kit_node) -> str:
+    return kit_node.addrs[0]
 
 
 def supervise(directory: Path, *words: str, code: int = 0) -> Process:

@@ -10,7 +10,6 @@ import logging
 import os
 import pty
 import select
-import shlex
 import shutil
 import signal
 import sys
@@ -51,7 +50,7 @@ def three(place: Place) -> Iterator[list[Process]]:
 
 
 def run_line(place: Place, line: str) -> None:
-    done = run_command(shlex.split(place.adapt(line)), place.directory, place.environment())
+    done = place.run(line)
     assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
 
 
@@ -280,11 +279,9 @@ def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(
         run_lines(place, "while the new process runs")
         assert "'node-1': 'was here'" in node.wait_for_line("'node-4': 'was here'", START_TIMEOUT)
         run_lines(place, "while the new process runs")  # a second time, nothing is left to do
-        listed = place.environment(), shlex.split(place.adapt("raftify_cli member list 127.0.0.1:7001"))
-        done = run_command(listed[1], place.directory, listed[0])
+        done = place.run("raftify_cli member list 127.0.0.1:7001")
         assert [member["id"] for member in json.loads(done.stdout)["members"]] == [1, 2, 4]
-        wrong = place.adapt("raftify_cli member replace 127.0.0.1:7001 9 5 127.0.0.1:7003")
-        done = run_command(shlex.split(wrong), place.directory, place.environment())
+        done = place.run("raftify_cli member replace 127.0.0.1:7001 9 5 127.0.0.1:7003")
         assert (done.returncode, "node 9 is not a member; the members are 1 at" in done.stderr) == (4, True), (
             done.stderr
         )
@@ -334,10 +331,9 @@ def test_a_learner_is_in_reserve_and_a_node_moves(place: Place, three: list[Proc
     with place.start("python kv.py 4") as learner:
         learner.wait_for_line("raftify_cli member add", START_TIMEOUT)
         run_lines(place, "while the learner runs")
-        listed = shlex.split(place.adapt("raftify_cli member list 127.0.0.1:7001"))
 
         def members() -> dict[int, tuple[str, str]]:
-            found = json.loads(run_command(listed, place.directory, place.environment()).stdout)["members"]
+            found = json.loads(place.run("raftify_cli member list 127.0.0.1:7001").stdout)["members"]
             return {member["id"]: (member["kind"], member["addr"]) for member in found}
 
         assert members()[4] == ("learner", place.adapt("127.0.0.1:7004"))

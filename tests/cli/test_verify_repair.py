@@ -167,10 +167,11 @@ async def test_databases_that_a_diverged_leader_replaces_are_saved_and_reported_
         assert all(path.is_file() for path in backups)
 
 
+@pytest.mark.parametrize("seed", [1])
 async def test_equal_states_raise_no_alarm_during_writes_snapshots_and_restarts(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    seed: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rng = random.Random(1)
+    rng = random.Random(seed)
     async with Cluster(Users, tmp_path, verify_interval=0.01) as cluster:
         for step in range(12):
             await cluster.call(Users.add, step * 500, 500)

@@ -110,9 +110,8 @@ async def test_a_session_says_what_is_known_at_its_deadline(tmp_path: Path) -> N
         assert (await client.propose(b"add"), store.sum) == (b"3", 3)
 
 
-async def test_members_killed_at_random_moments_and_no_call_fails(tmp_path: Path, log_engine: str) -> None:
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
+@pytest.mark.parametrize("seed", [0])
+async def test_members_killed_at_random_moments_and_no_call_fails(seed: int, tmp_path: Path, log_engine: str) -> None:
     rng = random.Random(seed)
     async with cluster_of(tmp_path, snapshot_entries=200, trailing_entries=50, log_engine=log_engine) as cluster:
         async with RaftServiceClient.connect(*cluster.addrs, session=True) as client:

@@ -13,14 +13,16 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
 import raftify_py
+from cli_runner import raftify_cli
 from cluster import free_addrs
 from locations import ROOT
-from processes import Process, free_ports, run_command
+from processes import Process, free_ports
 
 import raftify_ffi
 from raftify_ffi import WrongDirectory, compat
@@ -37,6 +39,7 @@ def commands(name: str) -> str:
     return str(found)
 
 
+@cache
 def recorded() -> dict[str, dict[str, Any]]:
     facts: dict[str, dict[str, Any]] = json.loads((RECORDED / "0.1.67.json").read_text(encoding="utf-8"))
     return facts
@@ -187,7 +190,7 @@ async def test_a_node_does_not_begin_without_its_old_data_and_says_how_it_comes_
     ((command, new_dir),) = re.findall(r'raftify_cli (import .+?); .*log_dir="(.+?)"', str(refused.value))
     shape = re.sub(r"127.0.0.1:\d+", "ADDR", f"raftify_cli {command}\n".replace("'", "").replace("my logs", "./logs"))
     assert shape == re.sub(r"127.0.0.1:\d+", "ADDR", commands("import"))
-    imported = run_command([sys.executable, "-m", "raftify_ffi.cli", *shlex.split(command)], tmp_path)
+    imported = raftify_cli(tmp_path, *shlex.split(command))
     assert imported.returncode == 0, imported.stderr
 
     nodes = []

@@ -7,7 +7,6 @@ import random
 import signal
 import sys
 import threading
-import uuid
 from contextlib import ExitStack, suppress
 from datetime import datetime, timedelta, timezone
 
@@ -39,15 +38,9 @@ def _no_clients_left():
         yield
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory):
-    with kit_nodes(tmp_path_factory.mktemp("node")) as nodes:
-        yield nodes
-
-
 @pytest.fixture
-def url(nodes):
-    return nodes.url(uuid.uuid4().hex)
+def url(kit_url):
+    return kit_url
 
 
 class Schedulers(ExitStack):
@@ -269,7 +262,7 @@ async def test_the_asyncio_scheduler_runs_jobs_from_the_store_named_by_its_alias
         await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("JOB_STORE_SEEDS", "1"))))
+@pytest.mark.parametrize("seed", range(1))
 def test_the_store_agrees_with_the_memory_store(url, schedulers, seed):
     both = [schedulers.start(url, paused=True), schedulers.start(url, paused=True, store=MemoryJobStore())]
     chance = random.Random(seed)

@@ -28,7 +28,7 @@ from raftify_ffi.contrib.celery import Scheduler
 from raftify_ffi.contrib.celery._chords import Chord
 
 pytestmark = pytest.mark.xdist_group("celery")
-SEEDS = range(int(os.environ.get("CELERY_TEST_SEEDS", "3")))
+SEEDS = range(3)
 
 
 @pytest.fixture(scope="module")

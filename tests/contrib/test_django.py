@@ -39,15 +39,9 @@ def _no_clients_left():
         yield
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory):
-    with kit_nodes(tmp_path_factory.mktemp("node")) as nodes:
-        yield nodes
-
-
 @pytest.fixture
-def url(nodes):
-    return nodes.url(uuid.uuid4().hex)
+def url(kit_url):
+    return kit_url
 
 
 def environment(url, **more):
@@ -235,8 +229,8 @@ def test_an_alias_with_a_maximum_size_evicts_neither_locks_nor_other_aliases(url
     assert (evicting.delete("lock"), lock.locked()) == (True, False)
 
 
-def test_a_full_quota_is_no_outage_and_an_evicting_alias_drops_the_value(nodes):
-    url = nodes.url(prefix := uuid.uuid4().hex)
+def test_a_full_quota_is_no_outage_and_an_evicting_alias_drops_the_value(kit_node):
+    url = kit_node.url(prefix := uuid.uuid4().hex)
     evicting = RaftifyCache(url, {"OPTIONS": {"MAX_SIZE": "1MB"}})
     plain = RaftifyCache(url, {"OPTIONS": {"IGNORE_EXCEPTIONS": True}})
     evicting.set("page", "old")

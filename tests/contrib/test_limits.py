@@ -3,10 +3,8 @@ tests/integrations."""
 
 import asyncio
 import math
-import os
 import random
 import time
-import uuid
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from types import SimpleNamespace
@@ -33,15 +31,9 @@ def _no_clients_left():
         yield
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory):
-    with kit_nodes(tmp_path_factory.mktemp("node")) as nodes:
-        yield nodes
-
-
 @pytest.fixture
-def url(nodes):
-    return nodes.url(uuid.uuid4().hex)
+def url(kit_url):
+    return kit_url
 
 
 def limiter_at(url, strategy, **options):
@@ -68,7 +60,7 @@ def test_threads_and_tasks_together_get_exactly_the_limit(url, strategy):
 
 
 @each_strategy
-@pytest.mark.parametrize("seed", range(int(os.environ.get("LIMITS_SEEDS", "1"))))
+@pytest.mark.parametrize("seed", range(1))
 def test_both_storages_agree_with_the_memory_storage(url, strategy, seed):
     model, chance, limit = limiter_at("memory://", strategy), random.Random(seed), per_decade(7)
     ours = [limiter_at(url, strategy), limiter_at(f"async+{url}", strategy)]

@@ -22,17 +22,16 @@ import pytest
 from certificates import Authority
 from polling import eventually
 from processes import Process, free_ports
-from sql_nodes import CLI, drop_all, node, serve, set_isolation_level
+from sql_nodes import CLI, drop_all, node, set_isolation_level
 
 from raftify_ffi import dbapi
 
 pytestmark = pytest.mark.xdist_group("dbapi")
 
 
-@pytest.fixture(scope="module")
-def addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with serve(tmp_path_factory.mktemp("node")) as addr:
-        yield addr
+@pytest.fixture
+def addr(sql_addr: str) -> str:
+    return sql_addr
 
 
 @pytest.fixture
@@ -72,7 +71,7 @@ def outcome(db: Any, step: Any) -> object:
         return type(error), str(error), db.in_transaction
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", range(2))
 def test_generated_statements_have_the_outcomes_of_sqlite3(db: dbapi.Connection, seed: int) -> None:
     choose = random.Random(seed).choice
     with closing(sqlite3.connect(":memory:")) as model:
@@ -110,7 +109,7 @@ def insert_in_block(db: Any, value: str) -> None:
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has no autocommit attribute")
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", range(2))
 @pytest.mark.smoke
 def test_autocommit_has_the_outcomes_of_sqlite3(db: dbapi.Connection, seed: int) -> None:
     choose = random.Random(seed).choice

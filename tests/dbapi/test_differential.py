@@ -1,4 +1,4 @@
-"""Generated calls have the same outcomes on the DB-API module and on `sqlite3`. `SQL_SEEDS` sets the number of seeds.
+"""Generated calls have the same outcomes on the DB-API module and on `sqlite3`.
 
 What the generators avoid is listed under "Differences from sqlite3" in docs/guides/sqlalchemy.md.
 """
@@ -9,12 +9,10 @@ import asyncio
 import collections
 import decimal
 import enum
-import os
 import random
 import sqlite3
 import sys
 import warnings
-from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -22,7 +20,7 @@ from typing import Any
 
 import pytest
 import sqlalchemy as sa
-from sql_nodes import drop_all, serve, set_isolation_level
+from sql_nodes import drop_all, set_isolation_level
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftify_ffi import dbapi
@@ -30,7 +28,7 @@ from raftify_ffi.kit._sqlite.like import CaseSensitiveLike
 
 pytestmark = pytest.mark.xdist_group("dbapi_differential")
 MISUSE = (sqlite3.InterfaceError, sqlite3.Warning, sqlite3.ProgrammingError, TypeError, ValueError)
-SEEDS = range(int(os.environ.get("SQL_SEEDS", "2")))
+SEEDS = range(2)
 
 
 class Colour(str, enum.Enum):
@@ -206,10 +204,9 @@ class Subject:
         return self.db.in_transaction, level and level.upper()  # Python 3.10 keeps its case
 
 
-@pytest.fixture(scope="module")
-def addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with serve(tmp_path_factory.mktemp("node")) as addr:
-        yield addr
+@pytest.fixture
+def addr(sql_addr: str) -> str:
+    return sql_addr
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import sqlite3
 import threading
@@ -26,7 +25,7 @@ from doc_examples import blocks
 from leader_failures import Failure
 from locations import ROOT
 from polling import eventually
-from sql_nodes import drop_all, node, serve
+from sql_nodes import drop_all, node
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
@@ -55,10 +54,9 @@ class Transfer(Base):
     target = orm.mapped_column(sa.Integer)
 
 
-@pytest.fixture(scope="module")
-def addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with serve(tmp_path_factory.mktemp("node")) as addr:
-        yield addr
+@pytest.fixture
+def addr(sql_addr: str) -> str:
+    return sql_addr
 
 
 @pytest.fixture
@@ -130,7 +128,7 @@ def test_an_asyncio_engine_commits_rolls_back_and_survives_cancellation(url: str
             thread.submit(asyncio.run, step()).result()
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "1"))))
+@pytest.mark.parametrize("seed", range(1))
 async def test_cancelled_tasks_release_the_lock_and_affect_no_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -301,7 +299,7 @@ def test_concurrent_transfers_keep_their_total_when_the_leader_fails(tmp_path: P
             workers = [threads.submit(transfer, seed) for seed in range(3)]
             try:
                 wait_for_transfers()
-                for _ in range(int(os.environ.get("SQL_SEEDS", "2"))):
+                for _ in range(2):
                     leader = eventually("a leader", lambda: client.status(timeout=60).leader_id)
                     failure.fail_process(nodes[leader].pid)
                     wait_for_transfers()

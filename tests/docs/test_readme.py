@@ -8,7 +8,6 @@ how to run is a failure.
 from __future__ import annotations
 
 import re
-import shlex
 import shutil
 import signal
 import subprocess
@@ -119,7 +118,7 @@ def check_the_kit_commands_against_serve(place: Place) -> None:
     with place.start(f"{serve.text} --peers 1=127.0.0.1:7001") as node:
         node.wait_for_line("serves at", START_TIMEOUT)
         for line in commands.text.splitlines():
-            done = run_command(shlex.split(place.adapt(line)), place.directory, place.environment())
+            done = place.run(line)
             assert done.returncode == 0, f"{line}\n{done.stderr}"
             printed.append(done.stdout.strip())
     assert printed[1:] == ['"blue"', "only one process runs this at a time"]
@@ -146,7 +145,7 @@ def test_a_fourth_node_says_which_command_makes_it_a_member(place: Place, three:
         # Any member may be named.
         said = node.wait_for_line("raftify_cli member add", START_TIMEOUT)
         assert re.search(rf"raftify_cli member add \S+ {re.escape(' '.join(shown.split()[-2:]))}\b", said), said
-        done = run_command(shlex.split(shown), place.directory, place.environment())
+        done = place.run(command.text)
         assert done.returncode == 0, done.stderr
         assert "'node-1': 'was here'" in node.wait_for_line("'node-4': 'was here'", START_TIMEOUT)
         alarming = [line for line in node.text().splitlines() if "ERROR" in line or "majority" in line]
@@ -156,7 +155,7 @@ def test_a_fourth_node_says_which_command_makes_it_a_member(place: Place, three:
 def test_the_shell_commands_succeed_while_it_runs(place: Place, three: list[Process]) -> None:
     (block,) = directed("run while the three processes run")
     for line in block.text.splitlines():
-        done = run_command(shlex.split(place.adapt(line)), place.directory, place.environment())
+        done = place.run(line)
         assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
 
 

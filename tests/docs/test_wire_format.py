@@ -4,6 +4,7 @@ numbers and types."""
 from __future__ import annotations
 
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -100,6 +101,7 @@ def proto_messages(text: str) -> dict[str, Fields]:
     return found
 
 
+@cache
 def in_rust() -> dict[str, Fields]:
     found: dict[str, Fields] = {}
     for path in sources():

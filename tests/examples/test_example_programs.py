@@ -9,7 +9,6 @@ import importlib.util
 import json
 import os
 import re
-import shlex
 import sqlite3
 import sys
 from collections.abc import Iterator
@@ -19,6 +18,7 @@ from types import ModuleType
 from typing import Any
 
 import pytest
+from cli_runner import run_line
 from doc_examples import blocks
 from locations import ROOT
 from polling import eventually
@@ -99,10 +99,9 @@ class Place:
     def shell(self, directive: str) -> list[str]:
         """Runs a block of the guide, and returns the output of each of its commands."""
         (block,) = [block for block in GUIDE if block.directive == directive]
-        environment = {**os.environ, "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])}
         said = []
         for line in block.text.splitlines():
-            done = run_command(shlex.split(self.adapt(line)), self.directory, environment, PATIENCE)
+            done = run_line(self.adapt(line), self.directory)
             assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
             said.append(done.stdout.strip())
         return said

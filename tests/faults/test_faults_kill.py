@@ -46,9 +46,8 @@ async def strike(cluster: Cluster, blow: str, rng: random.Random) -> None:
 
 
 @pytest.mark.deep
-async def test_kills_at_random_moments_lose_nothing(tmp_path: Path, log_engine: str) -> None:
-    seed = random.SystemRandom().randrange(2**32)
-    print(f"seed {seed}")
+@pytest.mark.parametrize("seed", [0])
+async def test_kills_at_random_moments_lose_nothing(seed: int, tmp_path: Path, log_engine: str) -> None:
     rng = random.Random(seed)
     blows = rng.sample(BLOWS, len(BLOWS))
     # The numbers are small, so that snapshots, compaction and both ways of catching up happen

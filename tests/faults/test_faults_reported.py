@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
 from members import CALM, PATIENCE, Died, Member, cluster_of
-from skips import not_applicable
+from skips import need, not_applicable
 from stores import Journal, KeyValue
 
 from raftify_ffi import (
@@ -195,6 +195,7 @@ async def test_a_file_where_the_directory_should_be_is_named(tmp_path: Path) -> 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """Mounts a file system of 24 MiB. The test is skipped where mounting is not permitted."""
+    need("mount")
     place = tmp_path / "disk"
     place.mkdir()
     done = subprocess.run(

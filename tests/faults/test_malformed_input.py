@@ -84,8 +84,9 @@ class Echo:
         pass
 
 
-async def test_commands_and_results_of_any_bytes_cross_the_border_as_they_were(tmp_path: Path) -> None:
-    dice = random.Random(5)
+@pytest.mark.parametrize("seed", [5])
+async def test_commands_and_results_of_any_bytes_cross_the_border_as_they_were(seed: int, tmp_path: Path) -> None:
+    dice = random.Random(seed)
     store = Echo()
     async with one_node(tmp_path, store) as raft:
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
 import random
 from datetime import timedelta
 from types import SimpleNamespace
@@ -25,7 +24,7 @@ from raftify_ffi.kit import Dicts, Queues
 from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._dicts import state
 
-SEEDS = int(os.environ.get("RAFTIFY_DICT_SEEDS", "3"))
+SEEDS = 3
 NAMES = ("", "a", "a\0", "b" * 40)
 KEYS = ("", "\0", "k", "k\0", "ka", "kb", "kba", "l", "m", "é", "\U0010ffff", "\U0010ffffx")
 ONE = msgpack.encode(1)

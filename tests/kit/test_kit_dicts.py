@@ -46,11 +46,14 @@ def test_a_key_expires_after_its_time_and_not_if_it_was_set_again() -> None:
     assert [*dicts.contents("codes").items] == ["b"]
 
 
-def test_changes_give_each_change_once_or_say_that_one_has_to_begin_again(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("seed", [3])
+def test_changes_give_each_change_once_or_say_that_one_has_to_begin_again(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(state, "_MAX_KEPT_CHANGES", 40)
     monkeypatch.setattr(state, "_MAX_KEPT_BYTES", 300)
     monkeypatch.setattr(state, "_MAX_REPLY_CHANGES", 3)
-    chance, dicts = random.Random(3), Dicts()
+    chance, dicts = random.Random(seed), Dicts()
     made = list[Change]()
     readers = {(name, pace): 0 for name in ("busy", "quiet", "away") for pace in (0.5, 0.03)}
     codes, again, read = set[str | None](), 0, 0

@@ -1,6 +1,5 @@
 """The queues' state machine against a simple model, through restarts and the change to library format 2."""
 
-import os
 import random
 from dataclasses import dataclass
 
@@ -20,8 +19,7 @@ from raftify_ffi.kit._queues import job_store, pages
 from raftify_ffi.kit._queues.messages import STATES, Held, New, Put, Taker
 from raftify_ffi.kit._queues.pages import Pages
 
-#: `QUEUE_SEEDS=500 pytest …` tries more.
-SEEDS = int(os.environ.get("QUEUE_SEEDS", "6"))
+SEEDS = 6
 QUEUES = ["a", "b", "c"]
 
 
@@ -32,8 +30,9 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(byte_table, "_MAX_PAGE_BYTES", 32)
 
 
-def test_pages_and_names_are_sorted_sets():
-    draw, stored, names, model = random.Random(1), Pages(), NameIndex(), {}
+@pytest.mark.parametrize("seed", [1])
+def test_pages_and_names_are_sorted_sets(seed: int):
+    draw, stored, names, model = random.Random(seed), Pages(), NameIndex(), {}
     for step in range(3000):
         name = "".join(draw.choices("abcd", k=3))
         key, start = name.encode(), name[: draw.randrange(4)]

@@ -16,8 +16,9 @@ class Texts(Rows[str, int, str]):
     pass
 
 
-def test_rows_are_like_dicts_in_a_dict() -> None:
-    chance, rows, model = random.Random(1), Texts(), dict[str, dict[int, str]]()
+@pytest.mark.parametrize("seed", [1])
+def test_rows_are_like_dicts_in_a_dict(seed: int) -> None:
+    chance, rows, model = random.Random(seed), Texts(), dict[str, dict[int, str]]()
     for step in range(5000):
         row, key, text = chance.choice("abc"), chance.randrange(12), str(step)
         there = model.setdefault(row, {})

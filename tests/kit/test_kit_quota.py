@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -19,7 +18,7 @@ from raftify_ffi.kit._dicts import stored
 from raftify_ffi.testing import Cluster, RaftClusters
 
 QUOTA = 400_000
-SEEDS = int(os.environ.get("RAFTIFY_QUOTA_SEEDS", "2"))
+SEEDS = 2
 
 
 async def fill(shared: kit.Shared) -> list[str]:

@@ -1,8 +1,6 @@
 """Runs generated schemas and statements on a cluster and on plain SQLite, and compares every result and all rows.
 
 Plain SQLite has the version that the nodes use: the bundled one for pages, and Python's for statements.
-
-`SQL_SEEDS=100 pytest tests/kit/test_sqlite_differential.py` tries more seeds.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ from raftify_ffi.testing import RaftClusters
 TIMEOUT_S = 120.0
 TABLES = ("users", "orders", "items")
 Statement = tuple[str, list[Any]]
-SEEDS = range(int(os.environ.get("SQL_SEEDS", "2")))
+SEEDS = range(2)
 STEPS = 120
 #: A large transaction spans several entries of this size.
 MAX_PROPOSAL_SIZE = 64 << 10

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -13,7 +12,7 @@ from cluster import STABLE_LEADER, one_node
 from polling import until
 from sqlite_clusters import TIMEOUT_S, connect
 
-from raftify_ffi import RaftServiceClient, Refused
+from raftify_ffi import RaftServiceClient, Refused, cli_main
 from raftify_ffi._model.prepare import PrepareBatch
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._sqlite.pages.leader import PageLeader
@@ -37,8 +36,7 @@ async def until_draining(tx: Any, batches: list[PrepareBatch]) -> None:
 
 
 async def run_cli(*arguments: str) -> None:
-    process = await asyncio.create_subprocess_exec(sys.executable, "-m", "raftify_ffi.cli", *arguments, cwd="/")
-    assert await process.wait() == 0
+    assert await cli_main(["raftify_cli", *arguments]) == 0
 
 
 CHANGES: dict[str, Callable[[Any, RaftServiceClient], Awaitable[object]]] = {

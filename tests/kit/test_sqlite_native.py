@@ -1,8 +1,7 @@
-"""The bundled SQLite gives the results and errors of Python's `sqlite3`. `SQL_SEEDS=100` tries more seeds."""
+"""The bundled SQLite gives the results and errors of Python's `sqlite3`."""
 
 from __future__ import annotations
 
-import os
 import random
 import re
 import sqlite3
@@ -22,7 +21,7 @@ from raftify_ffi.kit._sqlite.format import OLD_SHARED, SHARED, joined, read_answ
 from raftify_ffi.kit._sqlite.pages.native import NeedsThread
 from raftify_ffi.kit._sqlite.regexp import regexp
 
-SEEDS = range(int(os.environ.get("SQL_SEEDS", "3")))
+SEEDS = range(3)
 VALUES = (None, 0, 1, 2, 3, -129, 1 << 40, -(1 << 63), 1.5, -0.0, "", "a", "é\0z", "x" * 300, b"", b"\xff\0")
 SCHEMA = (
     "CREATE TABLE a (id INTEGER PRIMARY KEY, v UNIQUE, w)",

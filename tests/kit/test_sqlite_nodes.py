@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from child_environment import environment
+from cli_runner import raftify_cli
 from cluster import free_addrs, one_node, quick_config
 from doc_examples import blocks_of
 from locations import PROGRAMS
@@ -164,8 +165,7 @@ async def test_the_command_line_runs_sql(tmp_path: Path) -> None:
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
 
         async def run(*arguments: str) -> Any:
-            command = [sys.executable, "-m", "raftify_ffi.cli", "sql", *arguments[:-1], raft.addr, arguments[-1]]
-            return await asyncio.to_thread(run_command, command, tmp_path, environment(), PATIENCE)
+            return await asyncio.to_thread(raftify_cli, tmp_path, "sql", *arguments[:-1], raft.addr, arguments[-1])
 
         assert json.loads((await run("CREATE TABLE stock (item TEXT, number INTEGER)")).stdout) == {"changed": 0}
         db = SqliteStore.on(raft)

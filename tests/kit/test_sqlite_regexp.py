@@ -1,8 +1,7 @@
-"""The `REGEXP` operator, compared with `re`. `SQL_SEEDS=100` tries more patterns."""
+"""The `REGEXP` operator, compared with `re`."""
 
 from __future__ import annotations
 
-import os
 import random
 import re
 import time
@@ -37,7 +36,7 @@ TOKENS = [
 ]
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", range(2))
 def test_generated_patterns_match_as_in_re(seed: int) -> None:
     choices, compared = random.Random(seed), 0
     for _ in range(500):

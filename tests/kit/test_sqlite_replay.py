@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import itertools
 import math
-import os
 import random
 import sqlite3
 from collections.abc import AsyncIterator
@@ -336,7 +335,7 @@ def check_serial_order(runs: list[Run], path: Path) -> None:
         assert rows_of(path) == list(model.iterdump())
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", range(2))
 async def test_transactions_stay_strictly_serializable_while_leaders_change(
     raft_cluster: RaftClusters, tmp_path: Path, seed: int, failure: Failure
 ) -> None:

@@ -1,12 +1,8 @@
-"""The outcome of an SQL command does not depend on restarts, restores, batches or anything a connection has cached.
-
-`SQL_SEEDS=500 pytest tests/kit/test_sqlite_restarts.py` tries more generated logs.
-"""
+"""The outcome of an SQL command does not depend on restarts, restores, batches or anything a connection has cached."""
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 from pathlib import Path
 from typing import Any
@@ -158,7 +154,7 @@ async def replay(db: Alone, log: list[tuple[int, bytes]], dice: random.Random, c
     return outcomes
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SQL_SEEDS", "6"))))
+@pytest.mark.parametrize("seed", range(6))
 async def test_stores_that_restart_at_different_points_agree(tmp_path: Path, seed: int) -> None:
     log = Generator(seed).log(old=30, new=150)
     async with opened(tmp_path / "steady.db") as db:

@@ -17,9 +17,9 @@ from typing import Any
 
 import directories
 import pytest
+from cli_runner import raftify_cli
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
 from polling import until
-from processes import run_command
 
 from raftify_ffi import (
     InvalidConfig,
@@ -83,10 +83,6 @@ class Colours(Replicated):
 
 def pair(key: str, value: object) -> bytes:
     return json.dumps([key, value]).encode()
-
-
-def raftify_cli(directory: Path, *args: str) -> subprocess.CompletedProcess[str]:
-    return run_command([sys.executable, "-m", "raftify_ffi.cli", *args], directory)
 
 
 def answer(done: subprocess.CompletedProcess[str]) -> Any:

@@ -5,14 +5,13 @@ from __future__ import annotations
 import dataclasses
 import json
 import logging
-import sys
 from datetime import timedelta
 from pathlib import Path
 
 import certificates
 import pytest
+from cli_runner import raftify_cli
 from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
-from processes import run_command
 
 from raftify_ffi import Config, InvalidConfig, PermissionDenied, Raft, RaftServiceClient, TlsConfig, TlsError, kit
 from raftify_ffi.cli._certificates import CLIENT_ROLES, Authority
@@ -130,9 +129,7 @@ async def test_a_node_warns_when_its_certificate_is_due_for_renewal(
 
 def test_tls_init_issues_the_roles_that_it_is_given(tmp_path: Path) -> None:
     def init(*options: str) -> tuple[int, str]:
-        done = run_command(
-            [sys.executable, "-m", "raftify_ffi.cli", "tls", "init", ".", "-o", "json", *options], tmp_path
-        )
+        done = raftify_cli(tmp_path, "tls", "init", ".", "-o", "json", *options)
         return done.returncode, done.stdout + done.stderr
 
     code, output = init("--host", "n=127.0.0.1", "--client", "web=Read-Only")

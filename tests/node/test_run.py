@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 from child_environment import environment
+from cli_runner import raftify_cli
 from cluster import free_addrs, quick_config
 from locations import PROGRAMS
 from processes import Process
@@ -131,8 +132,7 @@ run(KeyValue(), nodes={{1: {free_addrs(1)[0]!r}}}, node_id=1, config=quick_confi
 def test_a_node_that_is_removed_says_so_and_does_not_start_again(tmp_path: Path) -> None:
     nodes = dict(enumerate(free_addrs(3), start=1))
     with three_nodes(tmp_path, nodes) as processes:
-        remove = [sys.executable, "-m", "raftify_ffi.cli", "member", "remove", nodes[1], "3"]
-        subprocess.run(remove, env=environment(), check=True, timeout=PATIENCE, cwd=tmp_path)
+        assert raftify_cli(tmp_path, "member", "remove", nodes[1], "3").returncode == 0
         processes[3].wait_for_line("WARNING node 3 was removed from its cluster; stop it", PATIENCE)
         processes[3].interrupt(signal.SIGTERM)
         assert processes[3].wait(PATIENCE) == 0

@@ -9,13 +9,13 @@ import json
 import logging
 import os
 import ssl
-import sys
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 from certificates import Authority
+from cli_runner import raftify_cli
 from cluster import free_addrs, leader_of, nodes_in_one_loop, quick_config
 from processes import run_command
 from stores import KeyValue
@@ -171,11 +171,10 @@ async def test_the_command_line_takes_certificates(tmp_path: Path) -> None:
     tls = ca.issue("operator", "operator.example")
     flags = ["--tls-cert", str(tls.cert), "--tls-key", str(tls.key), "--tls-ca", str(tls.ca)]
     named = {"RAFTIFY_TLS_CERT": str(tls.cert), "RAFTIFY_TLS_KEY": str(tls.key), "RAFTIFY_TLS_CA": str(tls.ca)}
-    program = [sys.executable, "-m", "raftify_ffi.cli"]
 
     async def cli(*arguments: str, environment: dict[str, str] | None = None) -> tuple[int, str, str]:
         done = await asyncio.to_thread(
-            run_command, [*program, *arguments], tmp_path, {**os.environ, **(environment or {})}
+            raftify_cli, tmp_path, *arguments, environment={**os.environ, **(environment or {})}
         )
         return done.returncode, done.stdout, done.stderr
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 import sys
 import types
@@ -72,7 +71,7 @@ def field_of(item: Any, name: str) -> Any:
     return item.get(name, 0) if isinstance(item, dict) else getattr(item, name)
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("EVOLUTION_SEEDS", "2"))))
+@pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("kind", KINDS)
 async def test_upgrades_rollbacks_and_clients_of_any_version_match_a_model(
     kind: str, seed: int, monkeypatch: pytest.MonkeyPatch

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import bisect
-import subprocess
 import sys
 import types
 from collections.abc import Callable
@@ -13,6 +12,7 @@ from typing import Annotated, Any
 
 import msgspec
 import pytest
+from cli_runner import raftify_cli
 from cluster import free_addrs, quick_config
 from polling import until
 
@@ -108,8 +108,7 @@ async def test_members_that_run_different_code_are_unhealthy_and_a_lagging_one_r
         await cluster[2].start()
         await until(lambda: cluster[1].status.error and cluster[2].status.error)
         assert "Bank.withdraw differs from that on node 2" in str(cluster[1].status.error)
-        health = [sys.executable, "-m", "raftify_ffi.cli", "status", cluster.addrs[1]]
-        shown = await asyncio.to_thread(subprocess.run, health, capture_output=True, text=True, cwd=tmp_path)
+        shown = await asyncio.to_thread(raftify_cli, tmp_path, "status", cluster.addrs[1])
         assert "Bank.withdraw differs" in shown.stdout
         await cluster[1].stop()
         await asyncio.gather(cluster[1].start(), cluster[3].start())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 import sys
 import types
@@ -85,7 +84,7 @@ def program(edits: list[str], slots: bool, monkeypatch: pytest.MonkeyPatch) -> A
     return module
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("EVOLUTION_SEEDS", "8"))))
+@pytest.mark.parametrize("seed", range(8))
 async def test_any_sequence_of_additions_matches_a_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Three nodes are upgraded, rolled back and restarted at random, while clients of all releases call them."""
     rng = random.Random(seed)

@@ -102,8 +102,9 @@ def random_value(rng: random.Random, depth: int = 0) -> tuple[Any, int, int]:
     return {str(key): one[0] for key, one in enumerate(items)}, values + len(items), longest
 
 
-def test_values_are_counted_without_decoding_them() -> None:
-    rng = random.Random(1)
+@pytest.mark.parametrize("seed", [1])
+def test_values_are_counted_without_decoding_them(seed: int) -> None:
+    rng = random.Random(seed)
     for _ in range(60):
         value, values, longest = random_value(rng)
         cost = cost_of(data := msgpack.encode(value))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import os
 import random
 import sys
 import tracemalloc
@@ -25,7 +24,7 @@ from raftify_ffi._replicated.snapshot import sharing as snapshot_sharing
 from raftify_ffi._replicated.snapshot.chunks import BATCH_BYTES, BATCH_OBJECTS, MAX_CHUNK_BYTES
 from raftify_ffi._replicated.snapshot.read_back import ReadBack
 
-SEEDS = int(os.environ.get("SNAPSHOT_SEEDS", "6"))
+SEEDS = 6
 
 
 @dataclass

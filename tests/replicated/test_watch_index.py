@@ -136,9 +136,12 @@ async def test_a_class_around_a_part_may_change_every_answer(raft_cluster: RaftC
     await both(0, True)
 
 
-async def test_nobody_who_watches_misses_the_last_change_while_nodes_come_and_go(raft_cluster: RaftClusters) -> None:
+@pytest.mark.parametrize("seed", [7])
+async def test_nobody_who_watches_misses_the_last_change_while_nodes_come_and_go(
+    seed: int, raft_cluster: RaftClusters
+) -> None:
     cluster = await raft_cluster(SharedState, nodes=3, snapshot_entries=40)
-    draw = random.Random(7)
+    draw = random.Random(seed)
     last, seen = dict.fromkeys("abcdef", 0), dict.fromkeys("abcdef", -1)
 
     async def look(shared: kit.Shared, name: str) -> None:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import shlex
-import sys
+import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from cli_runner import environment_with_scripts, run_line
 from locations import ROOT
 from processes import Process, free_ports
 
@@ -75,8 +75,10 @@ class Place:
         return re.sub(r"\b(timeout=|within\()[12]\.0\b", r"\g<1>60.0", text)
 
     def environment(self) -> dict[str, str]:
-        # The `python` and `raftify_cli` of the README are those of this environment.
-        return {**os.environ, "PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])}
+        return environment_with_scripts()
+
+    def run(self, line: str) -> subprocess.CompletedProcess[str]:
+        return run_line(self.adapt(line), self.directory)
 
     def start(self, command: str) -> Process:
         return Process(shlex.split(self.adapt(command)), self.directory, self.environment())

@@ -14,8 +14,6 @@ from typing import NoReturn
 
 import pytest
 
-pytest_plugins = ["leader_failures"]
-
 _NOT_APPLICABLE = "not applicable: "
 
 

@@ -1,13 +1,13 @@
-"""A pytest plugin that marks tests for the tiers of the gate, and shifts their seeds.
+"""A pytest plugin that marks tests for the tiers of the gate.
 
 - `unit`: the test needs no real node. Every node needs a directory, so this marks the tests that request none. Mark a
   test `unit` yourself if its directory holds no node.
-- `seeded`: the test has a parameter `seed`. The environment variable `TEST_SEED` is added to it.
+- `statements`, and `deep`: the test runs the frozen SQL engine of release 0.2.0, through the fixture `sql_statements` or
+  the parameter value "statements". The tests of recorded data in `compat/` stay in the gate.
 """
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 
 import pytest
@@ -19,14 +19,14 @@ _DIRECTORY_FIXTURES = {"tmp_path", "tmp_path_factory", "raft_cluster"}
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects the tests
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
-    shift = int(os.environ.get("TEST_SEED", "0"))
     for item in items:
         if _DIRECTORY_FIXTURES.isdisjoint(item.fixturenames):
             item.add_marker("unit")
-        parameters = item.callspec.params if hasattr(item, "callspec") else {}
-        if "seed" in parameters:
-            item.add_marker("seeded")
-            parameters["seed"] += shift
+        values = item.callspec.params.values() if hasattr(item, "callspec") else ()
+        is_parameter = "statements" in [value for value in values if isinstance(value, str)]
+        if (is_parameter or "sql_statements" in item.fixturenames) and item.path.parent.name != "compat":
+            item.add_marker("statements")
+            item.add_marker("deep")
 
 
 @pytest.fixture(autouse=True)

@@ -160,6 +160,7 @@ def members(kind: type) -> dict[str, Any]:
     return dict(sorted(found.items()))
 
 
+@functools.cache
 def _own(kind: type) -> dict[str, Any]:
     """What the class itself defines: methods, constants, and the attributes that it declares or its methods assign."""
     attributes = dict.fromkeys([*inspect.get_annotations(kind), *_assigned(kind)], Attribute())
