@@ -42,6 +42,14 @@ class LoopDisk:
     def restore_power(self) -> None:
         """Mounts what has reached the device. No file may be open."""
         subprocess.run(["umount", self.path], check=True)
+        # A mount namespace that was created meanwhile keeps the dead file system alive, and `mount` would reuse it for
+        # the same file.
+        copy = self._image.with_suffix(".copy")
+        try:
+            subprocess.run(["cp", "--sparse=always", self._image, copy], check=True)
+            copy.replace(self._image)
+        finally:
+            copy.unlink(missing_ok=True)
         mounted = self.mount()
         assert mounted.returncode == 0, mounted.stderr
 
