@@ -125,6 +125,7 @@ fn the_header_lists_each_setting_with_its_default() {
             (_, "-") => config.set(name, "").unwrap(),
             _ => config.set(name, default).unwrap(),
         }
+        config.explicit_limits.clear(); // it records which settings were given, and not their values
         assert_eq!(config, defaults, "{name} is not {default} by default");
     }
 }
