@@ -69,6 +69,10 @@ class Moment:
             self._random = self.index, EntryRandom.of(self._entry, self.index, self.now, self._format)
         return self._random[1]
 
+    def _is_command_in(self, formats: range) -> bool:
+        """Returns whether this thread is running a command in one of these library formats."""
+        return self._format in formats and self._entry is not None and not RUNNING.asks
+
     def _changes(self, query: str, *arguments: object) -> None:
         """Reports that the command changes the result of this query of its part. The argument `...` stands for any."""
         if self._changed is not None:

@@ -39,7 +39,7 @@ CLASS_FORMAT: Final = 2
 #: The newest format that changed `SqliteStore`.
 SQL_FORMAT: Final = 3
 #: The newest format that this release supports.
-NEWEST_FORMAT: Final = 3
+NEWEST_FORMAT: Final = 4
 #: The format of a field that no library format has.
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
@@ -91,6 +91,8 @@ RATE_CHANGE_FORMAT: Final = 2
 GRADUAL_PRUNING_FORMAT: Final = 3
 #: Snapshots store the encoded entries of an `OrderedTable`, which need no sorting.
 PACKED_KIT_FORMAT: Final = 3
+#: Commands see the parts' public fields as they were before tables replaced them (`restored.py`).
+RESTORED_FIELDS_FORMAT: Final = 4
 #: Jobs are stored in the job table instead of in linked lists.
 JOB_TABLE_FORMAT: Final = 2
 #: A job may have a TTL.

@@ -285,7 +285,7 @@ class Machine(Store, Digests, Quota):
         """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
         self._tidy()
         if isinstance(error, Refused):
-            if self._moment._format >= REFUSED_SUBCLASS_FORMAT:
+            if self.interface.format >= REFUSED_SUBCLASS_FORMAT:
                 error._include_subclass()
             if self._moment._changed is not None:
                 self.watched.ran(signature)

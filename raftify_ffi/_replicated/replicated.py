@@ -23,9 +23,10 @@ from .codec.annotations import Kind
 from .codec.generics import filled, home_of, open_parameters, types_given
 from .codec.hints import enclosing_names, field_hints, method_hints
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone
-from .formats import NEWEST_FORMAT, Added, Derived, Removed
+from .formats import NEWEST_FORMAT, PACKED_KIT_FORMAT, Added, Derived, Removed
 from .layout import Field, Layout, Marked, Part, needs_no_arguments, rows
 from .methods import Command, Method
+from .restored import is_lost
 from .signature import Signature, look_at
 from .table.byte_table import Packed
 from .table.field import PackedMapping, TableType
@@ -311,7 +312,8 @@ def _set_declared(part: Any, name: str, value: Any) -> None:
             text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"
             raise AttributeError(message_in(part.raft._format, text, kind=type(part).__name__, name=name))
         if name in layout.tables:
-            value = layout.tables[name].replacement(part.__dict__.get(name), value)
+            old = None if is_lost(part.raft, PACKED_KIT_FORMAT) else part.__dict__.get(name)
+            value = layout.tables[name].replacement(old, value)
     object.__setattr__(part, name, value)
 
 

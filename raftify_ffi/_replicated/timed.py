@@ -21,6 +21,7 @@ from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
 from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT, Derived, Removed, internal_from
 from .methods import command
 from .replicated import Interface, Replicated
+from .restored import lost_in
 from .table.byte_table import ByteTable
 from .table.keys import decode_float, decode_text, encode_float, encode_text
 
@@ -37,6 +38,7 @@ def _due_key(time: float, name: str) -> bytes:
     return encode_float(time) + encode_text(name)
 
 
+@lost_in(2, "heap")
 class Alarms(Replicated):
     """The named, one-shot alarms of a `Timed` object."""
 

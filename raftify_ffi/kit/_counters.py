@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, ClassVar
 from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
+from .._replicated.formats import RESTORED_FIELDS_FORMAT, changed_in
 from .._replicated.replicated import declared_fields_only
 from .._replicated.table.ordered import OrderedTable
 from .._replicated.table.table_dict import DictField
@@ -17,6 +18,7 @@ from ._common.runner import BlockingHandle
 from ._common.values import text_of
 
 
+@changed_in(RESTORED_FIELDS_FORMAT)
 @declared_fields_only
 class Counters(Replicated):
     """The state machine behind `Counter`. Counters with the value 0 are not stored."""

@@ -12,9 +12,10 @@ from .. import ProposalTooLarge, Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
 from .._replicated.arguments import MAX_COMMAND_ITEMS
-from .._replicated.formats import Added, Removed
+from .._replicated.formats import RESTORED_FIELDS_FORMAT, Added, Removed, changed_in
 from .._replicated.query_memory import reserve_result
 from .._replicated.replicated import declared_fields_only
+from .._replicated.restored import lost_in
 from .._replicated.table.field import pieces
 from .._replicated.table.ordered import GroupedTable, StoredGroups, in_order
 from ._common.grouped_rows import GroupedRows
@@ -34,6 +35,7 @@ _MEMBER_HEADER_BYTES: Final = 3
 _Links = tuple[None, bytes | None, bytes | None]
 
 
+@lost_in(3, "items", "ends", "has", "get", "count", "first", "keys", "put", "pop")
 class Members(GroupedRows, Replicated):
     """The members of each set."""
 
@@ -76,6 +78,7 @@ class Members(GroupedRows, Replicated):
                 self.groups.update(set_name, ((member, b"") for _, member in keys))
 
 
+@changed_in(RESTORED_FIELDS_FORMAT)
 @declared_fields_only
 class Sets(Replicated):
     """The state machine behind `Set`. Empty sets are not stored."""

@@ -138,7 +138,7 @@ class Scores(kit.Counters):
         return Report(self.numbers), [self.numbers, self.last_round]
 
 
-@pytest.mark.parametrize("format", [1, 2, 3])
+@pytest.mark.parametrize("format", [1, 2, 4])
 async def test_a_subclass_returns_replaces_and_keeps_its_counters(format: int) -> None:
     replica = Replica(Scores, format=format)
     replica.call(Scores.merge, {"bob": 1, "ann": 100})
@@ -173,7 +173,7 @@ class Tenants(Replicated):
 
 @pytest.mark.parametrize("cls", [kit.SharedState, Tenants])
 async def test_only_an_application_unpacks_a_table_and_that_changes_no_digest(cls: type[Replicated]) -> None:
-    replica = Replica(cls, format=3)
+    replica = Replica(cls, format=4)
     shared = getattr(replica.state, "shared", replica.state)
     shared.limits._take_within("api", 1e-11, 5, 1, 0.0)
     parts = [(shared.limits, "free"), (shared.counters, "numbers")]

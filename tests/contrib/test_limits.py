@@ -215,7 +215,7 @@ def test_hits_in_library_format_2_still_count_after_the_upgrade(tmp_path, monkey
         nodes.format = None
         nodes.start(1)
         with connect_blocking(nodes.url()) as client:
-            eventually("the format is raised", lambda: client.status().format.active == 3)
+            eventually("the format is raised", lambda: client.status().format.active >= 3)
         # The first clients keep using the older commands, like 0.2.0 clients.
         upgraded = [limiter_at(nodes.url(name), name) for name in ("moving-window", "sliding-window-counter")]
         for old, new in zip(limiters[::2], upgraded):

@@ -158,7 +158,13 @@ class OrderedTable(PackedMapping[K, V]):
         if self._dict is not None:
             dict.__setitem__(self._dict, decode_text(encode_text(key)), self[key])
 
+    def set_from_dict(self, key: str, value: V) -> None:
+        self[key] = value
+
     def hand_over(self, successor: Any) -> None:
+        self.detach_dict()
+
+    def detach_dict(self) -> None:
         if self._dict is not None:
             del self._dict.table
             self._dict = None
@@ -180,9 +186,10 @@ class OrderedTable(PackedMapping[K, V]):
         self._data.set(encode_text(key), self._type.encode(value))
         self._update_dict(key)
 
-    def __delitem__(self, key: str) -> None:
-        if not self.discard(key):
-            raise KeyError(key)
+    def __delitem__(self, key: K) -> None:
+        super().__delitem__(key)
+        if self._dict is not None:
+            dict.pop(self._dict, key, None)
 
     def discard(self, key: str) -> bool:
         """Removes a key, and returns whether it existed."""

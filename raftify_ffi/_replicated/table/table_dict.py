@@ -11,6 +11,8 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, V
 from types import MappingProxyType
 from typing import Any, NoReturn
 
+from ..formats import PACKED_KIT_FORMAT
+from ..restored import is_lost
 from .byte_table import Packed
 
 
@@ -27,7 +29,7 @@ class TableDict(dict[Any, Any]):
         if (table := self.table()) is None:
             super().__setitem__(key, value)
         else:
-            table[key] = value
+            table.set_from_dict(key, value)
 
     def __delitem__(self, key: Any) -> None:
         if (table := self.table()) is None or key not in self:
@@ -120,7 +122,7 @@ class _ReadOnly:
     def clear(self, *_: Any) -> NoReturn:
         raise TypeError("this dict is a read-only copy of a part's storage; change the part through its methods")
 
-    __setitem__ = __delitem__ = clear
+    set_from_dict = __delitem__ = clear
 
 
 def read_only_dict(entries: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
@@ -130,7 +132,10 @@ def read_only_dict(entries: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
 
 
 class DictField:
-    """The class attribute of a field that holds an `OrderedTable`, and that applications see as a dict."""
+    """The class attribute of a field that holds an `OrderedTable`, and that applications see as a dict.
+
+    Commands in library format 3 get the table itself.
+    """
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
@@ -139,7 +144,12 @@ class DictField:
         if part is None or self._name not in vars(part):
             raise AttributeError(self._name)
         value = vars(part)[self._name]
-        return value.as_dict() if hasattr(value, "as_dict") else value
+        if not hasattr(value, "as_dict"):
+            return value
+        if is_lost(part.raft, PACKED_KIT_FORMAT):
+            value.detach_dict()  # the command's result must not depend on whether this node has unpacked the table
+            return value
+        return value.as_dict()
 
     def __set__(self, part: Any, value: Any) -> None:
         vars(part)[self._name] = value

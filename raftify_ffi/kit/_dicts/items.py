@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 from ... import Replicated
 from ..._replicated.counted_size import Sizes
 from ..._replicated.formats import Added, Derived, Removed
+from ..._replicated.restored import is_lost, lost_in
 from ..._replicated.table.byte_table import ByteTable, entry_size
 from ..._replicated.table.field import PIECE_ENTRIES, Step, pieces
 from ..._replicated.table.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
@@ -70,6 +71,8 @@ def _indexed_size(index_key: bytes) -> int:
     return entry_size(len(index_key) + index_key.count(0), 0)
 
 
+@lost_in(2, "items", "ends", "first", "pop")
+@lost_in(3, "tables", "keys", "sorted_keys", "sorted_names")
 class Items(GroupedRows, Replicated):
     """Items by dict and key."""
 
@@ -137,6 +140,9 @@ class Items(GroupedRows, Replicated):
         self, name: str, key: str, data: Any, version: Any = None, keeps_ttl: bool = False, *, first: bool = False
     ) -> None:
         """Sets a key. Like `Rows.put`, it also takes an `Item` in place of `data` and `version`."""
+        if (first or version is None) and is_lost(self.raft, 2):
+            missing = "missing 1 required positional argument: 'version'"
+            raise TypeError("Items.put() " + ("got an unexpected keyword argument 'first'" if first else missing))
         if version is None:
             data, version = data
         # If `data` is not bytes, this raises before anything has changed.

@@ -29,9 +29,11 @@ from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
     CHECKPOINT_FORMAT,
     INLINE_TTL_FORMAT,
+    RESTORED_FIELDS_FORMAT,
     Added,
     Derived,
     added_in,
+    changed_in,
     internal_in,
 )
 from ..._replicated.query_memory import reserve_result
@@ -130,6 +132,7 @@ def _sum(name: str, key: str, item: Item | None, amount: int) -> int:
     return total
 
 
+@changed_in(RESTORED_FIELDS_FORMAT)
 @declared_fields_only
 class Dicts(Timed):
     """The state machine behind `Dict`. Empty dicts are not stored.

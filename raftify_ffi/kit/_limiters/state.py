@@ -22,7 +22,15 @@ from msgspec import Meta
 
 from ... import Refused, Replicated, command, query
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.formats import GRADUAL_PRUNING_FORMAT, RATE_CHANGE_FORMAT, Added, Removed, added_in
+from ..._replicated.formats import (
+    GRADUAL_PRUNING_FORMAT,
+    RATE_CHANGE_FORMAT,
+    RESTORED_FIELDS_FORMAT,
+    Added,
+    Removed,
+    added_in,
+    changed_in,
+)
 from ..._replicated.replicated import declared_fields_only
 from ..._replicated.table.field import pieces
 from ..._replicated.table.ordered import OrderedTable
@@ -66,6 +74,7 @@ class LimiterInfo:
     full_in: float
 
 
+@changed_in(RESTORED_FIELDS_FORMAT)
 @declared_fields_only
 class Limits(Replicated):
     """The state machine behind `Limiter`."""

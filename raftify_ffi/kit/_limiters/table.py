@@ -64,14 +64,20 @@ class LimitTable(OrderedTable[K, V]):
 
     def __setitem__(self, name: str, free: Any) -> None:
         limit = self.limit(name)
-        self.store(name, int(operator.index(free)), limit[1] if limit else None)
+        self.store(name, free, limit[1] if limit else None)
+
+    def set_from_dict(self, key: str, value: Any) -> None:
+        self[key] = int(operator.index(value))
 
     def hand_over(self, successor: Any) -> None:
-        """Keeps the settings of the limits that remain, because an assigned dict has only their times."""
+        """Keeps the settings of the limits that remain, because an assigned dict has only their times. Reading those
+        raises if one is not an integer.
+        """
+        for name, (free, setting) in list(successor.limits("", None)):
+            if setting is None:
+                limit = self.limit(name)
+                successor.store(name, free, limit[1] if limit else None)
         super().hand_over(successor)
-        for name, (_, setting) in self.limits("", None):
-            if (limit := successor.limit(name)) is not None and limit[1] is None:
-                successor.store(name, limit[0], setting)
 
     def _value_in(self, entry: bytes) -> Any:
         return _limit_in(entry)[0]
