@@ -1,8 +1,8 @@
 """An adapter names the cause if its framework is missing or has an unsupported version."""
 
 import importlib
+import importlib.util
 import re
-import runpy
 import sys
 from types import ModuleType
 
@@ -18,28 +18,34 @@ from raftify_ffi.cli._exit import CliError
 
 #: For each framework, an adapter and a module that it imports from the framework or through one of its own.
 ADAPTERS = {
-    "apscheduler": ("raftify_ffi.contrib.apscheduler.__init__", "raftify_ffi.contrib.apscheduler._store"),
-    "celery": ("raftify_ffi.contrib.celery.__init__", "kombu.transport"),
-    "django": ("raftify_ffi.contrib.django.db.__init__", "raftify_ffi.contrib.django.db._functions"),
+    "apscheduler": ("raftify_ffi.contrib.apscheduler", "raftify_ffi.contrib.apscheduler._store"),
+    "celery": ("raftify_ffi.contrib.celery", "kombu.transport"),
+    "django": ("raftify_ffi.contrib.django.db", "raftify_ffi.contrib.django.db._functions"),
     "limits": ("raftify_ffi.contrib.limits", "limits.storage.base"),
     "sqlalchemy": ("raftify_ffi.dbapi._sqlalchemy", "sqlalchemy.util"),
 }
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*found in sys.modules:RuntimeWarning")
+
+def import_again(name):
+    """Runs a module's code in a new module object, and returns its names."""
+    spec = importlib.util.spec_from_file_location(name, importlib.import_module(name).__file__)
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return vars(module)
 
 
 @pytest.mark.parametrize("framework", SUPPORTED)
 def test_an_import_that_fails_names_the_framework(monkeypatch, framework):
     (adapter, needed), (name, oldest, too_new) = ADAPTERS[framework], SUPPORTED[framework]
-    importlib.import_module(adapter.removesuffix(".__init__"))
+    importlib.import_module(adapter)
     monkeypatch.setitem(sys.modules, needed, ModuleType(needed))
     for version in filter(None, ["1.4.54", too_new and f"{too_new}.0.0a6"]):
         monkeypatch.setattr(sys.modules[framework], "__version__", version)
         with pytest.raises(ImportError, match=f"requires {name} {oldest} or later.* but {name} {version} is installed"):
-            runpy.run_module(adapter)
+            import_again(adapter)
     monkeypatch.setitem(sys.modules, framework, None)
     with pytest.raises(ModuleNotFoundError, match=rf"requires {name}; install it with .*\[{framework}]"):
-        runpy.run_module(adapter)
+        import_again(adapter)
 
 
 def test_the_cache_of_an_old_django_warns_and_its_database_raises(monkeypatch, caplog):
@@ -47,10 +53,10 @@ def test_the_cache_of_an_old_django_warns_and_its_database_raises(monkeypatch, c
     monkeypatch.setattr(django, "__version__", "4.2.30")
     monkeypatch.setattr(django, "VERSION", (4, 2, 30, "final", 0))
     problem = "requires Django 5.2 or later, but Django 4.2.30 is installed"
-    assert "RaftifyCache" in runpy.run_module("raftify_ffi.contrib.django.__init__")
+    assert "RaftifyCache" in import_again("raftify_ffi.contrib.django")
     assert problem in caplog.text
     with pytest.raises(ImproperlyConfigured, match=problem):
-        runpy.run_module("raftify_ffi.contrib.django.db.base")
+        import_again("raftify_ffi.contrib.django.db.base")
 
 
 def test_tls_init_names_an_old_cryptography(monkeypatch, tmp_path):

@@ -29,11 +29,11 @@ def rust_strings(source: str) -> list[str]:
 
 
 def product_strings() -> str:
-    """Returns the string literals of the package and the engine, one on each line."""
+    """Returns the string literals of the package and the Rust crates, one on each line."""
     strings: list[str] = []
     for path in ROOT.glob("raftify_ffi/**/*.py"):
         strings += python_strings(ast.parse(path.read_text(encoding="utf-8")))
-    for path in (*ROOT.glob("engine/src/**/*.rs"), *ROOT.glob("engine/core/src/**/*.rs")):
+    for path in (path for crate in ("engine", "engine/core", "sqlite") for path in ROOT.glob(f"{crate}/src/**/*.rs")):
         if "test" not in path.relative_to(ROOT).as_posix():
             strings += rust_strings(path.read_text(encoding="utf-8"))
     return "\n".join(strings)

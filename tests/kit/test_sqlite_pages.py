@@ -38,6 +38,7 @@ from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
 from raftify_ffi.cli import _app
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import Database, SqliteStore
+from raftify_ffi.kit._sqlite.node_store import SqlNodeStore
 from raftify_ffi.kit._sqlite.pages.database import PageDatabase
 from raftify_ffi.kit._sqlite.pages.native import Writer
 from raftify_ffi.testing import Cluster, RaftClusters
@@ -450,6 +451,14 @@ async def test_a_node_without_the_copy_of_the_switch_cannot_be_recovered(
             for one in upgraded:
                 await one.restart()
             await SqliteStore.on(complete.raft).execute("CREATE TABLE u (v)", timeout=TIMEOUT_S)
+
+            async def snapshot_after_replication(store: SqlNodeStore, take: Any = SqlNodeStore.snapshot) -> Any:
+                """The copy replaces the leader's log, and a member that is behind it then gets no more entries."""
+                index = max(one.status.commit_index for one in upgraded)
+                await until(lambda: stuck.status.last_index >= index)
+                return take(store)
+
+            monkeypatch.setattr(SqlNodeStore, "snapshot", snapshot_after_replication)
             await stuck.start()  # it is behind, so it does not become the leader, whose file is copied
             await until(lambda: has_switched(complete.raft))
             await SqliteStore.on(complete.raft).execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)
