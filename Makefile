@@ -178,6 +178,8 @@ export PROPTEST_RNG_SEED = $(SEED)
 export SCHEDULES_SEED = $(SEED)
 # The modules whose unit tests open sockets or start nodes.
 WITH_NODES := node:: client transport::
+# As in the Python tests, the gate crashes only the default log engine. `deep-slow` runs these.
+LMDB_CRASHES := log::crash_tests::lmdb
 # The integration tests, apart from the simulator.
 RUST_TESTS := $(addprefix --test ,abi cluster fork header signals upstream)
 # `sim` and `known-bugs` run these two tests.
@@ -189,7 +191,7 @@ rust-build: $(TOOLS) ## compile all Rust tests without running them
 	cargo test $(RUST) --no-run --test sim
 
 rust-unit: $(TOOLS) ## run the unit tests, the model checker and the simulator's scenarios
-	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet $(WITH_NODES:%=--skip %)
+	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet $(WITH_NODES:%=--skip %) --skip $(LMDB_CRASHES)
 	cargo test $(RUST) --no-fail-fast --test sim -- --quiet $(SEARCHES)
 
 rust-test: $(TOOLS) ## run the Rust tests of real nodes and of the C ABI, and check that the header is current
@@ -348,7 +350,8 @@ $(ENVS)/%/.installed: $(ENVS)/%/.tools $(INSTALLED)
 .PRECIOUS: $(ENVS)/%/.tools
 
 # Tests with real nodes mostly wait, so six processes help even on two cores.
-PYTEST = RAFTIFY_TEST_PROFILE=release $(<D)/bin/pytest -q -n 6 --durations=10
+# The workers and the programs that they start share their compiled bytecode.
+PYTEST = PYTHONDONTWRITEBYTECODE= RAFTIFY_TEST_PROFILE=release $(<D)/bin/pytest -q -n 6 --durations=10
 PYTEST_ARGS ?= -m 'not deep'
 SMOKE_ENVS := oldest newest
 SMOKE_FILES = $(shell grep -rl --include='test_*.py' mark.smoke tests)
@@ -397,6 +400,7 @@ $(DEPLOY_TOOLS):
 deep-slow: export PATH := $(BIN):$(PATH):$(DEPLOY_TOOLS)/bin
 deep-slow: $(INSTALLED) $(DEPLOY_TOOLS) ## the tests that take too long for `make test`
 	cargo test $(RUST) --lib $(PLAIN) -- --ignored storage::
+	cargo test $(RUST) --lib $(PLAIN) -- $(LMDB_CRASHES)
 	@: 'compile the Go benchmark nodes first, so that the build does not count towards the timeout of a test'
 	! command -v go >/dev/null || $(MAKE) --no-print-directory -C benches/peers hashicorp etcd
 	$(PYTEST) -m 'deep and not statements' $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES) tests/integrations)

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 #: A design limit. Lower it when you can, and never raise it.
-MAX_CASES_WITH_PROCESSES = 999
+MAX_CASES_WITH_PROCESSES = 305
 
 #: Reports carry this property from the workers to the main process.
 _STARTS_A_PROCESS = ("starts_a_process", True)
