@@ -29,7 +29,7 @@ from .._apply.replies import text_of
 from .._bridge.cross_loop import stands_still
 from .._bridge.open_node import Opening
 from .._bridge.proposals import Outboxes
-from .._errors import ApplyError, Closed, MachineFailed, RaftError, Removed, StateDiverged, error_from_json
+from .._errors import ApplyError, Closed, RaftError, Removed, StateDiverged, error_from_json
 from .._ffi.event_queue import Record
 from .._ffi.library import lib
 from .._ffi.logs import LEVEL_POLL_INTERVAL_S, hand_over, level_name, loggers_of
@@ -499,10 +499,8 @@ class RunningNode(NodeCalls):
 
     def _reason_of_end(self, applier: Applier, error: RaftError | None) -> RaftError | None:
         """Saves the final status, and returns the error that stopped the node, or None after a close."""
-        if error is None and applier.fault is not None:
-            error = MachineFailed(
-                f"{self.name} was stopped, because the task that runs its store failed: {text_of(applier.fault)}"
-            )
+        if error is None:
+            error = self._store_failure()
         if error is not None and self._rebuilt is not None:
             error = self._rebuilt.explain(error, applier.fault)
         if error is not None:

@@ -15,10 +15,11 @@ from dataclasses import replace
 from typing import Any
 
 from .._apply.applier import Applier
+from .._apply.replies import text_of
 from .._bridge.proposals import FROM_NODE, ONCE_FROM_NODE, Outbox, Outboxes, outbox_of
 from .._bridge.reads import Readers
 from .._bridge.registry import bridge_of_running_loop
-from .._errors import Closed, RaftError, RaftTimeout, plain_copy
+from .._errors import Closed, MachineFailed, RaftError, RaftTimeout, plain_copy
 from .._ffi.library import ffi, lib
 from .._ffi.pointer import Pointer
 from .._ffi.timeouts import Timeout, milliseconds, seconds
@@ -155,6 +156,8 @@ class NodeCalls:
 
     def _read_status(self) -> Status:
         status = Status.from_json(self._status_text())
+        if status.role is Role.STOPPED and status.error is None and (failure := self._store_failure()):
+            status = replace(status, error=str(failure))  # the library knows only that it was closed
         # A command counts as applied once its proposer has the result, even if the library has not
         # been told yet.
         told = self.applier.told_index if self.applier is not None else 0
@@ -190,6 +193,12 @@ class NodeCalls:
             return bytes(ffi.unpack(text[0], size[0]))
         finally:
             lib.raftify_string_free(text[0])
+
+    def _store_failure(self) -> RaftError | None:
+        """Returns the error for a node that was closed because its store had failed."""
+        if self.applier is None or (fault := self.applier.fault) is None:
+            return None
+        return MachineFailed(f"{self.name} was stopped, because the task that runs its store failed: {text_of(fault)}")
 
     def _keep_last_status(self, error: RaftError | None) -> Status:
         """Saves the final status, including the error that stops the node."""

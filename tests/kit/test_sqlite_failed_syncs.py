@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import threading
@@ -31,8 +32,9 @@ async def test_an_idle_node_stops_once_its_database_has_failed(tmp_path: Path, m
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
         await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
         monkeypatch.setattr(native.Database, "check", check)
-        await until(lambda: raft.status.role is Role.STOPPED)
-        assert "a sync has failed" in raft.status.error
+        while (status := raft.status).role is not Role.STOPPED:
+            await asyncio.sleep(0)  # to see the first status with that role
+        assert "a sync has failed" in status.error
 
 
 @pytest.mark.usefixtures("sql_statements")
