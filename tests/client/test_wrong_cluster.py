@@ -68,9 +68,8 @@ async def test_the_kit_and_classes_are_told_that_the_cluster_is_sql(tmp_path: Pa
 
 async def test_sql_is_told_that_the_cluster_has_no_database(tmp_path: Path) -> None:
     async with one_node(tmp_path, Tally()) as raft, RaftServiceClient.connect(raft.addr) as client:
-        await raft.call(
-            Tally.add
-        )  # until a new cluster has its initial state, it rejects every command for that reason
+        # Until a new cluster has its initial state, it rejects every command for that reason.
+        await raft.call(Tally.add)
         db = kit.SqliteStore.on(client)
 
         async def transaction() -> None:
