@@ -1,6 +1,6 @@
 """Keeps a cancelled write from overtaking a later one when it is part of a batch.
 
-A session never applies a cancelled command after a later one. But a batch (`kit/_common/batcher.py`) is one command
+A session never applies a cancelled command after a later one. But a batch (`_client/batcher.py`) is one command
 for several callers, and is still retried for the others when one of them is cancelled. So later commands of
 the same client or node wait until that batch has finished.
 """

@@ -24,9 +24,9 @@ MOVED: Final = {
     "_objects._timed": "_replicated.timed",
     "_peers": "_model.peers",
     "_raft_config": "_model.raft_config",
-    "_sql": "kit",
-    "_sql._format": "kit._sqlite.format",
-    "_sql._store": "kit._sqlite.store",
+    "_sql._database": "_sql.client.database",
+    "_sql._format": "_sql.format",
+    "_sql._store": "_sql.store",
     "_status": "_model.status",
     "_store": "_model.store",
     "_ticket": "_model.ticket",
@@ -36,6 +36,12 @@ MOVED: Final = {
     "kit._dict_handles": "kit._dicts.handles",
     "kit._keeper": "kit._common.errors",
     "kit._queue_handles": "kit._queues.handles",
+    "kit._sqlite": "_sql",
+    "kit._sqlite.database": "_sql.client.database",
+    "kit._sqlite.format": "_sql.format",
+    "kit._sqlite.limits": "_sql.node.limits",
+    "kit._sqlite.store": "_sql.store",
+    "kit._sqlite.transactions": "_sql.client.transactions",
 }
 
 

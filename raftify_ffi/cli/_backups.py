@@ -165,7 +165,7 @@ def _export(file: str, database: str, output: str | None) -> None:
     It needs room for a temporary copy of the database in TMPDIR. If FILE is -, the backup is read from stdin.
     """
     from .._ffi.offline import extract_state
-    from ..kit._sqlite.pages import native
+    from .._sql.node.pages import native
 
     if os.path.lexists(database):
         raise CliError(f"{database} exists already; name a new file", ExitCode.USAGE)

@@ -19,8 +19,8 @@ from ._exit import CliError, ExitCode
 if TYPE_CHECKING:
     from raftify_ffi import RaftServiceClient
 
+    from .._sql.client.blocking_sessions import BlockingSession
     from ..kit import Rows
-    from ..kit._sqlite.blocking_sessions import BlockingSession
 
 #: The least characters for a column of a table that has to be folded. With less, each row gets a table of its own.
 _MIN_COLUMN_CHARS: Final = 12
@@ -31,9 +31,9 @@ _AMBIGUOUS_TEXT: Final = re.compile(r"[\s']*(NULL|-?Infinity|base64:\S*)[\s']*")
 def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
     """Runs one statement, as a query if it changes nothing and otherwise on every node, or several in one
     transaction."""
+    from .._sql.client.scripts import check_comments, statements_of
+    from .._sql.format import CHANGES
     from ..kit import SqliteStore
-    from ..kit._sqlite.format import CHANGES
-    from ..kit._sqlite.scripts import check_comments, statements_of
 
     check_comments(sql)
     statements = statements_of(sql)
@@ -78,8 +78,8 @@ def _on_database() -> Iterator[None]:
 @contextlib.contextmanager
 def _session(addrs: Sequence[str], timeout: float) -> Iterator[BlockingSession]:
     """Connects for the shell or an import. Their statements get more time, unless --timeout is given."""
-    from ..kit._sqlite.blocking_sessions import BlockingSession
-    from ..kit._sqlite.sessions import Settings
+    from .._sql.client.blocking_sessions import BlockingSession
+    from .._sql.client.sessions import Settings
 
     _cluster.run(_cluster.first_alive(addrs, timeout))
     settings = Settings(addrs, _cluster.chosen_tls(), timeout, pragmas={"foreign_keys": 1})

@@ -15,9 +15,9 @@ from rich.console import Console
 from rich.progress import Progress
 
 from .._errors import InvalidArgument, RaftError, Refused
-from ..kit import Rows
-from ..kit._sqlite.blocking_sessions import BlockingSession
-from ..kit._sqlite.dumps import (
+from .._sql.client.blocking_sessions import BlockingSession
+from .._sql.client.scripts import check_comments, located_statements, naming_lines
+from .._sql.dumps import (
     Query,
     TableRows,
     bytes_of,
@@ -28,8 +28,8 @@ from ..kit._sqlite.dumps import (
     schema_of,
     with_valid_strings,
 )
-from ..kit._sqlite.scripts import check_comments, located_statements, naming_lines
-from ..kit._sqlite.syntax import Kind, classify, words_of
+from .._sql.syntax import Kind, classify, words_of
+from ..kit import Rows
 from . import _render
 from ._exit import CliError, ExitCode, code_of, one_line
 from ._sql_database_file import open_database

@@ -11,10 +11,10 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from .._errors import RaftError
+from .._sql.client.blocking_sessions import BlockingSession
+from .._sql.dumps import schema_of, terminated
+from .._sql.syntax import Kind, classify, words_of
 from ..kit import Rows
-from ..kit._sqlite.blocking_sessions import BlockingSession
-from ..kit._sqlite.dumps import schema_of, terminated
-from ..kit._sqlite.syntax import Kind, classify, words_of
 from . import _render, _sql_dumps
 from ._exit import CliError, ExitCode, code_of, one_line, outcome_hint
 

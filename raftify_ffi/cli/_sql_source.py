@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import IO, Final
 
-from ..kit._sqlite.scripts import line_ending
+from .._sql.client.scripts import line_ending
 from ._exit import CliError, ExitCode
 
 DUMP_HEADER: Final = ("PRAGMA foreign_keys=OFF;", "BEGIN TRANSACTION;")

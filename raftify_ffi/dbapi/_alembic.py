@@ -12,7 +12,7 @@ from alembic.ddl.impl import DefaultImpl
 from sqlalchemy import Connection, event
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect
 
-from ..kit._sqlite.syntax import Kind, classify
+from .._sql.syntax import Kind, classify
 from ._connection import LEGACY_TRANSACTION_CONTROL
 
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""PEP 249's connection and cursor. Transactions are managed by `kit/_sqlite/sessions.py`."""
+"""PEP 249's connection and cursor. Transactions are managed by `_sql/client/sessions.py`."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from typing import Any, Final, TypeVar
 
 from .._errors import ClusterMismatch, InvalidArgument, InvalidConfig, RaftError, Refused
 from .._ffi.durations import Duration
-from ..kit._sqlite.blocking_sessions import BlockingSession
-from ..kit._sqlite.format import Parameters, Rows
-from ..kit._sqlite.scripts import statements_of
-from ..kit._sqlite.sessions import Session
-from ..kit._sqlite.syntax import Kind, classify, tokens_of
+from .._sql.client.blocking_sessions import BlockingSession
+from .._sql.client.scripts import statements_of
+from .._sql.client.sessions import Session
+from .._sql.format import Parameters, Rows
+from .._sql.syntax import Kind, classify, tokens_of
 from ._converters import converted, requesting_types
 from ._unsupported import rejecting_unsupported
 from ._url import parse_url

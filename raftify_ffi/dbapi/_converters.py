@@ -7,8 +7,8 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from ..kit._sqlite.format import Rows
-from ..kit._sqlite.syntax import Kind, classify
+from .._sql.format import Rows
+from .._sql.syntax import Kind, classify
 
 #: If a statement starts with this comment, the nodes append a NUL and the declared type to the name of each column.
 _WITH_TYPES: Final = "/*decltypes*/"

@@ -11,10 +11,10 @@ from typing import Any, Final, TypeVar
 
 from .. import dbapi
 from .._ffi.durations import Duration
+from .._sql.client.blocking_sessions import BlockingSession
+from .._sql.client.sessions import Session
+from .._sql.format import PLACE
 from .._util.frameworks import requiring
-from ..kit._sqlite.blocking_sessions import BlockingSession
-from ..kit._sqlite.format import PLACE
-from ..kit._sqlite.sessions import Session
 from ._connection import Connection, Cursor, sqlite_errors
 from ._url import parse_url
 

@@ -8,8 +8,8 @@ from typing import Final
 from .._errors import InvalidConfig
 from .._ffi.durations import Duration
 from .._model import url as cluster_url
-from ..kit._sqlite.database import refuse_prefix
-from ..kit._sqlite.sessions import Settings
+from .._sql.client.database import refuse_prefix
+from .._sql.client.sessions import Settings
 
 SQL_OPTIONS: Final = ("statement_timeout", "foreign_keys")
 _BOOLEANS: Final = {"on": True, "true": True, "1": True, "off": False, "false": False, "0": False}

@@ -18,6 +18,10 @@ from typing import TYPE_CHECKING, Final
 from .._util.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
+    from .._sql.client.database import BlockingDatabase, Database
+    from .._sql.client.transactions import BlockingSqlTransaction, SqlTransaction
+    from .._sql.format import Rows
+    from .._sql.store import SqliteStore
     from ._blocking_shared import BlockingShared, connect_blocking
     from ._channels.handles import BlockingChannel, Channel, Subscription
     from ._channels.state import Channels
@@ -49,10 +53,6 @@ if TYPE_CHECKING:
     from ._queues.timer_handles import TimerInfo, Timers
     from ._sets import BlockingSet, Set, Sets
     from ._shared import SharedState
-    from ._sqlite.database import BlockingDatabase, Database
-    from ._sqlite.format import Rows
-    from ._sqlite.store import SqliteStore
-    from ._sqlite.transactions import BlockingSqlTransaction, SqlTransaction
 
 #: The same imports, which run when a name is first used.
 _EXPORTS: Final = {
@@ -87,10 +87,10 @@ _EXPORTS: Final = {
     "_queues.timer_handles": ("TimerInfo", "Timers"),
     "_sets": ("BlockingSet", "Set", "Sets"),
     "_shared": ("SharedState",),
-    "_sqlite.database": ("BlockingDatabase", "Database"),
-    "_sqlite.format": ("Rows",),
-    "_sqlite.store": ("SqliteStore",),
-    "_sqlite.transactions": ("BlockingSqlTransaction", "SqlTransaction"),
+    "._sql.client.database": ("BlockingDatabase", "Database"),
+    "._sql.format": ("Rows",),
+    "._sql.store": ("SqliteStore",),
+    "._sql.client.transactions": ("BlockingSqlTransaction", "SqlTransaction"),
 }
 
 export_lazily(__name__, _EXPORTS)

@@ -24,7 +24,7 @@ from sql_nodes import drop_all, set_isolation_level
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftify_ffi import dbapi
-from raftify_ffi.kit._sqlite.like import CaseSensitiveLike
+from raftify_ffi._sql.client.like import CaseSensitiveLike
 
 pytestmark = pytest.mark.xdist_group("dbapi_differential")
 MISUSE = (sqlite3.InterfaceError, sqlite3.Warning, sqlite3.ProgrammingError, TypeError, ValueError)

@@ -30,9 +30,9 @@ from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from raftify_ffi import connect_blocking, dbapi
+from raftify_ffi._sql.client import attempts
 from raftify_ffi.dbapi import _connection
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import attempts
 
 pytestmark = pytest.mark.xdist_group("sqlalchemy")
 

@@ -15,10 +15,10 @@ from sql_spellings import SAVEPOINT_NAMES, Spellings
 from sqlite_store import opened
 
 from raftify_ffi import Refused, dbapi
+from raftify_ffi._sql.format import Action, write_request, write_statement
+from raftify_ffi._sql.legacy.statements import Known
+from raftify_ffi._sql.syntax import Kind
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import Action, write_request, write_statement
-from raftify_ffi.kit._sqlite.statements.statements import Known
-from raftify_ffi.kit._sqlite.syntax import Kind
 
 INVALID = [
     *["COMMIT IMMEDIATE", "COMMIT t", "END TRANSACTION a b", "COMMIT TRANSACTION select", "COMM\u0131T", "BEGIN WORK"],

@@ -17,8 +17,8 @@ from sqlite_clusters import connect, session_of, stores
 from stores import KeyValue
 
 from raftify_ffi import Closed, ConnectionFailed, RaftServiceClient, dbapi
+from raftify_ffi._sql.client import attempts
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import attempts
 from raftify_ffi.testing import Cluster, RaftClusters
 
 NEVER_S = 3600.0

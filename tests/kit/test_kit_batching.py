@@ -1,4 +1,4 @@
-"""Calls of many tasks that are made at the same time and go as one (`raftify_ffi/kit/_common/batcher.py`)."""
+"""Calls of many tasks that are made at the same time and go as one (`raftify_ffi/_client/batcher.py`)."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import pytest
 from cluster import STABLE_LEADER
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftError, kit
+from raftify_ffi._client import batcher as _together
 from raftify_ffi._client.abandoned_batches import AbandonedBatches
+from raftify_ffi._client.batcher import Together, Traffic
 from raftify_ffi.kit import SharedState
-from raftify_ffi.kit._common import batcher as _together
-from raftify_ffi.kit._common.batcher import Together, Traffic
 from raftify_ffi.testing import RaftClusters
 
 

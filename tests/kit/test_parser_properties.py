@@ -19,13 +19,14 @@ from kit_clock import later
 
 from raftify_ffi import InvalidArgument
 from raftify_ffi._ffi.timeouts import milliseconds
+from raftify_ffi._sql import syntax
+from raftify_ffi._sql.client import calls
+from raftify_ffi._sql.client.scripts import statements_of
 from raftify_ffi.cli._options import Seconds
 from raftify_ffi.kit._common.values import seconds_of, time_of
 from raftify_ffi.kit._queues.cron import times_of
 from raftify_ffi.kit._queues.schedule import next_time
 from raftify_ffi.kit._queues.state import Queues
-from raftify_ffi.kit._sqlite import calls, syntax
-from raftify_ffi.kit._sqlite.scripts import statements_of
 
 repeatable = settings(
     derandomize=True, database=None, deadline=None, max_examples=200, suppress_health_check=list(HealthCheck)

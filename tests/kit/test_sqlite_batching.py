@@ -1,4 +1,4 @@
-"""Commands that the tasks of one program send to an `SqliteStore` at the same time, and that go as one (`raftify_ffi/kit/_sqlite/calls.py`)."""
+"""Commands that the tasks of one program send to an `SqliteStore` at the same time, and that go as one (`raftify_ffi/_sql/client/calls.py`)."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from sqlite_clusters import rows_of, stores
 from raftify_ffi import InvalidArgument, RaftServiceClient, RaftTimeout, Refused, connect_blocking
 from raftify_ffi._client.client_caller import ClientCaller
 from raftify_ffi._model.url import ClusterUrl
+from raftify_ffi._sql.client import calls as _calls
+from raftify_ffi._sql.client.database import Database
+from raftify_ffi._sql.format import joined, read_command, write_command
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import calls as _calls
-from raftify_ffi.kit._sqlite.database import Database
-from raftify_ffi.kit._sqlite.format import joined, read_command, write_command
 from raftify_ffi.testing import RaftClusters
 
 

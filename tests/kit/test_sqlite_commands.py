@@ -17,11 +17,11 @@ import pytest
 from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi import DirectoryInUse, InvalidArgument, InvalidConfig, Refused, WrongDirectory
+from raftify_ffi._sql.client.scripts import statements_of
+from raftify_ffi._sql.controls import NO_TRANSACTION
+from raftify_ffi._sql.format import read_answers, write_command, write_query
+from raftify_ffi._sql.legacy import copies as _copies
 from raftify_ffi.kit import Rows, SqliteStore
-from raftify_ffi.kit._sqlite.controls import NO_TRANSACTION
-from raftify_ffi.kit._sqlite.format import read_answers, write_command, write_query
-from raftify_ffi.kit._sqlite.scripts import statements_of
-from raftify_ffi.kit._sqlite.statements import copies as _copies
 
 LAST = 2**63 - 1
 
@@ -384,7 +384,7 @@ async def test_other_programs_read_the_file_and_cannot_write_to_it(db: Alone, tm
 
 
 def _file_patience(seconds: float) -> None:
-    from raftify_ffi.kit._sqlite.statements import file as _file
+    from raftify_ffi._sql.legacy import file as _file
 
     _file.connect.__defaults__ = (seconds,)
 
@@ -416,8 +416,8 @@ async def test_a_database_with_tables_of_its_own_is_left_alone(tmp_path: Path) -
 async def test_the_write_ahead_log_begins_anew_under_a_steady_load(db: Alone, monkeypatch: pytest.MonkeyPatch) -> None:
     checkpoints = db.store._node.opened.writer._checkpoints
     monkeypatch.setattr(checkpoints, "_limit", 100)
-    monkeypatch.setattr("raftify_ffi.kit._sqlite.statements.checkpoints._LARGE_WAL_PAGES", 100)
-    monkeypatch.setattr("raftify_ffi.kit._sqlite.statements.checkpoints._SHORT_CHECKPOINT_S", 1000.0)
+    monkeypatch.setattr("raftify_ffi._sql.legacy.checkpoints._LARGE_WAL_PAGES", 100)
+    monkeypatch.setattr("raftify_ffi._sql.legacy.checkpoints._SHORT_CHECKPOINT_S", 1000.0)
     await db.run("CREATE TABLE t (v)")
     sizes = []
     for _ in range(5):
@@ -439,7 +439,7 @@ async def test_commands_wait_for_a_long_checkpoint_only_if_the_write_ahead_log_i
         "_MAX_ATTEMPTS": 3,
         "_INTERVAL_S": 3600.0,
     }.items():
-        monkeypatch.setattr(f"raftify_ffi.kit._sqlite.statements.checkpoints.{name}", value)
+        monkeypatch.setattr(f"raftify_ffi._sql.legacy.checkpoints.{name}", value)
     checkpoints._not_before += 3600  # on a slow machine, a periodic checkpoint would reset the log between the writes
     await db.run("CREATE TABLE t (v)")
     made = []

@@ -14,8 +14,8 @@ from sqlite_clusters import stores
 from sqlite_store import Alone, opened
 
 from raftify_ffi import RaftServiceClient, Refused
+from raftify_ffi._sql.format import Action, read_answers, write_command, write_request
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import Action, read_answers, write_command, write_request
 from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0

@@ -15,7 +15,7 @@ import pytest
 from digest_passes import differences
 from sqlite_store import opened
 
-from raftify_ffi.kit._sqlite.statements.digests import SqlDigests
+from raftify_ffi._sql.legacy.digests import SqlDigests
 
 SCHEMA = """
 PRAGMA journal_mode = WAL;
@@ -103,7 +103,7 @@ async def test_a_cancelled_digest_closes_its_connection(tmp_path: Path, monkeypa
         may_continue.wait()
         return db
 
-    monkeypatch.setattr("raftify_ffi.kit._sqlite.statements.digests.connect", connect)
+    monkeypatch.setattr("raftify_ffi._sql.legacy.digests.connect", connect)
     async with opened(tmp_path / "data.db") as store:
         digesting = asyncio.ensure_future(store.methods.digest(b""))
         db = await asyncio.to_thread(connections.get)

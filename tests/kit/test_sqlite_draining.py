@@ -14,8 +14,8 @@ from sqlite_clusters import TIMEOUT_S, connect
 
 from raftify_ffi import RaftServiceClient, Refused, cli_main
 from raftify_ffi._model.prepare import PrepareBatch
+from raftify_ffi._sql.node.pages.leader import PageLeader
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.pages.leader import PageLeader
 from raftify_ffi.testing import RaftClusters
 
 NEVER_S = 3600.0

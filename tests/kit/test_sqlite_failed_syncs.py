@@ -15,9 +15,9 @@ from polling import until
 from sqlite_clusters import TIMEOUT_S
 
 from raftify_ffi import RaftError, Role, StorageError
+from raftify_ffi._sql.legacy import checkpoints, syncs
+from raftify_ffi._sql.node.pages import database, native
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.pages import database, native
-from raftify_ffi.kit._sqlite.statements import checkpoints, syncs
 
 
 def fail_to_sync(_descriptor: int) -> None:

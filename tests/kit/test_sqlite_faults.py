@@ -17,8 +17,7 @@ from sqlite_store import Alone, copied, opened
 from raftify_ffi import RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._client.caller import Caller
 from raftify_ffi._model.prepare import WAIT
-from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import (
+from raftify_ffi._sql.format import (
     NOT_PREPARED,
     Action,
     read_answers,
@@ -26,7 +25,8 @@ from raftify_ffi.kit._sqlite.format import (
     write_request,
     write_statement,
 )
-from raftify_ffi.kit._sqlite.statements.leader import Leader
+from raftify_ffi._sql.legacy.leader import Leader
+from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0

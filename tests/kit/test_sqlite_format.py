@@ -12,9 +12,9 @@ from cluster import free_addrs, quick_config
 from polling import until
 
 from raftify_ffi import FormatTooNew, Raft, Refused, cli_main
+from raftify_ffi._sql import node_store
+from raftify_ffi._sql.legacy.file import remove
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import node_store
-from raftify_ffi.kit._sqlite.statements.file import remove
 from raftify_ffi.testing import RaftClusters
 
 pytestmark = pytest.mark.usefixtures("sql_statements")

@@ -17,12 +17,12 @@ from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._sql.client.scripts import statements_of
+from raftify_ffi._sql.format import Action, joined, read_answers, write_query, write_request, write_statement
+from raftify_ffi._sql.legacy.file import connect
+from raftify_ffi._sql.legacy.functions import Functions
+from raftify_ffi._sql.legacy.rules import QueryRules, WriteRules
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import Action, joined, read_answers, write_query, write_request, write_statement
-from raftify_ffi.kit._sqlite.scripts import statements_of
-from raftify_ffi.kit._sqlite.statements.file import connect
-from raftify_ffi.kit._sqlite.statements.functions import Functions
-from raftify_ffi.kit._sqlite.statements.rules import QueryRules, WriteRules
 
 LAST = 2**63 - 1
 ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n)"

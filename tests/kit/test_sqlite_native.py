@@ -16,10 +16,10 @@ from msgspec import msgpack
 from native_sql import NativeSql, command, native_sql
 
 from raftify_ffi import Refused
-from raftify_ffi.kit._sqlite.dumps import TableRows, dump_steps, literal
-from raftify_ffi.kit._sqlite.format import OLD_SHARED, SHARED, joined, read_answers, write_statement
-from raftify_ffi.kit._sqlite.pages.native import NeedsThread
-from raftify_ffi.kit._sqlite.regexp import regexp
+from raftify_ffi._sql.dumps import TableRows, dump_steps, literal
+from raftify_ffi._sql.format import OLD_SHARED, SHARED, joined, read_answers, write_statement
+from raftify_ffi._sql.legacy.regexp import regexp
+from raftify_ffi._sql.node.pages.native import NeedsThread
 
 SEEDS = range(3)
 VALUES = (None, 0, 1, 2, 3, -129, 1 << 40, -(1 << 63), 1.5, -0.0, "", "a", "é\0z", "x" * 300, b"", b"\xff\0")

@@ -35,12 +35,12 @@ from raftify_ffi import (
 from raftify_ffi._apply.faults import LocalFault
 from raftify_ffi._ffi.offline import rebuild
 from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
+from raftify_ffi._sql.node.pages.database import PageDatabase
+from raftify_ffi._sql.node.pages.native import Writer
+from raftify_ffi._sql.node_store import SqlNodeStore
 from raftify_ffi.cli import _app
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import Database, SqliteStore
-from raftify_ffi.kit._sqlite.node_store import SqlNodeStore
-from raftify_ffi.kit._sqlite.pages.database import PageDatabase
-from raftify_ffi.kit._sqlite.pages.native import Writer
 from raftify_ffi.testing import Cluster, RaftClusters
 
 TIMEOUT_S = 120.0
@@ -216,7 +216,7 @@ async def test_a_node_with_pages_does_not_load_the_statement_based_code(tmp_path
             db = SqliteStore.on(client)
             await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
             [(modules,)] = await db.query("SELECT modules()", timeout=TIMEOUT_S)
-    assert "kit._sqlite.pages" in modules and "kit._sqlite.statements" not in modules
+    assert "_sql.node.pages" in modules and "_sql.legacy" not in modules
 
 
 async def test_serve_gives_each_connection_the_functions_of_on_connect(tmp_path: Path) -> None:

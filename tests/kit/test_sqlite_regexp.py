@@ -12,8 +12,8 @@ import pytest
 from sqlite_store import copied, opened
 
 from raftify_ffi import Refused
-from raftify_ffi.kit._sqlite.format import write_query
-from raftify_ffi.kit._sqlite.regexp import Pattern, regexp
+from raftify_ffi._sql.format import write_query
+from raftify_ffi._sql.legacy.regexp import Pattern, regexp
 
 TOKENS = [
     *"aabbAé1_ \n.^$||*+?()[]-{},",

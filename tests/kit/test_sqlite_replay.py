@@ -22,9 +22,10 @@ from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, rows_of, sessio
 
 from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._client.caller import caller_of
+from raftify_ffi._sql.client import attempts, replay
+from raftify_ffi._sql.format import Action, Request, write_request
+from raftify_ffi._sql.node import write_lock
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import attempts, replay, write_lock
-from raftify_ffi.kit._sqlite.format import Action, Request, write_request
 from raftify_ffi.testing import RaftClusters
 
 NEVER_S = 3600.0

@@ -13,9 +13,9 @@ from msgspec import msgpack
 from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import Refused
+from raftify_ffi._sql.format import joined, read_answers, with_header, write_command, write_statement
+from raftify_ffi._sql.legacy.statements import Statements
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import joined, read_answers, with_header, write_command, write_statement
-from raftify_ffi.kit._sqlite.statements.statements import Statements
 from raftify_ffi.testing import RaftClusters
 
 pytestmark = pytest.mark.usefixtures("sql_statements")
@@ -238,7 +238,7 @@ async def test_the_shortcut_for_single_writes_agrees_with_a_first_run(
 
     monkeypatch.setattr(Statements, "run_single_write", spy)
     for module in ("leader", "writer"):
-        monkeypatch.setattr(f"raftify_ffi.kit._sqlite.statements.{module}.LOOP_TIME_LIMIT_S", 3600)
+        monkeypatch.setattr(f"raftify_ffi._sql.legacy.{module}.LOOP_TIME_LIMIT_S", 3600)
     async with opened(tmp_path / "leader.db") as db:
         results = await db.propose(schema)
         for sql, expected in writes.items():

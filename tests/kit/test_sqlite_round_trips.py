@@ -10,10 +10,11 @@ from cluster import one_node
 from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
 
 from raftify_ffi import RaftConfig, RaftTimeout, Refused
+from raftify_ffi._sql.client import attempts
+from raftify_ffi._sql.format import Action, Request
+from raftify_ffi._sql.node import write_lock
+from raftify_ffi._sql.node.pages import leader as page_leader
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import attempts, write_lock
-from raftify_ffi.kit._sqlite.format import Action, Request
-from raftify_ffi.kit._sqlite.pages import leader as page_leader
 from raftify_ffi.testing import RaftClusters
 
 NEVER_S = 3600.0

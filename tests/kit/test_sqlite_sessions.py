@@ -17,9 +17,9 @@ from sqlite_store import Alone, opened
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi._client.caller import caller_of
-from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import attempts, queries
-from raftify_ffi.kit._sqlite.format import (
+from raftify_ffi._sql.client import attempts
+from raftify_ffi._sql.client.sessions import Session, Settings
+from raftify_ffi._sql.format import (
     CANCEL_PREFIX,
     ID_BYTES,
     Action,
@@ -28,8 +28,9 @@ from raftify_ffi.kit._sqlite.format import (
     write_request,
     write_session_query,
 )
-from raftify_ffi.kit._sqlite.sessions import Session, Settings
-from raftify_ffi.kit._sqlite.statements import checkpoints
+from raftify_ffi._sql.legacy import checkpoints
+from raftify_ffi._sql.node import queries
+from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0

@@ -18,10 +18,11 @@ from processes import Process
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi._monitor.frame import frame
+from raftify_ffi._sql.client import attempts
+from raftify_ffi._sql.node import write_lock
+from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi.cli import _status
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite import attempts, write_lock
-from raftify_ffi.kit._sqlite.limits import WriteLimits
 from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0

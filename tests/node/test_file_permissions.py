@@ -13,8 +13,8 @@ from stores import KeyValue
 
 from raftify_ffi import Raft
 from raftify_ffi._ffi.offline import rebuild
+from raftify_ffi._sql.legacy.copies import Copy
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.statements.copies import Copy
 
 TIMEOUT_S = 60.0
 

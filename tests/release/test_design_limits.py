@@ -22,7 +22,7 @@ MODULES_USING = {
     "ctypes": [
         "_util/allocator.py",
         "_util/collector.py",
-        "kit/_sqlite/statements/budget.py",
+        "_sql/legacy/budget.py",
         "testing/_clock.py",
     ],
     "gc": [

@@ -23,6 +23,7 @@ LAYERS = [
     ["_client"],
     ["_node"],
     ["__init__"],
+    ["_sql"],
     ["kit"],
     ["_monitor"],
     ["_run"],
@@ -33,7 +34,7 @@ HEIGHT = {name: height for height, names in enumerate(LAYERS) for name in names}
 #: The same for the inside of the kit, except that names in one row must not import each other.
 KIT_LAYERS = [
     ["_common"],
-    ["_channels", "_counters", "_dicts", "_leases", "_limiters", "_prefixes", "_queues", "_sets", "_sqlite"],
+    ["_channels", "_counters", "_dicts", "_leases", "_limiters", "_prefixes", "_queues", "_sets"],
     ["_shared"],
     ["_connect"],
     ["_blocking_shared"],

@@ -35,7 +35,7 @@ NODE_MODULES = {
     "raftify_ffi.compat",
     "raftify_ffi.testing",
 }
-OPTIONAL_MODULES = {"cryptography", "raftify_ffi.kit._sqlite", "rich", "sqlite3"}
+OPTIONAL_MODULES = {"cryptography", "raftify_ffi._sql", "rich", "sqlite3"}
 
 
 def output_of(program: str, directory: Path) -> str:
@@ -108,7 +108,8 @@ def test_a_command_that_needs_rich_says_how_to_install_it(tmp_path):
 @pytest.mark.parametrize("package", [raftify_ffi, kit])
 def test_type_checkers_and_programs_see_the_same_names(package):
     (block,) = (one for one in ast.parse(inspect.getsource(package)).body if isinstance(one, ast.If))
-    assert {one.module: tuple(alias.name for alias in one.names) for one in block.body} == package._EXPORTS
+    imports = {"." * (one.level - 1) + one.module: tuple(alias.name for alias in one.names) for one in block.body}
+    assert imports == package._EXPORTS
     names = {}
     exec(f"from {package.__name__} import *", names)
     assert {name for group in package._EXPORTS.values() for name in group} <= names.keys()

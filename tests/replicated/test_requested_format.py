@@ -178,14 +178,14 @@ def test_no_code_depends_on_a_format_that_its_store_does_not_request() -> None:
         pass
 
     requests = {
-        "kit/_sqlite": SQL_FORMAT,
+        "_sql": SQL_FORMAT,
         "kit": requested_format(SharedState),
         "_replicated/timed.py": requested_format(Alarms),
         "_replicated": CLASS_FORMAT,
     }
     assert max(requests.values()) <= NEWEST_FORMAT
     assert list(compared_formats(PACKAGE / "kit/_common/lengths.py")), "the branches are not recognised"
-    for path in (*PACKAGE.glob("kit/**/*.py"), *PACKAGE.glob("_replicated/**/*.py")):
+    for path in (file for folder in ("_sql", "kit", "_replicated") for file in PACKAGE.glob(f"{folder}/**/*.py")):
         requested = next(format for place, format in requests.items() if path.is_relative_to(PACKAGE / place))
         # A branch for a format that does not exist yet is never taken.
         newest = max((format for format in compared_formats(path) if format <= NEWEST_FORMAT), default=1)

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from raftify_ffi._sql.format import read_answers, read_rows, with_header, write_command
+from raftify_ffi._sql.node.limits import WriteLimits
+from raftify_ffi._sql.node.pages import native
 from raftify_ffi.kit import Rows
-from raftify_ffi.kit._sqlite.format import read_answers, read_rows, with_header, write_command
-from raftify_ffi.kit._sqlite.limits import WriteLimits
-from raftify_ffi.kit._sqlite.pages import native
 
 LIMITS = {
     "write_timeout": 600,

@@ -17,8 +17,8 @@ from polling import until
 
 from raftify_ffi import ConnectionFailed, RaftError
 from raftify_ffi._client.client_caller import ClientCaller
+from raftify_ffi._sql.format import Action, read_request
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import Action, read_request
 from raftify_ffi.testing import Cluster
 
 T = TypeVar("T")

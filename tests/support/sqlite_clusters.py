@@ -12,9 +12,9 @@ from typing import Any
 
 from raftify_ffi import RaftServiceClient
 from raftify_ffi._client.caller import caller_of
+from raftify_ffi._sql.client.sessions import Session, Settings
+from raftify_ffi._sql.format import Request, read_request
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import Request, read_request
-from raftify_ffi.kit._sqlite.sessions import Session, Settings
 
 TIMEOUT_S = 120.0
 Send = Callable[[], Awaitable[bytes]]

@@ -14,8 +14,8 @@ from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi._model.prepare import WAIT, Fragment, PrepareBatch, Proposal, Reply
 from raftify_ffi._model.store import placed
 from raftify_ffi._model.store_interface import Batch
+from raftify_ffi._sql.format import read_answers, read_rows, write_command, write_query
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.kit._sqlite.format import read_answers, read_rows, write_command, write_query
 
 #: Some day in 2033.
 TIME = 2_000_000_000.25

@@ -6,11 +6,11 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Generic, TypeVar
 
+from ..._client.batcher import ByName
 from ..._client.blocking_watch import BlockingWatch
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
 from ..._model.watch import Watch
-from .._common.batcher import ByName
 from .._common.errors import MessagesMissed
 from .._common.part import Place
 from .._common.runner import BlockingHandle

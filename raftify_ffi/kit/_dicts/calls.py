@@ -1,13 +1,13 @@
-"""Sends a client's dict reads and writes. Concurrent ones for the same dict are batched (`kit/_common/batcher.py`)."""
+"""Sends a client's dict reads and writes. Concurrent ones for the same dict are batched (`_client/batcher.py`)."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Coroutine
 from typing import Any, Final, NamedTuple
 
+from ..._client.batcher import RETRY_ALONE, ByName
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
-from .._common.batcher import RETRY_ALONE, ByName
 from .._common.part import Place
 from .._common.upgrade import OLDER_RELEASE
 from .items import Item

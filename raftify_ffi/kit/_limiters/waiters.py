@@ -17,11 +17,11 @@ from heapq import heappop, heappush
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
+from ..._client.batcher import ByName
 from ..._errors import Closed, RaftError, Refused, plain_copy
 from ..._ffi.timeouts import Timeout
 from ..._model.background import spawn
 from ..._util.cancel_scope import shielded
-from .._common.batcher import ByName
 from .._common.errors import NotAcquired
 from .._common.part import Place
 from .._common.releases import RELEASE_WAIT_S, Releases

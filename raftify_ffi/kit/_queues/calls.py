@@ -1,4 +1,4 @@
-"""Sends a client's queue operations. Concurrent ones for the same queue are batched (`kit/_common/batcher.py`)."""
+"""Sends a client's queue operations. Concurrent ones for the same queue are batched (`_client/batcher.py`)."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
+from ..._client.batcher import ByName
 from ..._client.repeat import Repeater
 from ..._errors import RaftError, Refused
 from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import Timeout
-from .._common.batcher import ByName
 from .._common.part import Place
 from .._common.releases import Releases
 from .._common.retry import log_failure

@@ -1,6 +1,6 @@
 //! Runs users' SQL: on the leader's overlay for writes, and on the committed file for queries.
 //!
-//! Commands and answers have the encoding of `raftify_ffi/kit/_sqlite/format.py`. Rows, counters and errors are those
+//! Commands and answers have the encoding of `raftify_ffi/_sql/format.py`. Rows, counters and errors are those
 //! that Python's `sqlite3` would give. The only entry point is [`serve`].
 
 mod apply;

@@ -1,4 +1,4 @@
-//! The requests of `raftify_ffi/kit/_sqlite/pages/native.py`, which documents them. A request is a MessagePack array of
+//! The requests of `raftify_ffi/_sql/node/pages/native.py`, which documents them. A request is a MessagePack array of
 //! its name and its arguments. The first argument is usually the number of an object.
 
 use std::ffi::OsStr;

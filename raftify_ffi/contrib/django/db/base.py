@@ -18,8 +18,8 @@ from django.db.backends.sqlite3 import base, features, operations, schema
 from django.utils.asyncio import async_unsafe
 
 from .... import dbapi
+from ...._sql.client.sessions import Session
 from ...._util.frameworks import version_problem
-from ....kit._sqlite.sessions import Session
 from . import _migration_lock
 from ._checks import check_functions
 from ._settings import checked_url, keep_client, setting_name

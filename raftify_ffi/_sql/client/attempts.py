@@ -1,0 +1,317 @@
+"""`Attempt`: one run of an interactive transaction, under one id and on one leader (`write_lock.py`).
+
+Requests are numbered and sent one at a time. If one gets no reply, the attempt is rolled back, so it can never commit
+with a statement that its caller saw fail.
+
+- Only the request that is logged goes through the client's session, which finds out its outcome. Any other could wait
+  there for the write lock, and hold back the commit of another transaction (`write_gate.py`).
+- A statement is safe to repeat, because the leader knows its number.
+- `BEGIN` is never repeated under the same id. A delayed copy could reopen the transaction on a later leader, with other
+  data than its caller has seen. Later requests carry the token from its reply, so they cannot run on such a copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+import time
+from collections.abc import Coroutine, Iterator
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from ..._client.caller import Caller, caller_of
+from ..._client.client import RaftServiceClient
+from ..._errors import Closed, RaftError, RaftTimeout, Refused, ResultLost, plain_copy
+from ..._model.background import spawn
+from ..._util.cancel_scope import CancelScope, shielded, within_seconds
+from ..format import CANCEL_PREFIX, ID_BYTES, NO_RESULTS, Action, Begin, split_token, write_request
+from ..node.limits import HEARTBEAT_INTERVAL_S
+from .write_gate import WriteGate, remaining
+
+#: How long to try to tell the leader about a rollback. Otherwise the missing heartbeats end the transaction.
+_ROLLBACK_TIMEOUT_S: Final = 2.0
+RETRY_DELAY_S: Final = 0.02
+_LOGGED_ACTIONS: Final = (Action.COMMIT, Action.WRITE)
+
+#: How a leader of any release says that it has lost a transaction, or is about to stop.
+_LOST: Final = (
+    "the transaction was rolled back, because the leader changed;",
+    "the transaction was rolled back, because its commit did not reach the log;",
+    "the write was rolled back, because it was interrupted",
+)
+#: The refusals that the transaction's own SQL has not caused.
+_TRANSIENT: Final = (
+    *_LOST,
+    "the transaction was rolled back, because it was idle",
+    "the transaction was rolled back, because its client sent no heartbeat",
+    "database is locked",
+)
+
+#: The rollbacks and cancellations that are being sent, on any event loop.
+_cleanups: Final[set[asyncio.Task[None]]] = set()
+
+
+def _says(error: BaseException, prefixes: tuple[str, ...]) -> bool:
+    is_refusal = isinstance(error, Refused) and error.code == "sqlite3.OperationalError" and error.committed is False
+    return is_refusal and str(error).startswith(prefixes)
+
+
+def was_lost(error: BaseException) -> bool:
+    """Returns whether an error proves that a change of leader has rolled the transaction back."""
+    return _says(error, _LOST)
+
+
+def mark_retryable(error: RaftError) -> None:
+    """Sets `retryable` if running the transaction again may succeed. A leader's rejection does not carry it."""
+    error.retryable |= _says(error, _TRANSIENT) or (isinstance(error, RaftTimeout) and error.committed is False)
+
+
+def transaction_ended() -> Refused:
+    return Refused("the transaction has ended; begin a new one", code="sqlite3.OperationalError", committed=False)
+
+
+def _clean_up(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    """Starts a task that finishes even if its caller is cancelled again."""
+    return spawn("the rollback of an SQL transaction", work, _cleanups)
+
+
+async def finish_cleanups() -> None:
+    """Waits for this event loop's rollbacks and cancellations, before their client is closed."""
+    if tasks := [task for task in list(_cleanups) if task.get_loop() is asyncio.get_running_loop()]:
+        await asyncio.wait(tasks)
+
+
+async def _send_cancel(caller: Caller, id: bytes) -> None:
+    with contextlib.suppress(RaftError):
+        await caller.ask_stale(CANCEL_PREFIX + id, _ROLLBACK_TIMEOUT_S)
+
+
+async def cancel_sql(caller: Caller, id: bytes) -> None:
+    """Tries to stop the SQL with this id, on the node that answers this client's queries."""
+    await shielded(_clean_up(_send_cancel(caller, id)))
+
+
+async def _cancel_on_leader(caller: Caller, id: bytes) -> None:
+    """Tries to stop a transaction's running statement. A request would wait for it, so this sends a query."""
+    await _send_cancel(caller, id)  # the leader's own address may be unreachable from here
+    status = await caller.status()
+    peer = status.peers.get(status.leader_id or 0)
+    async with RaftServiceClient.connect(status.addr if peer is None else peer.addr, tls=caller.tls) as leader:
+        await _send_cancel(caller_of(leader), id)
+
+
+def _may_repeat(error: RaftError) -> bool:
+    """Returns whether a request has lost its reply before its deadline."""
+    return error.committed is None and not isinstance(error, RaftTimeout)
+
+
+def _as_rolled_back(error: RaftError) -> RaftError:
+    """Returns the error of an unlogged request, as the outcome of its transaction."""
+    outcome = plain_copy(error)
+    outcome.committed = False
+    if error.committed is None:
+        reason = "the leader did not reply before the deadline"
+        outcome.args = (f"the transaction was rolled back, because {reason}; run it again from the start",)
+        outcome.retryable = True
+    return outcome
+
+
+class Attempt:
+    """A transaction as one leader knows it. After any error, it is either still open or certain to end."""
+
+    def __init__(self, caller: Caller, gate: WriteGate) -> None:
+        self._caller = caller
+        self._gate = gate
+        self._id = os.urandom(ID_BYTES)
+        self._token: bytes | None = None
+        self._requests = 0
+        #: Whether the leader may have it open, or waiting to begin.
+        self.is_open = False
+        self._is_admitted = False
+        #: Whether the leader may be running one of its statements.
+        self._is_running = False
+        #: The error for further requests, and the wait that it interrupts.
+        self._interruption: Refused | None = None
+        self._scope: CancelScope | None = None
+        self._heartbeats: asyncio.Task[None] | None = None
+        self._rollback: asyncio.Task[None] | None = None
+
+    async def begin(self, options: Begin, limit: float | None, first: bytes = b"") -> bytes:
+        """Takes the write lock for an interactive transaction. Returns the reply to the command `first`, or
+        `NO_RESULTS` if the leader has not run it."""
+        self._gate.transactions.add(self)
+        reply = await self._checked(Action.BEGIN, self._take_lock(options, limit, first))
+        self._heartbeats = spawn("the heartbeat of an SQL transaction", self._send_heartbeats())
+        self._heartbeats.add_done_callback(lambda _: self._leave_gate())
+        return reply
+
+    async def write(self, command: bytes, limit: float | None) -> bytes:
+        """Waits for the write lock, and then runs a command as its own transaction."""
+        started = time.monotonic()
+        try:
+            await self._checked(Action.BEGIN, self._take_lock(Begin(), limit))
+        except Refused as error:
+            if error.code != "sqlite3.NotSupportedError":
+                raise
+            return await self._caller.propose(command, remaining(limit, started))  # format 1 has no lock
+        try:
+            return await self.send(Action.WRITE, command, remaining(limit, started))
+        finally:
+            self._end()
+
+    async def send(self, action: Action, command: bytes, limit: float | None) -> bytes:
+        """Sends a statement or the commit, and returns the reply."""
+        return await self._checked(action, self._request(action, command, limit))
+
+    async def roll_back(self) -> None:
+        """Ends the attempt, and interrupts its pending request unless that is the commit."""
+        self._interrupt(transaction_ended())
+        if self.is_open:
+            self.is_open = False
+            self._rollback = _clean_up(self._send_rollback(self._is_running))
+            self._rollback.add_done_callback(lambda _: self._end())
+        if self._rollback is not None:
+            await shielded(self._rollback)
+        self._end()
+
+    async def _checked(self, action: Action, request: Coroutine[Any, Any, bytes]) -> bytes:
+        """Runs a request, and ends the attempt if its error requires that."""
+        try:
+            return await request
+        except Refused as error:
+            if not (isinstance(error.data, dict) and error.data.get("in_transaction")):
+                self._end()
+            mark_retryable(error)
+            raise
+        except (Exception, asyncio.CancelledError) as error:
+            if isinstance(error, RaftError):
+                self._is_running = False
+                mark_retryable(error)
+            await self.roll_back()
+            if action in _LOGGED_ACTIONS or not isinstance(error, RaftError) or error.committed is False:
+                raise
+            raise _as_rolled_back(error) from error
+
+    async def _take_lock(self, options: Begin, limit: float | None, first: bytes = b"") -> bytes:
+        caller, started = self._caller, time.monotonic()
+        options = replace(options, client=f"process {os.getpid()} on {socket.gethostname()}")
+        with self._interruptible():
+            if caller.abandoned and self in self._gate.transactions:  # a single write has waited already
+                await caller.abandoned.wait(limit)
+            await self._gate.enter(True, remaining(limit, started))
+            self.is_open = self._is_admitted = True
+            while True:
+                self._requests = 1
+                request = write_request(self._id, 1, Action.BEGIN, first, options, token=b"")
+                try:
+                    reply = await caller.propose(request, remaining(limit, started), once=False)
+                    self._token, answer = split_token(reply)
+                    return answer
+                except RaftError as error:
+                    if isinstance(error, Refused) and error.code == "sqlite3.ProgrammingError":
+                        raise _needs_format_2() from None
+                    if not (_may_repeat(error) or was_lost(error)) or remaining(limit, started) == 0:
+                        raise
+                await asyncio.sleep(RETRY_DELAY_S)
+                await self._send_rollback(False, remaining(limit, started))
+                self._id = os.urandom(ID_BYTES)
+
+    async def _request(self, action: Action, command: bytes, limit: float | None) -> bytes:
+        if self._interruption is not None:
+            raise self._interruption
+        self._requests += 1
+        request = write_request(self._id, self._requests, action, command, token=self._token)
+        if action not in _LOGGED_ACTIONS:
+            self._is_running = True
+            try:
+                with self._interruptible():
+                    reply = await self._repeat(request, limit)
+            except Refused:
+                self._is_running = False
+                raise
+            self._is_running = False
+            return reply
+        try:
+            reply = await self._caller.propose(request, limit, after_abandoned=False)
+        except ResultLost as error:
+            if action is not Action.COMMIT or not error.committed:
+                raise
+            reply = NO_RESULTS
+        self._end()
+        return reply
+
+    async def _repeat(self, request: bytes, limit: float | None) -> bytes:
+        """Sends an unlogged request until it gets a reply."""
+        started = time.monotonic()
+        while True:
+            try:
+                return await self._caller.propose(request, remaining(limit, started), once=False)
+            except RaftError as error:
+                if not _may_repeat(error) or remaining(limit, started) == 0:
+                    raise
+            await asyncio.sleep(RETRY_DELAY_S)
+
+    @contextlib.contextmanager
+    def _interruptible(self) -> Iterator[None]:
+        if self._interruption is not None:
+            raise self._interruption
+        scope = self._scope = CancelScope()
+        try:
+            yield
+        except BaseException as error:
+            if scope.ends(type(error)) and self._interruption is not None:
+                raise self._interruption from None
+            raise
+        finally:
+            self._scope = None
+
+    def _interrupt(self, error: Refused) -> None:
+        self._interruption = self._interruption or error
+        if self._scope is not None:
+            self._scope.cancel(str(error))
+
+    async def _send_heartbeats(self) -> None:
+        """Runs until the attempt ends, here or on the leader."""
+        while True:
+            await asyncio.sleep(HEARTBEAT_INTERVAL_S)
+            try:
+                request = write_request(self._id, 0, Action.HEARTBEAT)
+                await self._caller.propose(request, _ROLLBACK_TIMEOUT_S, once=False)
+            except (Refused, Closed) as error:
+                if isinstance(error, Refused) and was_lost(error):
+                    self._interrupt(error)  # a statement would wait for an unresponsive leader until its deadline
+                return
+            except RaftError:
+                pass
+
+    async def _send_rollback(self, is_running: bool, limit: float | None = None) -> None:
+        if is_running:
+            with contextlib.suppress(RaftError, asyncio.TimeoutError):
+                await within_seconds(_ROLLBACK_TIMEOUT_S, _cancel_on_leader(self._caller, self._id))
+        limit = _ROLLBACK_TIMEOUT_S if limit is None else min(limit, _ROLLBACK_TIMEOUT_S)
+        with contextlib.suppress(RaftError):
+            await self._repeat(write_request(self._id, 0, Action.ROLLBACK), limit)
+
+    def _end(self) -> None:
+        self.is_open = False
+        if self._heartbeats is not None:
+            self._heartbeats.cancel()
+        self._leave_gate()
+
+    def _leave_gate(self) -> None:
+        self._gate.transactions.discard(self)
+        if self._is_admitted:
+            self._is_admitted = False
+            self._gate.leave()
+
+
+def _needs_format_2() -> Refused:
+    return Refused(
+        "begin() needs library format 2, which starts once every member is upgraded and connected; until then, "
+        "use transaction([…])",
+        code="sqlite3.NotSupportedError",
+        committed=False,
+    )

@@ -1,0 +1,86 @@
+"""`Journal`: what a transaction has sent and received, so that it can be repeated after a change of leader.
+
+A replay is a new transaction that holds the write lock from its first statement to its commit. If every reply is the
+same as before, the application cannot tell it from the first run, so the transaction stays strictly serializable.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from typing import Final
+
+from ..._errors import Refused
+from ..format import Action, Begin
+from .attempts import Attempt, was_lost
+from .write_gate import remaining
+
+#: The most that a client keeps for one transaction. It is above the default `max_transaction_size`.
+MAX_JOURNAL_BYTES: Final = 16 << 20
+#: The memory of a step besides its command.
+_STEP_BYTES: Final = 160
+
+
+def _digest(outcome: bytes | Refused) -> bytes:
+    if isinstance(outcome, Refused):
+        position = outcome.data.get("statement") if isinstance(outcome.data, dict) else None
+        return b"error" + _digest(ascii((outcome.code, str(outcome), position)).encode())
+    return hashlib.sha256(outcome).digest()
+
+
+def _not_replayed(reason: str) -> Refused:
+    return Refused(
+        "the transaction was rolled back, because the leader changed; run it again from the start (it could not be "
+        f"replayed, because {reason})",
+        code="sqlite3.OperationalError",
+        committed=False,
+        retryable=True,
+    )
+
+
+class Journal:
+    """The commands of a transaction, each with a digest of its rows, row counts and row ids, or of its error."""
+
+    def __init__(self, options: Begin) -> None:
+        self._options = options
+        self._steps: list[tuple[bytes, bytes]] = []
+        self._size = 0
+        #: Why the transaction cannot be replayed, or an empty string.
+        self._obstacle = ""
+
+    def add(self, command: bytes, outcome: bytes | Refused) -> None:
+        self._size += len(command) + _STEP_BYTES
+        if self._size > MAX_JOURNAL_BYTES:
+            self.discard(f"its statements and parameters exceed {MAX_JOURNAL_BYTES >> 20} MiB")
+        if not self._obstacle:
+            self._steps.append((command, _digest(outcome)))
+
+    def discard(self, reason: str) -> None:
+        self._steps, self._obstacle = [], self._obstacle or reason
+
+    async def replay(self, attempt: Attempt, limit: float | None) -> bool:
+        """Brings a new attempt to where the transaction was. Returns False if the leader has changed again.
+
+        Raises:
+            RaftError: The transaction cannot continue. The caller must roll the attempt back.
+        """
+        if self._obstacle:
+            raise _not_replayed(self._obstacle)
+        steps, started = self._steps, time.monotonic()
+        try:
+            # Reads before the first write have no steps. The leader checks that the data has not changed since.
+            await attempt.begin(self._options, limit)
+        except Refused as error:
+            raise _not_replayed(str(error).partition(";")[0]) from error
+        for number, (command, digest) in enumerate(steps, start=1):
+            outcome: bytes | Refused
+            try:
+                outcome = await attempt.send(Action.RUN, command, remaining(limit, started))
+            except Refused as error:
+                if was_lost(error):
+                    return False
+                outcome = error
+            if _digest(outcome) != digest or not attempt.is_open:
+                cause = outcome if isinstance(outcome, Refused) else None
+                raise _not_replayed(f"call {number} of {len(steps)} had a different result") from cause
+        return True

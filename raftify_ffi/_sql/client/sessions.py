@@ -1,0 +1,396 @@
+"""The state of an SQLite connection, kept in the client: its transaction, savepoints and pragmas.
+
+The DB-API module and the SQL shell pass every statement through a `Session`, including `BEGIN` and `COMMIT`.
+
+- Outside a transaction, a read is a linearizable query and takes no lock.
+- A transaction takes the write lock at its first write. Its earlier reads see one snapshot on a node. As in SQLite, it
+  cannot write once that snapshot is out of date, so it is serializable.
+- A transaction is *aborted* if it ends without a successful commit or the caller's rollback. Every statement and every
+  commit then fails until the caller rolls back. So the rest of its statements never commit on their own, and a repeated
+  commit never reports success.
+- The nodes know `changes()` only within a transaction. Until its first write, statements get the session's value.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import time
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from ..._client.caller import Caller
+from ..._errors import Closed, RaftError, Refused
+from ..._model.tls import TlsConfig
+from ..._util.cancel_scope import CancelScope
+from ..controls import Savepoints
+from ..dumps import quoted
+from ..format import (
+    ID_BYTES,
+    NO_QUERY,
+    Action,
+    Begin,
+    Parameters,
+    Rows,
+    read_answers,
+    read_indexed_rows,
+    read_rows,
+    write_query,
+    write_request,
+    write_session_query,
+    write_statement,
+)
+from ..syntax import CONTROL_VERBS, SETTING_PRAGMAS, Kind, classify, parse_control, pin_changes, unpin_changes, words_of
+from .attempts import cancel_sql, mark_retryable, was_lost
+from .batches import execute_in_batches
+from .calls import calls_of
+from .database import Database
+from .like import CaseSensitiveLike
+from .pragmas import connection_pragma, run_pragma
+from .transactions import SqlTransaction, abort
+
+#: Taking even a free lock needs a round trip to the leader.
+_MIN_LOCK_TIMEOUT_S: Final = 1.0
+#: A larger statement does not travel with `BEGIN`, because it may have to be retried.
+_MAX_FIRST_STATEMENT_BYTES: Final = 64 << 10
+_MAX_BUSY_TIMEOUT_MS: Final = (1 << 31) - 1
+
+
+@dataclass
+class Settings:
+    """The settings of a session. A forked child inherits them."""
+
+    addrs: Sequence[str]
+    tls: TlsConfig | None = None
+    lock_timeout: float = 5.0
+    statement_timeout: float = 60.0
+    #: The values of the connection's pragmas (`pragmas.py`). Any other has its default.
+    pragmas: dict[str, int] = field(default_factory=dict)
+    #: Whether a new session has an open transaction.
+    starts_in_transaction: bool = False
+    #: Whether the session is read-only, and its queries are stale reads.
+    is_stale: bool = False
+
+
+def _error(message: str, kind: str = "OperationalError") -> Refused:
+    return Refused(message, code=f"sqlite3.{kind}", committed=False)
+
+
+def _read_only() -> Refused:
+    error = _error("attempt to write a readonly database")
+    error.data = {"sqlite_errorcode": 8, "sqlite_errorname": "SQLITE_READONLY"}
+    return error
+
+
+def _first_command(sql: str, rows: Sequence[Parameters]) -> bytes:
+    """Returns the command to send with `BEGIN`, if any. SQLite cannot interrupt DDL or the clearing of a whole table,
+    so those could outlast the deadline for the lock."""
+    kind, verb, _ = classify(sql)
+    if kind is not Kind.WRITE or len(rows) != 1 or (verb == "DELETE" and "WHERE" not in words_of(sql)):
+        return b""
+    command = write_statement(sql, rows[0])
+    return command if len(command) <= _MAX_FIRST_STATEMENT_BYTES else b""
+
+
+class Session:
+    """One connection to the database. Several can share a client."""
+
+    def __init__(self, settings: Settings, caller: Caller) -> None:
+        self.settings = settings
+        self._caller = caller
+        self.db = Database(self._caller)
+        self.in_transaction = settings.starts_in_transaction
+        #: Whether a conflict with `OR ROLLBACK` aborts the open transaction. Otherwise it just ends, as in `sqlite3`.
+        self.aborts_on_conflict = False
+        self.last_row_id = 0
+        #: The number of rows that the latest DML changed, and whether it ran in the open transaction.
+        self._changes = 0
+        self._has_written = False
+        #: The open transaction, once it has the write lock.
+        self._tx: SqlTransaction | None = None
+        #: The id and log index of the snapshot that it reads until then.
+        self._snapshot: tuple[bytes, int] | None = None
+        #: Its savepoints, and whether releasing the first one commits it.
+        self._savepoints = Savepoints()
+        self._began_with_savepoint = False
+        self._one_at_a_time = asyncio.Lock()
+        #: The running call, which `close` interrupts.
+        self._scope: CancelScope | None = None
+        self._is_closed = False
+
+    @property
+    def is_aborted(self) -> bool:
+        """Whether the open transaction has ended on the cluster, so that it can only be rolled back."""
+        return self._tx is not None and not self._tx.active
+
+    @contextlib.asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Runs one call at a time."""
+        async with self._one_at_a_time:
+            if self._is_closed:
+                raise Closed("the connection is closed")
+            scope = self._scope = CancelScope()
+            try:
+                yield
+            except BaseException as error:
+                if scope.ends(type(error)):
+                    raise Closed("the connection was closed during the call", committed=None) from None
+                raise
+            finally:
+                self._scope = None
+
+    async def execute(
+        self, sql: str, rows: Sequence[Parameters] = ((),), *, begins: bool = False, immediate: bool = False
+    ) -> Rows:
+        """Runs a statement once for each row of parameters.
+
+        If `begins` is set, DML begins a transaction. With `immediate`, that is a `BEGIN IMMEDIATE`, which `query_only`
+        rejects.
+        """
+        kind, verb, _ = classify(sql)
+        async with self._turn():
+            if verb in CONTROL_VERBS:
+                await self._control(sql, verb)
+                return Rows()
+            if verb == "PRAGMA" and (name := connection_pragma(sql)):
+                return await self._pragma(name, sql, rows[0])
+            if self.settings.pragmas.get("query_only") and kind is not Kind.READ:
+                self.in_transaction |= begins and not immediate and kind is Kind.WRITE
+                raise _read_only()
+            if kind in (Kind.READ, Kind.WRITE):
+                return await self._rewritten(sql, rows, kind, begins)
+            return await self._statement(sql, rows, kind, begins)
+
+    async def _control(self, sql: str, verb: str) -> None:
+        """Runs a transaction control statement."""
+        kind, savepoint, is_immediate = parse_control(sql)
+        if kind is Kind.SAVEPOINT:
+            await self._savepoint(sql, verb, savepoint)
+        elif kind is Kind.BEGIN:
+            if self.is_aborted:
+                raise _error("the previous transaction was ended by an error; roll back before you begin a new one")
+            if self.in_transaction:
+                raise _error("cannot start a transaction within a transaction")
+            if is_immediate:
+                if self.settings.pragmas.get("query_only"):
+                    raise _read_only()
+                await self._lock()
+            self.in_transaction = True
+        elif not self.in_transaction:
+            raise _error(f"cannot {kind.name.lower()} - no transaction is active")
+        else:
+            await (self._commit() if kind is Kind.COMMIT else self._rollback())
+
+    async def _rewritten(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Rows:
+        """Runs a query or DML, after writing the session's own state into it."""
+        pinned = pin_changes(sql, self._changes) if len(rows) == 1 and not self._has_written else sql
+        like = None
+        if self.settings.pragmas.get("case_sensitive_like") and "like" in sql.lower():
+            like = CaseSensitiveLike(pinned)
+        result = await self._statement(pinned if like is None else like.sql, rows, kind, begins)
+        if like is not None:
+            result.columns = tuple(map(like.original_name, result.columns))
+        if pinned != sql:
+            result.columns = tuple(map(unpin_changes, result.columns))
+        return result
+
+    async def _statement(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Rows:
+        # Only the write connection can have this session's last row id.
+        if kind is Kind.READ and self._tx is None and "last_insert_rowid" not in sql.lower():
+            return await self._query(sql, rows[0])
+        if self.in_transaction:
+            return await self._run(sql, rows)
+        if begins and kind is Kind.WRITE:
+            try:
+                return await self._run(sql, rows)
+            except Refused as error:
+                # As in `sqlite3`, invalid SQL begins no transaction, so its caller need not release the write lock.
+                if error.code == "sqlite3.OperationalError" and len(rows) == 1:
+                    await self._rollback()
+                raise
+        if classify(sql).verb == "VACUUM":  # it cannot run in a transaction
+            return await self.db.executemany(sql, rows, timeout=self.settings.statement_timeout)
+        return await self._autocommit(sql, rows)
+
+    async def _autocommit(self, sql: str, rows: Sequence[Parameters]) -> Rows:
+        """Runs a statement as its own transaction. Its caller has seen nothing yet, so a failed replay is harmless."""
+        row_id, deadline = self.last_row_id, time.monotonic() + self.settings.statement_timeout
+        if (result := await self._write_and_commit(sql, rows)) is not None:
+            return result
+        while True:
+            try:
+                result = await self._run(sql, rows)
+                await self._commit()
+                return result
+            except Refused as error:
+                if error.code == "sqlite3.IntegrityError":  # a deferred foreign key fails only in the commit
+                    self._changes = 0
+                if not was_lost(error) or time.monotonic() >= deadline:
+                    raise
+                self.last_row_id = row_id
+            finally:
+                await self._rollback()
+
+    async def _write_and_commit(self, sql: str, rows: Sequence[Parameters]) -> Rows | None:
+        """Tries to run and commit a quick write with one request. Returns None if the leader has not run it."""
+        if not (command := _first_command(sql, rows)) or self._pending_statements():
+            return None
+        request = write_request(b"", 1, Action.COMMIT, command, self._options())
+        try:
+            reply = await self._caller.propose(request, self.settings.statement_timeout, after_abandoned=False)
+        except RaftError as error:
+            if isinstance(error, Refused) and error.committed is not None:
+                return None
+            mark_retryable(error)
+            raise
+        result = read_answers(reply)[0]
+        self._changes = result.rowcount
+        if result.lastrowid is not None:
+            self.last_row_id = result.lastrowid
+        return result
+
+    async def end_and_begin(self, sql: str) -> None:
+        """Runs `COMMIT` or `ROLLBACK`, and begins the next transaction."""
+        was_open = self.in_transaction
+        try:
+            await self.execute(sql)
+        finally:
+            self.in_transaction |= was_open
+
+    async def commit(self) -> None:
+        """Commits the open transaction, if there is one."""
+        async with self._turn():
+            await self._commit()
+
+    async def rollback(self) -> None:
+        """Rolls back the open transaction, if there is one."""
+        async with self._turn():
+            await self._rollback()
+
+    async def abort(self) -> None:
+        """Aborts the open transaction if it has the write lock, once the running call has ended."""
+        async with self._turn():
+            if self._tx is not None:
+                await abort(self._tx)
+
+    async def close(self) -> None:
+        """Interrupts the running call, and rolls back."""
+        self._is_closed = True
+        if self._scope is not None:
+            self._scope.cancel("the connection was closed")
+        async with self._one_at_a_time:
+            await self._rollback()
+
+    async def _query(self, sql: str, parameters: Parameters) -> Rows:
+        timeout = self.settings.statement_timeout
+        id, read_index = self._snapshot or (os.urandom(ID_BYTES), None)
+        known_index = 0
+        if self.in_transaction and read_index is None:
+            known_index = (await self._caller.ask(write_query("SELECT 1", (), timeout), None, timeout)).index
+        query = write_session_query(id, sql, parameters, timeout, self.in_transaction, read_index, known_index)
+        try:
+            answer = await self._caller.ask(query, None, timeout)
+        except asyncio.CancelledError:
+            if read_index is not None:  # a node rejects later queries with a cancelled id
+                self._snapshot = os.urandom(ID_BYTES), read_index
+            await cancel_sql(self._caller, id)
+            raise
+        except Refused as error:
+            if not str(error).startswith(NO_QUERY):
+                error.committed = False
+                mark_retryable(error)
+                raise
+            # The node runs an older release.
+            if self.in_transaction:
+                return await self._run(sql, [parameters])
+            return await self.db.query(sql, parameters, timeout=timeout)
+        if not self.in_transaction:
+            return read_rows(answer.data)
+        found, index = read_indexed_rows(answer.data)
+        self._snapshot = id, index
+        return found
+
+    async def _end_snapshot(self) -> None:
+        snapshot, self._snapshot = self._snapshot, None
+        if snapshot is not None:
+            await cancel_sql(self._caller, snapshot[0])
+
+    def _options(self) -> Begin:
+        foreign_keys = bool(self.settings.pragmas.get("foreign_keys"))
+        return Begin(foreign_keys, self.last_row_id, self._snapshot and self._snapshot[1])
+
+    def _pending_statements(self) -> list[str]:
+        """Returns what must run on the leader before the first write of a transaction."""
+        pragmas = [f"PRAGMA {name} = ON" for name in SETTING_PRAGMAS if self.settings.pragmas.get(name)]
+        return pragmas + [f"SAVEPOINT {quoted(name)}" for name in self._savepoints.names]
+
+    async def _lock(self, first: bytes = b"") -> tuple[SqlTransaction, Rows | None]:
+        """Takes the write lock. Also returns the result of the command `first`, if that has run with `BEGIN`."""
+        pending, timeout = self._pending_statements(), max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
+        tx = SqlTransaction(self._caller, calls_of(self._caller).gate, self._options(), timeout)
+        result = await tx._begin(b"" if pending else first)
+        self._tx, self.in_transaction = tx, True
+        if pending:
+            await tx.executescript(";".join(pending), timeout=self.settings.statement_timeout)
+        return tx, result
+
+    async def _run(self, sql: str, rows: Sequence[Parameters]) -> Rows:
+        tx, result, is_write = self._tx, None, classify(sql).kind is Kind.WRITE and bool(rows)
+        if tx is None:
+            tx, result = await self._lock(_first_command(sql, rows))
+        try:
+            if result is None:
+                result = await execute_in_batches(tx, sql, rows, self.settings.statement_timeout)
+        except Refused as error:
+            if error.code == "sqlite3.IntegrityError":
+                self._changes, self._has_written = 0, True
+                if not (tx.active or self.aborts_on_conflict):  # the SQL asked for it, with OR ROLLBACK
+                    await self._rollback()
+            raise
+        if is_write:  # only the total of several runs is known
+            self._changes, self._has_written = result.rowcount if len(rows) == 1 else min(result.rowcount, 1), True
+        if result.lastrowid is not None:
+            self.last_row_id = result.lastrowid
+        return result
+
+    async def _commit(self) -> None:
+        """If this raises, the transaction is aborted, or still open because it violates a deferred foreign key."""
+        if self._tx is not None:
+            await self._tx.commit(timeout=self.settings.statement_timeout)
+        await self._rollback()
+
+    async def _rollback(self) -> None:
+        tx, self._tx, self._savepoints, self.in_transaction = self._tx, None, Savepoints(), False
+        self._began_with_savepoint = self._has_written = self.aborts_on_conflict = False
+        try:
+            if tx is not None:
+                self.settings.pragmas.pop("defer_foreign_keys", None)
+                await tx.rollback()
+        finally:
+            await self._end_snapshot()
+
+    async def _savepoint(self, sql: str, verb: str, name: str) -> None:
+        if verb == "RELEASE" and self._began_with_savepoint and self._savepoints.position(name) == 0:
+            return await self._commit()
+        if self._tx is not None:  # before the first write, savepoints are only recorded
+            await self._run(sql, [()])
+        self._savepoints.apply(verb, name)
+        if not self.in_transaction:
+            self.in_transaction = self._began_with_savepoint = True
+
+    async def _pragma(self, name: str, sql: str, parameters: Parameters) -> Rows:
+        settings = self.settings
+        old = settings.pragmas.get(name)
+        if name == "busy_timeout":
+            old = round(min(settings.lock_timeout * 1000, _MAX_BUSY_TIMEOUT_MS))
+        result, new = run_pragma(name, old, sql, parameters)
+        if new is None or new == old or (name == "foreign_keys" and self.in_transaction):  # SQLite ignores that too
+            return result
+        if name in SETTING_PRAGMAS and self._tx is not None and new != (old or 0):
+            await self._run(f"PRAGMA {name} = {new}", [()])
+        if name == "busy_timeout":
+            settings.lock_timeout = new / 1000
+        settings.pragmas[name] = new
+        return result

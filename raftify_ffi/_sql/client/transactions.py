@@ -1,0 +1,285 @@
+"""Interactive transactions, as their caller sees them.
+
+A transaction runs as an `Attempt` on the leader. If a new leader proves that it was rolled back, its `Journal` repeats it
+as another attempt. A commit goes through the client's session, so that proof also covers every copy of the commit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from typing import Any, TypeVar
+
+from ..._client.blocking import BlockingClient, threads_of
+from ..._client.caller import Caller, Cluster, caller_of
+from ..._client.client import RaftServiceClient
+from ..._errors import InvalidArgument, RaftError, Refused
+from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from ..controls import check_in_transaction
+from ..format import (
+    NO_RESULTS,
+    Action,
+    Begin,
+    Parameters,
+    Rows,
+    read_answers,
+    read_texts,
+    write_command,
+    write_statement,
+)
+from .attempts import RETRY_DELAY_S, Attempt, transaction_ended, was_lost
+from .replay import Journal
+from .scripts import located_statements, naming_lines
+from .write_gate import WriteGate, remaining
+
+T = TypeVar("T")
+
+
+class SqlTransaction:
+    """A serializable transaction that holds the database's write lock. `Database.begin` returns it.
+
+    As a context manager, it commits when the block ends and rolls back if the block raises. You can also await it, and
+    call `commit` or `rollback` yourself.
+
+    After a change of leader, the next call repeats the transaction on the new one. If a statement then has a different
+    result, that call raises a retryable `Refused`.
+    """
+
+    def __init__(self, cluster: Cluster | Caller, gate: WriteGate, options: Begin, timeout: Timeout) -> None:
+        milliseconds(timeout)
+        self._caller = caller_of(cluster)
+        self._gate = gate
+        self._options = options
+        self._timeout = timeout
+        self._attempt = Attempt(self._caller, gate)
+        self._journal = Journal(options)
+        self._has_begun = self._active = False
+        #: Whether the caller has called `commit` or `rollback`.
+        self._finished = False
+        #: The outcome so far. None if that of the commit is unknown.
+        self._committed: bool | None = False
+        #: The text of the error that ended it, and whether running it again may succeed.
+        self._failure = "", False
+        self._one_at_a_time = asyncio.Lock()
+
+    @property
+    def active(self) -> bool:
+        """Whether the transaction is open, as far as this process knows."""
+        return self._active
+
+    def __await__(self) -> Generator[Any, None, SqlTransaction]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> SqlTransaction:
+        if not self._has_begun:
+            await self._begin(b"")
+        return self
+
+    async def _begin(self, first: bytes) -> Rows | None:
+        """Takes the write lock, and offers the leader the first statement. Returns its result if it has run."""
+        self._has_begun = True
+        reply = await self._send(Action.BEGIN, first, self._timeout)
+        return None if reply == NO_RESULTS else read_answers(reply)[0]
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            if kind is None and not self._finished:
+                await self.commit()
+        finally:
+            await self.rollback()
+
+    async def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
+        """Runs a statement. If SQLite rejects it, the transaction normally stays open, as in `sqlite3`."""
+        return read_answers(await self._send(Action.RUN, write_statement(sql, parameters), timeout))[0]
+
+    async def query(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
+        """Returns the rows of a statement, including this transaction's own changes."""
+        return await self.execute(sql, parameters, timeout=timeout)
+
+    async def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
+        """Runs a statement once for each row of parameters."""
+        return read_answers(await self._send(Action.RUN, write_command([(sql, rows)]), timeout))[0]
+
+    async def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
+        """Runs the statements of a script in this transaction, and stops at the first error."""
+        statements = located_statements(script)
+        with naming_lines(statements):
+            command = write_command((sql, [()]) for _, sql in statements)
+            return read_answers(await self._send(Action.RUN, command, timeout))
+
+    async def commit(self, *, timeout: Timeout = DEFAULT) -> None:
+        """Commits the transaction. If this raises, the error's `committed` is the outcome."""
+        await self._send(Action.COMMIT, b"", self._timeout if timeout is DEFAULT else timeout)
+        self._finished = self._committed = True
+        self._end()
+
+    async def rollback(self) -> None:
+        """Rolls the transaction back. Does nothing if it has ended."""
+        self._finished = True
+        if self._has_begun:
+            self._end()
+            await self._attempt.roll_back()
+
+    def _end(self) -> None:
+        self._active = False
+        self._journal.discard("it has ended")
+
+    def _check_open(self, action: Action) -> None:
+        if not self._has_begun:
+            raise InvalidArgument("the transaction has not begun; use `async with db.begin() as tx:`")
+        if self._active:
+            return
+        error, (failure, is_retryable) = transaction_ended(), self._failure
+        if not self._finished:
+            message = (
+                f"the transaction was ended by an earlier error; roll back and begin a new one. The error: {failure}"
+            )
+            error = Refused(message, code=error.code, committed=False, retryable=is_retryable)
+        error.committed = self._committed if action is Action.COMMIT else False
+        raise error
+
+    def _check_statements(self, command: bytes) -> None:
+        """Rejects what the leader would, because older releases ignore some spellings of `COMMIT`."""
+        try:
+            check_in_transaction(read_texts(command), self._options.foreign_keys)
+        except Refused as error:
+            error.committed, error.data = False, {**(error.data or {}), "in_transaction": True}
+            raise
+
+    async def _abort(self) -> None:
+        async with self._one_at_a_time:
+            if self._active:
+                self._fail(Action.RUN, asyncio.CancelledError())
+            await self._attempt.roll_back()
+
+    async def _send(self, action: Action, command: bytes, timeout: Timeout) -> bytes:
+        limit = self._caller.limit(timeout)
+        async with self._one_at_a_time:
+            self._active |= action is Action.BEGIN
+            self._check_open(action)
+            if action is Action.RUN:
+                self._check_statements(command)
+            try:
+                if action is Action.BEGIN:
+                    reply = await self._attempt.begin(self._options, limit, command)
+                else:
+                    reply = await self._send_or_replay(action, command, limit)
+            except BaseException as error:
+                if not (isinstance(error, Refused) and self._attempt.is_open):
+                    self._fail(action, error)
+                elif action is Action.COMMIT:  # a repeated commit could succeed
+                    self._journal.discard("an earlier commit has failed")
+                else:
+                    self._journal.add(command, error)
+                raise
+            if reply != NO_RESULTS:
+                self._journal.add(command, reply)
+            return reply
+
+    def _fail(self, action: Action, error: BaseException) -> None:
+        self._end()
+        if isinstance(error, RaftError):
+            self._failure = str(error), error.retryable
+        else:
+            self._failure = "a call was cancelled", action is not Action.COMMIT
+        if action is Action.COMMIT:
+            self._committed = error.committed if isinstance(error, RaftError) else None
+
+    async def _send_or_replay(self, action: Action, command: bytes, limit: float | None) -> bytes:
+        started = time.monotonic()
+        while True:
+            try:
+                return await self._attempt.send(action, command, remaining(limit, started))
+            except Refused as error:
+                if not was_lost(error):
+                    raise
+                lost = error
+            while True:
+                if not self._active or remaining(limit, started) == 0:
+                    raise lost
+                if await self._replay(remaining(limit, started)):
+                    break
+
+    async def _replay(self, limit: float | None) -> bool:
+        attempt = self._attempt = Attempt(self._caller, self._gate)
+        try:
+            await asyncio.sleep(RETRY_DELAY_S)  # a stopping leader may not have handed over yet
+            return await self._journal.replay(attempt, limit)
+        except (Exception, asyncio.CancelledError):
+            await attempt.roll_back()
+            raise
+
+
+async def abort(tx: SqlTransaction) -> None:
+    """Ends a transaction as a cancelled statement does: later calls raise, including its commit.
+
+    A signal can interrupt a blocking call just before its task starts or just after it ends, when cancelling the task has
+    no effect. Without this, the transaction could commit although its caller does not know what it contains.
+    """
+    await tx._abort()
+
+
+class BlockingSqlTransaction:
+    """The synchronous version of `SqlTransaction`. `BlockingDatabase.begin` returns it."""
+
+    def __init__(self, client: BlockingClient, begin: Callable[[RaftServiceClient], SqlTransaction]) -> None:
+        async def create(inner: RaftServiceClient) -> SqlTransaction:
+            return begin(inner)
+
+        self._threads = threads_of(client)
+        self._tx = self._threads.run("begin()", create)
+        self._run("begin()", SqlTransaction.__aenter__)  # a call of its own, so that a signal releases the lock
+
+    def _run(self, what: str, work: Callable[[SqlTransaction], Awaitable[T]]) -> T:
+        try:
+            return self._threads.run(what, lambda _: work(self._tx))
+        except RaftError:
+            raise
+        except BaseException:
+            with contextlib.suppress(RaftError):
+                self._threads.run(what, lambda _: abort(self._tx))
+            raise
+
+    @property
+    def active(self) -> bool:
+        """Whether the transaction is open, as far as this process knows."""
+        return self._tx.active
+
+    def __enter__(self) -> BlockingSqlTransaction:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            self._run("commit()", lambda tx: tx.__aexit__(None))
+        else:
+            self.rollback()
+
+    def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
+        """Runs a statement once for each row of parameters."""
+        taken = list(rows)  # run the caller's iterator on this thread
+        return self._run("executemany()", lambda tx: tx.executemany(sql, taken, timeout=timeout))
+
+    def rollback(self) -> None:
+        """Rolls the transaction back. Does nothing if it has ended."""
+        with contextlib.suppress(RaftError):
+            self._run("rollback()", lambda tx: tx.rollback())
+
+    # ---- generated from `SqlTransaction` by tools/generate_blocking.py; do not edit ----------------------------------
+
+    def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
+        """Runs a statement. If SQLite rejects it, the transaction normally stays open, as in `sqlite3`."""
+        return self._run("execute()", lambda transaction: transaction.execute(sql, parameters, timeout=timeout))
+
+    def query(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
+        """Returns the rows of a statement, including this transaction's own changes."""
+        return self._run("query()", lambda transaction: transaction.query(sql, parameters, timeout=timeout))
+
+    def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
+        """Runs the statements of a script in this transaction, and stops at the first error."""
+        return self._run("executescript()", lambda transaction: transaction.executescript(script, timeout=timeout))
+
+    def commit(self, *, timeout: Timeout = DEFAULT) -> None:
+        """Commits the transaction. If this raises, the error's `committed` is the outcome."""
+        self._run("commit()", lambda transaction: transaction.commit(timeout=timeout))

@@ -1,0 +1,499 @@
+"""The MessagePack encoding of commands, queries and answers. Commands are stored in logs, so these formats
+must stay readable forever.
+
+    command   [[sql, parameters, parameters, …], …]   statements of one transaction, each with one row of
+                                                      parameters for each time that it runs
+    answer    [[columns, rows, rowcount], …]          one for each statement
+    query     [sql, parameters, seconds]
+    answer    [columns, rows]
+
+Parameters are an array, or a map if they are named. A command that batches several callers consists of `SHARED`
+followed by all their statements. Any other command starts with `HEADER`, which never runs. In library format 2, the
+answers to both have `lastrowid` as a fourth item. Older clients send neither, and get three items.
+
+In format 2, the log holds an `Entry` in place of the command, and interactive transactions send a `Request`. A
+connection's query is a `SessionQuery`, and another query cancels SQL by its id. All of these start with a byte that
+MessagePack never uses.
+"""
+
+from __future__ import annotations
+
+import enum
+import sqlite3
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
+from typing import Annotated, Any, Final
+
+import msgspec
+from msgspec import msgpack
+
+from .._errors import InvalidArgument, Refused
+from .._model.wrong_cluster import unreadable_result
+
+#: The types that SQLite supports.
+Value = None | int | float | str | bytes
+Parameters = Sequence[Value] | Mapping[str, Value]
+
+_TYPES: Final = frozenset((type(None), int, float, str, bytes))
+_MIN_INTEGER: Final = -(1 << 63)
+MAX_ROW_ID: Final = (1 << 63) - 1
+
+#: `NOTICING` as older clients send it. It also matches indexes, such as one `ON price_changes (item)`.
+OLD_NOTICING: Final = (
+    "sql LIKE '%deferred%' OR sql LIKE '%last_insert_rowid%'"
+    " OR sql LIKE CASE type WHEN 'table' THEN '%(%changes%(%' ELSE '%changes%(%' END"
+)
+#: Matches the rows of `sqlite_master` that let one command observe another in the same transaction. Either a constraint
+#: is deferred to the end of the transaction, or a trigger, view or default reads what the connection did before. An
+#: index can do neither.
+NOTICING: Final = f"type != 'index' AND ({OLD_NOTICING})"
+#: The first statement of a command that batches several callers. It fails if such a row exists, because commands may
+#: not call `sqlite_source_id()`.
+SHARED: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {NOTICING}"
+#: `SHARED` as older clients send it. Never send this text: older nodes answer it from a cache that can be stale,
+#: while they execute any other.
+OLD_SHARED: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {OLD_NOTICING}"
+
+#: The first statement of any other command. It has no rows of parameters.
+HEADER: Final = "--2"
+#: The answer to a command without statements.
+NO_RESULTS: Final = b"\x90"
+_ENTRY_PREFIX: Final = b"\xc1E"
+_REQUEST_PREFIX: Final = b"\xc1T"
+_SESSION_QUERY_PREFIX: Final = b"\xc1Q"
+#: Followed by the id of a transaction or a `SessionQuery`.
+CANCEL_PREFIX: Final = b"\xc1X"
+ID_BYTES: Final = 16
+#: Starts the reply to a `BEGIN` that has asked for a token. The token and the answer follow.
+TOKEN_PREFIX: Final = b"\xc1K"
+TOKEN_BYTES: Final = 8
+
+#: The error code for a command that an older leader logged after format 2 was activated. It is safe to retry.
+NOT_PREPARED: Final = "raftify.sql_not_prepared"
+#: The error code for a query that tries to write.
+CHANGES: Final = "raftify.sql_changes"
+#: The library's own table in a database that replicates statements.
+PLACE: Final = "_raftify"
+#: How the refusal of a malformed query begins, in older releases too.
+NO_QUERY: Final = "that is no query for an SqliteStore"
+
+_COMMAND: Final = msgpack.Decoder(list[list[Any]])
+_QUERY: Final = msgpack.Decoder(tuple[str, list[Any] | dict[str, Any], float | None])
+
+
+class Call(msgspec.Struct, array_like=True):
+    """A command as the leader ran it."""
+
+    command: bytes
+    #: The value of `'now'`, and the seed of `random()`.
+    time: float
+    seed: int
+    #: Whether it ended with an error, after which its interactive transaction went on.
+    fails: bool = False
+
+    def statements(self) -> list[list[Any]]:
+        """Decodes the command, which the leader has validated."""
+        return _COMMAND.decode(self.command)
+
+
+class Entry(msgspec.Struct, array_like=True):
+    """A transaction that has succeeded on the leader."""
+
+    calls: list[Call]
+    #: The checksum of its results.
+    check: int
+    #: The leader's limit on the size of a value, which some SQL functions can observe.
+    max_value_bytes: int
+    foreign_keys: bool = True
+    #: Whether it must not share an SQLite transaction with other entries.
+    is_alone: bool = False
+    is_interactive: bool = False
+    #: The value of `last_insert_rowid()` at its start.
+    last_row_id: int = 0
+    #: Whether the leader's own statements left `changes()` and `last_insert_rowid()` intact. Release 0.2.0 neither
+    #: writes nor reads this field.
+    keeps_counters: bool = False
+
+
+class Action(enum.IntEnum):
+    #: It may have a command. The answer is `NO_RESULTS` if that has not run, as always in release 0.2.0.
+    BEGIN = 1
+    RUN = 2
+    COMMIT = 3
+    ROLLBACK = 4
+    #: Tells the leader that the client is alive.
+    HEARTBEAT = 5
+    #: Releases the lock, and runs a command as its own transaction before any other writer.
+    WRITE = 6
+
+
+class Begin(msgspec.Struct, array_like=True):
+    """The options of an interactive transaction."""
+
+    foreign_keys: bool = True
+    last_row_id: Annotated[int, msgspec.Meta(ge=_MIN_INTEGER, le=MAX_ROW_ID)] = 0
+    #: The log index of the state that it has already read. It cannot begin if the data has changed since.
+    read_index: int | None = None
+    #: The host and the process id of the client. Release 0.2.0 neither writes nor reads this field.
+    client: str = ""
+
+
+class Request(msgspec.Struct, array_like=True):
+    """One step of an interactive transaction. Only the leader sees it."""
+
+    id: bytes
+    number: int
+    action: Action
+    command: bytes
+    begin: Begin | None = None
+    #: What the reply to `BEGIN` contained, as proof that the client has received it. An empty token in `BEGIN` asks for
+    #: one. Release 0.2.0 neither writes nor reads this field.
+    token: bytes | None = None
+
+    @property
+    def is_autocommit(self) -> bool:
+        """Whether it begins, runs and commits a transaction. A leader rejects that rather than wait for the lock or for
+        slow SQL. Release 0.2.0 rejects it as the commit of an unknown transaction."""
+        return self.action is Action.COMMIT and self.begin is not None
+
+
+class SessionQuery(msgspec.Struct, array_like=True):
+    """A query that can be cancelled. In a read transaction, its answer has a log index as a third item."""
+
+    id: bytes
+    sql: str
+    parameters: list[Any] | dict[str, Any]
+    seconds: float | None
+    #: Whether it belongs to the read transaction with this id, and the log index of that transaction's first read.
+    in_transaction: bool = False
+    read_index: int | None = None
+    #: In the first read, an index that the snapshot is known to include. A node's file can record a lower one.
+    known_index: int = 0
+
+
+class _Text(msgspec.Struct, array_like=True, gc=False):
+    """A statement whose parameters are skipped."""
+
+    sql: str
+
+
+_TEXTS: Final = msgpack.Decoder(list[_Text])
+_ENTRY: Final = msgpack.Decoder(Entry)
+_REQUEST: Final = msgpack.Decoder(Request)
+_SESSION_QUERY: Final = msgpack.Decoder(SessionQuery)
+
+
+class Rows(list[tuple[Any, ...]]):
+    """The rows that a statement returned: a list of tuples.
+
+    `columns` has the names of the columns. `rowcount` is the number of rows that the statement inserted,
+    updated or deleted. `lastrowid` is the rowid of the last row that it inserted, or None if it inserted none or ran
+    through `executemany`.
+    """
+
+    __slots__ = ("columns", "lastrowid", "rowcount")
+
+    def __init__(
+        self,
+        rows: Iterable[tuple[Any, ...]] = (),
+        columns: Sequence[str] = (),
+        rowcount: int = 0,
+        lastrowid: int | None = None,
+    ) -> None:
+        if rows:
+            super().__init__(rows)
+        self.columns = tuple(columns)
+        self.rowcount = rowcount
+        self.lastrowid = lastrowid
+
+    def dicts(self) -> list[dict[str, Any]]:
+        """Returns the rows as dicts, keyed by column name. If several columns share a name, the first keeps it and
+        the others are numbered, as in an SQLite subquery: `id`, `id:1`, `id:2`."""
+        keys: list[str] = []
+        for name in self.columns:
+            key, number = name, 0
+            while key in keys or (number and key in self.columns):
+                number += 1
+                key = f"{name}:{number}"
+            keys.append(key)
+        return [dict(zip(keys, row)) for row in self]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Rows, (list(self), self.columns, self.rowcount, self.lastrowid)
+
+
+# ---- written by callers ----------------------------------------------------------------------------------------------
+
+
+def _value(value: Any, name: object) -> Value:
+    if type(value) in _TYPES:
+        if type(value) is int and not _MIN_INTEGER <= value <= MAX_ROW_ID:
+            raise InvalidArgument(f"parameter {name}: {value} does not fit in a 64-bit SQLite integer")
+        return value  # type: ignore[no-any-return]
+    # A subclass is stored by its value, as in `sqlite3`. `str(value)` and the like would call its overrides.
+    if isinstance(value, int):
+        return _value(int.__int__(value), name)
+    if isinstance(value, float):
+        return float.__float__(value)
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return memoryview(value).tobytes()
+    raise InvalidArgument(
+        f"parameter {name} has type {type(value).__name__}; it must be None, int, float, str or bytes. Use str(…) "
+        "for a date, a Decimal or a UUID, and json.dumps(…) for a list or a dict"
+    )
+
+
+def _parameters(given: Any) -> Sequence[Value] | dict[str, Value]:
+    if type(given) in (list, tuple):
+        kinds = set(map(type, given))
+        if kinds <= _TYPES and (
+            int not in kinds or all(type(one) is not int or _MIN_INTEGER <= one <= MAX_ROW_ID for one in given)
+        ):
+            return given  # type: ignore[no-any-return]
+    if isinstance(given, Mapping):
+        return {_key(name): _value(value, name) for name, value in given.items()}
+    if isinstance(given, (str, bytes, bytearray)) or not isinstance(given, Iterable):
+        raise InvalidArgument(f"parameters must be a list or a dict, not {given!r}; use execute(sql, [{given!r}])")
+    return [_value(value, number) for number, value in enumerate(given, start=1)]
+
+
+def _key(name: object) -> str:
+    return str.__str__(name) if isinstance(name, str) else str(name)
+
+
+def _sql(text: Any) -> str:
+    if not isinstance(text, str):
+        raise InvalidArgument(f"SQL must be a string, not {text!r}")
+    return str.__str__(text)
+
+
+def _encoded(value: object) -> bytes:
+    try:
+        return msgpack.encode(value)
+    except UnicodeEncodeError as error:
+        raise InvalidArgument(f"a string cannot be encoded as UTF-8: {error}") from None
+
+
+def write_statement(sql: Any, parameters: Any) -> bytes:
+    """Encodes a command with one statement that runs once."""
+    return _encoded([[_sql(sql), _parameters(parameters)]])
+
+
+def write_command(statements: Iterable[tuple[Any, Iterable[Any]]]) -> bytes:
+    """Encodes a command from statements, each with the parameter rows to run it with."""
+    return _encoded([[_sql(sql), *map(_parameters, rows)] for sql, rows in statements])
+
+
+#: `SHARED`, encoded with its single, empty parameter row.
+_SHARED_BYTES: Final = msgpack.encode([SHARED, []])
+_HEADER_BYTES: Final = msgpack.encode([HEADER])
+_PAIR_WITH_HEADER: Final = b"\x92" + _HEADER_BYTES
+
+
+def joined(commands: Sequence[tuple[bytes, int]], first: bytes = _SHARED_BYTES) -> bytes:
+    """Merges encoded commands, each given with its number of statements, into one that starts with `first`."""
+    count = 1 + sum(count for _, count in commands)
+    # A MessagePack array is a length header followed by its items, with no terminator.
+    statements = [command[1 if count < 1 << 4 else 3 if count < 1 << 16 else 5 :] for command, count in commands]
+    return b"".join((b"\xdd", count.to_bytes(4, "big"), first, *statements))
+
+
+def with_header(command: bytes, count: int) -> bytes:
+    """Prepends `HEADER` to a command of `count` statements."""
+    return _PAIR_WITH_HEADER + command[1:] if count == 1 else joined([(command, count)], _HEADER_BYTES)
+
+
+def write_request(
+    id: bytes, number: int, action: Action, command: bytes = b"", begin: Begin | None = None, token: bytes | None = None
+) -> bytes:
+    return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, begin, token))
+
+
+def split_token(reply: bytes) -> tuple[bytes | None, bytes]:
+    """Returns the token in the reply to `BEGIN`, if there is one, and the answer."""
+    if not reply.startswith(TOKEN_PREFIX):
+        return None, reply
+    end = len(TOKEN_PREFIX) + TOKEN_BYTES
+    return reply[len(TOKEN_PREFIX) : end], reply[end:]
+
+
+def write_query(sql: Any, parameters: Any, seconds: float | None) -> bytes:
+    return _encoded((_sql(sql), _parameters(parameters), seconds))
+
+
+def write_session_query(
+    id: bytes, sql: Any, parameters: Any, seconds: float, in_transaction: bool, read_index: int | None, known_index: int
+) -> bytes:
+    return _SESSION_QUERY_PREFIX + _encoded(
+        (id, _sql(sql), _parameters(parameters), seconds, in_transaction, read_index, known_index)
+    )
+
+
+def read_answers(answer: bytes, start: int = 0) -> list[Rows]:
+    """Decodes the result of each statement, from the one at position `start` on."""
+    try:
+        answers = msgpack.decode(answer)[start:]
+        if answers and len(answers[0]) == 3:
+            return [Rows(rows and map(tuple, rows), columns, count) for columns, rows, count in answers]
+        return [Rows(rows and map(tuple, rows), columns, count, row_id) for columns, rows, count, row_id in answers]
+    except (msgspec.MsgspecError, TypeError, ValueError) as error:
+        raise unreadable_result(error) from None
+
+
+def read_rows(answer: bytes) -> Rows:
+    columns, rows = msgpack.decode(answer)
+    return Rows(map(tuple, rows), columns)
+
+
+def read_indexed_rows(answer: bytes) -> tuple[Rows, int]:
+    columns, rows, index = msgpack.decode(answer)
+    return Rows(map(tuple, rows), columns), index
+
+
+# ---- read by nodes ---------------------------------------------------------------------------------------------------
+
+
+def read_request(command: bytes) -> Request | None:
+    """Decodes a request of an interactive transaction. Returns None for any other bytes."""
+    try:
+        return _REQUEST.decode(memoryview(command)[2:]) if command.startswith(_REQUEST_PREFIX) else None
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return None
+
+
+def read_entry(data: bytes) -> Entry | None:
+    """Decodes an entry. Returns None for any other bytes."""
+    try:
+        return _ENTRY.decode(memoryview(data)[2:]) if data.startswith(_ENTRY_PREFIX) else None
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return None
+
+
+def read_command(command: bytes) -> list[list[Any]]:
+    """Decodes the statements of a command. Raises `Refused` for malformed input, since any client can propose arbitrary
+    bytes."""
+    try:
+        statements = _COMMAND.decode(command)
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise _no_command(error) from None
+    if len(statements) > 2 and _are_usual(statements):
+        return statements
+    for statement in statements:
+        if not statement or type(statement[0]) is not str:
+            raise _no_command("a statement begins with its SQL")
+        for row in statement[1:]:
+            check_parameters(row)
+    return statements
+
+
+def read_texts(command: bytes) -> list[list[Any]]:
+    """Like `read_command`, but neither decodes nor checks the parameters."""
+    try:
+        return [[statement.sql] for statement in _TEXTS.decode(command)]
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise _no_command(error) from None
+
+
+def _are_usual(statements: list[list[Any]]) -> bool:
+    """Returns whether every statement is SQL with one list of supported parameters. This is four times faster than
+    checking them one by one."""
+    try:
+        texts, rows = zip(*statements, strict=True)
+    except ValueError:
+        return False
+    return (
+        {str}.issuperset(map(type, texts))
+        and {list}.issuperset(map(type, rows))
+        and _TYPES.issuperset(map(type, chain.from_iterable(rows)))
+    )
+
+
+def _no_command(reason: object) -> Refused:
+    return Refused(
+        f"that is no command for an SqliteStore ({reason}); use SqliteStore.on(…).execute(…), or raftify_cli sql",
+        code="sqlite3.ProgrammingError",
+    )
+
+
+def check_parameters(row: Any) -> None:
+    """Raises `Refused` for values that SQLite does not support. `sqlite3` would pass them to this process's adapters,
+    which other nodes may not have."""
+    kind = type(row)
+    values = row if kind is list else row.values() if kind is dict else (row, ...)
+    if not _TYPES.issuperset(map(type, values)):
+        raise Refused(
+            "parameters are numbers, text, bytes and nothing, in a list or a map", code="sqlite3.ProgrammingError"
+        )
+
+
+def read_query(data: bytes) -> SessionQuery:
+    """Decodes a query of either form. The plain one has an empty id."""
+    try:
+        if data.startswith(_SESSION_QUERY_PREFIX):
+            query = _SESSION_QUERY.decode(memoryview(data)[2:])
+        else:
+            query = SessionQuery(b"", *_QUERY.decode(data))
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise Refused(
+            f"{NO_QUERY} ({error}); use SqliteStore.on(…).query(…), or raftify_cli sql", code="sqlite3.ProgrammingError"
+        ) from None
+    check_parameters(query.parameters)
+    return query
+
+
+# ---- written by nodes ------------------------------------------------------------------------------------------------
+
+
+def write_entry(entry: Entry) -> bytes:
+    return _ENTRY_PREFIX + msgpack.encode(entry)
+
+
+class EncodedRows:
+    """The encoded rows of a result, limited to `limit` bytes."""
+
+    def __init__(self, limit: int) -> None:
+        self.rows: list[msgspec.Raw] = []
+        self._limit = self._left = limit
+
+    def take(self, cursor: sqlite3.Cursor) -> None:
+        """Fetches all rows of a statement."""
+        try:
+            for row in cursor:
+                encoded = msgpack.encode(row)
+                self._left -= len(encoded)
+                if self._left < 0:
+                    raise Refused(
+                        f"the answer has more than {self._limit >> 20} MB; ask for less at a time, with LIMIT",
+                        code="sqlite3.DataError",
+                    )
+                self.rows.append(msgspec.Raw(encoded))
+        finally:
+            cursor.close()  # an unfinished statement would lock its tables
+
+
+def database_locked() -> Refused:
+    return Refused(
+        "database is locked: another transaction held the write lock until the deadline; retry, or pass a larger timeout=",
+        code="sqlite3.OperationalError",
+        data={"sqlite_errorcode": 5, "sqlite_errorname": "SQLITE_BUSY"},
+        committed=False,
+    )
+
+
+def stale_snapshot(advice: str = "roll back and retry, or use BEGIN IMMEDIATE") -> Refused:
+    return Refused(
+        f"database is locked: another connection has written since this transaction first read; {advice}",
+        code="sqlite3.OperationalError",
+        data={"sqlite_errorcode": 517, "sqlite_errorname": "SQLITE_BUSY_SNAPSHOT"},
+        committed=False,
+    )
+
+
+def refusal_of(error: Exception) -> Refused:
+    """Converts an `sqlite3` exception to a `Refused`, whose code is the name of the exception."""
+    kind = type(error).__name__
+    if not isinstance(error, sqlite3.Error) or kind in ("InterfaceError", "Warning"):
+        kind = "ProgrammingError"  # releases of Python differ in these
+    return Refused(str(error) or type(error).__name__, code=f"sqlite3.{kind}")

@@ -1,0 +1,83 @@
+"""The database of a node whose log carries statements."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Iterable
+from functools import partial
+from pathlib import Path
+
+from ..._model.digests import StateDigest
+from ..._model.store_interface import Apply, Batch, Host
+from ..._util.threads import in_thread, tell
+from ..node.limits import WriteLimits
+from ..node.open_database import OpenDatabase
+from ..node.queries import Queries
+from ..node.watches import Watches
+from .copies import Copy, remove_copies, restore
+from .digests import SqlDigests
+from .file import DatabaseFile
+from .leader import Leader
+from .reader import StatementReader
+from .writer import Writer
+
+
+class StatementDatabase(OpenDatabase):
+    """Runs every entry on this node's file."""
+
+    def __init__(self, file: DatabaseFile, limits: WriteLimits, watches: Watches, host: Host) -> None:
+        self.file = file
+        self.digests = SqlDigests(file.path)
+        fail = partial(tell, asyncio.get_running_loop(), host.fail)
+        self.writer = writer = Writer(
+            file, limits.max_wal_bytes, self._committed, lambda: self.queries.end_old_reads(), fail
+        )
+        self.leader = Leader(writer, limits, host)
+        connect = partial(StatementReader, file.path, limits, writer.watchdog)
+        super().__init__(Queries(connect, lambda: file.changed_at, limits, writer.watchdog, writer.workers), watches)
+
+    @classmethod
+    async def open(
+        cls,
+        path: Path,
+        sqlite: str,
+        versions: dict[int, str],
+        limits: WriteLimits,
+        watches: Watches,
+        host: Host,
+        can_switch: bool,
+    ) -> StatementDatabase:
+        def open_file() -> DatabaseFile:
+            file = DatabaseFile(path, sqlite, versions, can_switch)
+            remove_copies(path)
+            return file
+
+        return cls(await in_thread(open_file), limits, watches, host)
+
+    @property
+    def applied_index(self) -> int:
+        return self.file.applied
+
+    @property
+    def size_bytes(self) -> int:
+        return self.writer.size_bytes
+
+    def apply(self, batch: Batch) -> Apply | Awaitable[Apply]:
+        return self.writer.apply(batch.commands())
+
+    def reached(self, index: int) -> None:
+        self.writer.reached(index)
+
+    def snapshot(self) -> Copy:
+        return Copy(self.file.path)
+
+    async def digest(self, cursor: bytes) -> StateDigest:
+        return await self.digests.digest(cursor)
+
+    async def _replace_content(self, chunks: Iterable[bytes]) -> None:
+        await self.digests.abandon_slice()
+        await self.writer.on_thread(lambda: self.writer.replace_content(lambda: restore(self.file, chunks)))
+
+    async def _close_file(self) -> None:
+        await self.digests.abandon_slice()
+        await in_thread(self.writer.close)

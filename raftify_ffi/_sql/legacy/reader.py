@@ -1,0 +1,115 @@
+"""A connection for queries, with SQLite's built-in date and random functions."""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from msgspec import msgpack
+
+from ..._apply.faults import is_of_this_node
+from ..._errors import Refused
+from ..format import CHANGES, PLACE, EncodedRows, SessionQuery, refusal_of
+from ..node.limits import Watchdog, WriteLimits, stopping_functions
+from ..node.queries import MAX_RESULT_BYTES, TOO_MUCH_MEMORY, KnownQuery, Reader, too_many_temporary_files
+from ..syntax import classify, with_numbered_parameters
+from .budget import limit_values, resident_bytes, written_bytes
+from .file import BUSY_TIMEOUT_PRAGMA, connect
+from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
+from .rules import QueryRules
+
+
+class StatementReader(Reader):
+    """A read-only connection of `sqlite3`."""
+
+    def __init__(self, path: Path, limits: WriteLimits, watchdog: Watchdog) -> None:
+        self._limits, self._watchdog = limits, watchdog
+        self._db = db = connect(path)
+        db.executescript(f"PRAGMA query_only = ON; PRAGMA foreign_keys = ON; {BUSY_TIMEOUT_PRAGMA}")
+        limit_values(db, max(limits.max_value_bytes, MAX_RESULT_BYTES))
+        #: The connection of the event loop has none, because it only repeats queries that have passed them.
+        self._rules: QueryRules | None = None
+
+    @property
+    def in_transaction(self) -> bool:
+        return self._db.in_transaction
+
+    def begin(self) -> int:
+        self._db.execute("BEGIN")
+        ((applied,),) = self._db.execute(f"SELECT ifnull(max(applied), 0) FROM {PLACE}").fetchall()
+        return int(applied)
+
+    def run_on_loop(self, query: SessionQuery) -> bytes | None:
+        try:
+            limit_time(self._db, time.monotonic() + LOOP_TIME_LIMIT_S)
+            return _rows(self._db, query.sql, query.parameters)
+        except sqlite3.Error:
+            return None
+
+    def run(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
+        self._rules = self._rules or QueryRules(self._db)
+        limits, thread_id = self._limits, threading.get_native_id()
+        most_memory = resident_bytes() + limits.max_write_memory + 2 * MAX_RESULT_BYTES
+        most_written = 0  # set by the first check, which short queries never reach
+
+        def check() -> str:
+            nonlocal most_written
+            if reason := must_stop():
+                return reason
+            written = written_bytes(thread_id)
+            most_written = most_written or written + limits.max_write_bytes
+            if written > most_written:
+                return too_many_temporary_files(limits)
+            return TOO_MUCH_MEMORY if resident_bytes() > most_memory else ""
+
+        with self._watchdog.watching(self._db, check) as watch, stopping_functions(watch):
+            try:
+                return _rows(self._db, query.sql, query.parameters, self.read_index)
+            except (sqlite3.Error, sqlite3.Warning) as error:
+                raise _error_of_query(error, self._rules, watch.reason) from None
+
+    def inspect(self, query: SessionQuery) -> KnownQuery:
+        return _inspect(self._db, query.sql, query.parameters)
+
+    def close(self) -> None:
+        self._db.close()
+
+
+def _rows(db: sqlite3.Connection, sql: str, parameters: Any, read_index: int | None = None) -> bytes:
+    cursor = db.execute(
+        sql if type(parameters) is dict or not parameters else with_numbered_parameters(sql), parameters
+    )
+    columns = [name for name, *_ in cursor.description or ()]
+    rows = EncodedRows(MAX_RESULT_BYTES)
+    rows.take(cursor)
+    return msgpack.encode((columns, rows.rows) if read_index is None else (columns, rows.rows, read_index))
+
+
+def _inspect(db: sqlite3.Connection, sql: str, parameters: Any) -> KnownQuery:
+    if classify(sql).verb not in ("SELECT", "VALUES"):
+        return KnownQuery(False, False, None)
+    plan = plan_of(db, sql if type(parameters) is dict else with_numbered_parameters(sql), parameters)
+    tables = None
+    if plan.root_pages is not None:
+        pages = ", ".join(map(str, plan.root_pages))
+        found = db.execute(f"SELECT tbl_name FROM sqlite_master WHERE rootpage IN ({pages})")
+        tables = frozenset(name.lower() for (name,) in found)
+        # SQLite, the library and virtual tables write some tables without telling the authorizer.
+        virtual = db.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage = 0").fetchall()
+        hidden = ("sqlite_", "_raftify", *(f"{name.lower()}_" for (name,) in virtual))
+        tables = None if any(name.startswith(hidden) for name in tables) else tables
+    return KnownQuery(False, plan.is_quick, tables)
+
+
+def _error_of_query(error: Exception, rules: QueryRules, interruption: str) -> Exception:
+    if refused := rules.taken():
+        return refused
+    if interruption:
+        return Refused(interruption, code="sqlite3.OperationalError")
+    if str(error) == "attempt to write a readonly database":
+        return Refused("a query cannot write; use execute(…) for this statement", code=CHANGES)
+    return error if is_of_this_node(error) else refusal_of(error)

@@ -1,0 +1,226 @@
+"""The database of a node whose log carries pages."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+from ...._apply.faults import LocalFault
+from ...._errors import Refused
+from ...._model.digests import DigestPart, StateDigest
+from ...._model.store_interface import Apply, Batch, Host
+from ...._model.store_requests import ENTRY
+from ...._replicated.formats import PREPARED_SQL_FORMAT
+from ...._util.threads import in_thread, tell
+from ...format import NOT_PREPARED
+from ..limits import Watchdog, WriteLimits
+from ..open_database import OpenDatabase
+from ..queries import Queries
+from ..watches import Watches
+from .file import PageFile
+from .functions import UserFunctions
+from .leader import PageLeader
+from .native import Applied, Connection, Damaged, Database, NeedsThread, Snapshot
+from .reader import PageReader
+from .reindex import rebuild_computed_indexes
+
+C = TypeVar("C", bound=Connection)
+
+#: Prepares each new connection.
+OnConnect = Callable[[UserFunctions], object]
+
+#: The first bytes of an entry.
+PAGES_PREFIX: Final = b"\xc1P"
+_FRAGMENT_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 4 << 20
+#: Commands wait while the pages of one slice are hashed.
+_SLICE_PAGES: Final = 512
+_CHECK_INTERVAL_S: Final = 1.0
+#: The first byte of a digest's cursor, which is followed by a page number.
+_CURSOR_PREFIX: Final = b"P"
+
+
+class PageDatabase(OpenDatabase):
+    """Copies the pages of every entry into this node's file."""
+
+    def __init__(
+        self, file: PageFile, limits: WriteLimits, watches: Watches, on_connect: OnConnect | None, host: Host
+    ) -> None:
+        self.file = file
+        self.watchdog = Watchdog()
+        self._on_connect = on_connect
+        self._on_damage = partial(tell, asyncio.get_running_loop(), host.fail)
+        self._writer = self._prepared(file.database.writer())
+        self.leader = PageLeader(file, self._writer, limits, self.watchdog, host)
+
+        def connect() -> PageReader:
+            return PageReader(self._prepared(file.database.reader()), limits, self.watchdog, self._on_damage)
+
+        super().__init__(Queries(connect, lambda: file.changed_at, limits, self.watchdog, file.workers), watches)
+        self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
+
+    def _check(self) -> None:
+        """Stops the node after a failed checkpoint, which an idle node would not notice otherwise."""
+        try:
+            self.file.database.check()
+        except Exception as error:
+            self._on_damage(error)
+        else:
+            self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
+
+    @classmethod
+    async def open(
+        cls,
+        path: Path,
+        limits: WriteLimits,
+        watches: Watches,
+        on_connect: OnConnect | None,
+        host: Host,
+        convert: Callable[[Database], None] | None = None,
+    ) -> PageDatabase:
+        """`convert` turns a statement-based file into pages, on a thread."""
+        max_entry_bytes = host.max_proposal_size
+        fragment_bytes = min(_FRAGMENT_BYTES, max_entry_bytes // 2)
+        database = await in_thread(partial(Database, path, limits, fragment_bytes, max_entry_bytes))
+        try:
+            if database.backup is not None:
+                host.warn(f"{path} was damaged, so the node rebuilds it; the old file is {database.backup}")
+            if convert is not None:
+                await in_thread(partial(convert, database))
+            return cls(PageFile(database), limits, watches, on_connect, host)
+        except BaseException:
+            database.close()
+            raise
+
+    async def reindex(self) -> list[str]:
+        """Completes the conversion of a statement-based file, and returns warnings."""
+        with self.watchdog.watching(self._writer, lambda: "stopping" if self.leader.is_interrupted else ""):
+            return await self.file.on_thread(partial(rebuild_computed_indexes, self.file, self._writer))
+
+    def _prepared(self, connection: C) -> C:
+        try:
+            if self._on_connect is not None:
+                self._on_connect(connection)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    @property
+    def applied_index(self) -> int:
+        return self.file.database.status().applied
+
+    @property
+    def size_bytes(self) -> int:
+        return self.file.size_bytes
+
+    def apply(self, batch: Batch) -> Apply | Awaitable[Apply]:
+        if batch.format < PREPARED_SQL_FORMAT:
+            return _reject_unprepared
+        data = batch.data
+        entries = [(index, data[at : at + size]) for index, at, size, _, _ in ENTRY.iter_unpack(batch.table)]
+        try:
+            return self._results(self.file.apply(entries, quick=True))
+        except NeedsThread:
+            return self._apply_later(entries)
+        except Exception as error:
+            return failing(error)
+
+    async def _apply_later(self, entries: Sequence[tuple[int, bytes]]) -> Apply:
+        def apply() -> Applied:
+            if self.file.database.is_checkpoint_overdue:
+                self.file.database.empty_wal(self.queries.end_old_reads)
+            return self.file.apply(entries)
+
+        try:
+            return self._results(await self.file.on_thread(apply))
+        except Exception as error:
+            return failing(error)
+
+    def _results(self, applied: Applied) -> Apply:
+        self._committed(None if applied.tables is None else set(applied.tables))
+        results = iter(applied.results)
+        return lambda _command: next(results)
+
+    def reached(self, index: int) -> None:
+        try:
+            self.file.database.reached(index)
+        except Exception as error:  # a node survives a failed snapshot, but the file is unusable after a failed write
+            self._on_damage(error)
+            raise
+
+    def snapshot(self) -> Chunks:
+        return Chunks(self.file.database.snapshot(), self._on_damage)
+
+    async def digest(self, cursor: bytes) -> StateDigest:
+        if cursor and not cursor.startswith(_CURSOR_PREFIX):
+            return StateDigest(None)  # the pass began while the log carried statements
+        return await self.file.on_thread(partial(self._hash_slice, int(cursor[1:] or 1)))
+
+    def _hash_slice(self, first: int) -> StateDigest:
+        started = time.thread_time()
+        with contextlib.closing(self.file.database.snapshot()) as snapshot:
+            pages = snapshot.page_count
+            count = max(0, min(_SLICE_PAGES, pages - first + 1))
+            hashes = snapshot.page_hashes(first, count) if count else b""
+        following = first + _SLICE_PAGES
+        part = DigestPart(f"pages {first} to {following - 1}", hashlib.sha256(b"%d %b" % (pages, hashes)).digest())
+        cursor = b"%b%d" % (_CURSOR_PREFIX, following) if following <= pages else b""
+        return StateDigest([part], cursor, min(1.0, following / max(pages, 1)), time.thread_time() - started)
+
+    async def _replace_content(self, chunks: Iterable[bytes]) -> None:
+        await self.leader.discard()
+        await self.file.on_thread(partial(self.file.restore, chunks))
+
+    async def _close_file(self) -> None:
+        self._next_check.cancel()
+        await in_thread(partial(self.file.close, self._writer.close))
+
+
+def try_on_connect(on_connect: OnConnect, limits: WriteLimits) -> None:
+    """Calls the function on an empty database. If it first failed at the switch, all nodes would stop together."""
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        contextlib.closing(Database(Path(directory, "empty.db"), limits)) as database,
+        contextlib.closing(database.reader()) as reader,
+    ):
+        on_connect(reader)
+
+
+def failing(error: Exception) -> Apply:
+    """Returns the function for a batch that was not applied. It stops the node at the first command."""
+
+    def fail(_command: bytes) -> bytes:
+        raise LocalFault(str(error)) from error
+
+    return fail
+
+
+def _reject_unprepared(_command: bytes) -> bytes:
+    raise Refused("the write had no effect, because the cluster was still starting; retry it", code=NOT_PREPARED)
+
+
+class Chunks(AsyncIterator[bytes]):
+    """Yields a snapshot. It is checked against its checksum as it is read."""
+
+    def __init__(self, snapshot: Snapshot, on_damage: Callable[[Exception], object]) -> None:
+        self._snapshot, self._on_damage = snapshot, on_damage
+
+    async def __anext__(self) -> bytes:
+        try:
+            if chunk := await in_thread(partial(self._snapshot.read, _CHUNK_BYTES)):
+                return chunk
+        except Damaged as error:
+            self._on_damage(error)
+            raise
+        raise StopAsyncIteration
+
+    async def aclose(self) -> None:
+        await in_thread(self._snapshot.close)

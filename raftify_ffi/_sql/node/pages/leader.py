@@ -1,0 +1,226 @@
+"""The leader's step (S27): runs each write on the overlay, and logs the pages that it has changed.
+
+Every command is its own transaction, so any failure is a rejection without an effect. Only damage stops the node.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from ...._errors import QuotaExceeded, Refused, StorageError
+from ...._model.prepare import FULL, WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
+from ...._model.quota import format_size
+from ...._model.store_interface import Host
+from ...controls import check_command, check_in_transaction, frees_space
+from ...format import NO_RESULTS, Action, Begin, Request, read_request, read_texts, stale_snapshot
+from ...syntax import Kind, classify
+from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
+from ..write_lock import BATCH_TIME_LIMIT_S, OpenTransaction, WriteLock
+from .file import PageFile
+from .native import Commit, NeedsThread, Stopped, Writer
+
+T = TypeVar("T")
+
+#: A batch moves to a thread after this long, and at a command of this size.
+_LOOP_TIME_LIMIT_S: Final = 0.01
+_MAX_LOOP_COMMAND_BYTES: Final = 256 << 10
+#: A session may have to keep the answer to an autocommit request for a retry.
+_MAX_AUTOCOMMIT_ANSWER_BYTES: Final = 64 << 10
+#: How far a transaction may take the database beyond its quota. Small writes can therefore reach the quota, which makes
+#: the cluster report it, and they need not look it up.
+_QUOTA_MARGIN_BYTES: Final = 256 << 10
+_FAILURES: Final = (Refused, Stopped, StorageError)
+
+
+class PageLeader(WriteLock[OpenTransaction]):
+    """Gives verdicts on proposed commands."""
+
+    def __init__(self, file: PageFile, writer: Writer, limits: WriteLimits, watchdog: Watchdog, host: Host) -> None:
+        super().__init__(limits, host)
+        self._file, self._writer, self._watchdog = file, writer, watchdog
+        #: Whether the last verdict was a fragment, so that the next batch is the same command.
+        self._has_fragments = False
+        #: Whether the current batch has logged anything.
+        self._has_logged = False
+
+    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
+        self._has_logged = False
+        if self._has_fragments:
+            return self._continue_fragments(batch)
+        verdicts: list[Verdict] = []
+        if self._open is None:
+            self._writer.start_round()
+            if not batch.waiting:
+                verdicts = self._prepare_on_loop(batch)
+        if len(verdicts) == len(batch.proposals):
+            return verdicts
+        return self._prepare_later(batch, partial(self._judge, batch, verdicts))
+
+    def _prepare_on_loop(self, batch: PrepareBatch) -> list[Verdict]:
+        """Returns the verdicts for the quick writes at the start of a batch."""
+        verdicts: list[Verdict] = []
+        ends = time.monotonic() + _LOOP_TIME_LIMIT_S
+        write = partial(self._writer.write, quick=True, max_size=self._file.size_bytes + _QUOTA_MARGIN_BYTES)
+        for command, _ in batch.proposals:
+            if len(command) > _MAX_LOOP_COMMAND_BYTES or read_request(command) is not None:
+                break
+            try:
+                verdicts.append(self._run_command(command, read_texts(command), batch, write))
+            except (NeedsThread, Stopped):
+                break
+            except _FAILURES as error:
+                verdicts.append(self._rejection(error))
+            if self._has_fragments or time.monotonic() > ends:
+                break
+        return verdicts
+
+    async def _prepare_later(self, batch: PrepareBatch, judge: Callable[[], list[Verdict]]) -> list[Verdict]:
+        return self._schedule_waiting(batch, await self._file.on_thread(judge))
+
+    async def _continue_fragments(self, batch: PrepareBatch) -> list[Verdict]:
+        verdict = await self._file.on_thread(self._next_entry)
+        if not self._has_fragments:
+            batch.wake()  # this batch does not count the waiting commands
+        return [verdict]
+
+    def forget_transaction(self) -> None:
+        if self._open is not None:
+            super().forget_transaction()
+            self._writer.rollback()
+
+    async def discard(self) -> None:
+        self.stop_timer()
+        super().forget_transaction()
+        self._has_fragments = False
+        if not self._file.is_closing:
+            await self._file.on_thread(self._writer.discard)
+
+    # ---- running SQL -------------------------------------------------------------------------------------------------
+
+    def _accept(self, commit: Commit) -> Verdict:
+        self._has_logged, self._has_fragments = True, commit.is_fragment
+        return Fragment(commit.entry) if commit.is_fragment else commit.entry
+
+    def _next_entry(self) -> Verdict:
+        self._has_fragments = False
+        try:
+            return self._accept(self._writer.next_entry())
+        except _FAILURES as error:
+            return self._rejection(error)
+
+    def _watched(self, run: Callable[..., T], *arguments: object, deadline: float | None) -> T:
+        """Makes a call of the writer that stops if its transaction is cancelled or the node stops."""
+        with self._watchdog.watching(self._writer, self._interruption):
+            return run(*arguments, None if deadline is None else max(0.0, deadline - time.monotonic()))
+
+    def _within_quota(self, run: Callable[..., T], statements: list[list[Any]]) -> Callable[..., T]:
+        """Limits a call of the writer, unless its statements are accepted above the quota."""
+        quota = None if frees_space(statements) else self._host.state_quota()
+        return run if quota is None else partial(run, max_size=quota + _QUOTA_MARGIN_BYTES)
+
+    def _interruption(self) -> str:
+        if (tx := self._open) is not None and tx.id in self._watchdog.cancelled:
+            return "was cancelled"
+        return "was interrupted" if self.is_interrupted or self._file.is_closing else ""
+
+    def _write_rejection(self, error: Exception) -> Refused | QuotaExceeded:
+        if isinstance(error, Stopped) and error.reason == "quota":
+            return QuotaExceeded(
+                "the write was rolled back, because the database would exceed its state quota of "
+                f"{format_size(self._host.state_quota() or 0)}; delete data, or raise the quota with raftify_cli quota set"
+            )
+        return self._rejection(error)
+
+    def _rejection(self, error: Exception) -> Refused:
+        """Converts a failure for its caller."""
+        if isinstance(error, Stopped):
+            reasons = {"interrupt": self._interruption(), "deadline": DEADLINE_PASSED}
+            reason = reasons[error.reason] if error.reason in reasons else self._limits.exceeded(error.reason)
+            refused: Refused = LimitExceeded(f"the write was rolled back, because it {reason}")
+            refused.data = {} if error.statement is None else {"statement": error.statement}
+        elif isinstance(error, Refused):
+            refused = error
+        else:
+            refused = LimitExceeded(f"the write was rolled back, because of an error on the leader: {error}")
+        data = {**(refused.data or {}), "in_transaction": self._open is not None and self._writer.in_transaction}
+        return Refused(str(refused), code=refused.code, data=data, committed=False)
+
+    # ---- a write that is its own transaction -------------------------------------------------------------------------
+
+    def _run_command(
+        self, command: bytes, statements: list[list[Any]], batch: PrepareBatch, write: Callable[[bytes, bool], Commit]
+    ) -> Verdict:
+        is_plain = all(classify(sql).kind in (Kind.READ, Kind.WRITE) for sql in {sql for (sql,) in statements})
+        foreign_keys = is_plain or check_command(statements)
+        if batch.full and not frees_space(statements):
+            return FULL
+        return self._accept(write(command, foreign_keys))
+
+    def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
+        deadline, is_crowded = proposal.deadline, self._has_logged
+        if is_crowded:  # a slow write starts the next batch, so that it does not delay the earlier ones
+            deadline = time.monotonic() + BATCH_TIME_LIMIT_S
+        try:
+            statements = read_texts(proposal.command)
+            write = partial(self._watched, self._within_quota(self._writer.write, statements), deadline=deadline)
+            return self._run_command(proposal.command, statements, batch, write), False
+        except _FAILURES as error:
+            if is_crowded and isinstance(error, Stopped) and error.reason == "deadline":
+                return WAIT, True
+            return self._write_rejection(error), False
+
+    def _autocommit(self, request: Request, batch: PrepareBatch) -> Verdict:
+        writer, options = self._writer, request.begin or Begin()
+        try:
+            check_in_transaction(read_texts(request.command), options.foreign_keys)
+            if not batch.full:
+                writer.begin(options.foreign_keys, options.last_row_id)
+                run = partial(writer.run, max_size=self._file.size_bytes + _QUOTA_MARGIN_BYTES)
+                answers = self._watched(run, request.command, deadline=time.monotonic() + BATCH_TIME_LIMIT_S)
+                if len(answers) <= _MAX_AUTOCOMMIT_ANSWER_BYTES:
+                    return self._accept(self._watched(writer.commit, answers, deadline=None))
+        except _FAILURES:
+            pass  # the interactive transaction reports it, and keeps what `OR FAIL` keeps
+        writer.rollback()
+        return super()._autocommit(request, batch)
+
+    # ---- interactive transactions ------------------------------------------------------------------------------------
+
+    def _begin(self, id: bytes, options: Begin) -> OpenTransaction | Refused:
+        if options.read_index is not None and self._file.changed_at > options.read_index:
+            return stale_snapshot()
+        try:
+            self._writer.begin(options.foreign_keys, options.last_row_id)
+        except _FAILURES as error:
+            return self._rejection(error)
+        return OpenTransaction(id, options)
+
+    def _roll_back(self) -> None:
+        self._writer.rollback()
+
+    def _step(self, tx: OpenTransaction, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        writer = self._writer
+        try:
+            if request.action is Action.RUN:
+                statements = read_texts(request.command)
+                check_in_transaction(statements, tx.options.foreign_keys)
+                if batch.full and not frees_space(statements):
+                    self._abort("the database has reached its quota")
+                    return FULL
+                run = self._within_quota(writer.run, statements)
+                return Reply(self._watched(run, request.command, deadline=proposal.deadline))
+            commit = self._watched(writer.commit, NO_RESULTS, deadline=proposal.deadline)
+        except _FAILURES as error:
+            rejection = self._write_rejection(error)
+            if not writer.in_transaction:
+                self._abort("a statement failed")
+            return rejection
+        if commit.changed_pages:
+            self._end("its commit did not reach the log")
+            return self._accept(commit)
+        self._end("it changed nothing")
+        writer.discard()
+        return Reply(NO_RESULTS)

@@ -1,0 +1,310 @@
+"""The bundled SQLite: a node's database, its write connection and its read connections.
+
+Every method runs on the calling thread and releases the GIL. A connection serves one call at a time, except for
+`interrupt`. Commands and answers are encoded as in `format.py`.
+
+SQL that fails raises `Refused`, with the class and message that the `sqlite3` module would give. Its `data` has
+`sqlite_errorcode` and `sqlite_errorname` if SQLite reported the error. For a write, it also has `in_transaction`, and
+the position of the `statement` if one was running.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Final, Literal, NamedTuple
+
+from ...._errors import Closed
+from ...._util.threads import start_daemon
+from ...format import Parameters, Rows, read_answers, read_rows, write_statement
+from ..limits import WriteLimits
+from .functions import UserFunctions
+from .library import Damaged as Damaged
+from .library import NeedsThread as NeedsThread
+from .library import Stopped as Stopped
+from .library import call
+
+Mode = Literal["empty", "statements", "pages"]
+
+_READER_POLL_INTERVAL_S: Final = 0.02
+
+
+class Commit(NamedTuple):
+    """A transaction that has been committed to the overlay, or a further part of it."""
+
+    #: The bytes to log.
+    entry: bytes
+    #: Whether `Writer.next_entry` has more.
+    is_fragment: bool
+    changed_pages: bool
+
+
+class Applied(NamedTuple):
+    """The outcome of a batch of entries."""
+
+    #: The result of each entry. It is empty for a fragment and for an empty command.
+    results: list[bytes]
+    #: The written tables, in lower case. None if the schema has changed.
+    tables: list[str] | None
+    #: The size of the pages that are in use.
+    used_bytes: int
+    #: The index of the last entry that changed a page, or 0.
+    changed_at: int
+
+
+class Status(NamedTuple):
+    """The committed state."""
+
+    applied: int
+    checksum: int
+    page_count: int
+    used_bytes: int
+
+
+def file_mode(path: Path) -> Mode:
+    """Returns the mode of a file that no node of this process has open."""
+    mode: Mode = call("file_mode", os.fsencode(path))
+    return mode
+
+
+def snapshot_mode(head: bytes) -> Mode:
+    """Returns the mode of a snapshot, given at least its first 100 bytes."""
+    mode: Mode = call("snapshot_mode", head)
+    return mode
+
+
+def export(chunks: Iterable[bytes], path: Path) -> None:
+    """Writes a snapshot of either mode to a new file that `sqlite3` can open."""
+    _copy(chunks, call("export", os.fsencode(path)))
+
+
+def _copy(chunks: Iterable[bytes], target: int) -> None:
+    try:
+        for chunk in chunks:
+            call("write", target, chunk)
+        call("finish", target)
+    finally:
+        call("close", target)
+
+
+class Database:
+    """A node's committed file. Opening it checks all pages. A statement-based file supports only `adopt` and `restore`.
+
+    Large transactions are split into entries of about `fragment_bytes`. A write is refused if its answers would make
+    an entry exceed `max_entry_bytes`.
+
+    Raises:
+        DirectoryInUse: Another node has the file open.
+        WrongDirectory: The file belongs to another application.
+    """
+
+    def __init__(
+        self, path: Path, limits: WriteLimits, fragment_bytes: int = 1 << 20, max_entry_bytes: int = 1 << 30
+    ) -> None:
+        sizes = [limits.max_write_memory, limits.max_write_bytes, limits.max_value_bytes]
+        sizes += [fragment_bytes, max_entry_bytes, limits.max_wal_bytes]
+        self._id, backup = call(
+            "open", os.fsencode(path), float(limits.write_timeout), *(min(size, 1 << 60) for size in sizes)
+        )
+        #: Where the file was saved, if it was damaged. The database is then empty.
+        self.backup = None if backup is None else Path(os.fsdecode(backup))
+
+    def status(self) -> Status:
+        """Never blocks."""
+        return Status(*call("status", self._id))
+
+    def apply(self, entries: Sequence[tuple[int, bytes]], *, quick: bool = False) -> Applied:
+        """Applies entries, each given with its log index. With `quick`, it raises `NeedsThread` for a large batch, and
+        while a checkpoint is overdue. Any other error is permanent."""
+        return Applied(*call("apply", self._id, quick, entries))
+
+    def check(self) -> None:
+        """Raises the error that has stopped the database, such as a failed sync in the background. Never blocks."""
+        call("check", self._id)
+
+    def reached(self, index: int) -> None:
+        """Records that everything up to this index was applied."""
+        call("reached", self._id, index)
+
+    def adopt(self, index: int) -> None:
+        """Converts a statement-based file, in which everything up to this index was applied."""
+        call("adopt", self._id, index)
+
+    @property
+    def is_checkpoint_overdue(self) -> bool:
+        """Whether applying must wait for `empty_wal`."""
+        return bool(call("is_checkpoint_overdue", self._id))
+
+    def empty_wal(self, end_old_reads: Callable[[], None]) -> None:
+        """Lets SQLite reuse the write-ahead log. While readers keep a full one from being truncated, another thread
+        calls `end_old_reads`."""
+        done = threading.Event()
+
+        def poll() -> None:
+            with contextlib.suppress(Closed):
+                while not done.wait(_READER_POLL_INTERVAL_S):
+                    if call("has_waited_for_readers", self._id):
+                        end_old_reads()
+
+        call("has_waited_for_readers", self._id)
+        start_daemon(poll, "raftify-sqlite", awaited=False)
+        try:
+            call("empty_wal", self._id)
+        finally:
+            done.set()
+
+    def snapshot(self) -> Snapshot:
+        """Pins the committed state."""
+        return Snapshot(*call("snapshot", self._id))
+
+    def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replaces the contents with a snapshot of either mode."""
+        _copy(chunks, call("restore", self._id))
+
+    def writer(self) -> Writer:
+        """Opens the write connection. There can be only one."""
+        return Writer(call("writer", self._id))
+
+    def reader(self) -> Reader:
+        """Opens a read connection. It follows changes to the schema."""
+        return Reader(call("reader", self._id))
+
+    def close(self) -> None:
+        """Closes the file, once its connections and snapshots are closed too."""
+        call("close", self._id)
+
+
+class Snapshot:
+    """One committed state. The write-ahead log cannot be reset until it is closed."""
+
+    def __init__(self, id: int, applied: int, page_count: int) -> None:
+        self._id = id
+        self.applied = applied
+        self.page_count = page_count
+
+    def read(self, max_bytes: int) -> bytes:
+        """Returns the next pages, or none at the end. Raises `Damaged` rather than complete a damaged snapshot."""
+        pages: bytes = call("read", self._id, max_bytes)
+        return pages
+
+    def page_hashes(self, first: int, count: int) -> bytes:
+        """Returns 8 bytes for each of up to `count` pages. The first page has the number 1."""
+        hashes: bytes = call("page_hashes", self._id, first, count)
+        return hashes
+
+    def close(self) -> None:
+        call("close", self._id)
+
+
+class Connection(UserFunctions):
+    """What the write connection and the read connections share."""
+
+    def interrupt(self) -> None:
+        """Makes the running call raise `Stopped`. It never affects a later call. Thread-safe."""
+        call("interrupt", self._id, self._calls)
+
+    @property
+    def in_transaction(self) -> bool:
+        return bool(self._run("in_transaction"))
+
+    def rollback(self) -> None:
+        """Ends the open transaction, if there is one."""
+        self._run("rollback")
+
+    def close(self) -> None:
+        """Closes the connection. A second call has no effect."""
+        call("close", self._id)
+        self._forget_functions()
+
+
+class Writer(Connection):
+    """The leader's write connection. Its commits go to the overlay.
+
+    `seconds` is the time left until the caller's deadline. The limits of the database apply to each transaction as a
+    whole. With `quick`, a call raises `NeedsThread` rather than take more than a few milliseconds.
+
+    `max_size` limits the bytes in use after the transaction, unless it does not increase them. It applies from that call
+    on, and also stops a transaction that has added as much to the file.
+
+    `BEGIN`, `COMMIT` and `PRAGMA foreign_keys` in a command have no effect, so check them with `controls.py`.
+    """
+
+    def start_round(self) -> None:
+        """Drops the pages of entries that were never applied. All logged entries must have been applied."""
+        self._run("start_round")
+
+    def write(
+        self,
+        command: bytes,
+        foreign_keys: bool = True,
+        seconds: float | None = None,
+        *,
+        quick: bool = False,
+        max_size: int | None = None,
+    ) -> Commit:
+        """Runs a command as its own transaction. The entry carries its answers. A failure has no effect."""
+        return Commit(*self._run("write", command, foreign_keys, max_size, seconds=seconds, quick=quick))
+
+    def begin(self, foreign_keys: bool = True, last_row_id: int = 0, *, quick: bool = False) -> None:
+        """Begins an interactive transaction, in which `changes()` starts at 0."""
+        self._run("begin", foreign_keys, last_row_id, quick=quick)
+
+    def run(self, command: bytes, seconds: float | None = None, *, max_size: int | None = None) -> bytes:
+        """Runs a command in the open transaction, and returns its answers. A failure that leaves the transaction open
+        keeps the changes that SQLite keeps."""
+        answers: bytes = self._run("run", command, max_size, seconds=seconds)
+        return answers
+
+    def commit(self, result: bytes, seconds: float | None = None) -> Commit:
+        """Commits the open transaction. It stays open if a deferred constraint fails."""
+        return Commit(*self._run("commit", result, seconds=seconds))
+
+    def next_entry(self) -> Commit:
+        """Returns the entry that follows a fragment."""
+        return Commit(*self._run("next_entry"))
+
+    def discard(self) -> None:
+        """Rolls back the open transaction, and drops the overlay."""
+        self._run("discard")
+
+    def _select(self, sql: str, parameters: Parameters) -> Rows:
+        self.begin()
+        try:
+            return read_answers(self.run(write_statement(sql, parameters)))[0]
+        finally:
+            self.rollback()
+
+
+class Reader(Connection):
+    """A connection that reads committed data. `seconds` and `quick` are as for `Writer`."""
+
+    def query(
+        self,
+        sql: str,
+        parameters: Parameters,
+        seconds: float | None = None,
+        read_index: int | None = None,
+        *,
+        quick: bool = False,
+    ) -> bytes:
+        """Returns the answer to a query, with `read_index` as its third item unless that is None. A statement that
+        writes is refused with the code `raftify.sql_changes`."""
+        answer: bytes = self._run("query", read_index, sql, parameters, seconds=seconds, quick=quick)
+        return answer
+
+    def tables_read(self, sql: str, *, quick: bool = False) -> frozenset[str] | None:
+        """Returns the tables that a query reads, in lower case, or None if its result depends on anything else. The
+        answer holds until the schema changes."""
+        tables = self._run("tables_read", sql, quick=quick)
+        return None if tables is None else frozenset(tables)
+
+    def begin(self) -> int:
+        """Begins a read transaction, and returns the applied index of its snapshot."""
+        index: int = self._run("begin")
+        return index
+
+    def _select(self, sql: str, parameters: Parameters) -> Rows:
+        return read_rows(self.query(sql, parameters))

@@ -1,0 +1,316 @@
+"""Schedules read-only SQL on committed data.
+
+A query first runs on a thread, under the watchdog. If it was quick there and its plan allows it, later runs use the
+event loop, and return to a thread if they fail or take too long.
+
+Slow queries have threads of their own, so that they never delay the others. If all of those are busy when a query turns
+out to be slow, it is stopped, and starts again once one is free. Cancelling the task that awaits a query stops its SQL.
+
+A read transaction keeps its own connection, which sees one snapshot. If that connection is gone, or is on
+another node, a new one can replace it as long as the data has not changed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from ..._errors import Refused
+from ..._util.threads import tell
+from ..format import CANCEL_PREFIX, ID_BYTES, SessionQuery, read_query, stale_snapshot
+from .limits import Watchdog, WriteLimits
+from .workers import Workers
+
+#: The most that a node can send.
+MAX_RESULT_BYTES: Final = (64 << 20) - 4096
+TOO_MUCH_MEMORY: Final = "the query needs too much memory; ask for less"
+#: The number of threads for new queries, and again for slow ones.
+_MAX_THREADS: Final = 8
+#: The CPU time of a query that may run on the event loop, and the duration after which a query counts as slow.
+_QUICK_QUERY_S: Final = 0.005
+_SLOW_QUERY_S: Final = 0.25
+_MAX_READ_TRANSACTIONS: Final = 128
+#: How long a read may take even if it keeps a full write-ahead log from being truncated.
+_READ_GRACE_S: Final = 0.5
+_MAX_KNOWN_QUERIES: Final = 4096
+_MAX_KNOWN_SQL_LENGTH: Final = 16_384
+_MUST_WAIT: Final = "the query must wait for a thread"
+
+
+def too_many_temporary_files(limits: WriteLimits) -> str:
+    return f"the query's temporary files exceeded max_write_bytes={limits.max_write_bytes}; ask for less"
+
+
+class KnownQuery(NamedTuple):
+    """What a run on a thread has shown about a query."""
+
+    is_quick: bool
+    #: Whether its plan allows the event loop.
+    has_quick_plan: bool
+    #: The tables that it reads. None if its result depends on anything else.
+    tables: frozenset[str] | None
+
+
+class Reader(ABC):
+    """A read-only connection. It is used either on the event loop or on threads."""
+
+    #: In a read transaction, the log index of the state that it sees, and the `time.monotonic()` of its first read.
+    read_index: int | None = None
+    began = math.inf
+
+    @property
+    @abstractmethod
+    def in_transaction(self) -> bool: ...
+
+    @abstractmethod
+    def begin(self) -> int:
+        """Begins a read transaction, and returns the applied index that its snapshot records."""
+
+    @abstractmethod
+    def run_on_loop(self, query: SessionQuery) -> bytes | None:
+        """Repeats a quick query. Returns None if it fails or takes too long."""
+
+    @abstractmethod
+    def run(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
+        """Returns the encoded answer. Once `must_stop` returns a reason, it raises a `Refused` with that text."""
+
+    @abstractmethod
+    def inspect(self, query: SessionQuery) -> KnownQuery:
+        """Describes the query that has just run."""
+
+    @abstractmethod
+    def close(self) -> None: ...
+
+
+class Queries:
+    """Answers the queries of one node."""
+
+    def __init__(
+        self,
+        connect: Callable[[], Reader],
+        changed_at: Callable[[], int],
+        limits: WriteLimits,
+        watchdog: Watchdog,
+        workers: Workers,
+    ) -> None:
+        """`changed_at` returns an index since which the data has not changed."""
+        self._connect = connect
+        self._changed_at = changed_at
+        self._limits = limits
+        self._watchdog = watchdog
+        self._workers = workers
+        self._threads = asyncio.Semaphore(_MAX_THREADS)
+        self._slow_threads = asyncio.Semaphore(_MAX_THREADS)
+        #: The queries whose callers have left, and whose SQL has not stopped yet.
+        self._abandoned: set[asyncio.Task[bytes]] = set()
+        self._loop_reader: Reader | None = None
+        self._idle: list[Reader] = []
+        #: The read transactions that are between queries, oldest first, each with the timer that ends it.
+        self._transactions: dict[bytes, tuple[Reader, asyncio.TimerHandle]] = {}
+        #: Replaced when the schema changes.
+        self._known: dict[str, KnownQuery] = {}
+        #: Reads that began before this `time.monotonic()` must end.
+        self._oldest_read = -math.inf
+        self._loop = asyncio.get_running_loop()
+        self._closing = False
+
+    def tables_of(self, sql: str) -> frozenset[str] | None:
+        known = self._known.get(sql)
+        return None if known is None else known.tables
+
+    def schema_changed(self) -> None:
+        """Closes the idle connections, because pragmas would describe the schema that they have cached."""
+        for reader in self._idle:
+            reader.close()
+        if self._loop_reader is not None:
+            self._loop_reader.close()
+        self._known, self._idle, self._loop_reader = {}, [], None
+
+    def answer(self, data: bytes) -> bytes | Awaitable[bytes]:
+        if data.startswith(CANCEL_PREFIX):
+            id = data[len(CANCEL_PREFIX) :][:ID_BYTES]
+            self._watchdog.cancel(id)
+            self._end_transaction(id)
+            return b""
+        query = read_query(data)
+        known = self._known.get(query.sql)
+        if known is not None and known.is_quick and not query.in_transaction:
+            self._loop_reader = self._loop_reader or self._connect()
+            if (answer := self._loop_reader.run_on_loop(query)) is not None:
+                return answer
+            self._known[query.sql] = known._replace(is_quick=False)
+        deadline = math.inf if query.seconds is None else time.monotonic() + query.seconds
+        return self._answer_later(query, deadline)
+
+    async def _answer_later(self, query: SessionQuery, deadline: float) -> bytes:
+        attempt = self._answer_in_transaction if query.in_transaction else self._answer_alone
+        must_wait = is_cancelled = False
+
+        def must_stop() -> str:
+            if is_cancelled or (query.id and query.id in self._watchdog.cancelled):
+                return "the query was cancelled"
+            if self._closing or time.monotonic() > deadline:
+                return "the query was not answered before its deadline"
+            return _MUST_WAIT if must_wait else ""
+
+        @contextlib.asynccontextmanager
+        async def using(threads: asyncio.Semaphore) -> AsyncIterator[None]:
+            nonlocal is_cancelled
+            await threads.acquire()
+            try:
+                yield
+            except asyncio.CancelledError:
+                is_cancelled = True
+                raise
+            finally:
+                if is_cancelled:  # the thread stays in use until its SQL has stopped
+                    self._abandoned.add(running)
+                    running.add_done_callback(partial(self._release, threads))
+                else:
+                    threads.release()
+
+        async with using(self._threads):
+            running = asyncio.create_task(attempt(query, must_stop))
+            await asyncio.wait([running], timeout=_SLOW_QUERY_S)
+            if must_wait := not running.done() and self._slow_threads.locked():
+                await asyncio.wait([running])
+            if running.done() and not (must_wait and str(running.exception()) == _MUST_WAIT):
+                return running.result()
+        async with using(self._slow_threads):
+            if must_wait:
+                must_wait, running = False, asyncio.create_task(attempt(query, must_stop))
+            await asyncio.wait([running])
+            return running.result()
+
+    def _release(self, threads: asyncio.Semaphore, abandoned: asyncio.Task[bytes]) -> None:
+        self._abandoned.discard(abandoned)
+        threads.release()
+        if not abandoned.cancelled():
+            abandoned.exception()  # nobody is waiting for it
+
+    async def _answer_alone(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
+        known = self._known
+        reader = self._idle.pop() if self._idle else None
+        answer, found, reader = await self._workers.run(partial(self._answer_on_thread, reader, query, must_stop))
+        if known is self._known and not self._closing:
+            self._idle.append(reader)
+            if len(known) >= _MAX_KNOWN_QUERIES:
+                del known[next(iter(known))]
+            if len(query.sql) <= _MAX_KNOWN_SQL_LENGTH:
+                known[query.sql] = found
+        else:
+            reader.close()
+        return answer
+
+    def _answer_on_thread(
+        self, reader: Reader | None, query: SessionQuery, must_stop: Callable[[], str]
+    ) -> tuple[bytes, KnownQuery, Reader]:
+        reader = reader or self._connect()
+        try:
+            started = time.thread_time()
+            answer = self._run(reader, query, must_stop)
+            is_quick = time.thread_time() - started < _QUICK_QUERY_S
+            known = self._known.get(query.sql) or reader.inspect(query)
+            return answer, known._replace(is_quick=is_quick and known.has_quick_plan), reader
+        except BaseException:
+            reader.close()
+            raise
+
+    def _run(self, reader: Reader, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
+        began = min(reader.began, time.monotonic())
+
+        def check() -> str:
+            if (reason := must_stop()) or began >= self._oldest_read:
+                return reason
+            return (
+                "the query was stopped, because the write-ahead log has exceeded "
+                f"max_wal_bytes={self._limits.max_wal_bytes}; retry with a shorter read, or raise that setting of "
+                "SqliteStore"
+            )
+
+        return reader.run(query, check)
+
+    def close(self) -> None:
+        """Interrupts all queries."""
+        self._closing = True
+        for abandoned in self._abandoned:
+            abandoned.cancel()
+        self.schema_changed()
+        self.end_transactions()
+
+    # ---- read transactions -------------------------------------------------------------------------------------------
+
+    async def _answer_in_transaction(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
+        reader = self._take_transaction(query.id)
+        if reader is not None and query.read_index not in (None, reader.read_index):
+            reader.close()  # the first read was retried, and the client got the answer of another snapshot
+            reader = None
+
+        def run() -> tuple[Reader, bytes | Refused]:
+            own = reader or self._begin_transaction(query)
+            try:
+                return own, self._run(own, query, must_stop)
+            except Refused as error:
+                return own, error
+            except BaseException:
+                own.close()
+                raise
+
+        reader, answer = await self._workers.run(run)
+        # SQLite ends a transaction after some errors. If the first read fails, the client uses another id for the next.
+        has_ended = not reader.in_transaction or (query.read_index is None and isinstance(answer, Refused))
+        if has_ended or self._closing or query.id in self._watchdog.cancelled:
+            reader.close()
+        else:
+            self._end_transaction(query.id)  # a retry of the query may have begun another
+            if len(self._transactions) >= _MAX_READ_TRANSACTIONS:
+                self._end_transaction(next(iter(self._transactions)))
+            timer = asyncio.get_running_loop().call_later(self._limits.idle_timeout, self._end_transaction, query.id)
+            self._transactions[query.id] = reader, timer
+        if isinstance(answer, Refused):
+            raise answer
+        return answer
+
+    def _begin_transaction(self, query: SessionQuery) -> Reader:
+        reader, read_index = self._connect(), query.read_index
+        try:
+            applied = reader.begin()
+            if read_index is not None and self._changed_at() > read_index:
+                raise stale_snapshot(
+                    "its snapshot is gone, so roll back and retry. A node drops a snapshot after "
+                    f"idle_timeout={self._limits.idle_timeout:g} seconds, or once its write-ahead log exceeds "
+                    f"max_wal_bytes={self._limits.max_wal_bytes}"
+                )
+        except BaseException:
+            reader.close()
+            raise
+        reader.read_index = max(applied, query.known_index) if read_index is None else read_index
+        reader.began = time.monotonic()
+        return reader
+
+    def _take_transaction(self, id: bytes) -> Reader | None:
+        if id not in self._transactions:
+            return None
+        reader, timer = self._transactions.pop(id)
+        timer.cancel()
+        return reader
+
+    def _end_transaction(self, id: bytes) -> None:
+        if (reader := self._take_transaction(id)) is not None:
+            reader.close()
+
+    def end_transactions(self, began_before: float = math.inf) -> None:
+        for id, (reader, _) in list(self._transactions.items()):
+            if reader.began < began_before:
+                self._end_transaction(id)
+
+    def end_old_reads(self) -> None:
+        """Ends all but the latest queries and read transactions. Thread-safe."""
+        self._oldest_read = time.monotonic() - _READ_GRACE_S
+        tell(self._loop, self.end_transactions, self._oldest_read)

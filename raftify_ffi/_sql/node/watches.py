@@ -1,0 +1,53 @@
+"""Tracks which tables each watched query reads, so that a write reruns only the queries that it can affect."""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+from ..._errors import Refused
+from ..format import read_query
+from .queries import Queries
+
+#: It exceeds a node's limit on concurrent watches.
+_MAX_WATCHES: Final = 20_000
+
+
+class Watches:
+    """The `WatchIndex` of one node. A query is registered from before it runs until a change is reported for it."""
+
+    def __init__(self) -> None:
+        #: The engine's latest token for each encoded query, by its SQL.
+        self._tokens: dict[str, dict[bytes, int]] = {}
+        self._count = 0
+        #: The tables written since the last report. None if anything may have changed.
+        self._written: set[str] | None = set()
+        self.queries: Queries | None = None
+
+    def add(self, token: int, data: bytes) -> None:
+        if self._count >= _MAX_WATCHES:
+            self._tokens, self._count, self._written = {}, 0, None
+        try:
+            same = self._tokens.setdefault(read_query(data).sql, {})
+        except Refused:
+            return  # it can only fail
+        self._count += data not in same
+        same[data] = token
+
+    def committed(self, tables: set[str] | None) -> None:
+        self._written = None if tables is None or self._written is None else self._written | tables
+
+    def changed_by(self, commands: int) -> bytes | None:
+        written, self._written = self._written, set()
+        if written is None or self.queries is None:
+            self._tokens, self._count = {}, 0
+            return None
+        if not self._tokens:
+            return b""
+        tokens: list[int] = []
+        for sql in list(self._tokens):
+            tables = self.queries.tables_of(sql)
+            if tables is None or not written.isdisjoint(tables):
+                tokens += self._tokens.pop(sql).values()
+        self._count -= len(tokens)
+        return struct.pack(f"<{len(tokens)}Q", *tokens)

@@ -1,0 +1,295 @@
+"""The leader's write lock (S27): the order of writers, and the interactive transaction that holds the lock.
+
+Invariants:
+- Writers get the write lock in the order in which they arrived.
+- A transaction exists only in this leader's memory until its commit is logged. A request for an unknown transaction
+  therefore means that it was rolled back.
+- A transaction begins only in a round that logs nothing, because applying an entry ends it.
+- A majority confirms the replies to `BEGIN` and to the commit, but not those to the statements in between (S36).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import time
+from abc import ABC, abstractmethod
+from collections import OrderedDict
+from collections.abc import Awaitable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Generic, TypeVar
+
+from msgspec.structs import replace
+
+from ..._errors import Refused
+from ..._model.prepare import WAIT, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
+from ..._model.store_interface import Host
+from ..._util.escape import escape
+from ..format import NO_RESULTS, TOKEN_BYTES, TOKEN_PREFIX, Action, Begin, Request, database_locked, read_request
+from .limits import LimitExceeded, WriteLimits
+
+#: A batch takes no more writes after this long, so that the earlier ones are not delayed.
+BATCH_TIME_LIMIT_S: Final = 0.05
+#: How long before its deadline a waiting writer is told that the database is locked.
+_LOCK_TIMEOUT_MARGIN_S: Final = 0.05
+#: The node's status names a transaction that has held the lock for this long, and is updated at this interval.
+_NOTICE_AFTER_S: Final = 2.0
+_NOTICE_INTERVAL_S: Final = 1.0
+_MAX_CLIENT_CHARS: Final = 100
+_MAX_ENDED_TRANSACTIONS: Final = 1024
+_LEADER_CHANGED: Final = "the leader changed"
+
+_DONE: Final = Reply(NO_RESULTS)
+
+
+@dataclass
+class OpenTransaction:
+    """The interactive transaction that holds the write lock."""
+
+    id: bytes
+    options: Begin
+    #: When it is rolled back unless it runs a statement, and when another writer may take the lock unless the client
+    #: sends anything. Both are infinite until the batch with its latest request ends.
+    idle_deadline: float = math.inf
+    heartbeat_deadline: float = math.inf
+    #: The number of its last request, and the verdict for a retry of it.
+    number: int = 1
+    verdict: Verdict = _DONE
+    #: Distinguishes it from a transaction that another copy of its `BEGIN` has opened.
+    token: bytes = field(default_factory=lambda: os.urandom(TOKEN_BYTES))
+    began: float = field(default_factory=time.monotonic)
+    #: Whether the node has logged that it blocks other writers.
+    is_reported: bool = False
+
+
+T = TypeVar("T", bound=OpenTransaction)
+
+
+class WriteLock(ABC, Generic[T]):
+    """Decides which proposed commands may run. A subclass runs them."""
+
+    def __init__(self, limits: WriteLimits, host: Host) -> None:
+        self._limits, self._host = limits, host
+        #: Set when the node begins to stop.
+        self.is_interrupted = False
+        self._open: T | None = None
+        #: Why recent transactions were rolled back, by id.
+        self._ended: OrderedDict[bytes, str] = OrderedDict()
+        #: When the waiting writers must be offered again.
+        self._timer: asyncio.TimerHandle | None = None
+        self._wake_at = math.inf
+        self._notice_timer: asyncio.TimerHandle | None = None
+        self._notice = ""
+
+    @property
+    def in_transaction(self) -> bool:
+        return self._open is not None
+
+    @abstractmethod
+    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]: ...
+
+    @abstractmethod
+    async def discard(self) -> None:
+        """Drops all uncommitted work."""
+
+    @abstractmethod
+    def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
+        """Runs a command as its own transaction. Returns the verdict, and whether later writes must wait."""
+
+    def _autocommit(self, request: Request, batch: PrepareBatch) -> Verdict:
+        """Runs a whole transaction. After any rejection, the client repeats it as an interactive one."""
+        return Refused("this command needs an interactive transaction", code="sqlite3.NotSupportedError")
+
+    @abstractmethod
+    def _begin(self, id: bytes, options: Begin) -> T | Refused:
+        """Begins an interactive transaction."""
+
+    @abstractmethod
+    def _step(self, tx: T, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        """Runs a statement or the commit of the open transaction."""
+
+    @abstractmethod
+    def _roll_back(self) -> None:
+        """Undoes the changes of the open transaction."""
+
+    def forget_transaction(self) -> None:
+        """Called before entries are applied or a snapshot is restored, which undoes an open transaction."""
+        if self._open is not None:
+            self._end(_LEADER_CHANGED)
+
+    def stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._wake_at = None, math.inf
+
+    def close(self) -> None:
+        self.stop_timer()
+        if self._notice_timer is not None:
+            self._notice_timer.cancel()
+        if self._notice:
+            self._host.set_notice("")
+
+    def _update_notice(self) -> None:
+        """Reports a transaction that holds the lock for long. It repeats while the lock cannot be taken."""
+        tx, now, notice = self._open, time.monotonic(), ""
+        self._notice_timer = None
+        if tx is not None and now < min(tx.idle_deadline, tx.heartbeat_deadline):
+            self._notice_timer = asyncio.get_running_loop().call_later(_NOTICE_INTERVAL_S, self._update_notice)
+            if (seconds := now - tx.began) >= _NOTICE_AFTER_S:
+                client = escape(tx.options.client[:_MAX_CLIENT_CHARS]) or "an older client"
+                notice = (
+                    f"a transaction of {client} has held the write lock for {seconds:.0f} s; if it blocks other "
+                    "writers, commit it or stop that process"
+                )
+                if self._timer is not None and seconds >= self._limits.idle_timeout and not tx.is_reported:
+                    tx.is_reported = True
+                    self._host.warn(notice)
+        if notice != self._notice:
+            self._notice = notice
+            self._host.set_notice(notice)
+
+    # ---- batches -----------------------------------------------------------------------------------------------------
+
+    def _judge(self, batch: PrepareBatch, first: Sequence[Verdict] = ()) -> list[Verdict]:
+        """Returns the verdicts for a batch, given those for its `first` commands. Blocks while its SQL runs."""
+        started = time.monotonic()
+        requests = [read_request(proposal.command) for proposal in batch.proposals]
+        if (tx := self._open) is not None:
+            if any(one is not None and one.id == tx.id for one in requests):
+                tx.heartbeat_deadline = math.inf
+            elif started >= tx.idle_deadline:
+                self._abort_idle()
+            elif started >= tx.heartbeat_deadline:
+                self._abort(f"its client sent no heartbeat for {self._limits.heartbeat_timeout:.3g} seconds")
+        verdicts = list(first)
+        must_wait, has_logged = batch.waiting > 0 or batch.draining, bytes in map(type, first)
+        for proposal, request in zip(batch.proposals[len(first) :], requests[len(first) :]):
+            if verdicts and isinstance(verdicts[-1], Fragment):
+                verdicts += [WAIT] * (len(requests) - len(verdicts))
+                break
+            verdict: Verdict
+            has_turn = False
+            if request is not None and request.action is Action.WRITE:
+                if has_turn := self._open is not None and self._open.id == request.id:
+                    self._abort("it has ended")
+                proposal, request = Proposal(request.command, proposal.deadline), None
+            if request is not None and request.is_autocommit:
+                if self._open is not None:
+                    verdict = database_locked()
+                else:
+                    verdict = WAIT if must_wait else self._autocommit(request, batch)
+                    must_wait |= time.monotonic() - started > BATCH_TIME_LIMIT_S
+            elif request is not None and not self._needs_lock(request):
+                verdict = self._continue(request, proposal, batch)
+                must_wait |= type(verdict) is bytes
+            elif self._open is not None:
+                is_late = (
+                    proposal.deadline is not None and time.monotonic() >= proposal.deadline - _LOCK_TIMEOUT_MARGIN_S
+                )
+                verdict = database_locked() if is_late else WAIT
+            elif (must_wait and not has_turn) or (request is not None and has_logged):
+                verdict = WAIT
+            elif request is not None:
+                verdict = self._start(request, proposal, batch)
+            else:
+                verdict, is_last = self._write(proposal, batch)
+                must_wait |= is_last or time.monotonic() - started > BATCH_TIME_LIMIT_S
+            must_wait |= verdict is WAIT
+            has_logged |= type(verdict) is bytes
+            verdicts.append(verdict)
+        if (tx := self._open) is not None:
+            tx.idle_deadline = min(tx.idle_deadline, time.monotonic() + self._limits.idle_timeout)
+            tx.heartbeat_deadline = min(tx.heartbeat_deadline, time.monotonic() + self._limits.heartbeat_timeout)
+        return verdicts
+
+    def _schedule_waiting(self, batch: PrepareBatch, verdicts: list[Verdict]) -> list[Verdict]:
+        """Has the waiting writers offered again once the lock may be free, and returns the verdicts."""
+        waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
+        if self._open is not None and self._notice_timer is None:
+            self._update_notice()
+        if not (waiting or batch.waiting):
+            self.stop_timer()
+        elif self._open is None:
+            self._wake(batch)
+        else:
+            deadlines = [one.deadline - _LOCK_TIMEOUT_MARGIN_S for one in waiting if one.deadline is not None]
+            wake_at = min(self._open.idle_deadline, self._open.heartbeat_deadline, self._wake_at, *deadlines)
+            self.stop_timer()
+            self._wake_at = wake_at
+            self._timer = asyncio.get_running_loop().call_later(wake_at - time.monotonic(), self._wake, batch)
+        return verdicts
+
+    def _wake(self, batch: PrepareBatch) -> None:
+        self.stop_timer()
+        batch.wake()
+
+    # ---- interactive transactions ------------------------------------------------------------------------------------
+
+    def _needs_lock(self, request: Request) -> bool:
+        is_known = request.id in self._ended or (self._open is not None and self._open.id == request.id)
+        return request.action is Action.BEGIN and not is_known
+
+    def _start(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        """Begins a transaction, and tries the statement that came with its `BEGIN`.
+
+        That request has the deadline for the lock, not for a statement. So unless the statement succeeds quickly, the
+        transaction begins again without it, and the client sends it on its own.
+        """
+        begun = self._begin(request.id, request.begin or Begin())
+        if isinstance(begun, Refused):
+            return begun
+        self._open = begun
+        if request.command:
+            deadline = min(time.monotonic() + BATCH_TIME_LIMIT_S, proposal.deadline or math.inf)
+            statement = replace(request, action=Action.RUN)
+            begun.verdict = self._step(begun, statement, Proposal(proposal.command, deadline), batch)
+        if isinstance(begun.verdict, Reply):
+            if request.token is not None:
+                begun.verdict = Reply(TOKEN_PREFIX + begun.token + begun.verdict.result)
+            return begun.verdict
+        if self._open is not None:
+            self._abort("its first statement failed")
+        del self._ended[request.id]
+        return self._start(replace(request, command=b""), proposal, batch)
+
+    def _end(self, reason: str, id: bytes | None = None) -> None:
+        if id is None:
+            assert self._open is not None
+            id, self._open = self._open.id, None
+        self._ended.setdefault(id, reason)
+        if len(self._ended) > _MAX_ENDED_TRANSACTIONS:
+            self._ended.popitem(last=False)
+
+    def _abort(self, reason: str) -> None:
+        self._end(reason)
+        self._roll_back()
+
+    def _abort_idle(self) -> None:
+        self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
+
+    def _continue(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        tx = self._open
+        if request.action is Action.ROLLBACK:
+            if tx is not None and tx.id == request.id:
+                self._abort("its caller asked for it")
+            self._end("its caller asked for it", request.id)  # its BEGIN may still be waiting
+            return _DONE
+        if tx is not None and tx.id == request.id:
+            if request.token and request.token != tx.token:
+                self._abort(_LEADER_CHANGED)
+            elif request.number <= tx.number and request.action is not Action.HEARTBEAT:
+                return tx.verdict
+            elif time.monotonic() >= tx.idle_deadline:
+                self._abort_idle()
+            elif request.action is Action.HEARTBEAT:
+                return _DONE
+            elif request.number > tx.number + 1:  # a delayed copy of an older client's BEGIN has reopened it
+                self._abort(_LEADER_CHANGED)
+            else:
+                tx.number, tx.idle_deadline = request.number, math.inf
+                verdict = tx.verdict = self._step(tx, request, proposal, batch)
+                is_confirmed = request.token and request.action is Action.RUN and self._open is tx
+                return Immediate(verdict) if is_confirmed and isinstance(verdict, (Reply, Refused)) else verdict
+        reason = self._ended.get(request.id, _LEADER_CHANGED)
+        return LimitExceeded(f"the transaction was rolled back, because {reason}; run it again from the start")

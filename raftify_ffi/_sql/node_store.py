@@ -1,0 +1,274 @@
+"""The `Store` through which a node calls an `SqliteStore`.
+
+The log carries statements in the store's older versions, and pages in its last one (S35, switch). The file and each
+snapshot record which of the two they hold. The code for statements is loaded only if it is needed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from itertools import chain
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from .._apply.faults import LocalFault
+from .._errors import Closed
+from .._model.digests import StateDigest
+from .._model.prepare import PrepareBatch, Verdict
+from .._model.store import Answer
+from .._model.store_interface import Apply, Batch, Digests, Prepare, Quota, Store, SwitchRequest
+from .._model.store_kind import SQL_PAGES_NAME, SQL_PAGES_VERSION, SQL_STORE, sqlite_version_hash
+from .._replicated.formats import NEWEST_FORMAT, PREPARED_SQL_FORMAT, SQL_FORMAT
+from .._util.threads import in_thread
+from .format import read_entry
+from .node.limits import WriteLimits
+from .node.open_database import OpenDatabase
+from .node.pages import native
+from .node.pages.database import OnConnect, PageDatabase, failing, try_on_connect
+from .node.pages.reindex import is_at_switch, mark_switch
+from .node.queries import Queries
+from .node.watches import Watches
+
+if TYPE_CHECKING:
+    from .legacy.switch.checks import SwitchChecks
+
+#: Nodes compare their states only while they all have the same number.
+_DIGEST_VERSION: Final = 1
+
+
+class SqlNodeStore(Store, Digests, Quota, Prepare):
+    """One node's use of a database file. It is separate from `SqliteStore`, which applications subclass and pickle."""
+
+    kind = SQL_STORE
+    activates_versions = True
+    is_durable = True
+    digest_version = _DIGEST_VERSION
+    watched: Watches
+
+    def __init__(
+        self,
+        path: Path,
+        sqlite: str,
+        versions: dict[int, str],
+        limits: WriteLimits,
+        query: Callable[[bytes], Answer],
+        on_opened: Callable[[SqlNodeStore | None], None],
+        on_connect: OnConnect | None = None,
+        skip_schema_check: bool = False,
+    ) -> None:
+        """`on_opened` gets this store when it is opened, and None when it is closed."""
+        self._path, self._sqlite, self._versions, self._limits = path, sqlite, versions, limits
+        self._query, self._on_opened, self._on_connect = query, on_opened, on_connect
+        self._skip_schema_check = skip_schema_check
+        #: Exists while the file is statement-based, and no snapshot is being restored.
+        self._switch_checks: SwitchChecks | None = None
+        self._is_open = False
+        self.opened: OpenDatabase | None = None
+        #: Exists while queries must wait, because the file is changing its mode, or is locked for its first data.
+        self._readable: asyncio.Event | None = None
+        #: The queries that began before the file changed its mode. They may finish.
+        self._earlier_queries: list[Queries] = []
+        self.format, self.requested_format = NEWEST_FORMAT, PREPARED_SQL_FORMAT
+        # Tests of the statement-based code keep their nodes from switching.
+        if not os.environ.get("RAFTIFY_TEST_SQL_STATEMENTS"):
+            self.switch_version, self.requested_format = SQL_PAGES_VERSION, SQL_FORMAT
+            versions = {**versions, SQL_PAGES_VERSION: SQL_PAGES_NAME}
+        # Each SQLite version is a separate state machine version (S22 versions).
+        self.supported_versions = tuple((number, sqlite_version_hash(name)) for number, name in versions.items())
+        self.digests = self.quota = self.prepare_step = self
+        self.watched = Watches()
+        self.reset_diverged = self._reset_diverged
+
+    @property
+    def _database(self) -> OpenDatabase:
+        assert self.opened is not None
+        return self.opened
+
+    @property
+    def _has_pages(self) -> bool:
+        return isinstance(self.opened, PageDatabase)
+
+    async def open(self) -> int:
+        """An empty file starts with pages, until the bootstrap entry or a snapshot says otherwise."""
+        has_pages = bool(self.switch_version) and await in_thread(lambda: native.file_mode(self._path)) != "statements"
+        if self._on_connect is not None and not has_pages:
+            await in_thread(partial(try_on_connect, self._on_connect, self._limits))
+        await (self._open_pages() if has_pages else self._open_statements())
+        await self._reindex_if_at_switch()
+        self._is_open = True
+        self._on_opened(self)
+        return self._database.applied_index
+
+    async def _open_pages(self, convert: Callable[[native.Database], None] | None = None) -> None:
+        self.opened = await PageDatabase.open(
+            self._path, self._limits, self.watched, self._on_connect, self.host, convert
+        )
+
+    async def _reindex_if_at_switch(self) -> None:
+        if isinstance(opened := self.opened, PageDatabase) and is_at_switch(self._path, opened.applied_index):
+            for warning in await opened.reindex():
+                self.host.warn(warning)
+
+    async def _open_statements(self) -> None:
+        from .legacy.database import StatementDatabase
+
+        self.opened = await StatementDatabase.open(
+            self._path, self._sqlite, self._versions, self._limits, self.watched, self.host, bool(self.switch_version)
+        )
+        self._start_switch_checks()
+
+    async def close(self) -> None:
+        closing, self.opened = self.opened, None
+        if self._is_open:
+            self._is_open = False
+            self._on_opened(None)
+        while self._earlier_queries:
+            self._earlier_queries.pop().close()
+        if closing is not None:
+            closing.queries.close()
+            await self._stop_switch_checks()
+            await closing.close()
+
+    async def _reset_diverged(self, command: bytes, backup: Path) -> bool:
+        if (entry := read_entry(command)) is None or entry.keeps_counters:
+            return False  # release 0.2.0 did not log it (`zeroed_changes.py`)
+        from .legacy.copies import save_and_reset
+
+        await self.close()
+        await in_thread(lambda: save_and_reset(self._path, backup))
+        return True
+
+    # ---- changing the mode -------------------------------------------------------------------------------------------
+
+    def _start_switch_checks(self) -> None:
+        if self.switch_version and not self._has_pages:
+            from .legacy.switch.checks import SwitchChecks
+
+            self._switch_checks = SwitchChecks(self._path, self._limits, self._on_connect, self._skip_schema_check)
+
+    async def _stop_switch_checks(self) -> None:
+        checks, self._switch_checks = self._switch_checks, None
+        if checks is not None:
+            await checks.stop()
+
+    async def check_switch(self, request: SwitchRequest) -> str | None:
+        return None if self._switch_checks is None else await self._switch_checks.run(request)
+
+    async def upgrade(self, version: int, index: int, format: int) -> None:
+        if (version == SQL_PAGES_VERSION) == self._has_pages:
+            return
+        is_empty = not self._database.applied_index
+        if self._has_pages and not is_empty:
+            raise self._other_mode()
+        try:
+            if not is_empty:
+                await in_thread(partial(mark_switch, self._path, index))
+            with self._holding_queries():
+                await self._leave_mode(clear=is_empty)
+                if version == SQL_PAGES_VERSION:
+                    await self._open_pages(None if is_empty else lambda database: database.adopt(index))
+                else:
+                    await self._open_statements()
+            await self._reindex_if_at_switch()
+        except Exception as error:  # it must stop this node, and not become the entry's outcome
+            raise LocalFault(f"cannot convert {self._path}: {error}") from error
+        if not is_empty:
+            self.host.warn(
+                f"SQL replicates pages from version {version} on. A repair now copies one node's file to the others, "
+                "and writes wait for it. Once the cluster is healthy, you can delete the backups of that repair"
+            )
+
+    async def restore_chunks(self, chunks: Any) -> None:
+        with contextlib.ExitStack() as stack:
+            if not self._database.applied_index:
+                stack.enter_context(self._holding_queries())
+            has_pages = False
+            if self.switch_version:
+                head = await in_thread(partial(next, chunks := iter(chunks), b""))
+                has_pages, chunks = native.snapshot_mode(head[:100]) == "pages", chain([head], chunks)
+            if has_pages != self._has_pages:
+                stack.enter_context(self._holding_queries())
+                await self._leave_mode(clear=not has_pages)
+                if has_pages:
+                    return await self._open_pages(lambda database: database.restore(chunks))
+                await self._open_statements()
+            await self._stop_switch_checks()
+            await self._database.restore(chunks)
+            self._start_switch_checks()
+
+    @contextlib.contextmanager
+    def _holding_queries(self) -> Iterator[None]:
+        readable = self._readable = asyncio.Event()
+        try:
+            yield
+        finally:
+            self._readable = None
+            readable.set()
+
+    async def _leave_mode(self, *, clear: bool) -> None:
+        from .legacy.copies import clear_file
+
+        closing, self.opened = self._database, None
+        self._earlier_queries.append(closing.queries)
+        await self._stop_switch_checks()
+        await closing.close()
+        if clear:
+            await in_thread(lambda: clear_file(self._path))
+
+    def _other_mode(self) -> LocalFault:
+        return LocalFault(f"{self._path} does not belong to this node's log; move it away, and the node rebuilds it")
+
+    # ---- serving -----------------------------------------------------------------------------------------------------
+
+    def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
+        if (batch.version == SQL_PAGES_VERSION) != self._has_pages:
+            return failing(self._other_mode())
+        database = self._database
+        database.leader.forget_transaction()
+        return database.apply(batch)
+
+    def answer(self, query: bytes) -> bytes | Awaitable[bytes]:
+        if self._readable is not None:
+            return self._answer_later(self._readable, query)
+        if self.opened is None:
+            raise Closed(f"{self._path} is not open: its node has stopped")
+        return self.opened.queries.answer(query)
+
+    async def _answer_later(self, readable: asyncio.Event, query: bytes) -> bytes:
+        await readable.wait()
+        answer = self.answer(query)
+        return await answer if inspect.isawaitable(answer) else answer
+
+    def query(self, data: bytes) -> Answer:
+        return self._query(data)
+
+    def reached(self, index: int) -> None:
+        self._database.reached(index)
+
+    def snapshot(self) -> AsyncIterator[bytes]:
+        return self._database.snapshot()
+
+    async def digest(self, cursor: bytes) -> StateDigest:
+        return await self._database.digest(cursor)
+
+    def state_size(self) -> int:
+        return 0 if self.opened is None else self.opened.size_bytes
+
+    @property
+    def in_transaction(self) -> bool:
+        return self.opened is not None and self.opened.leader.in_transaction
+
+    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
+        return self._database.leader.prepare(batch)
+
+    def discard(self) -> Awaitable[None] | None:
+        return None if self.opened is None else self.opened.leader.discard()
+
+    def interrupt(self) -> None:
+        if self.opened is not None:
+            self.opened.leader.is_interrupted = True
