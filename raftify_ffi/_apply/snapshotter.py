@@ -14,8 +14,8 @@ from .._errors import RaftError
 from .._ffi.pointer import Pointer
 from .._model.store_interface import Store
 from .._model.store_requests import RestoreRequest, SnapshotRequest
+from .._util.address_space import reserve
 from .._util.allocator import release_free_memory
-from .._util.restore_memory import reserve
 from . import snapshot_io
 from .replies import Replies, text_of
 from .scheduler import Scheduler

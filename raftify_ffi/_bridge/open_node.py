@@ -12,8 +12,8 @@ from typing import Any
 
 from .._ffi.library import call, ffi, lib
 from .._ffi.peer_table import peer_table
+from .._model.buffer_sizes import default_buffers, local_members
 from .._model.config import Config
-from .._model.memory import default_buffers, local_members
 from .._model.native_config import NativeConfig
 from .._model.paths import expand_path
 from .._model.peers import learners_of

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from .._errors import InvalidConfig
 from .._ffi.durations import Duration
-from .memory import DEFAULT_MAX_PROPOSAL_BYTES
+from .buffer_sizes import DEFAULT_MAX_PROPOSAL_BYTES
 from .native_config import NativeConfig, as_text, checked, invalid, kinds_of
 from .paths import check_not_key_text
 from .peers import InitialRole, Peer, Peers, checked_peers

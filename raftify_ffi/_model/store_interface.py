@@ -12,8 +12,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
 
+from .buffer_sizes import DEFAULT_MAX_PROPOSAL_BYTES
 from .digests import StateDigest
-from .memory import DEFAULT_MAX_PROPOSAL_BYTES
 from .prepare import FULL, PrepareBatch, Verdict
 from .store import Answer, Applied, Buffer, SnapshotData, placed
 from .store_kind import BYTE_STORE

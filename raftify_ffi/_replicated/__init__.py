@@ -13,7 +13,7 @@
 - `methods.py`: the decorators. `context.py`: the context of a command, `self.raft`.
 - `machine.py`: the store. It uses `snapshot/`, `digest/`, `size/` and `versions/`.
 - `table/`: sorted maps for large state. `counted_size.py`: the size of tables and of the library's parts.
-- `query_memory.py`, `free_memory.py`: the large calls that a node has no memory for.
+- `large_results.py`, `low_memory.py`: the large calls that a node has no memory for.
 - `timed.py`: alarms. `_node/alarm_clock.py`: how the leader advances their clock.
 - `_node/initial_state.py`: the initial state. `_node/rollout.py`: the initial state and snapshot that a node triggers.
 - `_client/caller.py`: calls, from members (`_node/caller.py`) and clients (`_client/remote_caller.py`).

@@ -12,7 +12,7 @@ from .._errors import InvalidArgument, Refused
 from .description import query_at
 from .formats import NEWEST_FORMAT
 from .methods import Command, Method
-from .part_paths import PartMethod, Place
+from .part_paths import PartMethod, ResolvedPath
 from .replicated import Interface
 from .signature import Signature
 from .versions.history import refused
@@ -45,23 +45,25 @@ class Path:
     def __repr__(self) -> str:
         return self._text
 
-    def look_up(self, interface: Interface, method: Method[Any, Any, Any]) -> tuple[Place, str, Signature | None]:
+    def look_up(
+        self, interface: Interface, method: Method[Any, Any, Any]
+    ) -> tuple[ResolvedPath, str, Signature | None]:
         """Returns the part, the method's name on that part, and its signature, or None if this version of the root
         class lacks the method.
         """
         owner = owner_of(method)
         try:
-            place = Place(interface, self.data)
+            target = ResolvedPath(interface, self.data)
         except ValueError as error:
             raise InvalidArgument(f"{self}: {error}") from None
-        part = place.part
+        part = target.part
         if not issubclass(part.cls, owner) and owner.__raftify__.name != part.kind:
             raise InvalidArgument(f"{self} is a {part.kind}, but {method!r} belongs to another class")
         mine = getattr(part.cls, method.__name__, None)
         if isinstance(method, Command):
             name = mine.name if isinstance(mine, Command) else method.name
-            return place, name, interface.part_commands.get(f"{place.name}.{name}")
-        return place, method.__name__, query_at(mine, interface.version)
+            return target, name, interface.part_commands.get(f"{target.name}.{name}")
+        return target, method.__name__, query_at(mine, interface.version)
 
     def method_on(self, machine: Machine, method: Method[Any, Any, Any]) -> tuple[PartMethod, bytes | None]:
         """Returns the part's method in the active version, and the prefix of its encoded calls (None for a query)."""
@@ -76,7 +78,7 @@ class Path:
         interface = machine.interface
         if interface.format < NEWEST_FORMAT:
             interface = self._interface_for(machine, method)
-        place, name, signature = self.look_up(interface, method)
+        target, name, signature = self.look_up(interface, method)
         if signature is None:
             raise refused(
                 f"{method!r} does not exist in version {interface.version} of {interface.name}, which is the active "
@@ -84,9 +86,9 @@ class Path:
                 interface.version,
             ).of_the_library()
         if isinstance(method, Command):
-            beginning = beginning_of(place.part.kind, interface.version, name)
-            return machine.of_part(place, signature, self.data), beginning
-        return machine.of_part(place, signature, None), None
+            beginning = beginning_of(target.part.kind, interface.version, name)
+            return machine.of_part(target, signature, self.data), beginning
+        return machine.of_part(target, signature, None), None
 
     def _interface_for(self, machine: Machine, method: Method[Any, Any, Any]) -> Interface:
         """Returns the newest library format's interface for a command that the active one lacks.
@@ -96,11 +98,11 @@ class Path:
         """
         active = machine.interface
         newest = machine.declared[active.version].in_format(NEWEST_FORMAT)
-        place, _, signature = self.look_up(newest, method)
+        target, _, signature = self.look_up(newest, method)
         if isinstance(method, Command):
             return active if signature is None else newest
-        if place.name and place.name not in active.parts:
-            text = f"{active.name} has no part {place.name!a} in library format {active.format}"
+        if target.name and target.name not in active.parts:
+            text = f"{active.name} has no part {target.name!a} in library format {active.format}"
             raise Refused(text, code="raftify.wrong_call").of_the_library()
         return active
 

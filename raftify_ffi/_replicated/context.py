@@ -122,7 +122,7 @@ class _Running(threading.local):
     moment: Moment | None = None
     #: Whether this thread is running a query. If the query was abandoned, a command may be running on another thread.
     asks: bool = False
-    #: The lock that this query holds while it builds a large result (`query_memory.py`).
+    #: The lock that this query holds while it builds a large result (`large_results.py`).
     turn: threading.Lock | None = None
     #: The running command's drafts of the fields that the active version lacks (`versions/inactive_fields.py`).
     drafts: Any = None

@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Any
 
 from .replicated import Replicated, layout_of
-from .table.byte_table import Packed
+from .table.byte_table import TableBacked
 
 
 class Sizes:
@@ -81,7 +81,7 @@ def _terms(part: Replicated, path: str) -> Iterator[Callable[[Any], int]]:
         yield _applied_to(attrgetter(path[:-1]), own_size) if path else own_size
     for name in layout.attributes - unmeasured(type(part)):
         value = vars(part).get(name)
-        if isinstance(value, (Packed, Sizes)):
+        if isinstance(value, (TableBacked, Sizes)):
             yield _size_in(attrgetter(f"{path}__dict__"), name)  # a `DictField` would unpack its table
         elif isinstance(value, Replicated):
             yield from _terms(value, f"{path}{name}.")

@@ -28,9 +28,9 @@ from .._model.prepare import PrepareBatch, Verdict
 from .._model.store import Applied, placed
 from .._model.store_interface import Apply, Batch, Digests, Quota, Store
 from .._model.store_kind import CLASS_PREFIX
+from .._util.address_space import check_headroom
 from .._util.collector import without_collections
 from .._util.latch import Latch
-from .._util.restore_memory import check_headroom
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digest.passes import DIGEST_VERSION, ClassDigests
 from .formats import (
@@ -43,7 +43,7 @@ from .formats import (
     STRICT_UPGRADE_FORMAT,
 )
 from .methods import Method
-from .part_paths import PartMethod, Place, Recent
+from .part_paths import PartMethod, Recent, ResolvedPath
 from .queries import answer_query, run_query
 from .replicated import Interface, Replicated, check_fields, in_format, versions_of
 from .requested_format import activation_formats, requested_format
@@ -172,7 +172,7 @@ class Machine(Store, Digests, Quota):
         self._replays_until, self._on_replay = until, on_replay
 
     def _replaying(self, method: Signature | PartMethod, index: int) -> None:
-        part = method.place.part if isinstance(method, PartMethod) else None
+        part = method.target.part if isinstance(method, PartMethod) else None
         signature = method.signature if isinstance(method, PartMethod) else method
         for name, one in (part or self.interface).layout.commands.items():
             if one.declared is signature.declared:
@@ -325,30 +325,30 @@ class Machine(Store, Digests, Quota):
         try:
             if not bytes(call.path):
                 return self.interface.layout.commands[call.name]
-            place = Place(self.interface, call.path)
-            return self.of_part(place, place.part.layout.commands[call.name], b"")
+            target = ResolvedPath(self.interface, call.path)
+            return self.of_part(target, target.part.layout.commands[call.name], b"")
         except (KeyError, ValueError) as error:
             raise self._wrong(f"there is no internal command {call.name!r}: {error}") from None
 
     def _of_part(self, path: bytes, name: str, cls: str, version: int) -> PartMethod:
         """Looks up the command that a call to a part refers to."""
         try:
-            place = Place(self.interface, path)
+            target = ResolvedPath(self.interface, path)
         except ValueError as error:
             raise self._wrong(str(error)) from None
-        self.versions.check_call(self.interface, f"{place.name}.{name}", version)
-        if cls != place.part.kind:
-            raise self._wrong(f"{place.part.where} is {place.part.text}, but the command is for {cls}")
-        signature = self.interface.part_commands.get(f"{place.name}.{name}")
+        self.versions.check_call(self.interface, f"{target.name}.{name}", version)
+        if cls != target.part.kind:
+            raise self._wrong(f"{target.part.where} is {target.part.text}, but the command is for {cls}")
+        signature = self.interface.part_commands.get(f"{target.name}.{name}")
         if signature is None:
             raise self._wrong(f"{cls} has no command {name!r}")
-        method = self.of_part(place, self.versions.for_callers(f"{place.name}.{name}", signature, version), b"")
+        method = self.of_part(target, self.versions.for_callers(f"{target.name}.{name}", signature, version), b"")
         self.part_methods.keep((path, name, cls, version), method, len(path))
         return method
 
-    def of_part(self, place: Place, signature: Signature, path: bytes | None) -> PartMethod:
+    def of_part(self, target: ResolvedPath, signature: Signature, path: bytes | None) -> PartMethod:
         """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
-        return PartMethod(place, signature, self._moment, path)
+        return PartMethod(target, signature, self._moment, path)
 
     def _wrong(self, text: str) -> Refused:
         return Refused(text, code="raftify.wrong_call")

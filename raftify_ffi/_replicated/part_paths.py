@@ -24,7 +24,7 @@ _MAX_CACHED_PATH_BYTES: Final = 100
 _read_path: Final = msgpack.Decoder(list[msgspec.Raw]).decode
 
 
-class Place:
+class ResolvedPath:
     """A resolved path to a part. A path consists of field names, each followed by a key if the field is a dict of
     parts.
     """
@@ -85,7 +85,7 @@ def _no_part(interface: Interface, where: str, above: str, name: str) -> str:
 class PartMethod(NamedTuple):
     """A command or query of a part. Like a method of the root class, it takes the whole state."""
 
-    place: Place
+    target: ResolvedPath
     signature: Signature
     moment: Moment
     #: The encoded path, which follows a command's arguments in the log. None for a query.
@@ -105,7 +105,7 @@ class PartMethod(NamedTuple):
         one = state
         #: The dicts along the path, each with the key and the part for that key.
         passed: list[tuple[Part, dict[Any, Any], Any, Any]] = []
-        for part, key in self.place.steps:
+        for part, key in self.target.steps:
             there = part.of(one.__dict__)
             if part.key is None:
                 one = there

@@ -12,9 +12,9 @@ from .._errors import Refused
 from .._model.call_format import EncodedCall, read_call
 from .context import RUNNING
 from .description import base_names, description_of, description_of_part, queries_of, query_at
+from .large_results import release_result
 from .methods import Query
-from .part_paths import PartMethod, Place
-from .query_memory import release_result
+from .part_paths import PartMethod, ResolvedPath
 from .replicated import LIBRARY
 from .signature import Signature
 from .state_id import result_prefix, unwrap_query
@@ -65,7 +65,7 @@ def _answer(machine: Machine, data: bytes, ended: Callable[[], None] | None) -> 
         if asked.name != "interface":
             raise _wrong(f"the library has no query {asked.name!r}; available queries: interface")
         if bytes(asked.path):
-            return _encode(description_of_part(interface, _place(machine, asked).part))
+            return _encode(description_of_part(interface, _resolve(machine, asked).part))
         return _encode(description_of(interface))
     if path := bytes(asked.path):
         key = "query", path, asked.name, asked.cls, asked.version
@@ -81,8 +81,8 @@ def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
     """Looks up the query of a part. Parts have no versions of their own, so the node validates the arguments and the
     caller validates the result.
     """
-    place = _place(machine, asked)
-    part = place.part
+    target = _resolve(machine, asked)
+    part = target.part
     if asked.cls != part.kind and asked.cls not in base_names(part.cls):
         raise _wrong(f"{part.where} is {part.text}, but the query is for {asked.cls}")
     query = getattr(part.cls, asked.name, None)
@@ -93,12 +93,12 @@ def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
     if signature is None or (asked.version > active and asked.version in signature.marks):
         needed = max(asked.version, query.since or 0)
         raise refused(f"{part.kind}.{asked.name} needs version {needed}, but version {active} is active", active)
-    return machine.of_part(place, signature, None)
+    return machine.of_part(target, signature, None)
 
 
-def _place(machine: Machine, asked: EncodedCall) -> Place:
+def _resolve(machine: Machine, asked: EncodedCall) -> ResolvedPath:
     try:
-        return Place(machine.interface, asked.path)
+        return ResolvedPath(machine.interface, asked.path)
     except ValueError as error:
         raise _wrong(str(error)) from None
 

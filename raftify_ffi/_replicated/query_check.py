@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from .._ffi.logs import raft_log
-from .table.byte_table import Packed
+from .table.byte_table import TableBacked
 
 #: The check costs more than most queries, so only the first calls of each are checked.
 _MAX_CHECKED_CALLS: Final = 100
@@ -38,4 +38,4 @@ class QueryCheck:
 
 def _size(field: Any) -> int:
     """Returns the length of a field that is a collection, otherwise 0."""
-    return len(field) if type(field) in _RESIZABLE_TYPES or isinstance(field, Packed) else 0
+    return len(field) if type(field) in _RESIZABLE_TYPES or isinstance(field, TableBacked) else 0

@@ -28,8 +28,8 @@ from .layout import Field, Layout, Marked, Part, needs_no_arguments, rows
 from .methods import Command, Method
 from .restored import is_lost
 from .signature import Signature, look_at
-from .table.byte_table import Packed
-from .table.field import PackedMapping, TableType
+from .table.byte_table import TableBacked
+from .table.field import TableBackedMapping, TableType
 from .versions.hashes import hash_of
 from .versions.upgrades import check_upgrade, lowest_version
 
@@ -204,7 +204,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         else:
             if (
                 isinstance(origin := typing.get_origin(annotation) or annotation, type)
-                and PackedMapping in origin.__mro__
+                and TableBackedMapping in origin.__mro__
             ):
                 tables[field] = TableType(where, annotation)
                 annotation = tables[field].as_dict
@@ -306,7 +306,7 @@ def _set_declared(part: Any, name: str, value: Any) -> None:
     """Sets an attribute of a part. Rejects undeclared attributes, because snapshots would omit them and nodes would
     diverge after a restart.
     """
-    if name not in part.__dict__ or isinstance(part.__dict__[name], Packed):
+    if name not in part.__dict__ or isinstance(part.__dict__[name], TableBacked):
         layout = layout_of(type(part))
         if name not in layout.attributes:
             text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from .._model.call_format import read_call
-from .part_paths import PartMethod, Place, Recent
+from .part_paths import PartMethod, Recent, ResolvedPath
 from .replicated import signature_of
 from .state_id import unwrap_query
 
@@ -75,14 +75,14 @@ class Watched:
             asked = read_call(unwrap_query(data) or data)
             if not bytes(asked.path):
                 return None
-            place = Place(self._machine.interface, asked.path)
-            if asked.cls != place.part.kind or asked.name not in (place.named or ()):
+            target = ResolvedPath(self._machine.interface, asked.path)
+            if asked.cls != target.part.kind or asked.name not in (target.named or ()):
                 return None
-            arguments = signature_of(getattr(place.part.cls, asked.name)).values(asked.arguments)
-            if asked.name in getattr(place.part.cls, "_PREFIX_QUERIES", ()):
+            arguments = signature_of(getattr(target.part.cls, asked.name)).values(asked.arguments)
+            if asked.name in getattr(target.part.cls, "_PREFIX_QUERIES", ()):
                 arguments = (*arguments[:-1], arguments[-1][:_MAX_PREFIX_CHARS])
                 self._moment._prefix_lengths.add(len(arguments[-1]))
-            key = (place.name, asked.name, *arguments)
+            key = (target.name, asked.name, *arguments)
             hash(key)
         except (TypeError, ValueError, RecursionError, msgspec.MsgspecError):
             return None  # the query can only fail
@@ -100,10 +100,10 @@ class Watched:
         """Collects the changes that a command reported. Called after each command while queries are registered."""
         changed = self._moment._changed
         assert changed is not None
-        if type(method) is PartMethod and method.place.named is not None and () not in changed:
+        if type(method) is PartMethod and method.target.named is not None and () not in changed:
             self._commands += 1
             for what in changed:
-                key = (method.place.name, *what)
+                key = (method.target.name, *what)
                 if what[-1] is ...:
                     for other in [one for one in self._by_key if one[:2] == key[:2]]:
                         self._report(other)

@@ -125,11 +125,11 @@ async def read_numbers(
     """Collects the pages of a query such as `Dicts.name_page`, which maps names to numbers."""
     from ..kit._connect import part_of
 
-    place, names = part_of(shared, part)
+    proxy, names = part_of(shared, part)
     rows: list[tuple[str, int]] = []
     while size := min(most - len(rows), MAX_ROWS):
         cursor = names.stored(rows[-1][0] if rows else after)
-        if not (found := await place.call(query, names.stored(prefix), cursor, size)):
+        if not (found := await proxy.call(query, names.stored(prefix), cursor, size)):
             break
         rows += sorted((names.local(name), number) for name, number in found.items())
     return rows

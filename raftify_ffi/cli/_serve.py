@@ -11,7 +11,7 @@ from click.core import ParameterSource
 
 from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
-from .._model.memory import DEFAULT_MAX_PROPOSAL_BYTES, local_members
+from .._model.buffer_sizes import DEFAULT_MAX_PROPOSAL_BYTES, local_members
 from .._model.paths import expand_path
 from .._model.quota import SMALL_NODE_BYTES, affordable_proposal_size, default_disk_quota, default_quota, node_memory
 from .._model.store_kind import KIT_STORE, SQL_STORE

@@ -23,7 +23,7 @@ from ._channels.state import ChannelInfo, Channels
 from ._common.breaker import CircuitBreaker
 from ._common.namespace import Namespace
 from ._common.paging import page_size
-from ._common.part import Place
+from ._common.part import PartProxy
 from ._common.releases import Releases
 from ._common.typed import value_codec
 from ._common.upgrade import check_release
@@ -78,7 +78,7 @@ class Shared:
         self._paths = {name: path if isinstance(path, tuple) else (path,) for name, path in parts.items()}
         self._paths.setdefault("channels", ("_channels",))
         self._breaker: CircuitBreaker | None = None
-        if fail_fast:  # the probe's place is created first, so that it has no breaker
+        if fail_fast:  # the probe's proxy is created first, so that it has no breaker
             self._breaker = CircuitBreaker(self._caller, partial(self._part("dicts").call, Dicts.get, "", ""))
         self._releases = Releases()
         #: By the percentage of the headroom, because only calls with the same one can share a batch.
@@ -88,7 +88,7 @@ class Shared:
     def _configure(self: S, limit: Timeout, headroom: int) -> S:
         self._limit, self._headroom = limit, headroom
         if self._headroom not in self._senders:
-            part = self._place
+            part = self._shared_part
             self._senders[self._headroom] = (
                 Keeper(part("leases"), self._releases),
                 DictCalls(part("dicts")),
@@ -102,13 +102,13 @@ class Shared:
     def _copy(self: S, limit: Timeout, headroom: int) -> S:
         return copy(self)._configure(limit, headroom)
 
-    def _part(self, name: str) -> Place:
+    def _part(self, name: str) -> PartProxy:
         """Returns the part that corresponds to this field of `SharedState`."""
-        return self._place(name).within(self._limit)
+        return self._shared_part(name).within(self._limit)
 
-    def _place(self, name: str) -> Place:
-        """The same without the deadline of this copy."""
-        return Place(self._caller, Path(self._paths.get(name, (name,))), DEFAULT, self._breaker, self._headroom)
+    def _shared_part(self, name: str) -> PartProxy:
+        """Like `_part`, but without the deadline of this copy, for the helpers that all copies share."""
+        return PartProxy(self._caller, Path(self._paths.get(name, (name,))), DEFAULT, self._breaker, self._headroom)
 
     def within(self: S, timeout: Duration | None) -> S:
         """Returns a copy whose calls have a deadline, in seconds or None for no limit.
@@ -353,8 +353,8 @@ class Shared:
     ) -> list[ChannelInfo]:
         """Returns a page of the channels that have messages in the cluster's buffer, like `list_locks`."""
         stored, limit = self._names.stored, page_size("list_channels()", limit)
-        place, start, after = self._publisher.place.within(self._limit), stored(prefix), stored(after)
-        found = await self._publisher.query(self._limit, lambda: place.call(Channels.channel_page, start, after, limit))
+        part, start, after = self._publisher.part.within(self._limit), stored(prefix), stored(after)
+        found = await self._publisher.query(self._limit, lambda: part.call(Channels.channel_page, start, after, limit))
         return [replace(one, name=self._names.local(one.name)) for one in found]
 
     # ---- prefixes ----------------------------------------------------------------------------------------------------
@@ -400,7 +400,7 @@ class Shared:
         await self.close()
 
 
-def part_of(shared: Shared, name: str) -> tuple[Place, Namespace]:
+def part_of(shared: Shared, name: str) -> tuple[PartProxy, Namespace]:
     """Returns a part of the kit and its namespace, for the CLI's queries that no handle offers."""
     return shared._part(name), shared._names
 

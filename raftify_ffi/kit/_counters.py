@@ -13,7 +13,7 @@ from .._replicated.table.ordered import OrderedTable
 from .._replicated.table.table_dict import DictField
 from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.paging import PageSize, page_of
-from ._common.part import Place
+from ._common.part import PartProxy
 from ._common.runner import BlockingHandle
 from ._common.values import text_of
 
@@ -79,25 +79,25 @@ class Counters(Replicated):
 class Counter:
     """A shared integer with atomic updates. It starts at 0."""
 
-    def __init__(self, place: Place, name: str) -> None:
-        self._place = place
+    def __init__(self, part: PartProxy, name: str) -> None:
+        self._part = part
         self.name = text_of("counter()", name)
 
     async def add(self, number: int = 1) -> int:
         """Adds to the counter, and returns the new value."""
-        return await self._place.call(Counters.add, self.name, number)
+        return await self._part.call(Counters.add, self.name, number)
 
     async def set(self, number: int) -> int:
         """Sets the counter, and returns the previous value."""
-        return await self._place.call(Counters.set, self.name, number)
+        return await self._part.call(Counters.set, self.name, number)
 
     async def value(self) -> int:
         """Returns the counter's value."""
-        return await self._place.call(Counters.value, self.name)
+        return await self._part.call(Counters.value, self.name)
 
     def watch(self) -> Watch[int]:
         """Returns an async iterator that yields the current value, and then each change."""
-        return self._place.watch(Counters.value, self.name)
+        return self._part.watch(Counters.value, self.name)
 
 
 class BlockingCounter(BlockingHandle[Counter]):

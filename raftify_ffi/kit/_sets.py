@@ -13,7 +13,7 @@ from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
 from .._replicated.arguments import MAX_COMMAND_ITEMS
 from .._replicated.formats import RESTORED_FIELDS_FORMAT, Added, Removed, changed_in
-from .._replicated.query_memory import reserve_result
+from .._replicated.large_results import reserve_result
 from .._replicated.replicated import declared_fields_only
 from .._replicated.restored import lost_in
 from .._replicated.table.field import pieces
@@ -21,7 +21,7 @@ from .._replicated.table.ordered import GroupedTable, StoredGroups, in_order
 from ._common.grouped_rows import GroupedRows
 from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
 from ._common.paging import MAX_PAGE_ITEMS, PageSize, page_of
-from ._common.part import Place, Values
+from ._common.part import PartProxy, Values
 from ._common.runner import BlockingHandle
 from ._common.values import text_of, value_of, written
 
@@ -161,8 +161,8 @@ def _batches(members: list[bytes]) -> Iterator[list[bytes]]:
 class Set:
     """A shared set of strings, integers or bytes."""
 
-    def __init__(self, place: Place, name: str) -> None:
-        self._place = place
+    def __init__(self, part: PartProxy, name: str) -> None:
+        self._part = part
         self.name = text_of("set()", name)
 
     async def add(self, *members: Member) -> int:
@@ -178,7 +178,7 @@ class Set:
 
     async def _send(self, method: Any, batch: list[bytes]) -> int:
         try:
-            count: int = await self._place.call(method, self.name, batch)
+            count: int = await self._part.call(method, self.name, batch)
         except ProposalTooLarge:  # the nodes have a lower limit than the default
             if not (half := len(batch) // 2):
                 raise
@@ -187,19 +187,19 @@ class Set:
 
     async def has(self, member: Member) -> bool:
         """Returns whether the set contains `member`."""
-        return await self._place.call(Sets.has, self.name, _member(member))
+        return await self._part.call(Sets.has, self.name, _member(member))
 
     async def size(self) -> int:
         """Returns the number of members."""
-        return await self._place.call(Sets.size, self.name)
+        return await self._part.call(Sets.size, self.name)
 
     async def contents(self) -> set[Any]:
         """Returns all members."""
-        return _members(await self._place.call(Sets.contents, self.name))
+        return _members(await self._part.call(Sets.contents, self.name))
 
     def watch(self) -> Values[set[Any]]:
         """Returns an async iterator that yields the current members, and then the whole set after each change."""
-        return Values(_MemberChanges(self._place.watch(Sets.contents, self.name)), _members)
+        return Values(_MemberChanges(self._part.watch(Sets.contents, self.name)), _members)
 
 
 class _MemberChanges(AsyncIterator[list[bytes]]):

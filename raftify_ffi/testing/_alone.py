@@ -15,7 +15,7 @@ from .._errors import InvalidArgument
 from .._model.store import Applied, placed
 from .._model.store_interface import Batch
 from .._replicated.machine import machine_of
-from .._replicated.part_paths import Place
+from .._replicated.part_paths import ResolvedPath
 from .._replicated.replicated import signature_of
 from .._replicated.versions.inactive_fields import inactive_fields
 from ._states import State, snapshot_of, state_of_object
@@ -52,9 +52,9 @@ class Alone:
         assert self.machine is not None
         state = self.machine.state
         if path:
-            place = Place(self.machine.interface, path)
-            signature = signature_of(getattr(place.part.cls, query))
-            self.machine.of_part(place, signature, None).run(state, arguments)
+            target = ResolvedPath(self.machine.interface, path)
+            signature = signature_of(getattr(target.part.cls, query))
+            self.machine.of_part(target, signature, None).run(state, arguments)
             return
         signature_of(getattr(type(state), query)).run(state, arguments)
 

@@ -69,7 +69,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     else:
         inspect_store(one)
     with ExitStack() as stack:
-        processes = [stack.enter_context(Process(setup, place)) for place in ENVIRONMENTS]
+        processes = [stack.enter_context(Process(setup, environment)) for environment in ENVIRONMENTS]
 
         def look(steps: list[Step], detail: int = -1) -> _Found | None:
             request = Request(steps, first, detail)

@@ -19,7 +19,7 @@ from ._worker import Reply, Setup, receive, send
 T = TypeVar("T")
 
 
-class Place(NamedTuple):
+class Environment(NamedTuple):
     """The aspects of a process's environment that a state machine must not depend on."""
 
     hash_seed: str
@@ -31,10 +31,10 @@ class Place(NamedTuple):
 #: The clocks lie decades before, right at, and decades after the log's clock. A comparison of the wall clock
 #: with any plausible time therefore has both outcomes.
 ENVIRONMENTS: Final = (
-    Place("1", "AAA0", None),
-    Place("2", "BBB-14", 400_000_000.0),
-    Place("3", "CCC+12", LOG_CLOCK_START),
-    Place("4", "DDD-5:45", 4_200_000_000.5),
+    Environment("1", "AAA0", None),
+    Environment("2", "BBB-14", 400_000_000.0),
+    Environment("3", "CCC+12", LOG_CLOCK_START),
+    Environment("4", "DDD-5:45", 4_200_000_000.5),
 )
 
 
@@ -56,7 +56,7 @@ class ProcessFailed(RuntimeError):
 class Process:
     """A worker process that answers requests one at a time. `files` are the descriptors that it inherits."""
 
-    def __init__(self, setup: Setup, place: Place, files: Sequence[int] = ()) -> None:
+    def __init__(self, setup: Setup, environment: Environment, files: Sequence[int] = ()) -> None:
         self._program = f"{setup.file or setup.module}:{setup.name}"
         self._process = subprocess.Popen(
             [sys.executable, "-c", _WORKER_SOURCE],
@@ -65,15 +65,15 @@ class Process:
             pass_fds=files,
             env={
                 **os.environ,
-                "PYTHONHASHSEED": place.hash_seed,
-                "TZ": place.zone,
+                "PYTHONHASHSEED": environment.hash_seed,
+                "TZ": environment.zone,
                 "PYTHONPATH": os.pathsep.join([_PACKAGE_PARENT_DIR, *(part for part in setup.path if part)]),
                 "PYTHONSAFEPATH": "",
             },
         )
         assert self._process.stdin is not None and self._process.stdout is not None
         self._in, self._out = self._process.stdin, self._process.stdout
-        send(self._in, msgspec.structs.replace(setup, clock=place.clock))  # type: ignore[arg-type]
+        send(self._in, msgspec.structs.replace(setup, clock=environment.clock))  # type: ignore[arg-type]
 
     def __enter__(self) -> Process:
         return self

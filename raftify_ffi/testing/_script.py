@@ -186,15 +186,15 @@ def _of_object(store: Replicated) -> Callable[[Any], Step]:
 
 
 def _of_part(interface: Interface, command: Call[Any], path: Path, called: str) -> Step:
-    place, name, signature = path.look_up(interface, command.method)
+    target, name, signature = path.look_up(interface, command.method)
     if signature is None:
         raise InvalidArgument(f"check(): {path} has no {command.method!r}")
-    way = "".join(f".{part.attribute}{'' if part.key is None else f'[{key!r}]'}" for part, key in place.steps)
+    way = "".join(f".{part.attribute}{'' if part.key is None else f'[{key!r}]'}" for part, key in target.steps)
     text = f"{interface.cls.__name__.lower()}{way}.{command.method.__name__}{called}"
     data = signature.write(command.arguments, command.named)
     if isinstance(command.method, Query):
         return Step(data, text, name, path.data)
-    beginning = _prefix(command.method) + beginning_of(place.part.kind, interface.version, name)
+    beginning = _prefix(command.method) + beginning_of(target.part.kind, interface.version, name)
     return Step(beginning + data + path.data, text)
 
 

@@ -13,7 +13,7 @@ import msgspec
 
 from .. import Replicated
 from .._replicated.context import RESERVED_ATTRIBUTE
-from .._replicated.table.byte_table import Packed
+from .._replicated.table.byte_table import TableBacked
 
 if TYPE_CHECKING:
     from .._model.store_interface import Store
@@ -51,7 +51,7 @@ def places(where: str, value: Any, deep: int = 0, skip: Container[tuple[type, st
         for key, one in value.items():
             yield from places(f"{where}[{key!r}]", one, deep + 1, skip)
         yield f"the order of {where}", repr([without_addresses(repr(key)) for key in value])
-    elif isinstance(value, Packed):
+    elif isinstance(value, TableBacked):
         yield from ((where + value.label(key), repr(data)) for key, data in value.entries())
     elif isinstance(value, (list, tuple)):
         for number, one in enumerate(value):

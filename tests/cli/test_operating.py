@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 from cli_runner import status_of, unreachable
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
-from doc_examples import START_TIMEOUT, Place, blocks_of, place_in, three_in
+from doc_examples import START_TIMEOUT, Workspace, blocks_of, three_in, workspace_in
 from polling import eventually, until
 from processes import Process, free_ports, run_command
 from stores import KeyValue
@@ -39,24 +39,24 @@ PATIENCE = 60.0
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return place_in(tmp_path)
+def workspace(tmp_path: Path) -> Workspace:
+    return workspace_in(tmp_path)
 
 
 @pytest.fixture
-def three(place: Place) -> Iterator[list[Process]]:
-    with three_in(place) as nodes:
+def three(workspace: Workspace) -> Iterator[list[Process]]:
+    with three_in(workspace) as nodes:
         yield nodes
 
 
-def run_line(place: Place, line: str) -> None:
-    done = place.run(line)
+def run_line(workspace: Workspace, line: str) -> None:
+    done = workspace.run(line)
     assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
 
 
-def run_lines(place: Place, directive: str) -> None:
+def run_lines(workspace: Workspace, directive: str) -> None:
     for line in PAGE[directive].splitlines():
-        run_line(place, line)
+        run_line(workspace, line)
 
 
 def test_every_block_of_the_page_is_run() -> None:
@@ -74,18 +74,20 @@ def test_every_block_of_the_page_is_run() -> None:
 # ---- the log
 
 
-def test_the_log_says_who_is_gone_who_is_back_and_that_there_is_no_majority(place: Place, three: list[Process]) -> None:
+def test_the_log_says_who_is_gone_who_is_back_and_that_there_is_no_majority(
+    workspace: Workspace, three: list[Process]
+) -> None:
     one, two, three_ = three
-    addrs = {node: place.adapt(f"127.0.0.1:700{node}") for node in (1, 2, 3)}
+    addrs = {node: workspace.adapt(f"127.0.0.1:700{node}") for node in (1, 2, 3)}
     three_.kill()
     assert "WARNING" in one.wait_for_line(f"node 3 ({addrs[3]}) is unreachable: ", PATIENCE)
-    with place.start("python kv.py 3") as again:
+    with workspace.start("python kv.py 3") as again:
         one.wait_for_line(f"node 3 ({addrs[3]}) has reconnected", PATIENCE)
         again.kill()
         two.kill()
         missing = f"missing 2 at {addrs[2]}, 3 at {addrs[3]}"
         assert "ERROR" in one.wait_for_line(f"no majority: 1 of 3 voters reachable, 2 needed; {missing}", PATIENCE)
-        with place.start("python kv.py 2"):
+        with workspace.start("python kv.py 2"):
             one.wait_for_line("there is a majority again: 2 of 3 voters reachable", PATIENCE)
 
 
@@ -262,31 +264,31 @@ async def test_who_watches_the_status_hands_the_leadership_over_with_a_key(tmp_p
 # ---- a machine that is lost
 
 
-def test_the_commands_of_the_page_run_while_the_cluster_does(place: Place, three: list[Process]) -> None:
-    run_lines(place, "while the three processes run")
+def test_the_commands_of_the_page_run_while_the_cluster_does(workspace: Workspace, three: list[Process]) -> None:
+    run_lines(workspace, "while the three processes run")
 
 
 def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(
-    place: Place, three: list[Process]
+    workspace: Workspace, three: list[Process]
 ) -> None:
     three[2].kill()
-    program = place.directory / "kv.py"
+    program = workspace.directory / "kv.py"
     before = program.read_text()
-    old, new = place.adapt('3: "127.0.0.1:7003"'), place.adapt('4: "127.0.0.1:7004"')
+    old, new = workspace.adapt('3: "127.0.0.1:7003"'), workspace.adapt('4: "127.0.0.1:7004"')
     program.write_text(before.replace(old, new))
-    with place.start(PAGE["the new process"].strip()) as node:
+    with workspace.start(PAGE["the new process"].strip()) as node:
         node.wait_for_line("raftify_cli member add", START_TIMEOUT)
-        run_lines(place, "while the new process runs")
+        run_lines(workspace, "while the new process runs")
         assert "'node-1': 'was here'" in node.wait_for_line("'node-4': 'was here'", START_TIMEOUT)
-        run_lines(place, "while the new process runs")  # a second time, nothing is left to do
-        done = place.run("raftify_cli member list 127.0.0.1:7001")
+        run_lines(workspace, "while the new process runs")  # a second time, nothing is left to do
+        done = workspace.run("raftify_cli member list 127.0.0.1:7001")
         assert [member["id"] for member in json.loads(done.stdout)["members"]] == [1, 2, 4]
-        done = place.run("raftify_cli member replace 127.0.0.1:7001 9 5 127.0.0.1:7003")
+        done = workspace.run("raftify_cli member replace 127.0.0.1:7001 9 5 127.0.0.1:7003")
         assert (done.returncode, "node 9 is not a member; the members are 1 at" in done.stderr) == (4, True), (
             done.stderr
         )
         program.write_text(before)
-        with place.start("python kv.py 3") as back:
+        with workspace.start("python kv.py 3") as back:
             back.wait_for_line("node 3 cannot serve: node 3 was removed from its cluster", START_TIMEOUT)
 
 
@@ -324,55 +326,57 @@ async def test_a_node_that_joins_beside_a_lost_one_says_so(tmp_path: Path, caplo
         assert f"join_cluster(replace={lost.node_id})" in caplog.text
 
 
-def test_a_learner_is_in_reserve_and_a_node_moves(place: Place, three: list[Process]) -> None:
-    program = place.directory / "kv.py"
+def test_a_learner_is_in_reserve_and_a_node_moves(workspace: Workspace, three: list[Process]) -> None:
+    program = workspace.directory / "kv.py"
     before = program.read_text()
-    program.write_text(before.replace("NODES = {", place.adapt('NODES = {4: "127.0.0.1:7004", ')))
-    with place.start("python kv.py 4") as learner:
+    program.write_text(before.replace("NODES = {", workspace.adapt('NODES = {4: "127.0.0.1:7004", ')))
+    with workspace.start("python kv.py 4") as learner:
         learner.wait_for_line("raftify_cli member add", START_TIMEOUT)
-        run_lines(place, "while the learner runs")
+        run_lines(workspace, "while the learner runs")
 
         def members() -> dict[int, tuple[str, str]]:
-            found = json.loads(place.run("raftify_cli member list 127.0.0.1:7001").stdout)["members"]
+            found = json.loads(workspace.run("raftify_cli member list 127.0.0.1:7001").stdout)["members"]
             return {member["id"]: (member["kind"], member["addr"]) for member in found}
 
-        assert members()[4] == ("learner", place.adapt("127.0.0.1:7004"))
-    run_line(place, "raftify_cli member remove 127.0.0.1:7001 4")
+        assert members()[4] == ("learner", workspace.adapt("127.0.0.1:7004"))
+    run_line(workspace, "raftify_cli member remove 127.0.0.1:7001 4")
     three[2].interrupt(signal.SIGINT)
     assert three[2].wait(PATIENCE) == 0
-    program.write_text(before.replace(place.adapt('3: "127.0.0.1:7003"'), place.adapt('3: "127.0.0.1:7004"')))
-    with place.start("python kv.py 3") as moved:
-        run_lines(place, "one node has moved")
+    program.write_text(before.replace(workspace.adapt('3: "127.0.0.1:7003"'), workspace.adapt('3: "127.0.0.1:7004"')))
+    with workspace.start("python kv.py 3") as moved:
+        run_lines(workspace, "one node has moved")
         assert "'node-1': 'was here'" in moved.wait_for_line("'node-3': 'was here'", START_TIMEOUT)
-        assert members()[3] == ("voter", place.adapt("127.0.0.1:7004"))
+        assert members()[3] == ("voter", workspace.adapt("127.0.0.1:7004"))
 
 
-def test_all_nodes_move_at_once_with_their_data(place: Place) -> None:
-    with three_in(place) as nodes:
+def test_all_nodes_move_at_once_with_their_data(workspace: Workspace) -> None:
+    with three_in(workspace) as nodes:
         for node in nodes:
             node.interrupt(signal.SIGINT)
         for node in nodes:
             assert node.wait(PATIENCE) == 0
-    moved = Place(place.directory, dict(zip(place.ports, map(str, free_ports(len(place.ports))), strict=True)))
-    program = place.directory / "kv.py"
+    moved = Workspace(
+        workspace.directory, dict(zip(workspace.ports, map(str, free_ports(len(workspace.ports))), strict=True))
+    )
+    program = workspace.directory / "kv.py"
     text = program.read_text()
     for port in ("7001", "7002", "7003"):
-        text = text.replace(f"127.0.0.1:{place.ports[port]}", f"127.0.0.1:{moved.ports[port]}")
+        text = text.replace(f"127.0.0.1:{workspace.ports[port]}", f"127.0.0.1:{moved.ports[port]}")
     program.write_text(text)
     with three_in(moved) as nodes:
         assert "'node-2': 'was here'" in nodes[0].text(), "written before the move"
 
 
-def test_a_cluster_is_upgraded_one_machine_after_the_other(place: Place, three: list[Process]) -> None:
-    run_lines(place, "before an upgrade")
+def test_a_cluster_is_upgraded_one_machine_after_the_other(workspace: Workspace, three: list[Process]) -> None:
+    run_lines(workspace, "before an upgrade")
     with contextlib.ExitStack() as upgraded:
         for node_id, node in enumerate(three, start=1):
             node.interrupt(signal.SIGTERM)
             assert node.wait(PATIENCE) == 0
-            again = upgraded.enter_context(place.start(f"python kv.py {node_id}"))
+            again = upgraded.enter_context(workspace.start(f"python kv.py {node_id}"))
             again.wait_for_line(f"'node-{node_id}': 'was here'", START_TIMEOUT)
             waits = run_command(
-                ["sh", "-c", place.adapt(PAGE["after each node"])], place.directory, place.environment()
+                ["sh", "-c", workspace.adapt(PAGE["after each node"])], workspace.directory, workspace.environment()
             )
             assert waits.returncode == 0 and '"healthy": true' in waits.stdout, waits.stderr
 
@@ -413,12 +417,12 @@ def completed(shell: str, home: Path, environment: dict[str, str]) -> str:
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_the_tab_key_completes_a_command(place: Place, shell: str) -> None:
+def test_the_tab_key_completes_a_command(workspace: Workspace, shell: str) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"there is no {shell}")
-    home = place.directory / "home"
+    home = workspace.directory / "home"
     home.mkdir()
-    environment = {**place.environment(), "HOME": str(home), "TERM": "xterm"}
+    environment = {**workspace.environment(), "HOME": str(home), "TERM": "xterm"}
     for name in ("XDG_CONFIG_HOME", "XDG_DATA_HOME", "ZDOTDIR"):
         environment.pop(name, None)
     done = run_command(["bash", "-euc", PAGE[f"complete {shell}"]], home, environment)
@@ -441,18 +445,21 @@ async def test_the_probes_tell_a_node_that_runs_from_one_that_serves(tmp_path: P
     assert (await raft.readyz())[0] == 503
 
 
-def test_the_web_server_of_the_page_answers_probes_and_metrics(place: Place) -> None:
+def test_the_web_server_of_the_page_answers_probes_and_metrics(workspace: Workspace) -> None:
     for package in ("fastapi", "uvicorn"):
         pytest.importorskip(package, reason=f"make setup installs {package}")
-    (place.directory / "monitored.py").write_text(place.adapt(PAGE["save monitored.py"]))
-    with place.start("python monitored.py 1") as server, place.start("python kv.py 2"):
+    (workspace.directory / "monitored.py").write_text(workspace.adapt(PAGE["save monitored.py"]))
+    with workspace.start("python monitored.py 1") as server, workspace.start("python kv.py 2"):
         for path, part in (("healthz", "ok"), ("readyz", "ok"), ("metrics", 'raftify_has_leader{node_id="1"} 1')):
             fetch = [
                 sys.executable,
                 "-c",
                 "import sys, urllib.request as u; print(u.urlopen(sys.argv[1]).read().decode())",
             ]
-            url = place.adapt(f"http://127.0.0.1:8001/{path}")
-            eventually(f"{path} answers", lambda: part in run_command([*fetch, url], place.directory).stdout or None)  # noqa: B023
+            url = workspace.adapt(f"http://127.0.0.1:8001/{path}")
+            eventually(
+                f"{path} answers",
+                lambda: part in run_command([*fetch, url], workspace.directory).stdout or None,  # noqa: B023
+            )
         server.interrupt(signal.SIGTERM)
         assert server.wait(PATIENCE) == 0

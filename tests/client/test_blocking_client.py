@@ -27,7 +27,7 @@ import pytest
 from blocking_accounts import Accounts
 from child_environment import environment
 from cluster import free_addrs
-from doc_examples import blocks, place_in, three_in
+from doc_examples import blocks, three_in, workspace_in
 from leader_failures import Failure
 from locations import ROOT
 from processes import Process, run_command
@@ -486,13 +486,13 @@ def test_threads_that_are_none_are_refused_by_name(tmp_path: Path) -> None:
 def test_the_programs_of_the_guide_do_what_it_says(tmp_path: Path) -> None:
     page = {block.directive: block for block in blocks(ROOT / "docs" / "guides" / "clients.md")}
     program, shell = page["save colours.py"], page["run beside the cluster"]
-    place = place_in(tmp_path)
-    (tmp_path / program.directive.removeprefix("save ")).write_text(place.adapt(program.text))
-    with three_in(place), place.start("python colours.py") as script:
+    workspace = workspace_in(tmp_path)
+    (tmp_path / program.directive.removeprefix("save ")).write_text(workspace.adapt(program.text))
+    with three_in(workspace), workspace.start("python colours.py") as script:
         assert [script.wait_for_line("", PATIENCE) for _ in range(3)] == ["None", "red", "green"]
         assert script.wait(PATIENCE) == 0
         for line, result in zip(shell.text.splitlines(), ["blue", {"colour": "red"}]):
-            done = run_command(shlex.split(place.adapt(line)), tmp_path, place.environment(), PATIENCE)
+            done = run_command(shlex.split(workspace.adapt(line)), tmp_path, workspace.environment(), PATIENCE)
             assert done.returncode == 0, done.stderr
             told = json.loads(done.stdout)
             assert told == result or told.items() >= result.items()

@@ -18,7 +18,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from doc_examples import Place, blocks_of, place_in, three_in
+from doc_examples import Workspace, blocks_of, three_in, workspace_in
 from locations import ROOT
 from modules import module_of
 from monitoring import wait_for_status
@@ -34,13 +34,13 @@ PATIENCE = 60.0
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return place_in(tmp_path)
+def workspace(tmp_path: Path) -> Workspace:
+    return workspace_in(tmp_path)
 
 
-def save(place: Place, *names: str) -> None:
+def save(workspace: Workspace, *names: str) -> None:
     for name in names:
-        (place.directory / name).write_text(place.adapt(SAVED[name]))
+        (workspace.directory / name).write_text(workspace.adapt(SAVED[name]))
 
 
 def test_every_recipe_is_one_that_these_tests_check() -> None:
@@ -73,14 +73,14 @@ def fetch(method: str, url: str) -> object:
 )
 @pytest.mark.deep
 def test_the_workers_of_a_web_server_are_clients_of_one_cluster(
-    place: Place, program: str, package: str, more: str
+    workspace: Workspace, program: str, package: str, more: str
 ) -> None:
     pytest.importorskip(package, reason=f"make setup installs {package}")
     (command,) = [block.text.strip() + more for block in PAGE if block.directive == f"serve {program}"]
     pytest.importorskip(command.split()[0])
-    save(place, program)
-    url = place.adapt("http://127.0.0.1:8001/colour/")
-    with three_in(place), place.start(command) as server:
+    save(workspace, program)
+    url = workspace.adapt("http://127.0.0.1:8001/colour/")
+    with three_in(workspace), workspace.start(command) as server:
         eventually("it answers", lambda: fetch("PUT", f"{url}0"))
         # Each request has a connection of its own, which any worker may take.
         for number in range(1, 20):
@@ -95,12 +95,16 @@ def test_the_workers_of_a_web_server_are_clients_of_one_cluster(
     assert "Traceback" not in server.text()
 
 
-def test_a_web_server_beside_the_node_answers_to_the_end(place: Place) -> None:
+def test_a_web_server_beside_the_node_answers_to_the_end(workspace: Workspace) -> None:
     for package in ("fastapi", "uvicorn"):
         pytest.importorskip(package, reason=f"make setup installs {package}")
-    save(place, "server.py")
-    with place.start("python kv.py 2"), place.start("python kv.py 3"), place.start("python server.py 1") as server:
-        url = place.adapt("http://127.0.0.1:8001/")
+    save(workspace, "server.py")
+    with (
+        workspace.start("python kv.py 2"),
+        workspace.start("python kv.py 3"),
+        workspace.start("python server.py 1") as server,
+    ):
+        url = workspace.adapt("http://127.0.0.1:8001/")
 
         def contents() -> object:
             answer = fetch("GET", url)
@@ -137,12 +141,12 @@ def test_systemd_takes_the_unit(tmp_path: Path) -> None:
 
 
 @pytest.mark.deep
-def test_the_lines_of_the_dockerfile_make_a_node_that_starts(place: Place) -> None:
+def test_the_lines_of_the_dockerfile_make_a_node_that_starts(workspace: Workspace) -> None:
     """The image's directories are below `root`, and its Python is a new environment."""
     if not list((ROOT / "dist").glob("raftify_ffi-*.whl")):
         pytest.skip("there is no wheel in dist/; make setup builds one")
-    root = place.directory / "root"
-    made = run_command([sys.executable, "-m", "venv", str(root / "python")], place.directory, timeout=PATIENCE * 5)
+    root = workspace.directory / "root"
+    made = run_command([sys.executable, "-m", "venv", str(root / "python")], workspace.directory, timeout=PATIENCE * 5)
     assert made.returncode == 0, made.stderr
     environment = {**os.environ, "PATH": os.pathsep.join([str(root / "python" / "bin"), os.environ["PATH"]])}
     environment.pop("PYTHONPATH", None)
@@ -160,7 +164,7 @@ def test_the_lines_of_the_dockerfile_make_a_node_that_starts(place: Place) -> No
                 *sources, into = rest.split()
                 Path(inside(into)).mkdir(parents=True)
                 for source in sources:
-                    found = [*(ROOT if source.startswith("dist/") else place.directory).glob(source)]
+                    found = [*(ROOT if source.startswith("dist/") else workspace.directory).glob(source)]
                     assert found, source
                     shutil.copy(found[0], inside(into))
             case "RUN":
@@ -180,20 +184,21 @@ def test_the_lines_of_the_dockerfile_make_a_node_that_starts(place: Place) -> No
     assert (here / "logs" / "node-1").is_dir()
 
 
-def test_the_probes_of_docker_and_systemd_pass_once_the_node_is_ready(place: Place) -> None:
+def test_the_probes_of_docker_and_systemd_pass_once_the_node_is_ready(workspace: Workspace) -> None:
     need("curl")
-    probes = {block.directive: place.adapt(block.text) for block in PAGE}
+    probes = {block.directive: workspace.adapt(block.text) for block in PAGE}
     docker = json.loads(probes["probe with Docker"].partition(" CMD ")[2])
     systemd = ["curl", *shlex.split(probes["probe with systemd"])[1:]]
     serve = "raftify_cli serve --peers 1=127.0.0.1:7001,2=127.0.0.1:7002"
-    with place.start(f"{serve} --http 127.0.0.1:8001") as first:
+    with workspace.start(f"{serve} --http 127.0.0.1:8001") as first:
         first.wait_for_line("waiting for a majority", PATIENCE)
-        failed = run_command(docker, place.directory, place.environment())
+        failed = run_command(docker, workspace.directory, workspace.environment())
         assert (failed.returncode, "503" in failed.stderr) == (1, True)
-        with Process(systemd, place.directory) as waiting, place.start(f"{serve} --id 2"):
+        with Process(systemd, workspace.directory) as waiting, workspace.start(f"{serve} --id 2"):
             assert waiting.wait(2 * PATIENCE) == 0
             eventually(
-                "it is healthy", lambda: run_command(docker, place.directory, place.environment()).returncode == 0
+                "it is healthy",
+                lambda: run_command(docker, workspace.directory, workspace.environment()).returncode == 0,
             )
 
 
@@ -201,33 +206,35 @@ def test_the_probes_of_docker_and_systemd_pass_once_the_node_is_ready(place: Pla
 
 
 @pytest.fixture
-def pods(place: Place) -> Iterator[ExitStack]:
+def pods(workspace: Workspace) -> Iterator[ExitStack]:
     with ExitStack() as running:
         yield running
 
 
-def start_pod(place: Place, running: ExitStack, addrs: list[str], number: int, ids: str = "1,2,3") -> Process:
+def start_pod(workspace: Workspace, running: ExitStack, addrs: list[str], number: int, ids: str = "1,2,3") -> Process:
     """Starts a pod, whose volume is the directory `kv-<number>`."""
-    program = place.adapt(SAVED["pod.py"])
-    named = place.adapt('f"kv-{number}.kv:7001"')
-    http = place.adapt("0.0.0.0:8001")
+    program = workspace.adapt(SAVED["pod.py"])
+    named = workspace.adapt('f"kv-{number}.kv:7001"')
+    http = workspace.adapt("0.0.0.0:8001")
     assert named in program and http in program
-    volume = place.directory / f"kv-{number}"
+    volume = workspace.directory / f"kv-{number}"
     volume.mkdir(exist_ok=True)
     (volume / "http").write_text(own := f"127.0.0.1:{free_ports(1)[0]}")
-    path = place.directory / f"pod-{number}.py"
+    path = workspace.directory / f"pod-{number}.py"
     path.write_text(program.replace(named, f"{addrs}[number]").replace(http, own))
-    environment = {**place.environment(), "HOSTNAME": f"kv-{number}", "NODE_IDS": ids}
+    environment = {**workspace.environment(), "HOSTNAME": f"kv-{number}", "NODE_IDS": ids}
     return running.enter_context(Process([sys.executable, str(path)], volume, environment))
 
 
-def wait_until_ready(place: Place, *numbers: int) -> None:
+def wait_until_ready(workspace: Workspace, *numbers: int) -> None:
     for number in numbers:
-        wait_for_status((place.directory / f"kv-{number}" / "http").read_text(), "/readyz", 200)
+        wait_for_status((workspace.directory / f"kv-{number}" / "http").read_text(), "/readyz", 200)
 
 
-def test_pods_keep_their_data_at_new_addresses_and_after_one_has_lost_its_volume(place: Place, pods: ExitStack) -> None:
-    store = module_of(place.directory / "kv.py", (place.directory / "kv.py").read_text()).Store
+def test_pods_keep_their_data_at_new_addresses_and_after_one_has_lost_its_volume(
+    workspace: Workspace, pods: ExitStack
+) -> None:
+    store = module_of(workspace.directory / "kv.py", (workspace.directory / "kv.py").read_text()).Store
 
     async def put(addrs: list[str], value: str) -> object:
         async with RaftServiceClient.connect(*addrs) as client:
@@ -240,21 +247,23 @@ def test_pods_keep_their_data_at_new_addresses_and_after_one_has_lost_its_volume
         for process in processes:
             assert process.wait(PATIENCE) == 0
         addrs = [f"127.0.0.1:{port}" for port in free_ports(3)]
-        processes = [start_pod(place, pods, addrs, number) for number in range(3)]
-        wait_until_ready(place, 0, 1, 2)
+        processes = [start_pod(workspace, pods, addrs, number) for number in range(3)]
+        wait_until_ready(workspace, 0, 1, 2)
         assert asyncio.run(put(addrs, new)) == old
 
     processes[2].kill()
-    shutil.rmtree(place.directory / "kv-2")
-    with start_pod(place, pods, addrs, 2) as rejected:
+    shutil.rmtree(workspace.directory / "kv-2")
+    with start_pod(workspace, pods, addrs, 2) as rejected:
         rejected.wait_for_line("different directory", PATIENCE)
     (ids,) = re.findall(r'`NODE_IDS: "(.+?)"`', (ROOT / "docs" / "operations" / "custom-image.md").read_text())
-    start_pod(place, pods, addrs, 2, ids)
+    start_pod(workspace, pods, addrs, 2, ids)
     (command,) = [block.text.partition(" -- ")[2] for block in PAGE if block.directive == "replace a pod"]
     command = re.sub(r"kv-(\d)\.kv:7001", lambda found: addrs[int(found[1])], command)
-    replaced = run_command([*shlex.split(command), "--timeout", str(PATIENCE)], place.directory, place.environment())
+    replaced = run_command(
+        [*shlex.split(command), "--timeout", str(PATIENCE)], workspace.directory, workspace.environment()
+    )
     assert replaced.returncode == 0, replaced.stderr
-    wait_until_ready(place, 2)
+    wait_until_ready(workspace, 2)
     # The new member is a voter: it forms a majority with one of the others.
     processes[0].kill()
     assert asyncio.run(put(addrs[1:], "green")) == "red"

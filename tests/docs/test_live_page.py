@@ -7,7 +7,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from doc_examples import blocks, place_in, three_in
+from doc_examples import blocks, three_in, workspace_in
 from locations import ROOT
 from processes import run_command
 
@@ -18,15 +18,15 @@ def test_a_page_gets_each_change_and_holds_up_no_end(tmp_path: Path) -> None:
     for package in ("fastapi", "uvicorn"):
         pytest.importorskip(package, reason=f"make setup installs {package}")
     page = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "web-servers.md")}
-    place = place_in(tmp_path)
+    workspace = workspace_in(tmp_path)
     (tmp_path / "live.py").write_text(page["save live.py"])
-    with three_in(place), place.start(page["serve live.py"]) as server:
+    with three_in(workspace), workspace.start(page["serve live.py"]) as server:
         server.wait_for_line("Uvicorn running", PATIENCE)
-        url = place.adapt("http://127.0.0.1:8001/contents")
+        url = workspace.adapt("http://127.0.0.1:8001/contents")
         with urllib.request.urlopen(url, timeout=PATIENCE) as events:
             assert b"node-3" in events.readline()
-            put = ["raftify_cli", "call", place.adapt("127.0.0.1:7001"), "put", "colour", "red"]
-            assert run_command(put, tmp_path, place.environment()).returncode == 0
+            put = ["raftify_cli", "call", workspace.adapt("127.0.0.1:7001"), "put", "colour", "red"]
+            assert run_command(put, tmp_path, workspace.environment()).returncode == 0
             assert events.readline() == b"\n"
             assert b'"colour": "red"' in events.readline()
             server.interrupt(signal.SIGINT)

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from doc_examples import README, START_TIMEOUT, TUTORIAL, Block, Place, blocks, directed, place_in, three_in
+from doc_examples import README, START_TIMEOUT, TUTORIAL, Block, Workspace, blocks, directed, three_in, workspace_in
 from locations import ROOT
 from processes import Process, run_command
 
@@ -85,49 +85,49 @@ def test_setup_demo_and_test_are_the_commands_shown_first() -> None:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return place_in(tmp_path)
+def workspace(tmp_path: Path) -> Workspace:
+    return workspace_in(tmp_path)
 
 
 @pytest.fixture
-def three(place: Place) -> Iterator[list[Process]]:
-    with three_in(place) as nodes:
+def three(workspace: Workspace) -> Iterator[list[Process]]:
+    with three_in(workspace) as nodes:
         yield nodes
 
 
-def test_the_readme_and_the_tutorial_work_in_one_directory(place: Place) -> None:
-    check_that_the_counter_keeps_its_value_across_runs(place)
-    check_the_kit_commands_against_serve(place)
-    with three_in(place):
+def test_the_readme_and_the_tutorial_work_in_one_directory(workspace: Workspace) -> None:
+    check_that_the_counter_keeps_its_value_across_runs(workspace)
+    check_the_kit_commands_against_serve(workspace)
+    with three_in(workspace):
         pass
 
 
-def check_that_the_counter_keeps_its_value_across_runs(place: Place) -> None:
+def check_that_the_counter_keeps_its_value_across_runs(workspace: Workspace) -> None:
     (program,) = directed("save counter.py")
     text = program.text.replace("raft.call(", "raft.within(60).call(")
-    (place.directory / "counter.py").write_text(place.adapt(text))
+    (workspace.directory / "counter.py").write_text(workspace.adapt(text))
     for expected in ("1\n", "2\n"):
-        done = run_command([sys.executable, "counter.py"], place.directory, place.environment())
+        done = run_command([sys.executable, "counter.py"], workspace.directory, workspace.environment())
         assert (done.returncode, done.stdout) == (0, expected), done.stderr
 
 
-def check_the_kit_commands_against_serve(place: Place) -> None:
+def check_the_kit_commands_against_serve(workspace: Workspace) -> None:
     (serve,), (commands,) = directed("serve"), directed("run while it serves")
     printed = []
     # --peers moves the node from its default address to a free port.
-    with place.start(f"{serve.text} --peers 1=127.0.0.1:7001") as node:
+    with workspace.start(f"{serve.text} --peers 1=127.0.0.1:7001") as node:
         node.wait_for_line("serves at", START_TIMEOUT)
         for line in commands.text.splitlines():
-            done = place.run(line)
+            done = workspace.run(line)
             assert done.returncode == 0, f"{line}\n{done.stderr}"
             printed.append(done.stdout.strip())
     assert printed[1:] == ['"blue"', "only one process runs this at a time"]
 
 
-def test_the_first_program_runs_in_three_processes_and_outlives_one(place: Place, three: list[Process]) -> None:
+def test_the_first_program_runs_in_three_processes_and_outlives_one(workspace: Workspace, three: list[Process]) -> None:
     three[0].kill()
     (block,) = directed("three processes")
-    with place.start(block.text.splitlines()[0]) as node:
+    with workspace.start(block.text.splitlines()[0]) as node:
         line = node.wait_for_line("'node-1': 'was here'", START_TIMEOUT)
         for node_id in (1, 2, 3):
             assert f"'node-{node_id}': 'was here'" in line
@@ -136,26 +136,26 @@ def test_the_first_program_runs_in_three_processes_and_outlives_one(place: Place
     assert "Traceback" not in node.text()
 
 
-def test_a_fourth_node_says_which_command_makes_it_a_member(place: Place, three: list[Process]) -> None:
-    program = place.directory / "kv.py"
-    program.write_text(program.read_text().replace("NODES = {", place.adapt('NODES = {4: "127.0.0.1:7004", ')))
+def test_a_fourth_node_says_which_command_makes_it_a_member(workspace: Workspace, three: list[Process]) -> None:
+    program = workspace.directory / "kv.py"
+    program.write_text(program.read_text().replace("NODES = {", workspace.adapt('NODES = {4: "127.0.0.1:7004", ')))
     (start,), (command,) = directed("a fourth process"), directed("run while the fourth process runs")
-    shown = place.adapt(command.text)
-    with place.start(start.text) as node:
+    shown = workspace.adapt(command.text)
+    with workspace.start(start.text) as node:
         # Any member may be named.
         said = node.wait_for_line("raftify_cli member add", START_TIMEOUT)
         assert re.search(rf"raftify_cli member add \S+ {re.escape(' '.join(shown.split()[-2:]))}\b", said), said
-        done = place.run(command.text)
+        done = workspace.run(command.text)
         assert done.returncode == 0, done.stderr
         assert "'node-1': 'was here'" in node.wait_for_line("'node-4': 'was here'", START_TIMEOUT)
         alarming = [line for line in node.text().splitlines() if "ERROR" in line or "majority" in line]
         assert alarming == [] and "remove" not in node.text()
 
 
-def test_the_shell_commands_succeed_while_it_runs(place: Place, three: list[Process]) -> None:
+def test_the_shell_commands_succeed_while_it_runs(workspace: Workspace, three: list[Process]) -> None:
     (block,) = directed("run while the three processes run")
     for line in block.text.splitlines():
-        done = place.run(line)
+        done = workspace.run(line)
         assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
 
 
@@ -163,10 +163,10 @@ def wrapped(body: str, indent: int) -> str:
     return textwrap.indent(body, " " * indent)
 
 
-def run_python(place: Place, text: str) -> None:
-    path = place.directory / f"block-{time.monotonic_ns()}.py"
-    path.write_text(place.adapt(text))
-    done = run_command([sys.executable, str(path)], place.directory, place.environment())
+def run_python(workspace: Workspace, text: str) -> None:
+    path = workspace.directory / f"block-{time.monotonic_ns()}.py"
+    path.write_text(workspace.adapt(text))
+    done = run_command([sys.executable, str(path)], workspace.directory, workspace.environment())
     assert done.returncode == 0, f"{text}\n{done.stdout}{done.stderr}"
 
 
@@ -174,10 +174,10 @@ STORE = "from kv import Store\nfrom raftify_ffi import Config, Raft\n"
 
 
 @pytest.mark.parametrize("number", range(len(directed("in a node"))))
-def test_what_is_shown_inside_a_node_runs_inside_a_node(place: Place, number: int) -> None:
+def test_what_is_shown_inside_a_node_runs_inside_a_node(workspace: Workspace, number: int) -> None:
     body = directed("in a node")[number].text
     run_python(
-        place,
+        workspace,
         "import asyncio\n"
         + STORE
         + "async def main():\n"
@@ -188,10 +188,10 @@ def test_what_is_shown_inside_a_node_runs_inside_a_node(place: Place, number: in
     )
 
 
-def test_what_is_shown_beside_the_cluster_runs_beside_it(place: Place, three: list[Process]) -> None:
+def test_what_is_shown_beside_the_cluster_runs_beside_it(workspace: Workspace, three: list[Process]) -> None:
     for block in directed("in a client"):
         run_python(
-            place,
+            workspace,
             "import asyncio\n" + STORE + "async def main():\n" + wrapped(block.text, 4) + "asyncio.run(main())\n",
         )
 
@@ -202,7 +202,7 @@ def local(text: str) -> str:
 
 
 @pytest.mark.parametrize("way", ["tls init", "openssl"])
-def test_the_guide_to_certificates_works_as_written(place: Place, way: str) -> None:
+def test_the_guide_to_certificates_works_as_written(workspace: Workspace, way: str) -> None:
     found = blocks(ROOT / "docs" / "operations" / "tls.md")
     *ways, program, shell, roles, watch = [
         block for block in found if not block.text.startswith(("audit:", "[tls.roles]"))
@@ -214,22 +214,22 @@ def test_the_guide_to_certificates_works_as_written(place: Place, way: str) -> N
         pytest.skip("there is no OpenSSL")
 
     def run_shell(block: Block) -> None:
-        command = ["bash", "-euo", "pipefail", "-c", place.adapt(local(block.text))]
-        done = run_command(command, place.directory, place.environment())
+        command = ["bash", "-euo", "pipefail", "-c", workspace.adapt(local(block.text))]
+        done = run_command(command, workspace.directory, workspace.environment())
         assert done.returncode == 0, f"{block.text}\n{done.stdout}{done.stderr}"
 
     run_shell(made)
-    (place.directory / "node.py").write_text(
+    (workspace.directory / "node.py").write_text(
         "import asyncio\nfrom kv import Store\nstore, nodes = Store(), None\n"
         + "async def main():\n"
-        + wrapped(place.adapt(local(program.text)), 4)
+        + wrapped(workspace.adapt(local(program.text)), 4)
         + "    async with raft:\n"
         + "        await raft.wait_for(leader=True, timeout=60)\n"
         + "        print('up', flush=True)\n"
         + "        await raft.serve_forever()\n"
         + "asyncio.run(main())\n"
     )
-    with Process([sys.executable, "node.py"], place.directory, place.environment()) as node:
+    with Process([sys.executable, "node.py"], workspace.directory, workspace.environment()) as node:
         node.wait_for_line("up", START_TIMEOUT)
         run_shell(shell)
         run_shell(roles)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from doc_examples import Place, place_in, three_in
+from doc_examples import Workspace, three_in, workspace_in
 from locations import ROOT
 from polling import eventually
 from processes import run_command
@@ -28,18 +28,18 @@ def blocks(name: str) -> list[str]:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return place_in(tmp_path)
+def workspace(tmp_path: Path) -> Workspace:
+    return workspace_in(tmp_path)
 
 
-def run(place: Place, commands: str) -> str:
-    done = run_command(["sh", "-ec", place.adapt(commands)], place.directory, place.environment())
+def run(workspace: Workspace, commands: str) -> str:
+    done = run_command(["sh", "-ec", workspace.adapt(commands)], workspace.directory, workspace.environment())
     assert done.returncode == 0, f"{commands}\n{done.stdout}{done.stderr}"
     return done.stdout
 
 
-def put(place: Place, key: str, value: str) -> None:
-    run(place, f"raftify_cli call --timeout {PATIENCE} 127.0.0.1:7001,127.0.0.1:7002 put {key} {value}")
+def put(workspace: Workspace, key: str, value: str) -> None:
+    run(workspace, f"raftify_cli call --timeout {PATIENCE} 127.0.0.1:7001,127.0.0.1:7002 put {key} {value}")
 
 
 def test_every_block_is_run() -> None:
@@ -54,46 +54,46 @@ def test_every_block_is_run() -> None:
     assert PAGE.count("```sh") == len(re.findall(r"<!-- test: .+ -->\n *```sh", PAGE))
 
 
-def test_a_backup_brings_back_the_data_of_its_moment(place: Place) -> None:
-    with three_in(place) as nodes:
-        put(place, "colour", "red")
+def test_a_backup_brings_back_the_data_of_its_moment(workspace: Workspace) -> None:
+    with three_in(workspace) as nodes:
+        put(workspace, "colour", "red")
         for block in blocks("while the nodes run"):
-            run(place, block)
-        put(place, "colour", "blue")
+            run(workspace, block)
+        put(workspace, "colour", "blue")
         for node in nodes:
             node.interrupt(signal.SIGINT)
         for node in nodes:
             assert node.wait(PATIENCE) == 0
-    (backup,) = place.directory.glob("kv-*.snapshot")
-    backup.rename(place.directory / "kv.snapshot")
+    (backup,) = workspace.directory.glob("kv-*.snapshot")
+    backup.rename(workspace.directory / "kv.snapshot")
     (restore,) = blocks("after all nodes have ended")
-    run(place, restore)
-    with three_in(place) as nodes:
+    run(workspace, restore)
+    with three_in(workspace) as nodes:
         assert "'colour': 'red'" in nodes[0].text()
 
 
-def test_a_cluster_goes_on_after_two_of_three_killed_machines_are_lost_for_good(place: Place) -> None:
-    with three_in(place) as nodes:
-        put(place, "colour", "red")
+def test_a_cluster_goes_on_after_two_of_three_killed_machines_are_lost_for_good(workspace: Workspace) -> None:
+    with three_in(workspace) as nodes:
+        put(workspace, "colour", "red")
 
         def indexes() -> dict[int, int]:
-            found: dict[str, Any] = json.loads(run(place, "raftify_cli status 127.0.0.1:7001"))
+            found: dict[str, Any] = json.loads(run(workspace, "raftify_cli status 127.0.0.1:7001"))
             return {node["node_id"]: node["last_index"] for node in found["nodes"]}
 
         eventually("node 1 has it, too", lambda: len(set(indexes().values())) == 1)
         for node in nodes:
             node.kill()
     for lost in ("node-2", "node-3"):
-        shutil.rmtree(place.directory / "logs" / lost)
+        shutil.rmtree(workspace.directory / "logs" / lost)
     (recover,), (replace,) = blocks("after a majority was lost"), blocks("after the recovery")
-    run(place, recover.strip() + " --yes")
-    run(place, replace)
-    with three_in(place) as nodes:
+    run(workspace, recover.strip() + " --yes")
+    run(workspace, replace)
+    with three_in(workspace) as nodes:
         assert "'colour': 'red'" in nodes[0].text()
 
 
-def test_a_lost_node_is_removed_while_the_others_serve(place: Place) -> None:
-    with three_in(place) as nodes:
+def test_a_lost_node_is_removed_while_the_others_serve(workspace: Workspace) -> None:
+    with three_in(workspace) as nodes:
         nodes[2].kill()
         (remove,) = blocks("while two of the nodes run")
-        run(place, remove)
+        run(workspace, remove)

@@ -45,7 +45,7 @@ def module(name: str) -> ModuleType:
     return sys.modules[known]
 
 
-class Place:
+class Programs:
     """A directory with copies of the programs, in which free ports replace theirs."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
@@ -114,9 +114,9 @@ class Place:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Iterator[Place]:
+def programs(tmp_path: Path) -> Iterator[Programs]:
     with ExitStack() as stack:
-        yield Place(tmp_path, stack)
+        yield Programs(tmp_path, stack)
 
 
 def test_every_program_of_the_guide_is_run() -> None:
@@ -149,31 +149,31 @@ def test_a_lock_passes_on_first_come_first_served_with_higher_tokens() -> None:
     assert locks.queues == {}
 
 
-async def test_one_owner_at_a_time_has_the_lock_while_the_leader_dies(place: Place) -> None:
-    place.start("locks.py")
+async def test_one_owner_at_a_time_has_the_lock_while_the_leader_dies(programs: Programs) -> None:
+    programs.start("locks.py")
     # mkdir fails if another owner is there.
     alone = "mkdir busy && echo has $TOKEN && sleep 0.5 && rmdir busy"
-    owners = [place.run("locks.py", "shelf", "sh", "-c", alone) for _ in range(5)]
+    owners = [programs.run("locks.py", "shelf", "sh", "-c", alone) for _ in range(5)]
     owners[0].wait_for_line("has ", PATIENCE)
-    await place.kill_leader()
+    await programs.kill_leader()
     for owner in owners:
         assert owner.wait(PATIENCE) == 0, owner.text()
-    script = place.script("with locks.py")
+    script = programs.script("with locks.py")
     script.wait_for_line("saved with token", PATIENCE)
     assert script.wait(PATIENCE) == 0
 
 
-async def test_the_lock_of_an_owner_that_is_killed_passes_on_and_a_lost_lock_ends_the_work(place: Place) -> None:
-    place.start("locks.py")
+async def test_the_lock_of_an_owner_that_is_killed_passes_on_and_a_lost_lock_ends_the_work(programs: Programs) -> None:
+    programs.start("locks.py")
     # `read` ends with the standard input, which outlives the owner and not the test.
     hold = ("locks.py", "shelf", "sh", "-c", "echo has $TOKEN; read line")
-    first = place.run(*hold)
+    first = programs.run(*hold)
     token = int(first.wait_for_line("has ", PATIENCE).split()[1])
-    second = place.run(*hold)
+    second = programs.run(*hold)
     first.kill()
     assert int(second.wait_for_line("has ", PATIENCE).split()[1]) > token
     for node in (1, 2):
-        place.nodes[node].kill()
+        programs.nodes[node].kill()
     assert second.wait(PATIENCE) != 0
     second.wait_for_line("lost the lock shelf: ", PATIENCE)
 
@@ -217,26 +217,26 @@ asyncio.run(main())
 """
 
 
-async def test_every_job_is_done_although_a_worker_and_the_leader_die(place: Place) -> None:
+async def test_every_job_is_done_although_a_worker_and_the_leader_die(programs: Programs) -> None:
     jobs = module("jobs").Jobs
-    place.start("jobs.py")
-    (place.directory / "worker.py").write_text(WORKER)
+    programs.start("jobs.py")
+    (programs.directory / "worker.py").write_text(WORKER)
     names = [f"job-{number}" for number in range(20)]
-    async with place.client() as client:
+    async with programs.client() as client:
         for name in names[:10]:
             await client.within(PATIENCE).call(jobs.put, name)
-        one = place.run("worker.py", "job-3")
+        one = programs.run("worker.py", "job-3")
         one.wait_for_line("begins job-3", PATIENCE)
         one.kill()
-        other = place.run("worker.py", "")
-        killed = await place.kill_leader()
+        other = programs.run("worker.py", "")
+        killed = await programs.kill_leader()
         for name in names[10:]:
             await client.within(PATIENCE).call(jobs.put, name)
     left = set(names) - {f"job-{number}" for number in range(3)}
     while left:
         left.discard(other.wait_for_line("has done", PATIENCE).split()[-1])
-    place.start("jobs.py", killed)
-    place.script("with jobs.py").wait_for_line("resized cat.jpg", PATIENCE)
+    programs.start("jobs.py", killed)
+    programs.script("with jobs.py").wait_for_line("resized cat.jpg", PATIENCE)
 
 
 # ---- sql -------------------------------------------------------------------------------------------------------------------------------
@@ -248,20 +248,20 @@ def rows_of(path: Path) -> list[Any]:
 
 
 @pytest.mark.deep
-async def test_the_database_has_the_same_rows_on_every_node_after_kill_9(place: Place) -> None:
-    place.start("sql.py")
-    await place.ready()
-    assert json.loads(place.shell("while sql.py runs")[-1]) == [{"number": 3}]
-    killed = await place.kill_leader()
-    async with place.client() as client:
+async def test_the_database_has_the_same_rows_on_every_node_after_kill_9(programs: Programs) -> None:
+    programs.start("sql.py")
+    await programs.ready()
+    assert json.loads(programs.shell("while sql.py runs")[-1]) == [{"number": 3}]
+    killed = await programs.kill_leader()
+    async with programs.client() as client:
         db = SqliteStore.on(client)
         for number in range(50):
             await db.execute("INSERT INTO stock VALUES (?, ?)", [f"table-{number}", number], timeout=PATIENCE)
-        place.start("sql.py", killed)
+        programs.start("sql.py", killed)
         assert await db.query("SELECT count(*) FROM stock", timeout=PATIENCE) == [(51,)]
 
     def same() -> bool:
-        first, *others = [rows_of(place.directory / f"{node}.sqlite") for node in (1, 2, 3)]
+        first, *others = [rows_of(programs.directory / f"{node}.sqlite") for node in (1, 2, 3)]
         return len(first) == 51 and all(other == first for other in others)
 
     eventually("all nodes have the same rows", same, PATIENCE)
@@ -270,9 +270,9 @@ async def test_the_database_has_the_same_rows_on_every_node_after_kill_9(place: 
 # ---- batteries -------------------------------------------------------------------------------------------------------------------------
 
 
-async def test_each_call_counts_once_while_the_leader_dies(place: Place) -> None:
+async def test_each_call_counts_once_while_the_leader_dies(programs: Programs) -> None:
     kind = module("batteries").Batteries
-    place.start("batteries.py")
+    programs.start("batteries.py")
 
     async def count(client: RaftServiceClient) -> int:
         """Adds 50 to the counter, and as much as it can to the text by compare-and-set."""
@@ -284,10 +284,10 @@ async def test_each_call_counts_once_while_the_leader_dies(place: Place) -> None
                 done += 1
         return done
 
-    async with place.client() as one, place.client() as other:
+    async with programs.client() as one, programs.client() as other:
         await one.within(PATIENCE).call(kind.add, "calls", 0)
         counting = [asyncio.create_task(count(client)) for client in (one, other, one, other)]
-        await place.kill_leader()
+        await programs.kill_leader()
         done = sum(await asyncio.gather(*counting))
         assert await one.within(PATIENCE).call(kind.add, "calls", 0) == 200
         assert await one.within(PATIENCE).call(kind.replace, "number", str(done), "over"), done
@@ -296,15 +296,15 @@ async def test_each_call_counts_once_while_the_leader_dies(place: Place) -> None
 # ---- the web service -------------------------------------------------------------------------------------------------------------------
 
 
-async def test_what_was_put_on_one_node_is_read_on_the_others_after_its_death(place: Place) -> None:
-    place.start("web_service.py")
-    for node in place.nodes.values():
+async def test_what_was_put_on_one_node_is_read_on_the_others_after_its_death(programs: Programs) -> None:
+    programs.start("web_service.py")
+    for node in programs.nodes.values():
         node.wait_for_line("Running on", PATIENCE)
-    await place.ready()
-    assert place.shell("while web_service.py runs")[-1] == '"blue"'
-    place.nodes.pop(1).kill()
-    for node in place.nodes:
-        read = functools.partial(run_command, ["curl", "-s", f"{place.web[node]}/colour"], place.directory)
+    await programs.ready()
+    assert programs.shell("while web_service.py runs")[-1] == '"blue"'
+    programs.nodes.pop(1).kill()
+    for node in programs.nodes:
+        read = functools.partial(run_command, ["curl", "-s", f"{programs.web[node]}/colour"], programs.directory)
         eventually(f"node {node} answers", lambda read=read: read().stdout == '"blue"', PATIENCE)
 
 

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 from certificates import Authority
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
-from doc_examples import blocks, place_in
+from doc_examples import blocks, workspace_in
 from locations import ROOT
 from polling import eventually, until
 from processes import Process, free_ports, run_command
@@ -222,17 +222,17 @@ def test_a_real_prometheus_answers_the_dashboard_and_the_alerts(tmp_path: Path) 
     program = shutil.which("prometheus")
     if program is None:
         pytest.skip("there is no prometheus; Debian has a package of that name")
-    place = place_in(tmp_path)
-    (tmp_path / "node.py").write_text(place.adapt(BUSY_NODE))
+    workspace = workspace_in(tmp_path)
+    (tmp_path / "node.py").write_text(workspace.adapt(BUSY_NODE))
     Authority(tmp_path).issue("node")
-    (tmp_path / "prometheus.yml").write_text(place.adapt(PAGE["save prometheus.yml"]).replace("15s", "1s"))
+    (tmp_path / "prometheus.yml").write_text(workspace.adapt(PAGE["save prometheus.yml"]).replace("15s", "1s"))
     (tmp_path / "alerts.yml").write_text(PAGE["save alerts.yml"])
     (port,) = free_ports(1)
     options = [f"--web.listen-address=127.0.0.1:{port}", "--config.file=prometheus.yml", "--storage.tsdb.path=series"]
     with (
-        place.start("python node.py 1"),
-        place.start("python node.py 2"),
-        place.start("python node.py 3") as third,
+        workspace.start("python node.py 1"),
+        workspace.start("python node.py 2"),
+        workspace.start("python node.py 3") as third,
         Process([program, *options], tmp_path),
     ):
         prometheus = Prometheus(f"http://127.0.0.1:{port}")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from cluster import free_addrs, one_node, quick_config
-from doc_examples import blocks, place_in
+from doc_examples import blocks, workspace_in
 from locations import ROOT
 from stores import KeyValue
 
@@ -56,12 +56,12 @@ def test_a_signal_makes_a_program_read_its_settings_again(tmp_path: Path) -> Non
     (block,) = [
         block.text for block in blocks(ROOT / "docs" / "reference" / "settings.md") if block.directive == "in a node"
     ]
-    place = place_in(tmp_path)
+    workspace = workspace_in(tmp_path)
     (tmp_path / "node.toml").write_text("request_timeout = 60\n")
     (tmp_path / "program.py").write_text(
         "import asyncio\nfrom kv import Store\nimport raftify_ffi\n"
         "async def main():\n"
-        f"    async with raftify_ffi.Raft.build(1, '127.0.0.1:{place.ports['7001']}', Store(), raftify_ffi.Config.from_toml('node.toml'), None) as raft:\n"
+        f"    async with raftify_ffi.Raft.build(1, '127.0.0.1:{workspace.ports['7001']}', Store(), raftify_ffi.Config.from_toml('node.toml'), None) as raft:\n"
         + textwrap.indent(block, " " * 8)
         + "        print('runs', flush=True)\n"
         "        while raft.config.request_timeout == 60:\n"
@@ -69,7 +69,7 @@ def test_a_signal_makes_a_program_read_its_settings_again(tmp_path: Path) -> Non
         "        print('timeout', raft.config.request_timeout, flush=True)\n"
         "asyncio.run(main())\n"
     )
-    with place.start("python program.py") as node:
+    with workspace.start("python program.py") as node:
         node.wait_for_line("runs", 60)
         (tmp_path / "node.toml").write_text("request_timeout = 61\n")
         node.interrupt(signal.SIGHUP)

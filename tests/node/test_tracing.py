@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from doc_examples import place_in
+from doc_examples import workspace_in
 from processes import free_ports, run_command
 
 PROGRAM = """
@@ -63,10 +63,10 @@ asyncio.run(main())
 
 
 def run(directory: Path, mode: str) -> Any:
-    place = place_in(directory)
+    workspace = workspace_in(directory)
     (directory / "program.py").write_text(PROGRAM)
     command = [sys.executable, "program.py", f"127.0.0.1:{free_ports(1)[0]}", mode]
-    done = run_command(command, directory, place.environment())
+    done = run_command(command, directory, workspace.environment())
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout.splitlines()[-1])
 

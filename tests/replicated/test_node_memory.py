@@ -11,7 +11,7 @@ import pytest
 from machines import Replica
 
 from raftify_ffi import Config, Replicated, Table, command
-from raftify_ffi._model.memory import default_buffers
+from raftify_ffi._model.buffer_sizes import default_buffers
 from raftify_ffi._model.native_config import NativeConfig
 
 MIB = 1 << 20

@@ -21,7 +21,7 @@ from raftify_ffi import ProposalTooLarge, Refused, Replicated, command, kit, que
 from raftify_ffi._apply.query_threads import Query
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated import free_memory, query_memory
+from raftify_ffi._replicated import large_results, low_memory
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi.kit import Dicts, Leases, Queues, Sets
@@ -99,8 +99,8 @@ def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(
         call("Leases", "claimant_page", name="group/g", offset=0, limit=10),
     ]
     assert all(len(machine.query(read)) > 2 * MIB for read in reads)
-    monkeypatch.setattr(query_memory, "MIN_AFFORDABLE_BYTES", 0)
-    monkeypatch.setattr(query_memory, "affordable_memory", lambda _: 5_000_000)
+    monkeypatch.setattr(large_results, "MIN_AFFORDABLE_BYTES", 0)
+    monkeypatch.setattr(large_results, "affordable_memory", lambda _: 5_000_000)
     for read in reads:
         with pytest.raises(Refused, match="but the limit is 5,000,000") as caught:
             machine.query(read)
@@ -116,7 +116,7 @@ def test_a_node_that_is_short_of_memory_rejects_only_large_calls(
     ]
     batch = PrepareBatch([Proposal(write, None) for write in writes], 0.0, 1, NEWEST_FORMAT, False, 0, lambda: None)
     assert machine.judge(batch, machine.frees_space) == writes
-    monkeypatch.setattr(free_memory, "memory_in_use", lambda: (330 * MIB, 400 * MIB))
+    monkeypatch.setattr(low_memory, "memory_in_use", lambda: (330 * MIB, 400 * MIB))
     large, small = machine.judge(batch, machine.frees_space)
     assert (large.code, small) == ("raftify.low_memory", writes[1])
     with pytest.raises(Refused, match=r"uses 346,030,080, keeps 150,994,944 free .* limit is 419,430,400"):
@@ -131,10 +131,10 @@ def test_a_node_that_is_short_of_memory_rejects_only_large_calls(
 def test_a_large_call_leaves_room_for_two_of_the_largest_commands_to_arrive(
     monkeypatch: pytest.MonkeyPatch, limit_mb: int, needed_mb: int, copies_mb: int, most_used_mb: int
 ) -> None:
-    monkeypatch.setattr(free_memory, "memory_in_use", lambda: (most_used_mb * MIB, limit_mb * MIB))
-    free_memory.check_free_memory("a call", needed_mb * MIB, copies_mb * MIB)
+    monkeypatch.setattr(low_memory, "memory_in_use", lambda: (most_used_mb * MIB, limit_mb * MIB))
+    low_memory.check_free_memory("a call", needed_mb * MIB, copies_mb * MIB)
     with pytest.raises(Refused, match="a call needs about"):
-        free_memory.check_free_memory("a call", (needed_mb + 1) * MIB, copies_mb * MIB)
+        low_memory.check_free_memory("a call", (needed_mb + 1) * MIB, copies_mb * MIB)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the memory in use")
@@ -180,7 +180,7 @@ stop.set()
 
 
 def test_large_results_are_built_one_at_a_time(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(query_memory, "_MAX_WAIT_S", 0)
+    monkeypatch.setattr(large_results, "_MAX_WAIT_S", 0)
     with ThreadPoolExecutor() as threads:
         first = threads.submit(machine.query, call("Shop", "slow_count"))
         try:

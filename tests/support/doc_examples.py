@@ -60,7 +60,7 @@ def directed(directive: str) -> list[Block]:
 
 
 @dataclass(frozen=True)
-class Place:
+class Workspace:
     """A directory with the tutorial's kv.py in it, and the ports that replace those of the documents."""
 
     directory: Path
@@ -84,20 +84,20 @@ class Place:
         return Process(shlex.split(self.adapt(command)), self.directory, self.environment())
 
 
-def place_in(directory: Path) -> Place:
+def workspace_in(directory: Path) -> Workspace:
     names = ["7001", "7002", "7003", "7004", "8001"]
-    made = Place(directory, dict(zip(names, map(str, free_ports(len(names))), strict=True)))
+    made = Workspace(directory, dict(zip(names, map(str, free_ports(len(names))), strict=True)))
     (program,) = directed("save kv.py")
     (directory / "kv.py").write_text(made.adapt(program.text))
     return made
 
 
 @contextlib.contextmanager
-def three_in(place: Place) -> Iterator[list[Process]]:
+def three_in(workspace: Workspace) -> Iterator[list[Process]]:
     """Runs the three processes. Each of them has written its value and read it back."""
     (block,) = directed("three processes")
     with contextlib.ExitStack() as stack:
-        nodes = [stack.enter_context(place.start(line)) for line in block.text.splitlines()]
+        nodes = [stack.enter_context(workspace.start(line)) for line in block.text.splitlines()]
         for node_id, node in enumerate(nodes, 1):
             node.wait_for_line(f"'node-{node_id}': 'was here'", START_TIMEOUT)
         yield nodes

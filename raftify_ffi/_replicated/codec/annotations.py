@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import Meta
 from msgspec import inspect as seen
 
-from ..table.byte_table import Packed
+from ..table.byte_table import TableBacked
 from .additions import Addition, additions_in, marked_fields, reject_misplaced
 from .generics import open_parameters
 
@@ -173,7 +173,7 @@ class _Look:
             )
         named = getattr(kind, "cls", None)
         name = named.__name__ if isinstance(named, type) else type(kind).__name__.removesuffix("Type")
-        if isinstance(origin := typing.get_origin(named) or named, type) and issubclass(origin, Packed):
+        if isinstance(origin := typing.get_origin(named) or named, type) and issubclass(origin, TableBacked):
             raise TypeError("a Table can only be the type of a field; use a dict here")
         if isinstance(named, type) and hasattr(named, "__raftify__"):
             if open_parameters(named):

@@ -18,7 +18,7 @@ from msgspec import msgpack
 from ..._util.canonical import SETS, encode, ordered
 from ..context import RESERVED_ATTRIBUTE, RUNNING
 from ..formats import EXACT_VALUE_FORMAT
-from ..table.byte_table import Packed
+from ..table.byte_table import TableBacked
 from .additions import fill, strip, unknown_items_in
 from .annotations import Kind
 from .compare import identical, loss
@@ -194,7 +194,7 @@ def answering(kind: Kind) -> Callable[..., bytes]:
             return empty[type(value)]
         if type(value) is bool and int in exact:
             return _encode(int(value))  # a bool is an int, both in Python and for type checkers
-        if isinstance(value, Packed) and isinstance(value, Mapping):
+        if isinstance(value, TableBacked) and isinstance(value, Mapping):
             value = dict(value.items())
         if state is None or is_exact(state):
             return checked(value, state is None or state.__dict__[RESERVED_ATTRIBUTE]._strict)

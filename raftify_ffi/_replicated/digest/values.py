@@ -24,7 +24,7 @@ import msgspec
 from ..._util.canonical import SETS
 from ..codec.additions import Addition
 from ..codec.compare import field_names
-from ..table.byte_table import Packed
+from ..table.byte_table import TableBacked
 from ..table.table_dict import stored_attribute
 
 SEQUENCES: Final = (list, tuple, deque)
@@ -186,7 +186,7 @@ class Canonicalizer:
             return (lambda value: self.convert(value[:-count])) if count else self.convert
         if issubclass(kind, dict):
             return self._dict
-        if issubclass(kind, Packed):
+        if issubclass(kind, TableBacked):
             return lambda table: {"table": [self.convert(entry) for entry in table.entries()]}
         if issubclass(kind, SETS):
             return lambda value: {"set": sorted(self.convert(value), key=encoded)}

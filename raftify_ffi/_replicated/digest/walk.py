@@ -25,7 +25,7 @@ from ..._apply.digest_slice import DigestSlice, Labeler, short_hash
 from ..._util.canonical import SETS
 from ..._util.collector import untracked_chunks
 from ..replicated import Interface
-from ..table.byte_table import Packed
+from ..table.byte_table import TableBacked
 from ..table.table_dict import stored_attribute
 from .values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown, tag_of
 
@@ -80,7 +80,7 @@ def _fetch_child(fetch: Fetch, child: Child, key: Any) -> Any:
     return child(fetch(), key)
 
 
-def _entry_label(path: str, table: Packed, key: bytes) -> str:
+def _entry_label(path: str, table: TableBacked, key: bytes) -> str:
     return path + table.label(key)
 
 
@@ -116,7 +116,7 @@ class StateWalk:
                     self._fields[f"{interface.name}.{name}"] = fetch
         values = (fetch() for fetch in self._fields.values())
         self._expected_entries = 1 + sum(
-            len(one) for one in values if isinstance(one, (dict, Packed, *SEQUENCES, *SETS))
+            len(one) for one in values if isinstance(one, (dict, TableBacked, *SEQUENCES, *SETS))
         )
         self._visited_entries = 0
         self._field = ""
@@ -169,7 +169,7 @@ class StateWalk:
             self._values.check_keys(value)
             keys = yield from _copied(value, min(len(value), _MAX_KEYS_PER_PAUSE))
             header, contents = "dict", self._items(path, fetch, keys, len(value) >= _MAX_KEYS_PER_PAUSE, depth)
-        elif isinstance(value, Packed):
+        elif isinstance(value, TableBacked):
             header, contents = "table", self._table_entries(path, fetch, len(value), depth)
         elif isinstance(value, SEQUENCES):
             if isinstance(value, deque):  # indexing is not O(1)
@@ -225,7 +225,7 @@ class StateWalk:
     def _table_entries(self, path: str, fetch: Fetch, length: int, depth: int) -> Steps:
         """Adds the entries of a table in order of key. It stops at twice the original length, so that a pass ends."""
         start, left = b"", 2 * length
-        while left and isinstance(table := fetch(), Packed):
+        while left and isinstance(table := fetch(), TableBacked):
             label = partial(_entry_label, path, table)
             for key, data in islice(table.entries(start), left):
                 start, left = key + b"\0", left - 1

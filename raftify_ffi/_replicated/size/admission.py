@@ -19,8 +19,8 @@ from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..._model.quota import MIN_AFFORDABLE_BYTES, affordable_memory, node_memory
 from ..arguments import MAX_COMMAND_ITEMS
 from ..formats import HEADROOM_FORMAT
-from ..free_memory import check_free_memory
-from ..part_paths import Place
+from ..low_memory import check_free_memory
+from ..part_paths import ResolvedPath
 from .command_cost import MAX_EXPANSION, cost_of, kit_memory
 from .kit_growth import kit_growth
 from .limits import Limit
@@ -87,11 +87,11 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
         return 0
     try:
         call = read_call(entry)
-        # A path has a few names and keys, but `Place` would decode any number of them.
+        # A path has a few names and keys, but `ResolvedPath` would decode any number of them.
         path = bytes(call.path)
         if cost_of(path, MAX_COMMAND_ITEMS).items > MAX_COMMAND_ITEMS:
             raise Refused("the path of the call is too long; check its encoding", code="raftify.wrong_call")
-        target = Place(machine.interface, path).part if path else machine.interface
+        target = ResolvedPath(machine.interface, path).part if path else machine.interface
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return 0  # running it gives the caller the right error, before any argument is decoded
     size, where = machine.size, f"{call.cls[:100]}.{call.name[:100]}"

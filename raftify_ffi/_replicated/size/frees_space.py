@@ -8,7 +8,7 @@ import msgspec
 
 from ..._errors import Refused
 from ..._model.call_format import read_call
-from ..part_paths import Place
+from ..part_paths import ResolvedPath
 
 if TYPE_CHECKING:
     from ..machine import Machine
@@ -23,7 +23,7 @@ def frees_space(machine: Machine, entry: bytes) -> bool:
     interface = machine.interface
     try:
         call = read_call(entry)
-        steps = Place(interface, path).steps if (path := bytes(call.path)) else []
+        steps = ResolvedPath(interface, path).steps if (path := bytes(call.path)) else []
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return True
     signature = (steps[-1][0] if steps else interface).layout.commands.get(call.name)

@@ -20,7 +20,7 @@ from ..codec.compare import field_names
 from ..context import RESERVED_ATTRIBUTE
 from ..counted_size import Sizes, own_sizes, unmeasured
 from ..replicated import Replicated
-from ..table.byte_table import Packed
+from ..table.byte_table import TableBacked
 
 #: The number of objects that one step visits, roughly.
 OBJECTS_PER_STEP: Final = 4000
@@ -133,7 +133,7 @@ class SizeWalk:
         base = next((one for one in kind.__mro__ if one in _CONTAINER_BYTES), None)
         if base is not None:
             yield from self._containers(base, values, depth)
-        elif issubclass(kind, Packed):
+        elif issubclass(kind, TableBacked):
             self.size += sum(table.size + _TABLE_BYTES for table in values)
             self._watch(values)
         elif kind is Sizes:

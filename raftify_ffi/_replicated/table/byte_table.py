@@ -47,7 +47,7 @@ def entry_size(key_length: int, value_length: int) -> int:
     return _with_overhead(inline + len(_LARGE)) + key_length + value_length + _LARGE_OVERHEAD_BYTES
 
 
-class Packed:
+class TableBacked:
     """A container whose contents are in byte tables. Digests and the size walk use only these members."""
 
     __slots__ = ()
@@ -74,7 +74,7 @@ class Packed:
     __hash__ = None  # type: ignore[assignment]
 
 
-class ByteTable(Packed):
+class ByteTable(TableBacked):
     __slots__ = ("_bounds", "_bytes", "_changes", "_large", "_large_bytes", "_length", "_pages")
 
     def __init__(self) -> None:

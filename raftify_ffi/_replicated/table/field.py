@@ -13,7 +13,7 @@ from ..codec.additions import strip
 from ..codec.annotations import kind_at, look
 from ..codec.values import Codec, answering
 from ..context import RUNNING
-from .byte_table import ByteTable, Packed
+from .byte_table import ByteTable, TableBacked
 from .keys import key_codec
 from .table_dict import TableDict
 
@@ -33,7 +33,7 @@ class TableType:
 
     def __init__(self, where: str, annotation: Any) -> None:
         self.where, self._annotation = where, annotation
-        self.cls: type[PackedMapping[Any, Any]] = typing.get_origin(annotation) or annotation
+        self.cls: type[TableBackedMapping[Any, Any]] = typing.get_origin(annotation) or annotation
         if len(arguments := typing.get_args(annotation)) != 2:
             raise TypeError(f"{where}: a Table needs the types of its keys and values, as in Table[str, int]")
         try:
@@ -66,19 +66,19 @@ class TableType:
         mine, theirs = look(self.as_dict), look(other.as_dict)
         return mine.text == theirs.text and not theirs.additions
 
-    def new(self) -> PackedMapping[Any, Any]:
+    def new(self) -> TableBackedMapping[Any, Any]:
         return self.convert({})
 
-    def convert(self, value: Any) -> PackedMapping[Any, Any]:
+    def convert(self, value: Any) -> TableBackedMapping[Any, Any]:
         """Returns the table to store when a value is assigned to the field."""
         if not isinstance(value, Mapping):
             raise TypeError(f"{self.where} is a Table; assign Table() or a mapping to it, not {type(value).__name__}")
-        if isinstance(value, TableDict) and isinstance(unpacked_from := value.table(), PackedMapping):
+        if isinstance(value, TableDict) and isinstance(unpacked_from := value.table(), TableBackedMapping):
             value = unpacked_from
         if type(value) is self.cls and value.declared is None:
             value.declared = self
             return value
-        if isinstance(value, PackedMapping) and value.declared and self.reads_values_of(value.declared):
+        if isinstance(value, TableBackedMapping) and value.declared and self.reads_values_of(value.declared):
             table = copy.copy(value)
             table.declared = self
             return table
@@ -86,9 +86,9 @@ class TableType:
         table.update(value.items())
         return table
 
-    def replacement(self, old: Any, value: Any) -> PackedMapping[Any, Any]:
+    def replacement(self, old: Any, value: Any) -> TableBackedMapping[Any, Any]:
         """Like `convert`, for a field that holds `old`."""
-        if not isinstance(old, PackedMapping):
+        if not isinstance(old, TableBackedMapping):
             return self.convert(value)
         table = old
         if not (isinstance(value, TableDict) and value.table() is old):  # `|=` assigns the field's own dict
@@ -103,7 +103,7 @@ class TableType:
         return pieces(table.steps() if is_packed else table.dict_steps())
 
 
-class PackedMapping(Packed, MutableMapping[K, V]):
+class TableBackedMapping(TableBacked, MutableMapping[K, V]):
     """A field with one of these as its annotation converts whatever is assigned to it."""
 
     __slots__ = ("_data", "declared")

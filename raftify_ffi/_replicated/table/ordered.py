@@ -24,8 +24,8 @@ from msgspec import msgpack
 
 from ..formats import PACKED_KIT_FORMAT
 from . import field
-from .byte_table import ESCAPED_BYTE, ByteTable, Packed, end_of_prefix
-from .field import PackedMapping, Step
+from .byte_table import ESCAPED_BYTE, ByteTable, TableBacked, end_of_prefix
+from .field import Step, TableBackedMapping
 from .keys import decode_text, encode_text
 from .table_dict import TableDict
 
@@ -121,7 +121,7 @@ def in_order(rows: Iterable[tuple[Any, ...] | None]) -> Iterator[tuple[Any, ...]
         yield from sorted(_decode_bucket(b"\xdd" + counts[number].to_bytes(4, "big") + buckets.pop(number)))
 
 
-class OrderedTable(PackedMapping[K, V]):
+class OrderedTable(TableBackedMapping[K, V]):
     """A field that replaces a `dict[str, V]`, and that older library formats store as one. Iterating over it sorts all
     its keys first. If the field is public, declare it as a `DictField`.
     """
@@ -239,7 +239,7 @@ def group_overhead(name: str) -> int:
     return len(_prefix(name)) + POSITION_BYTES
 
 
-class GroupedTable(Packed):
+class GroupedTable(TableBacked):
     """Any number of named groups, each of which maps bytes to bytes, like a dict of dicts. No group is empty.
 
     Removing a key moves its group to the end of the insertion order of groups.

@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 
 from ..formats import PACKED_KIT_FORMAT
 from ..restored import is_lost
-from .byte_table import Packed
+from .byte_table import TableBacked
 
 
 class TableDict(dict[Any, Any]):
@@ -158,4 +158,4 @@ class DictField:
 def stored_attribute(owner: Any, name: str, *default: Any) -> Any:
     """Like `getattr`, but never unpacks a table."""
     value = getattr(owner, "__dict__", {}).get(name)
-    return value if isinstance(value, Packed) else getattr(owner, name, *default)
+    return value if isinstance(value, TableBacked) else getattr(owner, name, *default)

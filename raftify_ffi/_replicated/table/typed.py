@@ -6,13 +6,13 @@ from collections.abc import ItemsView, Iterator, ValuesView
 from typing import Any, TypeVar
 
 from .byte_table import end_of_prefix
-from .field import PackedMapping
+from .field import TableBackedMapping
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 
-class Table(PackedMapping[K, V]):
+class Table(TableBackedMapping[K, V]):
     """A mapping that is sorted by key, for a field of a `Replicated` class with many entries.
 
     It needs a fraction of the memory of a dict, and its snapshots hardly delay commands. Keys are `str`, `bytes`, `int`

@@ -12,7 +12,7 @@ from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
 from ..._model.watch import Watch
 from .._common.errors import MessagesMissed
-from .._common.part import Place
+from .._common.part import PartProxy
 from .._common.runner import BlockingHandle
 from .._common.tracker import StateTracker
 from .._common.typed import V, ValueCodec
@@ -26,9 +26,9 @@ T = TypeVar("T")
 class Publisher:
     """Sends a client's messages. Concurrent ones share one command, whatever their channels."""
 
-    def __init__(self, place: Place) -> None:
-        self.place = place
-        self._batches = ByName(self._send, place.caller.abandoned)
+    def __init__(self, part: PartProxy) -> None:
+        self.part = part
+        self._batches = ByName(self._send, part.caller.abandoned)
 
     async def publish(self, name: str, data: bytes, limit: Timeout) -> None:
         check_size(name, data, committed=False)
@@ -45,7 +45,7 @@ class Publisher:
         return await query()
 
     async def _send(self, limit: Timeout, messages: list[tuple[str, bytes]]) -> list[None]:
-        await self.place.within(limit).call(Channels.publish_messages, messages)
+        await self.part.within(limit).call(Channels.publish_messages, messages)
         return [None] * len(messages)
 
 
@@ -67,7 +67,7 @@ class Channel(Generic[V]):
         self._publisher = publisher
         self._codec = codec
         self._limit = limit
-        self._place = publisher.place.within(limit)
+        self._part = publisher.part.within(limit)
 
     async def publish(self, value: V) -> None:
         """Sends a message of up to 1 MiB to the current subscribers. Returns once it is committed."""
@@ -75,14 +75,14 @@ class Channel(Generic[V]):
 
     async def subscribe(self) -> Subscription[V]:
         """Returns an async iterator over the messages that are published after this call has returned."""
-        tracker = StateTracker(self._place, self._limit)
+        tracker = StateTracker(self._part, self._limit)
         cursor = await self._publisher.query(self._limit, lambda: tracker.query(Channels.channel_head, self.name))
         return Subscription(self, cursor, tracker)
 
     async def delete(self) -> int:
         """Deletes the channel's messages from the cluster's buffer, and returns their number. Subscribers stay
         subscribed, and get `MessagesMissed` if they had not received them all."""
-        return await self._place.call(Channels.delete_messages, self.name)
+        return await self._part.call(Channels.delete_messages, self.name)
 
 
 class Subscription(AsyncIterator[V]):
@@ -132,7 +132,7 @@ class BlockingChannel(BlockingHandle[Channel[V]]):
         `next(timeout)` to wait for a limited time."""
         start = self._run("subscribe()", lambda channel: channel.subscribe())
         return BlockingWatch(  # a forked child starts again, with its own client
-            self._run, lambda channel: Subscription(channel, start._cursor, start._tracker.copy_for(channel._place))
+            self._run, lambda channel: Subscription(channel, start._cursor, start._tracker.copy_for(channel._part))
         )
 
     # ---- generated from `Channel` by tools/generate_blocking.py; do not edit -----------------------------------------

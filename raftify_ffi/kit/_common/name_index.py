@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from ..._replicated.table.byte_table import ByteTable, Packed
+from ..._replicated.table.byte_table import ByteTable, TableBacked
 from ..._replicated.table.keys import decode_text, encode_text
 
 _NAMES_PER_STEP: Final = 256
 
 
-class NameIndex(Packed):
+class NameIndex(TableBacked):
     """A sorted set of strings."""
 
     __slots__ = ("_table",)

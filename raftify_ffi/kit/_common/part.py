@@ -1,4 +1,4 @@
-"""`Place`: the calls of the kit's handles to one part of the cluster's state."""
+"""`PartProxy`: the calls of the kit's handles to one part of the cluster's state."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .upgrade import check_release
 T = TypeVar("T")
 
 
-class Place:
+class PartProxy:
     """A part of the state, the deadline of the calls to it, and the percentage of the headroom that they may use.
 
     A call or watch that the cluster does not support yet raises `Refused` with the code `OLDER_RELEASE`.
@@ -43,9 +43,9 @@ class Place:
         self._breaker = breaker
         self._headroom = headroom
 
-    def within(self, limit: Timeout) -> Place:
+    def within(self, limit: Timeout) -> PartProxy:
         """Returns the same part with another deadline. `DEFAULT` keeps the current one."""
-        return self if limit is DEFAULT else Place(self.caller, self._path, limit, self._breaker, self._headroom)
+        return self if limit is DEFAULT else PartProxy(self.caller, self._path, limit, self._breaker, self._headroom)
 
     async def call(self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:

@@ -15,7 +15,7 @@ from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
 from ..._replicated.methods import P, Query
 from ..._replicated.state_id import StateId, split_result, wrap_query
-from .part import Place
+from .part import PartProxy
 from .upgrade import lacks_state_ids
 
 T = TypeVar("T")
@@ -27,8 +27,8 @@ _PROBE_INTERVAL_S: Final = 30.0
 class StateTracker:
     """Runs one reader's queries, and records whether they all saw the same state. Check it after each result."""
 
-    def __init__(self, place: Place, limit: Timeout = DEFAULT) -> None:
-        self._place, self._limit = place, limit
+    def __init__(self, part: PartProxy, limit: Timeout = DEFAULT) -> None:
+        self._part, self._limit = part, limit
         #: Whether the results since `reset` came from different copies of the state, as they do after any failover.
         #: A reader that can start again unnoticed does so.
         self.was_replaced = False
@@ -43,19 +43,19 @@ class StateTracker:
     def reset(self) -> None:
         self.was_replaced = self.was_repaired = False
 
-    def copy_for(self, place: Place) -> StateTracker:
+    def copy_for(self, part: PartProxy) -> StateTracker:
         """Returns a tracker that continues from this one's results, through another client."""
         other = copy(self)
-        other._place = place
+        other._part = part
         return other
 
     def watch(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Watch[T]:
         """Watches a query. The watch also yields an unchanged result if the state was replaced."""
-        return self._place.caller.watch(_Tracked(self._place.question(method, *args, **kwargs), self))
+        return self._part.caller.watch(_Tracked(self._part.question(method, *args, **kwargs), self))
 
     async def query(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        question = _Tracked(self._place.question(method, *args, **kwargs), self)
-        return await self._place.caller.answer(question, self._limit)
+        question = _Tracked(self._part.question(method, *args, **kwargs), self)
+        return await self._part.caller.answer(question, self._limit)
 
     def record(self, state: StateId | None) -> None:
         instance = None if state is None else state.instance

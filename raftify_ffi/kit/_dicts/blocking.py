@@ -84,7 +84,7 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
 
     def _signals(self, key: str) -> BlockingWatch[object]:
         """Watches a key that signals changes of other keys. It also yields when the state may have been replaced."""
-        return BlockingWatch(self._run, lambda one: StateTracker(one._stored.place).watch(Dicts.data, one.name, key))
+        return BlockingWatch(self._run, lambda one: StateTracker(one._stored.part).watch(Dicts.data, one.name, key))
 
     def changes(self, *, since: int | None = None, prefix: str = "") -> BlockingWatch[Change[V]]:
         """Returns an iterator over every change, as `Dict.changes` does."""

@@ -14,7 +14,7 @@ from typing import Annotated, Final
 
 from ... import Refused, Replicated
 from ..._replicated.formats import Derived
-from ..._replicated.table.byte_table import ByteTable, Packed
+from ..._replicated.table.byte_table import ByteTable, TableBacked
 from ..._replicated.table.field import PIECE_ENTRIES
 from ..._replicated.table.keys import decode_text, encode_text
 from ..._replicated.table.typed import Table
@@ -51,7 +51,7 @@ class _Cache:
         return ((position, name, size) for position, size in self.index.scan())
 
 
-class _Indexes(Packed):
+class _Indexes(TableBacked):
     """The caches by name, as one container that knows its size."""
 
     __slots__ = ("caches", "memory")

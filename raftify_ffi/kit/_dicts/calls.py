@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 from ..._client.batcher import RETRY_ALONE, ByName
 from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
-from .._common.part import Place
+from .._common.part import PartProxy
 from .._common.upgrade import OLDER_RELEASE
 from .items import Item
 from .state import REJECTED, Dicts
@@ -33,10 +33,10 @@ At = tuple[str, Timeout]
 class DictCalls:
     """Sends reads and unconditional writes."""
 
-    def __init__(self, place: Place) -> None:
-        self.place = place
+    def __init__(self, part: PartProxy) -> None:
+        self.part = part
         self._reads = ByName(self.find, None)
-        self._writes = ByName(self._write, place.caller.abandoned)
+        self._writes = ByName(self._write, part.caller.abandoned)
 
     def read(self, at: At, key: str) -> Awaitable[Item | None]:
         return self._reads.of(at).ask(key)
@@ -47,41 +47,41 @@ class DictCalls:
         return self._writes.of(at).ask(write, size, write.values.keys())
 
     async def find(self, at: At, keys: list[str]) -> list[Item | None]:
-        name, place = at[0], self.place.within(at[1])
+        name, part = at[0], self.part.within(at[1])
         if len(keys) == 1:
-            return [await place.call(Dicts.get, name, keys[0])]
+            return [await part.call(Dicts.get, name, keys[0])]
         found: list[Item | None] = []
         while len(found) < len(keys):
-            found += await place.call(Dicts.find, name, keys[len(found) : len(found) + _MAX_KEYS_PER_QUERY])
+            found += await part.call(Dicts.find, name, keys[len(found) : len(found) + _MAX_KEYS_PER_QUERY])
         return found
 
     async def _write(self, at: At, writes: list[Write]) -> list[int]:
-        name, place = at[0], self.place.within(at[1])
+        name, part = at[0], self.part.within(at[1])
         if len(writes) == 1:
             values, ttls = writes[0]
             if len(values) == 1 and None in values.values():
-                return [await _delete(place, name, *values)]
-            return [await place.call(Dicts.write, name, values, {}, ttls)]
+                return [await _delete(part, name, *values)]
+            return [await part.call(Dicts.write, name, values, {}, ttls)]
         values = {key: data for write in writes for key, data in write.values.items()}
         ttls = {key: ttl for write in writes for key, ttl in write.ttls.items()}
         # A cluster in library format 1 rejects this command. The writes are then sent one by one.
-        versions = await place.call(Dicts.write_each, name, values, [len(write.values) for write in writes], ttls)
+        versions = await part.call(Dicts.write_each, name, values, [len(write.values) for write in writes], ttls)
         return [RETRY_ALONE if version == REJECTED else version for version in versions]
 
 
-async def _delete(place: Place, name: str, key: str) -> int:
+async def _delete(part: PartProxy, name: str, key: str) -> int:
     """Deletes a key. Returns the version of that change, or 0 if the key does not exist."""
     try:
-        return (await place.call(Dicts.write_each, name, {key: None}, [1], {}))[0]
+        return (await part.call(Dicts.write_each, name, {key: None}, [1], {}))[0]
     except Refused as error:
         if error.code != OLDER_RELEASE:
             raise
     for _ in range(_DELETE_ATTEMPTS):
-        if (item := await place.call(Dicts.get, name, key)) is None:
+        if (item := await part.call(Dicts.get, name, key)) is None:
             return 0
         try:
-            return await place.call(Dicts.write, name, {key: None}, {key: item.version}, {})
+            return await part.call(Dicts.write, name, {key: None}, {key: item.version}, {})
         except Refused as error:
             if error.code != "changed":
                 raise
-    return await place.call(Dicts.write, name, {key: None}, {}, {})
+    return await part.call(Dicts.write, name, {key: None}, {}, {})

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 
 from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout
-from .._common.part import Place
+from .._common.part import PartProxy
 from .._common.retry import with_retries
 from .._common.tracker import StateTracker
 from .._common.upgrade import OLDER_RELEASE
@@ -34,9 +34,9 @@ class Feed:
     """Reads the changes of the keys with a prefix, after the version `since`. With `retries`, it outlasts outages."""
 
     def __init__(
-        self, place: Place, name: str, prefix: str, since: int | None, limit: Timeout, *, retries: bool = True
+        self, part: PartProxy, name: str, prefix: str, since: int | None, limit: Timeout, *, retries: bool = True
     ) -> None:
-        self.tracker = tracker = StateTracker(place, limit)
+        self.tracker = tracker = StateTracker(part, limit)
         self.name, self.prefix = name, prefix
         self.since = since
         #: Whether the last read returned all changes, and no later one has been announced.

@@ -124,7 +124,7 @@ class Dict(Generic[V]):
     async def replace(self, key: str, value: V, *, ttl: Duration | None = None) -> bool:
         """Sets a key only if it exists, and returns whether it does. `ttl` works as in `set`."""
         data, seconds = self._stored.encode(key, value), None if ttl is None else time_of("ttl", ttl)
-        return await self._stored.place.call(Dicts.replace_key, self.name, key, data, seconds)
+        return await self._stored.part.call(Dicts.replace_key, self.name, key, data, seconds)
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         """Deletes a key, and returns whether it existed. `if_version` works as in `set`."""
@@ -155,7 +155,7 @@ class Dict(Generic[V]):
         """
         self._stored.codec.check_integers("increment()")
         seconds = None if ttl is None else time_of("ttl", ttl)
-        return await self._stored.place.call(
+        return await self._stored.part.call(
             Dicts.increment_key, self.name, text_of("dict key", key), amount, seconds, create
         )
 
@@ -174,7 +174,7 @@ class Dict(Generic[V]):
         """
         self._stored.codec.check_integers("hit_sliding_window()")
         key, previous, seconds = text_of("dict key", key), text_of("previous", previous), time_of("ttl", ttl)
-        return await self._stored.place.call(
+        return await self._stored.part.call(
             Dicts.hit_sliding_window, self.name, key, amount, limit, previous, weight, seconds
         )
 
@@ -191,11 +191,11 @@ class Dict(Generic[V]):
             now: The time of the hit, by default `time.time()`.
         """
         key, seconds, now = text_of("dict key", key), time_of("window", window), time.time() if now is None else now
-        return await self._stored.place.call(Dicts.hit_moving_window, self.name, key, amount, limit, seconds, now)
+        return await self._stored.part.call(Dicts.hit_moving_window, self.name, key, amount, limit, seconds, now)
 
     async def ttl(self, key: str) -> float | None:
         """Returns the seconds until a key expires: `math.inf` if it has no TTL, and None if it does not exist."""
-        return await self._stored.place.call(Dicts.key_ttl, self.name, text_of("dict key", key))
+        return await self._stored.part.call(Dicts.key_ttl, self.name, text_of("dict key", key))
 
     async def touch(self, key: str, ttl: Duration | None) -> bool:
         """Makes a key expire `ttl` from now, or never if that is None. Returns whether the key exists.
@@ -203,7 +203,7 @@ class Dict(Generic[V]):
         The key keeps its value and version, and watchers are not notified.
         """
         seconds = None if ttl is None else time_of("ttl", ttl)
-        return await self._stored.place.call(Dicts.touch_key, self.name, text_of("dict key", key), seconds)
+        return await self._stored.part.call(Dicts.touch_key, self.name, text_of("dict key", key), seconds)
 
     async def clear(self, prefix: str = "") -> int:
         """Deletes all keys, or the keys that start with `prefix`, and returns their number.
@@ -213,14 +213,14 @@ class Dict(Generic[V]):
         """
         total, after, prefix = 0, None, text_of("prefix", prefix)
         while True:
-            count, after = await self._stored.place.call(Dicts.clear_keys, self.name, prefix, after)
+            count, after = await self._stored.part.call(Dicts.clear_keys, self.name, prefix, after)
             total += count
             if after is None:
                 return total
 
     async def size(self) -> int:
         """Returns the number of keys."""
-        return await self._stored.place.call(Dicts.key_count, self.name)
+        return await self._stored.part.call(Dicts.key_count, self.name)
 
     async def set_max_size(self, max_size: Size | None) -> None:
         """Makes this dict a cache with a size limit, such as `"64MiB"`, or with None an ordinary dict again.
@@ -229,11 +229,11 @@ class Dict(Generic[V]):
         prefix is close to its quota. The limit is stored in the cluster, and applies to all clients.
         """
         size = None if max_size is None else size_of("set_max_size()", max_size)
-        await self._stored.place.call(Dicts.limit_cache, self.name, size)
+        await self._stored.part.call(Dicts.limit_cache, self.name, size)
 
     async def cache_info(self) -> CacheInfo | None:
         """Returns the `size` and `max_size` of this cache in bytes, or None if the dict is not a cache."""
-        return await self._stored.place.call(Dicts.cache_info, self.name)
+        return await self._stored.part.call(Dicts.cache_info, self.name)
 
     async def scan(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = DEFAULT_SCAN_KEYS
@@ -252,7 +252,7 @@ class Dict(Generic[V]):
         prefix, after = text_of("prefix", prefix), None if after is None else text_of("after", after)
         found: list[KeyEntry[V]] = []
         while size := min((limit or sys.maxsize) - len(found), PAGE_KEYS):
-            page = await self._stored.place.call(Dicts.key_page, self.name, prefix, after, size)
+            page = await self._stored.part.call(Dicts.key_page, self.name, prefix, after, size)
             found += [KeyEntry(key, self._stored.decode(key, data), version) for key, data, version in page.items]
             if (after := page.next) is None:
                 break
@@ -265,7 +265,7 @@ class Dict(Generic[V]):
             await copy.update()
             data, version = copy.data, feed.since or 0
         else:
-            items, version = await self._stored.place.call(Dicts.contents, self.name)
+            items, version = await self._stored.part.call(Dicts.contents, self.name)
             data = {key: item.data for key, item in items.items()}
         found = Contents(self._stored.decoded(data))
         found.version = version
@@ -317,7 +317,7 @@ class Dict(Generic[V]):
         if prefix:
             raise InvalidArgument("watch(): pass either a key or a prefix, not both")
         return Values(
-            self._stored.place.watch(Dicts.data, self.name, key),
+            self._stored.part.watch(Dicts.data, self.name, key),
             lambda data: default if data is None else self._stored.decode(key, data),
         )
 

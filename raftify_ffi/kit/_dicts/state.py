@@ -36,7 +36,7 @@ from ..._replicated.formats import (
     changed_in,
     internal_in,
 )
-from ..._replicated.query_memory import reserve_result
+from ..._replicated.large_results import reserve_result
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair

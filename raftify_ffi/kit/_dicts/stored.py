@@ -20,7 +20,7 @@ from .state import Dicts
 class StoredDict(Generic[V]):
     def __init__(self, calls: DictCalls, name: str, limit: Timeout, codec: ValueCodec[V]) -> None:
         self._calls, self._name, self._limit = calls, name, limit
-        self.place = calls.place.within(limit)
+        self.part = calls.part.within(limit)
         self.codec = codec
 
     def encode(self, key: str, value: V) -> bytes:
@@ -58,8 +58,8 @@ class StoredDict(Generic[V]):
                 committed=False,
             )
         if versions:
-            return self.place.call(Dicts.write, self._name, values, versions, ttls)
+            return self.part.call(Dicts.write, self._name, values, versions, ttls)
         return self._calls.write((self._name, self._limit), Write(values, ttls))
 
     def feed(self, prefix: str, since: int | None, *, retries: bool = True) -> Feed:
-        return Feed(self.place, self._name, prefix, since, self._limit, retries=retries)
+        return Feed(self.part, self._name, prefix, since, self._limit, retries=retries)

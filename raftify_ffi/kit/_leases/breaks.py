@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from ..._errors import Refused
 from ..._model.background import spawn
-from .._common.part import Place
+from .._common.part import PartProxy
 from .._common.renewal import clock
 from .._common.retry import until_closed
 from .._common.tracker import StateTracker
@@ -31,7 +31,7 @@ _RETRY_DELAY_S: Final = 5.0
 class BreakWatch:
     """Watches for breaks while the client holds a lease. It is used on one event loop."""
 
-    def __init__(self, leases: Place, renew: Callable[[list[Claimed]], object]) -> None:
+    def __init__(self, leases: PartProxy, renew: Callable[[list[Claimed]], object]) -> None:
         self._tracker = StateTracker(leases)
         self._renew = renew
         self._granted: dict[str, Claimed] = {}

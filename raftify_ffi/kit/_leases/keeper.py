@@ -24,7 +24,7 @@ from ..._model.background import CLOSED, spawn
 from ..._util.cancel_scope import CancelScope, finishes
 from ..._util.threads import tell
 from .._common.errors import LeaseLost, NotAcquired, unavailable
-from .._common.part import Place
+from .._common.part import PartProxy
 from .._common.releases import RELEASE_WAIT_S, Releases
 from .._common.renewal import DEADLINE_FRACTION, MAX_LATE_GRANTS, Renewal, clock
 from .._common.retry import log_failure, with_retries
@@ -109,7 +109,7 @@ class Claimed:
 class Keeper:
     """Makes, renews and releases claims. Each event loop that makes claims gets its own keeper."""
 
-    def __init__(self, leases: Place, releases: Releases) -> None:
+    def __init__(self, leases: PartProxy, releases: Releases) -> None:
         self.leases = leases
         self.releases = releases
         #: The event loop of this keeper's claims, and the keepers of other loops.
@@ -323,8 +323,8 @@ class Keeper:
             log_failure(f"the renewal of {claims[0].terms.name}", error)
 
     async def _renew(self, claims: list[Claimed], limit: Timeout) -> None:
-        sent, place = clock(), self.leases.within(limit)
-        lapsed = set(await place.call(Leases.renew, [one.owner for one in claims]))
+        sent, part = clock(), self.leases.within(limit)
+        lapsed = set(await part.call(Leases.renew, [one.owner for one in claims]))
         for one in claims:
             if not one.depth:
                 continue  # it was released meanwhile, and the reply to that says whether it still existed

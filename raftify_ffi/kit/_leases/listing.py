@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from .._common.namespace import Namespace
-from .._common.part import Place
+from .._common.part import PartProxy
 from .state import Claimant, Holder, LeaseInfo, Leases
 
 KINDS: Final = ("barrier", "election", "group", "lock", "partition", "rwlock", "semaphore")
@@ -25,7 +25,7 @@ def with_kind(name: str) -> str:
 class Listing:
     """The leases in a namespace."""
 
-    def __init__(self, leases: Place, names: Namespace) -> None:
+    def __init__(self, leases: PartProxy, names: Namespace) -> None:
         self._leases = leases
         self._names = names
 

@@ -22,7 +22,7 @@ from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.counted_size import Sizes, text_size
 from ..._replicated.formats import Added, Derived, added_in
-from ..._replicated.query_memory import collect_result
+from ..._replicated.large_results import collect_result
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.name_index import NameIndex

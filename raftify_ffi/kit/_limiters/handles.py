@@ -22,13 +22,13 @@ class Limiter:
             )
         count_of(f"limiter({name!r})", "burst", burst, MAX_PERMITS)
         self._waiters = waiters
-        self._place = waiters.place.within(limit)
+        self._part = waiters.part.within(limit)
         self._rule = Rule(name, rate, burst, limit)
 
     async def allows(self, count: int = 1) -> bool:
         """Returns whether `count` operations are allowed now. If so, they count against the limit."""
         count_of("allows()", "count", count, MAX_PERMITS)
-        return await self._place.call(Limits.take, self.name, self._rule.rate, self._rule.burst, count) == 0.0
+        return await self._part.call(Limits.take, self.name, self._rule.rate, self._rule.burst, count) == 0.0
 
     async def wait(self, count: int = 1, *, timeout: Duration | None = None) -> None:
         """Waits until `count` operations are allowed, and counts them against the limit. Waiters are admitted in FIFO
@@ -45,7 +45,7 @@ class Limiter:
 
         All reservations are dropped, even if their processes have died. Waiters queue up again.
         """
-        return await self._place.call(Limits.reset_limit, self.name)
+        return await self._part.call(Limits.reset_limit, self.name)
 
 
 class BlockingLimiter(BlockingHandle[Limiter]):

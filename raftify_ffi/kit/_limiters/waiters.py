@@ -23,7 +23,7 @@ from ..._ffi.timeouts import Timeout
 from ..._model.background import spawn
 from ..._util.cancel_scope import shielded
 from .._common.errors import NotAcquired
-from .._common.part import Place
+from .._common.part import PartProxy
 from .._common.releases import RELEASE_WAIT_S, Releases
 from .._common.retry import log_failure
 from .._common.upgrade import OLDER_RELEASE
@@ -60,7 +60,7 @@ class _Waiter:
 class _WaitQueue:
     """The waiters of one event loop in one of the cluster's wait queues."""
 
-    def __init__(self, place: Place, name: str, queue: int) -> None:
+    def __init__(self, part: PartProxy, name: str, queue: int) -> None:
         self._loop = asyncio.get_running_loop()
         #: A heap. Waiters that have given up stay in it until they reach the front.
         self._waiters: list[_Waiter] = []
@@ -68,7 +68,7 @@ class _WaitQueue:
         self._timer: asyncio.TimerHandle | None = None
         #: The latest schedule, and the time of its arrival.
         self._latest: tuple[Schedule, float] | None = None
-        self._watching = spawn(f"the watch of the rate limiter {name}", self._watch(place, name, queue))
+        self._watching = spawn(f"the watch of the rate limiter {name}", self._watch(part, name, queue))
 
     @property
     def is_open(self) -> bool:
@@ -109,11 +109,11 @@ class _WaitQueue:
                 one.index, one.rate = schedule.index, schedule.rate
         self._admit()
 
-    async def _watch(self, place: Place, name: str, queue: int) -> None:
+    async def _watch(self, part: PartProxy, name: str, queue: int) -> None:
         await asyncio.sleep(_WATCH_DELAY_S)
         failure = None  # the limit was reset
         try:
-            schedules = place.watch(Limits.limit_schedule, name)
+            schedules = part.watch(Limits.limit_schedule, name)
             while (schedule := await anext(schedules)) is not None and schedule.queue == queue:
                 self._latest = schedule, self._loop.time()
                 self._reschedule(self._waiters)
@@ -139,11 +139,11 @@ class _TooLate(Exception):
 class Waiters:
     """Reserves permits for a client's waiters. Concurrent reservations share one command."""
 
-    def __init__(self, place: Place, releases: Releases) -> None:
-        self.place = place
+    def __init__(self, part: PartProxy, releases: Releases) -> None:
+        self.part = part
         self._releases = releases
-        self._reserves = ByName(self._reserve, place.caller.abandoned)
-        self._cancels = ByName(self._cancel, place.caller.abandoned, beside=self._reserves)
+        self._reserves = ByName(self._reserve, part.caller.abandoned)
+        self._cancels = ByName(self._cancel, part.caller.abandoned, beside=self._reserves)
         self._queues: dict[tuple[str, int, asyncio.AbstractEventLoop], _WaitQueue] = {}
         self._pollers: WeakValueDictionary[tuple[str, asyncio.AbstractEventLoop], asyncio.Lock] = WeakValueDictionary()
         #: When the cluster last rejected a reservation because of its library format.
@@ -195,7 +195,7 @@ class Waiters:
         key = name, number, asyncio.get_running_loop()
         queue = self._queues.get(key)
         if queue is None or not queue.is_open:
-            queue = self._queues[key] = _WaitQueue(self.place, name, number)
+            queue = self._queues[key] = _WaitQueue(self.part, name, number)
         try:
             return await queue.wait(waiter)
         finally:
@@ -214,11 +214,11 @@ class Waiters:
             log_failure(f"cancelling a wait at the rate limiter {rule.name}", error, "its permits go unused")
 
     async def _reserve(self, rule: Rule, requests: list[tuple[int, float | None]]) -> list[Reservation]:
-        place = self.place.within(rule.limit)
-        return await place.call(Limits.reserve_permits, rule.name, rule.rate, rule.burst, requests)
+        part = self.part.within(rule.limit)
+        return await part.call(Limits.reserve_permits, rule.name, rule.rate, rule.burst, requests)
 
     async def _cancel(self, queue: tuple[str, int], reservations: list[tuple[int, int]]) -> list[None]:
-        await self.place.call(Limits.cancel_permits, *queue, reservations)
+        await self.part.call(Limits.cancel_permits, *queue, reservations)
         return [None] * len(reservations)
 
     async def _poll(self, rule: Rule, count: int, deadline: float) -> bool:
@@ -226,10 +226,10 @@ class Waiters:
 
         Returns False once the cluster accepts reservations, because they would overtake this waiter indefinitely.
         """
-        loop, place = asyncio.get_running_loop(), self.place.within(rule.limit)
+        loop, part = asyncio.get_running_loop(), self.part.within(rule.limit)
         turn = self._pollers.setdefault((rule.name, loop), asyncio.Lock())
         async with turn if deadline == math.inf else nullcontext():  # a timeout must not wait for the others
-            while wait := await place.call(Limits.take, rule.name, rule.rate, rule.burst, count):
+            while wait := await part.call(Limits.take, rule.name, rule.rate, rule.burst, count):
                 if loop.time() + wait > deadline:
                     raise _TooLate(wait)
                 if await self._is_upgraded(rule):

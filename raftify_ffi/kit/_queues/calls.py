@@ -11,7 +11,7 @@ from ..._client.repeat import Repeater
 from ..._errors import RaftError, Refused
 from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import Timeout
-from .._common.part import Place
+from .._common.part import PartProxy
 from .._common.releases import Releases
 from .._common.retry import log_failure
 from .._common.upgrade import OLDER_RELEASE
@@ -48,13 +48,13 @@ class _Done(NamedTuple):
 class QueueCalls:
     """Sends the commands that enqueue, take, renew and complete jobs."""
 
-    def __init__(self, place: Place, releases: Releases) -> None:
-        self.place = place
+    def __init__(self, part: PartProxy, releases: Releases) -> None:
+        self.part = part
         self.releases = releases
-        self._puts = ByName(self._put, place.caller.abandoned)
-        self._takes = ByName(self._take, place.caller.abandoned, beside=self._puts)
-        self._dones = ByName(self._done, place.caller.abandoned, beside=self._puts)
-        self._renewals = ByName(self._renew, place.caller.abandoned)
+        self._puts = ByName(self._put, part.caller.abandoned)
+        self._takes = ByName(self._take, part.caller.abandoned, beside=self._puts)
+        self._dones = ByName(self._done, part.caller.abandoned, beside=self._puts)
+        self._renewals = ByName(self._renew, part.caller.abandoned)
         #: The answer of `Queues.listener` for a waiting slot, once one has arrived. It is the same for all slots.
         self._waiting: Answer | None = None
         self._native_renewals: Repeater[bool] | None = None
@@ -64,25 +64,25 @@ class QueueCalls:
 
     async def take(self, request: Request) -> Batch:
         if not request.is_simple:
-            return await self.place.call(Queues.take_from_queues, *request)
+            return await self.part.call(Queues.take_from_queues, *request)
         (queue,), taker = request.queues, request.taker
         taken = await self._takes.of(queue).ask(taker)
         return Batch([] if taken is None else [Delivery(queue, taker.worker, taken)])
 
-    async def assigned(self, place: Place, request: Request, applied: int) -> Delivery | None:
+    async def assigned(self, part: PartProxy, request: Request, applied: int) -> Delivery | None:
         """Waits until a job is assigned to the worker, or its position in the wait queue expires. Returns the job if it
         was leased directly. `applied` comes from the worker's last `take`."""
         queue, worker = request.queues[0], request.taker.worker
         if not request.is_simple:
-            states = place.watch(Queues.listener, slot_of(worker, 0))
+            states = part.watch(Queues.listener, slot_of(worker, 0))
             if self._waiting is not None:  # this saves the watch's first read, which costs a round of heartbeats
                 states._known = self._waiting._replace(index=applied)
             while (listener := await anext(states)).is_waiting:
                 self._waiting = states._known
             return listener.delivery
-        if (turn := await place.call(Queues.turn, queue, worker)) is not None:
-            await come_near(*turn, lambda level: place.watch(Queues.head, queue, level))
-            called = place.watch(Queues.is_called, queue, worker)
+        if (turn := await part.call(Queues.turn, queue, worker)) is not None:
+            await come_near(*turn, lambda level: part.watch(Queues.head, queue, level))
+            called = part.watch(Queues.is_called, queue, worker)
             while not await anext(called):
                 pass
         return None
@@ -90,7 +90,7 @@ class QueueCalls:
     def leave(self, request: Request) -> asyncio.Task[bool]:
         """Removes a worker from the wait queues and returns its jobs. It is retried for as long as the cluster would
         keep either for the worker. The task returns whether the cluster has confirmed it."""
-        worker, within = request.taker.worker, self.place.within(max(request.taker.lease, WAIT_S))
+        worker, within = request.taker.worker, self.part.within(max(request.taker.lease, WAIT_S))
         if request.is_simple:
             return self.releases.begin(_is_confirmed(lambda: within.call(Queues.leave, request.queues[0], worker)))
         return self.releases.begin(_is_confirmed(lambda: within.call(Queues.leave_queues, worker, request.most)))
@@ -100,7 +100,7 @@ class QueueCalls:
 
     async def native_renewals(self) -> Repeater[bool]:
         if self._native_renewals is None:
-            self._native_renewals = await self.place.repeater(Queues.renew, "", 0, 0, 1.0)  # there is no such job
+            self._native_renewals = await self.part.repeater(Queues.renew, "", 0, 0, 1.0)  # there is no such job
         return self._native_renewals
 
     async def done(self, queue: str, receipt: Receipt, limit: float | None, late: bool) -> bool:
@@ -109,35 +109,35 @@ class QueueCalls:
         if was_held or not late:
             return was_held
         try:
-            return await self.place.within(limit).call(Queues.done_late, queue, number, attempt)
+            return await self.part.within(limit).call(Queues.done_late, queue, number, attempt)
         except Refused as error:
             if error.code != OLDER_RELEASE:
                 raise
             return False
 
     async def _put(self, at: tuple[str, Timeout], puts: list[Put]) -> list[int]:
-        queue, place = at[0], self.place.within(at[1])
+        queue, part = at[0], self.part.within(at[1])
         if any(put.ttl or put.idempotency_key for put in puts):
-            return await place.call(Queues.put_jobs, queue, puts)
+            return await part.call(Queues.put_jobs, queue, puts)
         if len(puts) == 1:
-            return [await place.call(Queues.put, queue, *puts[0].job)]
-        return await place.call(Queues.put_all, queue, [put.job for put in puts])
+            return [await part.call(Queues.put, queue, *puts[0].job)]
+        return await part.call(Queues.put_all, queue, [put.job for put in puts])
 
     async def _take(self, queue: str, takers: list[Taker]) -> list[Taken | None]:
         if len(takers) == 1:
-            return [await self.place.call(Queues.take, queue, *takers[0])]
-        return await self.place.call(Queues.take_all, queue, takers)
+            return [await self.part.call(Queues.take, queue, *takers[0])]
+        return await self.part.call(Queues.take_all, queue, takers)
 
     async def _renew(self, at: tuple[str, Timeout], jobs: list[tuple[Held, float]]) -> list[bool]:
-        queue, place = at[0], self.place.within(at[1])
+        queue, part = at[0], self.part.within(at[1])
         if len(jobs) == 1:
-            return [await place.call(Queues.renew, queue, *jobs[0][0], jobs[0][1])]
+            return [await part.call(Queues.renew, queue, *jobs[0][0], jobs[0][1])]
         # A cluster in library format 1 rejects this command. The renewals are then sent one by one.
-        return await place.call(Queues.renew_jobs, queue, jobs)
+        return await part.call(Queues.renew_jobs, queue, jobs)
 
     async def _done(self, queue: str, done: list[_Done]) -> list[bool]:
         limits = [one.limit for one in done if one.limit is not None]
-        within = self.place.within(max(limits) if len(limits) == len(done) else None)
+        within = self.part.within(max(limits) if len(limits) == len(done) else None)
         if len(done) == 1:
             return [await within.call(Queues.done, queue, *done[0].job)]
         return await within.call(Queues.done_all, queue, [one.job for one in done])

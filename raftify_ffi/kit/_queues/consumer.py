@@ -181,7 +181,7 @@ class Consumer(Generic[V]):
             while jobs or waits:
                 is_answered = True
                 if not jobs:
-                    assigned = partial(self._calls.assigned, self._calls.place.within(self._limit), request, applied)
+                    assigned = partial(self._calls.assigned, self._calls.part.within(self._limit), request, applied)
                     called = asyncio.ensure_future(with_retries(assigned))
                     if await finishes(called, WAIT_S / 2) and (delivery := called.result()) is not None:
                         jobs = [job_of(delivery)]  # its lease began after the last call

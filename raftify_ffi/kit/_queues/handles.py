@@ -11,7 +11,7 @@ from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from .._common.errors import WrongType
 from .._common.namespace import Namespace
-from .._common.part import Place
+from .._common.part import PartProxy
 from .._common.typed import V, ValueCodec
 from .._common.upgrade import OLDER_RELEASE
 from .._common.values import text_of, time_of, value_of
@@ -81,8 +81,8 @@ class Queue(Consumer[V]):
         (self._name,) = self._stored
 
     @property
-    def _place(self) -> Place:
-        return self._calls.place.within(self._limit)
+    def _part(self) -> PartProxy:
+        return self._calls.part.within(self._limit)
 
     async def put(
         self,
@@ -124,14 +124,14 @@ class Queue(Consumer[V]):
                 f"put(at={at!r}, delay={delay!r}): pass either a delay, or a datetime with a time zone, such as "
                 "datetime(…, tzinfo=timezone.utc)"
             )
-        return await self._place.call(Queues.put_job_at, self._name, put, at.timestamp())
+        return await self._part.call(Queues.put_job_at, self._name, put, at.timestamp())
 
     async def done(self, receipt: Receipt, *, late: bool = False) -> bool:
         """Like `Job.done`, for a job that another process has taken. `receipt` is that job's `receipt`."""
         numbers = list_of("done()", receipt, int)
         if len(numbers) != len(Receipt._fields):
             raise InvalidArgument(f"done(): expected the receipt of a job, not {repr(receipt)[:200]}")
-        return await self._calls.done(self._name, Receipt(*numbers), self._place.caller.limit(self._limit), late)
+        return await self._calls.done(self._name, Receipt(*numbers), self._part.caller.limit(self._limit), late)
 
     async def counts(self) -> Counts:
         """Returns the numbers of `waiting`, `delayed`, `taken` and `dead` jobs, and of `workers`.
@@ -139,7 +139,7 @@ class Queue(Consumer[V]):
         Raises:
             Refused: The queue has never been used.
         """
-        return await self._place.call(Queues.counts, self._name)
+        return await self._part.call(Queues.counts, self._name)
 
     async def jobs(
         self, state: JobState = "waiting", *, after: int = 0, limit: int | None = MAX_PAGE_ITEMS
@@ -159,14 +159,14 @@ class Queue(Consumer[V]):
         found: list[JobInfo] = []
         has_more = True
         while has_more and len(found) < most:
-            page, has_more = await self._place.call(Queues.job_page, self._name, state, after, page_size(most, found))
+            page, has_more = await self._part.call(Queues.job_page, self._name, state, after, page_size(most, found))
             found += map(self._info_of, page)
             after = page[-1].number if page else after
         return found
 
     async def job(self, number: int) -> JobInfo | None:
         """Returns the job with this number, or None if it is done, removed or expired."""
-        found = await self._place.call(Queues.job_numbered, self._name, number)
+        found = await self._part.call(Queues.job_numbered, self._name, number)
         return None if found is None else self._info_of(found)
 
     async def dead_letters(self, *, after: int = 0, limit: int | None = MAX_PAGE_ITEMS) -> list[Letter]:
@@ -176,7 +176,7 @@ class Queue(Consumer[V]):
         except Refused as error:
             if error.code != OLDER_RELEASE or after or limit is None:
                 raise
-            found = await self._place.call(Queues.dead_letters, self._name, limit)
+            found = await self._part.call(Queues.dead_letters, self._name, limit)
             return [Letter(one.number, self._value_of(one.data), one.taken, one.reason) for one in found]
         return [Letter(job.number, job.value, job.attempts, job.reason) for job in jobs]
 
@@ -192,11 +192,11 @@ class Queue(Consumer[V]):
 
     async def revive(self, number: int) -> bool:
         """Returns a dead letter to the queue as if it were new. Returns False if no dead letter has this number."""
-        return await self._place.call(Queues.revive, self._name, number)
+        return await self._part.call(Queues.revive, self._name, number)
 
     async def remove(self, number: int) -> bool:
         """Deletes a job, even if a worker has it. Returns False if no job has this number."""
-        return await self._place.call(Queues.remove, self._name, number)
+        return await self._part.call(Queues.remove, self._name, number)
 
     async def purge(self, *states: JobState) -> int:
         """Deletes the jobs in these states, by default `"waiting"` and `"delayed"`. Returns how many it has deleted.
@@ -206,14 +206,14 @@ class Queue(Consumer[V]):
         chosen = [_state_of("purge()", state) for state in states or ("waiting", "delayed")]
         total, up_to = 0, None
         while True:
-            count, up_to = await self._place.call(Queues.purge_jobs, self._name, chosen, up_to)
+            count, up_to = await self._part.call(Queues.purge_jobs, self._name, chosen, up_to)
             total += count
             if count < MAX_JOBS_PER_COMMAND:
                 return total
 
     async def delete(self) -> None:
         """Deletes the queue with all its jobs."""
-        while await self._place.call(Queues.delete, self._name):
+        while await self._part.call(Queues.delete, self._name):
             pass
 
     async def expire(self, ttl: Duration | None) -> None:
@@ -221,7 +221,7 @@ class Queue(Consumer[V]):
 
         The queue need not exist yet. It is not deleted while one of its jobs is running.
         """
-        await self._place.call(Queues.expire_queue, self._name, None if ttl is None else time_of("ttl", ttl))
+        await self._part.call(Queues.expire_queue, self._name, None if ttl is None else time_of("ttl", ttl))
 
 
 class QueueGroup(Consumer[V]):
@@ -249,10 +249,10 @@ class QueueGroup(Consumer[V]):
 
 
 async def list_queues(
-    place: Place, namespace: Namespace, prefix: str, after: str | None, limit: int | None
+    part: PartProxy, namespace: Namespace, prefix: str, after: str | None, limit: int | None
 ) -> list[QueueStats]:
     """Returns one page of the queues in a namespace."""
-    found = await by_name(place, Queues.queue_page, namespace, prefix, after, limit)
+    found = await by_name(part, Queues.queue_page, namespace, prefix, after, limit)
     return [one._replace(name=namespace.local(one.name)) for one in found]
 
 

@@ -115,13 +115,13 @@ class Job(Generic[V]):
         """
         backoff = float(min(2 ** min(self.attempt, 32), _MAX_BACKOFF_S))
         delay = backoff if retry_in is None else time_of("retry_in", retry_in, may_be_0=True)
-        text, place = printable(text_of("fail()", reason)), self._calls.place.within(self._report_deadline())
-        return await self._settle(place.call(Queues.fail, self._queue, self.number, self.token, text, delay))
+        text, part = printable(text_of("fail()", reason)), self._calls.part.within(self._report_deadline())
+        return await self._settle(part.call(Queues.fail, self._queue, self.number, self.token, text, delay))
 
     async def dead_letter(self, reason: str = "") -> bool:
         """Makes the job a dead letter, even if it has attempts left. Returns False if the lease had expired."""
-        text, place = printable(text_of("dead_letter()", reason)), self._calls.place.within(self._report_deadline())
-        return await self._settle(place.call(Queues.dead_letter_job, self._queue, self.number, self.token, text))
+        text, part = printable(text_of("dead_letter()", reason)), self._calls.part.within(self._report_deadline())
+        return await self._settle(part.call(Queues.dead_letter_job, self._queue, self.number, self.token, text))
 
     async def renew(self, lease: Duration | None = None) -> bool:
         """Restarts the lease, with a new length if you give one. Returns False if it had expired."""

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from ..._errors import InvalidArgument
 from ..._replicated.methods import Query
 from .._common.namespace import Namespace
-from .._common.part import Place
+from .._common.part import PartProxy
 from .._common.values import text_of
 from .messages import QueueStats
 from .timers import MAX_PAGE_ITEMS, Pending
@@ -29,7 +29,7 @@ def page_size(most: int, found: Sized) -> int:
 
 
 async def by_name(
-    place: Place,
+    part: PartProxy,
     query: Query[Any, [str | None, int, str], list[N]],
     namespace: Namespace,
     prefix: str = "",
@@ -41,7 +41,7 @@ async def by_name(
     cursor = None if after is None else namespace.stored(text_of("after", after))
     found: list[N] = []
     while size := page_size(most, found):
-        items = await place.call(query, cursor, size, start)
+        items = await part.call(query, cursor, size, start)
         found += items
         if len(items) < size:
             break

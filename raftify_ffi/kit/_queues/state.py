@@ -26,7 +26,7 @@ from ..._replicated.formats import (
     added_in,
     internal_in,
 )
-from ..._replicated.query_memory import collect_result
+from ..._replicated.large_results import collect_result
 from ..._replicated.replicated import declared_fields_only
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair

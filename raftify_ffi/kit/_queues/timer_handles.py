@@ -10,7 +10,7 @@ from ..._errors import InvalidArgument, Refused
 from ..._ffi.durations import Duration
 from ..._ffi.logs import raft_log
 from .._common.namespace import Namespace
-from .._common.part import Place
+from .._common.part import PartProxy
 from .._common.upgrade import OLDER_RELEASE
 from .._common.values import text_of, time_of, value_of, written
 from .cron import text_of_times, times_of
@@ -49,9 +49,9 @@ class Timers:
     is idempotent, so every process can do it at startup. Each call returns whether it changed anything.
     """
 
-    def __init__(self, place: Place, names: Namespace) -> None:
+    def __init__(self, part: PartProxy, names: Namespace) -> None:
         self._names = names
-        self._place = place
+        self._part = part
 
     async def every(
         self,
@@ -86,7 +86,7 @@ class Timers:
                 f"at({name!r}, {date!r}): the date must be a datetime with a time zone, such as datetime(…, "
                 "tzinfo=timezone.utc)"
             )
-        if await self._place.call(
+        if await self._part.call(
             Queues.at,
             self._names.stored(name),
             date.timestamp(),
@@ -136,18 +136,18 @@ class Timers:
         job = self._names.stored(queue), _data(name, value), priority, attempts
         name = self._names.stored(name)
         if zone is not None or overlap is not True:
-            return await self._place.call(Queues.schedule_timer, name, schedule, *job, zone, overlap)
+            return await self._part.call(Queues.schedule_timer, name, schedule, *job, zone, overlap)
         if isinstance(schedule, Times):
-            return await self._place.call(Queues.cron, name, schedule, *job)
-        return await self._place.call(Queues.every, name, schedule, *job)
+            return await self._part.call(Queues.cron, name, schedule, *job)
+        return await self._part.call(Queues.every, name, schedule, *job)
 
     async def cancel(self, name: str) -> bool:
         """Deletes a timer. Returns whether there was one."""
-        return await self._place.call(Queues.cancel_timer, self._names.stored(name))
+        return await self._part.call(Queues.cancel_timer, self._names.stored(name))
 
     async def get(self, name: str) -> TimerInfo | None:
         """Returns a timer with its value, or None if no timer of this name will fire again."""
-        found = await self._place.call(Queues.timer_named, self._names.stored(name))
+        found = await self._part.call(Queues.timer_named, self._names.stored(name))
         if found is None:
             return None
         (info,) = await self._infos_of([found[0]])
@@ -172,12 +172,12 @@ class Timers:
         except Refused as error:
             if error.code != OLDER_RELEASE:
                 raise
-            found = (await self._place.call(Queues.all_timers)).items()
+            found = (await self._part.call(Queues.all_timers)).items()
             timers = [pending_of(name, timer) for name, timer in found if self._names.has(name) and is_pending(timer)]
         return {self._names.local(timer.name): _shown(timer, self._names.local(timer.queue)) for timer in timers}
 
     async def _list(self, prefix: str = "", after: str | None = None, limit: int | None = None) -> list[Pending]:
-        return await by_name(self._place, Queues.timer_page, self._names, prefix, after, limit)
+        return await by_name(self._part, Queues.timer_page, self._names, prefix, after, limit)
 
     async def _infos_of(self, timers: list[Pending]) -> list[TimerInfo]:
         """Describes the timers, with estimates of when the periodic ones fire next."""
@@ -186,7 +186,7 @@ class Timers:
         try:
             for start in range(0, len(periodic), MAX_PAGE_ITEMS):
                 names = periodic[start : start + MAX_PAGE_ITEMS]
-                dates.update(zip(names, await self._place.call(Queues.estimated_firings, names), strict=True))
+                dates.update(zip(names, await self._part.call(Queues.estimated_firings, names), strict=True))
         except Refused as error:
             if error.code != OLDER_RELEASE:
                 raise

@@ -26,7 +26,7 @@ from ..._replicated.formats import (
     Derived,
     added_in,
 )
-from ..._replicated.query_memory import reserve_result
+from ..._replicated.large_results import reserve_result
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex
 from .._common.values import Seconds

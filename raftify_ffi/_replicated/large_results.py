@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 from .._errors import Refused
 from .._model.quota import MIN_AFFORDABLE_BYTES, affordable_memory, default_quota
 from .context import RUNNING
-from .free_memory import check_free_memory
+from .low_memory import check_free_memory
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from .._errors import Refused
-from .._model.memory import DEFAULT_MAX_PROPOSAL_BYTES
+from .._model.buffer_sizes import DEFAULT_MAX_PROPOSAL_BYTES
 from .._model.quota import affordable_proposal_size, memory_in_use, quota_for_memory
 
 #: A call that needs less memory is never rejected, so that locks and jobs keep working.

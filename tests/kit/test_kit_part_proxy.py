@@ -1,4 +1,4 @@
-"""`Place` reports the same error for every call and watch that an older release lacks."""
+"""`PartProxy` reports the same error for every call and watch that an older release lacks."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from raftify_ffi._client.client_caller import ClientCaller
 from raftify_ffi._model.url import ClusterUrl
 from raftify_ffi._replicated.calls import Path
 from raftify_ffi.kit._common import upgrade
-from raftify_ffi.kit._common.part import Place
+from raftify_ffi.kit._common.part import PartProxy
 from raftify_ffi.kit._common.tracker import StateTracker
 
 
@@ -25,11 +25,11 @@ class Refusing(ClientCaller):
 
 
 CALLS = {
-    "command": lambda place: place.call(kit.Dicts.touch_key, "d", "k", None),
-    "query": lambda place: place.call(kit.Dicts.key_count, "d"),
-    "watch": lambda place: anext(place.watch(kit.Dicts.key_count, "d")),
-    "tracked query": lambda place: StateTracker(place).query(kit.Dicts.key_count, "d"),
-    "tracked watch": lambda place: anext(StateTracker(place).watch(kit.Dicts.key_count, "d")),
+    "command": lambda part: part.call(kit.Dicts.touch_key, "d", "k", None),
+    "query": lambda part: part.call(kit.Dicts.key_count, "d"),
+    "watch": lambda part: anext(part.watch(kit.Dicts.key_count, "d")),
+    "tracked query": lambda part: StateTracker(part).query(kit.Dicts.key_count, "d"),
+    "tracked watch": lambda part: anext(StateTracker(part).watch(kit.Dicts.key_count, "d")),
 }
 
 
@@ -39,7 +39,7 @@ async def test_an_unknown_method_is_reported_as_an_older_release(kind):
     if kind == "command":
         text, feature = "Dicts has no command 'touch_key'", "touch()"
     with pytest.raises(Refused) as raised:
-        await CALLS[kind](Place(Refusing(text), Path(("dicts",))))
+        await CALLS[kind](PartProxy(Refusing(text), Path(("dicts",))))
     assert (raised.value.code, raised.value.committed) == ("raftify.older_release", False)
     assert raised.value.text.startswith(f"{feature} is not available")
 
@@ -47,7 +47,7 @@ async def test_an_unknown_method_is_reported_as_an_older_release(kind):
 @pytest.mark.parametrize("kind", CALLS)
 async def test_a_missing_part_is_not_reported_as_an_older_release(kind):
     with pytest.raises(Refused, match="has no part") as raised:
-        await CALLS[kind](Place(Refusing("Shop has no part 'dicts'; available parts: none"), Path(("dicts",))))
+        await CALLS[kind](PartProxy(Refusing("Shop has no part 'dicts'; available parts: none"), Path(("dicts",))))
     assert raised.value.code == "raftify.wrong_call"
 
 
