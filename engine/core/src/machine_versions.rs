@@ -26,7 +26,7 @@ use crate::requests::operation::Operation;
 use crate::requests::pending::{Pending, RequestState};
 use crate::requests::propose::{Planned, Proposed};
 use crate::requests::Requests;
-use crate::switch::{blocker, is_switching, precedes_switch, SwitchEntry};
+use crate::switch::{blocker, is_switching, is_version_before_switch, SwitchEntry};
 use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
@@ -94,13 +94,15 @@ pub(crate) fn can_restore(local: &Local, meta: &SnapshotMeta) -> bool {
 
 /// Whether the application can have a state of this version, even if it cannot apply the version's commands.
 fn can_hold(local: &Local, version: &MachineVersion) -> bool {
-    knows(&local.config.versions, version) || precedes_switch(local, version)
+    knows(&local.config.versions, version) || is_version_before_switch(local, version)
 }
 
 /// Whether the application can hold the active version's state, but needs the switch to run commands (S35, switch).
 pub(crate) fn needs_switch(local: &Local) -> bool {
     let active = local.cluster.machine_version();
-    precedes_switch(local, &active) && !knows(&local.config.versions, &active) && !local.cluster.incarnation.is_empty()
+    is_version_before_switch(local, &active)
+        && !knows(&local.config.versions, &active)
+        && !local.cluster.incarnation.is_empty()
 }
 
 fn first_unknown(local: &Local, pipeline: &ApplyPipeline) -> Option<(u64, MachineVersion)> {

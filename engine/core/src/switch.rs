@@ -53,14 +53,15 @@ pub fn confirmed_copy(entry: &Entry) -> Option<u64> {
     SwitchEntry::decode(entry.data.as_ref()).ok()?.copy_index.filter(|index| *index > 0)
 }
 
-/// Whether the state machine can hold a state of this version even if it cannot apply the version's commands.
-pub(crate) fn precedes_switch(local: &Local, version: &MachineVersion) -> bool {
+/// Whether this version is older than the one that the state machine switches to. The state machine can hold a state of
+/// such a version, even if it cannot apply its commands.
+pub(crate) fn is_version_before_switch(local: &Local, version: &MachineVersion) -> bool {
     version.number < local.config.switch_version
 }
 
 /// Whether this node's cluster exists, and has yet to begin the switch.
 fn is_pending(local: &Local) -> bool {
-    !local.cluster.incarnation.is_empty() && precedes_switch(local, &local.cluster.machine_version())
+    !local.cluster.incarnation.is_empty() && is_version_before_switch(local, &local.cluster.machine_version())
 }
 
 /// Why this node's state machine is not ready for a pending switch.
@@ -173,7 +174,7 @@ impl Switch {
         if is_switching(&local.cluster) {
             return self.next_copy_step(local, consensus, peers, pipeline, repairs);
         }
-        let is_due = precedes_switch(local, &local.cluster.machine_version())
+        let is_due = is_version_before_switch(local, &local.cluster.machine_version())
             && local.cluster.format().number >= SWITCH_FORMAT
             && blocker(local).is_none()
             && local.cluster.checks.as_ref().is_none_or(|checks| checks.differences.is_empty());

@@ -24,7 +24,7 @@ use crate::requests::read_index::PendingReads;
 use crate::requests::watches::Changed;
 use crate::requests::Requests;
 use crate::snapshot::Snapshots;
-use crate::switch::precedes_switch;
+use crate::switch::is_version_before_switch;
 use crate::types::entry::Entry;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::log_state::SnapshotMeta;
@@ -361,7 +361,7 @@ impl ApplyPipeline {
             max_entries: local.config.machine_batch_entries,
             max_bytes: if is_unlimited { u64::MAX } else { local.config.machine_batch_bytes },
             verify_results_after: local.cluster.verify_results_after,
-            supports_version: !precedes_switch(local, &version) || knows(&local.config.versions, &version),
+            supports_version: !is_version_before_switch(local, &version) || knows(&local.config.versions, &version),
             can_switch: local.config.switch_version != 0,
             sessions: &mut self.sessions,
             staged: &mut self.staged,
