@@ -119,7 +119,7 @@ def _last_words(node_id: int, what: str, error: RaftError) -> SystemExit:
 
 def _tell(raft: Raft[Any], text: str, *, urgent: bool = False) -> None:
     log = raft_log.warning if urgent else raft_log.info
-    log("%s", text, extra={"node_id": raft.node_id, "term": None})
+    log("%s", text, extra={"node_id": raft.node_id})
 
 
 async def _serve(

@@ -30,7 +30,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 import operator
 import time
 from collections import OrderedDict, deque
@@ -40,7 +39,7 @@ from typing import Any, Final, NoReturn
 
 from .._bridge.completions import NO_TOKEN, Run, Waiters
 from .._errors import ApplyError, Closed, Refused
-from .._ffi.logs import raft_log
+from .._ffi.logs import NodeLog
 from .._ffi.pointer import Pointer
 from .._model.reentrancy import enter_store
 from .._model.store import contiguous_bytes
@@ -85,18 +84,16 @@ class Applier:
     def __init__(
         self,
         node: Pointer,
-        node_id: int,
+        log: NodeLog,
         store: Store,
         stop_on_error: bool,
         waiters: Waiters,
         *,
         held_index: int = 0,
         on_progress: Callable[[], None] = lambda: None,
-        log: logging.Logger = raft_log,
         durations: Histogram | None = None,
         spans: ApplySpans | None = None,
     ) -> None:
-        self._node_id = node_id
         self._store = store
         self._stop_on_error = stop_on_error
         #: The last log index at startup. Commands up to this index count as replayed.
@@ -132,8 +129,8 @@ class Applier:
         #: Local proposers get their outcomes directly through these, bypassing the library.
         self._waiters = waiters
         self._run = Run(waiters)
-        self._replies = Replies(node, node_id, log)
-        self._error_log = ErrorLog(node_id)
+        self._replies = Replies(node, log)
+        self._error_log = ErrorLog(log)
         #: Exceptions raised by `apply`, by index, for local proposers.
         self.raised: OrderedDict[int, BaseException] = OrderedDict()
         #: The applied index. It is reported to the library at the end of each batch.
@@ -142,10 +139,10 @@ class Applier:
 
         if store.quota is not None and store.quota.judged_command_size:
             self._replies.set("prepare_command_size", str(store.quota.judged_command_size))
-        self._preparer = Preparer(node_id, store, self._replies.wake_waiting, log)
+        self._preparer = Preparer(store, self._replies.wake_waiting, log)
         self.scheduler = Scheduler()
-        self.snapshots = Snapshotter(node, node_id, store, self.scheduler, self._replies, log)
-        self._digester = Digester(node_id, store.digests, self.scheduler, self._replies, log)
+        self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log)
+        self._digester = Digester(store.digests, self.scheduler, self._replies, log)
         #: The exception from a failure of the store or of the code that calls it, and whether the library knows.
         self.fault: BaseException | None = None
         self.fault_told = False
@@ -300,10 +297,8 @@ class Applier:
                 raise ValueError(f"the size must be a number of bytes, not {size}")
         except Exception as error:
             if not self._size_failed:
-                self._log.error(
-                    "node %d: state_size failed, so the state quota uses the last known size until it is fixed: %s",
-                    self._node_id, text_of(error), exc_info=error, extra={"node_id": self._node_id, "term": None},
-                )  # fmt: skip
+                text = "state_size failed, so the state quota uses the last known size until it is fixed: %s"
+                self._log.error(text, text_of(error), exc_info=error)
             self._size_failed = True
         else:
             self._replies.state_size = size
@@ -426,11 +421,8 @@ class Applier:
             except Exception as error:
                 if is_of_this_node(error):
                     self._machine_failed(request, index, "upgrade", error)
-                extra = {"node_id": self._node_id, "term": None, "index": index}
-                self._log.error(
-                    "node %d: the store failed to upgrade to version %d, and continues with its previous state: %s",
-                    self._node_id, version, text_of(error), exc_info=error, extra=extra,
-                )  # fmt: skip
+                message = "the store failed to upgrade to version %d, and continues with its previous state: %s"
+                self._log.error(message, version, text_of(error), exc_info=error, extra={"index": index})
                 text = text_of(error).encode("utf-8", "replace")
                 outcomes = OUTCOME.pack(index, 1, len(text)) + text
             except BaseException as error:
@@ -452,8 +444,8 @@ class Applier:
         if self._stop_on_error:
             self._apply_failed(request, index, error)
         text = text_of(error)
-        if self._error_log.wants_details(self._log):
-            self._error_log.tell(self._log, index, term_of(index, table), text, error)
+        if self._error_log.wants_details():
+            self._error_log.tell(index, term_of(index, table), text, error)
         else:
             self._error_log.count(index, text)
         if token:
@@ -542,10 +534,7 @@ class Applier:
         if not self._replies.machine_failed(request, index, reason) and isinstance(error, Closed):
             raise MachineStopped from error  # the store failed only because the node had already stopped
         self.fault, self.fault_told = error, True
-        extra = {"node_id": self._node_id, "term": None, "index": index}
-        self._log.critical(
-            "node %d: stopped, the store's %s", self._node_id, reason.decode(), exc_info=error, extra=extra
-        )
+        self._log.critical("stopped, the store's %s", reason.decode(), exc_info=error, extra={"index": index})
         if isinstance(error, (KeyboardInterrupt, SystemExit)):
             raise error
         raise MachineStopped from error

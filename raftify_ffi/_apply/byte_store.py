@@ -17,11 +17,8 @@ from .._util.threads import in_thread
 def inspect_store(store: object) -> Store:
     """Returns the `Store` for an object that is not a `Replicated`. Raises `InvalidConfig` if it is unusable."""
     if inspect.isclass(store):
-        raise InvalidConfig(
-            f"store: {store.__name__} is a class; pass an instance instead: {store.__name__}()",
-            field="store",
-            value=store,
-        )
+        text = f"store: {store.__name__} is a class; pass an instance instead: {store.__name__}()"
+        raise InvalidConfig(text, field="store", value=store)
     # An attribute, unlike a base class, is also found through a wrapper that forwards to an `SqliteStore`.
     own_store: Callable[[], Store] | None = getattr(store, "__raftify_store__", None)
     return ByteStore(store) if own_store is None else own_store()
@@ -49,11 +46,10 @@ class ByteStore(Store, Digests, Quota):
             _check_call(store, name, method, arguments)
         body = _function(self._snapshot)
         if inspect.isgeneratorfunction(body) or inspect.isasyncgenfunction(body):
-            raise InvalidConfig(
-                f"store: {type(store).__name__}.snapshot must not be a generator function, because it would read the "
-                "state while commands change it; copy the state first, and return an iterator over the copy",
-                field="store",
-                value=store,
+            raise _unusable(
+                store,
+                ".snapshot must not be a generator function, because it would read the state while commands change "
+                "it; copy the state first, and return an iterator over the copy",
             )
         self.supported_versions = _versions_of(store)
         self.activates_versions = getattr(store, "activates_versions", False) is True
@@ -99,16 +95,20 @@ class ByteStore(Store, Digests, Quota):
         return self._frees_space(command)
 
 
+def _unusable(store: object, problem: str) -> InvalidConfig:
+    """Returns the error for a store. `problem` directly follows the name of its class."""
+    return InvalidConfig(f"store: {type(store).__name__}{problem}", field="store", value=store)
+
+
 def _versions_of(store: object) -> tuple[tuple[int, str], ...]:
     named = getattr(store, "applies_versions", None)
     if named is None:
         return ()
     if not isinstance(named, (tuple, list)) or not named or not all(type(one) is int and one > 0 for one in named):
-        raise InvalidConfig(
-            f"store: {type(store).__name__}.applies_versions is {named!r}, but must list the versions that the store "
-            "supports, oldest first: applies_versions = (1, 2)",
-            field="store",
-            value=store,
+        raise _unusable(
+            store,
+            f".applies_versions is {named!r}, but must list the versions that the store supports, oldest first: "
+            "applies_versions = (1, 2)",
         )
     return tuple((one, "") for one in named)
 
@@ -116,11 +116,7 @@ def _versions_of(store: object) -> tuple[tuple[int, str], ...]:
 def _method(store: object, name: str) -> Callable[..., Any]:
     method = getattr(store, name, None)
     if not callable(method):
-        raise InvalidConfig(
-            f"store: {type(store).__name__} has no method {name}(); a store needs apply(bytes), snapshot() and restore(bytes)",
-            field="store",
-            value=store,
-        )
+        raise _unusable(store, f" has no method {name}(); a store needs apply(bytes), snapshot() and restore(bytes)")
     return method  # type: ignore[no-any-return]
 
 
@@ -166,10 +162,7 @@ def _digest_of(store: object) -> Callable[[bytes], Any] | None:
 def _digest_version_of(store: object) -> int:
     version = getattr(store, "digest_version", 1) if hasattr(store, "state_digest") else 1
     if type(version) is not int or not 0 < version < 2**32:
-        text = (
-            f"store: {type(store).__name__}.digest_version is {version!r}; it must be an integer from 1 to {2**32 - 1}"
-        )
-        raise InvalidConfig(text, field="store", value=store)
+        raise _unusable(store, f".digest_version is {version!r}; it must be an integer from 1 to {2**32 - 1}")
     return version
 
 
@@ -212,12 +205,8 @@ def _check_call(store: object, name: str, method: Callable[..., Any] | None, arg
     try:
         signature.bind(*arguments)
     except TypeError as error:
-        kind = type(store).__name__
-        raise InvalidConfig(
-            f"store: {kind}.{name}{signature} is called as {name}({', '.join(arguments)}): {error}; change its parameters",
-            field="store",
-            value=store,
-        ) from None
+        call = f"{name}({', '.join(arguments)})"
+        raise _unusable(store, f".{name}{signature} is called as {call}: {error}; change its parameters") from None
 
 
 def _quota_methods(store: object) -> tuple[Callable[..., Any], Callable[..., Any]] | None:
@@ -231,9 +220,5 @@ def _quota_methods(store: object) -> tuple[Callable[..., Any], Callable[..., Any
     _check_call(store, "state_size", state_size, ())
     _check_call(store, "frees_space", frees_space, ("command",))
     if any(inspect.iscoroutinefunction(_function(method)) for method in (state_size, frees_space)):
-        raise InvalidConfig(
-            f"store: {type(store).__name__}.state_size and frees_space must be synchronous; remove async",
-            field="store",
-            value=store,
-        )
+        raise _unusable(store, ".state_size and frees_space must be synchronous; remove async")
     return state_size, frees_space

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from typing import Any
 
 from .._ffi.library import ffi
+from .._ffi.logs import NodeLog
 from .._model.digests import DigestPart, StateDigest
 from .._model.store_interface import Digests
 from .._model.store_requests import DigestRequest
@@ -18,10 +18,7 @@ from .scheduler import Scheduler
 class Digester:
     """Serves the library's digest requests for one store. The applier's task awaits `serve`."""
 
-    def __init__(
-        self, node_id: int, digests: Digests | None, scheduler: Scheduler, replies: Replies, log: logging.Logger
-    ) -> None:
-        self._node_id = node_id
+    def __init__(self, digests: Digests | None, scheduler: Scheduler, replies: Replies, log: NodeLog) -> None:
         self._digests = digests
         self._scheduler = scheduler
         self._replies = replies
@@ -43,10 +40,8 @@ class Digester:
             failure = text_of(error)
             if failure != self._logged:
                 self._logged = failure
-                self._log.warning(
-                    "node %d: its state is not compared, because its digest failed: %r", self._node_id, failure,
-                    exc_info=error, extra={"node_id": self._node_id, "term": None, "index": request.at},
-                )  # fmt: skip
+                text = "its state is not compared, because its digest failed: %r"
+                self._log.warning(text, failure, exc_info=error, extra={"index": request.at})
             native = ffi.new("raftify_digest *", {"seconds": time.monotonic() - began})
             native.failure, native.failure_len = _pinned("char[]", _utf8(failure), buffers)
         # The leader rests in proportion to the highest reported cost, unless the check was requested.

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import inspect
-import logging
 import struct
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from .._errors import QuotaExceeded, Refused
 from .._ffi.library import lib
+from .._ffi.logs import NodeLog
 from .._model.prepare import FULL, WAIT, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
 from .._model.store_interface import Store
 from .._model.store_requests import PrepareRequest
@@ -28,8 +28,7 @@ _HOLDS: Final = {WAIT: _VERDICT.pack(lib.RAFTIFY_VERDICT_WAIT, 0), FULL: _VERDIC
 class Preparer:
     """Calls the methods of one store that belong to the prepare step. Used on the applier's task only."""
 
-    def __init__(self, node_id: int, store: Store, wake: Callable[[], None], log: logging.Logger) -> None:
-        self._node_id = node_id
+    def __init__(self, store: Store, wake: Callable[[], None], log: NodeLog) -> None:
         self._store = store
         self._wake = wake
         self._log = log
@@ -74,10 +73,8 @@ class Preparer:
             # A malformed command from a client must neither stop the leader nor flood its log.
             if not self._logged_failure:
                 self._logged_failure = True
-                self._log.warning(
-                    "node %d: frees_space raised %s; commands for which it raises are rejected above the state quota",
-                    self._node_id, text_of(error), exc_info=error, extra={"node_id": self._node_id, "term": None},
-                )  # fmt: skip
+                text = "frees_space raised %s; commands for which it raises are rejected above the state quota"
+                self._log.warning(text, text_of(error), exc_info=error)
             return False
 
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
@@ -23,6 +22,7 @@ from typing import Any
 
 from .._errors import Closed, RaftError, Refused
 from .._ffi.library import lib
+from .._ffi.logs import NodeLog
 from .._ffi.pointer import Pointer
 from .._model.call_format import name_of_call
 from .._model.store import contiguous_bytes
@@ -34,11 +34,8 @@ from .scheduler import TURN_SECONDS
 class Queries:
     """Answers the queries of one node. Used on the home loop only."""
 
-    def __init__(
-        self, node: Pointer, node_id: int, query: Callable[..., Any], applier: Applier, log: logging.Logger
-    ) -> None:
+    def __init__(self, node: Pointer, query: Callable[..., Any], applier: Applier, log: NodeLog) -> None:
         self._node = node
-        self._node_id = node_id
         self._query = query
         self._applier = applier
         self._log = log
@@ -76,11 +73,7 @@ class Queries:
             if self._applier.has_ended:
                 self._waiting.clear()
             elif scheduler.busy:
-                # Readers are woken as soon as no store method is in progress, and before the next one starts.
-                self._called = True
-                reader: asyncio.Future[bool] = self._loop.create_future()
-                reader.add_done_callback(self._serve)
-                scheduler.readers.append(reader)
+                self._called = scheduler.postpone(self._serve)
                 return
             elif time.monotonic() > ends:
                 self._called = True
@@ -152,8 +145,7 @@ class Queries:
             except Exception:
                 pass  # the application's subclass of `Refused` failed to serialize
         else:
-            extra = {"node_id": self._node_id, "term": None}
-            self._log.debug("node %d: a query raised %s", self._node_id, text, exc_info=error, extra=extra)
+            self._log.debug("a query raised %s", text, exc_info=error)
         self._tell(token, 1, text.encode("utf-8", "replace"))
 
     def _tell(self, token: int, failed: int, data: bytes) -> None:

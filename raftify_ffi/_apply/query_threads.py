@@ -19,20 +19,17 @@ Invariant: every result reflects the state at a single index.
 from __future__ import annotations
 
 import asyncio
-import logging
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context, copy_context
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from .._errors import Closed, Refused
+from .._ffi.logs import NodeLog
 from .._util.threads import start_daemon, tell
-
-if TYPE_CHECKING:
-    from .scheduler import Scheduler
 
 #: The advice included in messages about slow queries.
 SLOW_QUERY_ADVICE: Final = "have the query return only the data that you need, and process that data in the caller"
@@ -171,11 +168,11 @@ class _Thread:
 class QueryThreads:
     """The query thread pool of one node. Used on its home loop only."""
 
-    def __init__(self, node_id: int, patience: float, scheduler: Scheduler, log: logging.Logger) -> None:
-        self._node_id = node_id
+    def __init__(self, patience: float, postpone: Callable[[Callable[[object], None]], bool], log: NodeLog) -> None:
         #: How long commands wait for a query, in seconds.
         self._patience = patience
-        self._scheduler = scheduler
+        #: `Scheduler.postpone` of the store.
+        self._postpone = postpone
         self._log = log
         self._loop = asyncio.get_running_loop()
         #: When each query was last seen to be fast. For a query that blocked the event loop, the time is in the future.
@@ -234,11 +231,8 @@ class QueryThreads:
     def _flush(self, _: object = None) -> None:
         """Dispatches the queued queries to a thread."""
         self._is_due = False
-        if self._line and self._scheduler.busy:
+        if self._line and self._postpone(self._flush):
             self._is_due = True
-            reader: asyncio.Future[bool] = self._loop.create_future()
-            reader.add_done_callback(self._flush)
-            self._scheduler.readers.append(reader)
             return
         queries = [query for query in self._line if query.future is not None and not query.future.done()]
         self._one_by_one = len(queries) <= 1
@@ -257,7 +251,7 @@ class QueryThreads:
         elif queries and len(self._lost) == self._threads:
             self._line.clear()
             text = (
-                f"node {self._node_id} has no free query thread, because {self._threads} abandoned queries are "
+                f"node {self._log.node_id} has no free query thread, because {self._threads} abandoned queries are "
                 "still running; use another node, or restart this one"
             )
             for query in queries:
@@ -362,7 +356,7 @@ class QueryThreads:
             else:
                 self._quick.pop(key, None)
         if seconds >= _SLOW_QUERY_S:
-            self._warn("node %d: the query %s took %.1f s; " + SLOW_QUERY_ADVICE, name(), seconds)
+            self._log.warning("the query %s took %.1f s; %s", name(), seconds, SLOW_QUERY_ADVICE)
 
     # ---- commands ----------------------------------------------------------------------------------------------------
 
@@ -403,20 +397,16 @@ class QueryThreads:
             if self._give_up(query):
                 self._count_as_lost(query)
                 name = query.name()
-                self._warn(
-                    "node %d: commands waited %.1f s for the query %s, so it was abandoned; " + SLOW_QUERY_ADVICE,
-                    self._patience, name,
-                )  # fmt: skip
-                text = f"{name} was abandoned, because it blocked commands on node {self._node_id}; {SLOW_QUERY_ADVICE}"
+                message = "commands waited %.1f s for the query %s, so it was abandoned; %s"
+                self._log.warning(message, self._patience, name, SLOW_QUERY_ADVICE)
+                node_id = self._log.node_id
+                text = f"{name} was abandoned, because it blocked commands on node {node_id}; {SLOW_QUERY_ADVICE}"
                 _fail(query.future, Refused(text, code="raftify.given_up", committed=False))
-
-    def _warn(self, text: str, *values: object) -> None:
-        self._log.warning(text, self._node_id, *values, extra={"node_id": self._node_id, "term": None})
 
     # ---- shutdown ----------------------------------------------------------------------------------------------------
 
     def _closed(self) -> Closed:
-        return Closed(f"node {self._node_id} was closed", committed=False)
+        return Closed(f"node {self._log.node_id} was closed", committed=False)
 
     def stop(self) -> None:
         """Stops the threads and stops waiting for queries. A busy thread exits when its query finishes."""

@@ -6,13 +6,13 @@ Invariant: the library receives replies in request order, no later than the next
 from __future__ import annotations
 
 import asyncio
-import logging
 import struct
 from collections.abc import Callable
 from typing import Any, Final
 
 from .._errors import RaftError
 from .._ffi.library import lib
+from .._ffi.logs import NodeLog
 from .._ffi.pointer import Pointer
 
 #: The header of an outcome for `raftify_apply_told_packed`: index, failed, len. The payload follows.
@@ -34,9 +34,8 @@ def text_of(error: BaseException) -> str:
 class Replies:
     """Sends one node's replies to the library. Used on the home loop only."""
 
-    def __init__(self, node: Pointer, node_id: int, log: logging.Logger) -> None:
+    def __init__(self, node: Pointer, log: NodeLog) -> None:
         self._node = node
-        self._node_id = node_id
         self._log = log
         self._call_soon: Callable[..., object] = asyncio.get_running_loop().call_soon
         #: The deferred reply: the request number and outcomes of a batch that is applied but not yet reported. The
@@ -120,11 +119,5 @@ class Replies:
             return True
         except RaftError as error:
             # The node is stopping, and its CLOSED record gives the reason.
-            late = {"node_id": self._node_id, "term": None}
-            self._log.debug(
-                "node %d: dropped a reply from the store, because the node is stopping: %s",
-                self._node_id,
-                error,
-                extra=late,
-            )
+            self._log.debug("dropped a reply from the store, because the node is stopping: %s", error)
             return False

@@ -14,10 +14,10 @@ import inspect
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-if TYPE_CHECKING:
-    from .query_threads import QueryThreads
+from .._util.threads import resolve
+from .query_threads import QueryThreads
 
 TURN_SECONDS: Final = 0.005
 TURN_ENTRIES: Final = 1000
@@ -67,10 +67,18 @@ class Scheduler:
                 self.busy = False
                 self.begin()
 
+    def postpone(self, read: Callable[[object], None]) -> bool:
+        """If a store method is in progress, returns True, and calls `read` before the next one starts."""
+        if self.busy:
+            reader: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+            reader.add_done_callback(read)
+            self.readers.append(reader)
+        return self.busy
+
     def let_in(self) -> None:
         readers, self.readers = self.readers, deque()
         for reader in readers:
-            _tell(reader, True)
+            resolve(reader, True)
 
     async def quiet(self, seconds: float | None) -> bool:
         """Waits until no store method is in progress, which then holds until the caller's next await.
@@ -84,7 +92,7 @@ class Scheduler:
         self.readers.append(reader)
         # Avoid a separate task and `wait_for`: a woken reader must run in the very next loop iteration, before the next
         # `apply`.
-        timer = None if seconds is None else loop.call_later(max(seconds, 0), _tell, reader, False)
+        timer = None if seconds is None else loop.call_later(max(seconds, 0), resolve, reader, False)
         try:
             return await reader
         finally:
@@ -103,8 +111,3 @@ class Scheduler:
             return await result
         finally:
             self.busy = False
-
-
-def _tell(reader: asyncio.Future[bool], quiet: bool) -> None:
-    if not reader.done():
-        reader.set_result(quiet)

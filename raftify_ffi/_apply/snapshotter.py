@@ -7,10 +7,10 @@ task then writes the bytes while commands resume.
 from __future__ import annotations
 
 import asyncio
-import logging
 import traceback
 
 from .._errors import RaftError
+from .._ffi.logs import NodeLog
 from .._ffi.pointer import Pointer
 from .._model.store_interface import Store
 from .._model.store_requests import RestoreRequest, SnapshotRequest
@@ -25,11 +25,8 @@ from .snapshot_pause import PauseNotice
 class Snapshotter:
     """Serves the library's snapshot and restore requests for one store. The applier's task awaits its methods."""
 
-    def __init__(
-        self, node: Pointer, node_id: int, store: Store, scheduler: Scheduler, replies: Replies, log: logging.Logger
-    ) -> None:
+    def __init__(self, node: Pointer, store: Store, scheduler: Scheduler, replies: Replies, log: NodeLog) -> None:
         self._node = node
-        self._node_id = node_id
         self._store = store
         self._scheduler = scheduler
         self._replies = replies
@@ -75,14 +72,9 @@ class Snapshotter:
 
     def _done(self, request: SnapshotRequest, error: BaseException | None) -> None:
         if error is not None and not isinstance(error, (asyncio.CancelledError, RaftError)):
-            self._log.error(
-                "node %d: the snapshot at index %d failed: %s",
-                self._node_id,
-                request.at,
-                text_of(error).encode("utf-8", "replace").decode(),
-                exc_info=error,
-                extra={"node_id": self._node_id, "term": None, "index": request.at},
-            )
+            reason = text_of(error).encode("utf-8", "replace").decode()
+            text = "the snapshot at index %d failed: %s"
+            self._log.error(text, request.at, reason, exc_info=error, extra={"index": request.at})
         self._replies.snapshot_done(request.request, error)
 
     async def restore(self, request: RestoreRequest) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, Generic, TypeVar
 
 from .._errors import Closed, RaftTimeout
-from .._util.threads import tell
+from .._util.threads import resolve, tell
 
 T = TypeVar("T")
 
@@ -84,7 +84,7 @@ class OtherLoop:
     async def home_runs(self) -> bool:
         """Returns whether the home loop answers a ping."""
         sign: asyncio.Future[None] = self.loop.create_future()
-        tell(self._home, tell, self.loop, _resolve, sign, None)
+        tell(self._home, tell, self.loop, resolve, sign)
         done, _ = await asyncio.wait([sign], timeout=_PING_TIMEOUT_S)
         return bool(done)
 
@@ -140,11 +140,7 @@ class Errand(Generic[T]):
         # If the task was cancelled by anything but its caller, its event loop has shut down, along with everything that
         # ran on it.
         error = gone(None) if task.cancelled() else task.exception()
-        loop = self.answer.get_loop()
-        if error is not None:
-            tell(loop, _fail, self.answer, error)
-        else:
-            tell(loop, _resolve, self.answer, task.result())
+        tell(self.answer.get_loop(), resolve, self.answer, task.result() if error is None else None, error)
 
     def give_up(self, home: asyncio.AbstractEventLoop) -> None:
         """Cancels the coroutine because its caller stopped waiting. Does nothing if it has finished. Thread-safe."""
@@ -163,7 +159,7 @@ class Errand(Generic[T]):
         work = self._taken()
         if work is not None:
             work.close()
-        tell(self.answer.get_loop(), _fail, self.answer, error)
+        tell(self.answer.get_loop(), resolve, self.answer, None, error)
 
 
 class OtherLoops:
@@ -223,13 +219,3 @@ class OtherLoops:
         self._over = True
         for errand in list(self._errands):
             errand.end(gone(None))
-
-
-def _resolve(answer: asyncio.Future[Any], value: Any) -> None:
-    if not answer.done():
-        answer.set_result(value)
-
-
-def _fail(answer: asyncio.Future[Any], error: BaseException) -> None:
-    if not answer.done():
-        answer.set_exception(error)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -38,10 +38,13 @@ _LEVEL_BY_NAME: Final = {
 _PACKAGE_DIR: Final = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
 
-def _escape_record(record: logging.LogRecord) -> bool:
-    """A logging filter that escapes control characters in the message and traceback of this package's records."""
+def _prepare_record(record: logging.LogRecord) -> bool:
+    """A logging filter for this package's records. It escapes control characters in their message and traceback, and
+    ensures that they have `node_id` and `term`."""
     if not record.pathname.startswith(_PACKAGE_DIR) or record.pathname == legacy_loggers.__file__:
         return True  # the application's own record, on a logger that it shares with a node
+    for name in ("node_id", "term"):
+        vars(record).setdefault(name, None)
     try:
         message = record.getMessage()
     except Exception:
@@ -54,7 +57,7 @@ def _escape_record(record: logging.LogRecord) -> bool:
 
 
 def _escaping(logger: logging.Logger) -> logging.Logger:
-    logger.addFilter(_escape_record)
+    logger.addFilter(_prepare_record)
     return logger
 
 
@@ -62,6 +65,19 @@ _LOGGER_BY_TARGET: Final[Loggers] = {
     name: _escaping(logging.getLogger(f"raftify.{name}")) for name in ("raft", "storage", "transport")
 }
 raft_log: Final = _LOGGER_BY_TARGET["raft"]
+
+
+class NodeLog(logging.LoggerAdapter):  # type: ignore[type-arg]  # not generic at runtime on Python 3.10
+    """Logs on behalf of one node. Each message starts with the node's name, and each record has its `node_id`."""
+
+    def __init__(self, node_id: int, logger: logging.Logger = raft_log) -> None:
+        super().__init__(logger)
+        self.node_id = node_id
+
+    def process(self, msg: object, kwargs: MutableMapping[str, Any]) -> tuple[str, MutableMapping[str, Any]]:
+        kwargs["extra"] = {"node_id": self.node_id, **kwargs.get("extra", {})}
+        return f"node {self.node_id}: {msg}", kwargs
+
 
 #: Maps levels to the methods of an application's logger: the minimum level, and the method names to try in order.
 _METHODS_BY_LEVEL: Final = (

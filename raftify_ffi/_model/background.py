@@ -32,4 +32,4 @@ def log_if_failed(what: str, task: asyncio.Future[Any] | futures.Future[Any]) ->
     error = None if task.cancelled() else task.exception()
     if error is not None and not isinstance(error, CLOSED):
         text = "%s has stopped because of an unexpected error; restart the process if it does not recover: %r"
-        raft_log.error(text, what, error, exc_info=error, extra={"node_id": None, "term": None})
+        raft_log.error(text, what, error, exc_info=error)

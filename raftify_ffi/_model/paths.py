@@ -54,7 +54,6 @@ def expand_path(setting: str, path: str | os.PathLike[str], *, holding: str | No
                 setting,
                 os.path.abspath(literal),
                 meant,
-                extra={"node_id": None, "term": None},
             )
         return given
     if problem:

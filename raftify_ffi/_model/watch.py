@@ -104,7 +104,7 @@ class Watch(AsyncIterator[T], Generic[T]):
                     raise
                 if known is None and pause == _MIN_BACKOFF_S:  # the address may be wrong
                     text = "a watch is waiting for the cluster, and keeps retrying: %s"
-                    raft_log.warning(text, error, extra={"node_id": None, "term": None})
+                    raft_log.warning(text, error)
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, _MAX_BACKOFF_S)
                 continue

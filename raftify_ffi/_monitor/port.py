@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._errors import InvalidConfig
-from .._ffi.logs import raft_log
+from .._ffi.logs import NodeLog
 from .._model.address import checked_address
 from .._telemetry.metrics import CONTENT_TYPE
 from .frame import frame
@@ -161,8 +161,7 @@ class MonitoringPort(Server):
         except Exception as error:  # the other metrics matter most when something is wrong
             if not self._has_warned:
                 self._has_warned = True
-                extra = {"node_id": self._raft.node_id, "term": None}
-                raft_log.warning("node %d: cannot read the kit's metrics: %r", self._raft.node_id, error, extra=extra)
+                NodeLog(self._raft.node_id).warning("cannot read the kit's metrics: %r", error)
             return None
         self._reusable = time.monotonic() + min(_MAX_REUSE_S, _REUSE_FACTOR * (time.thread_time() - begun)), overview
         return overview

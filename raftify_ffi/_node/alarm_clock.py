@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from .._client.caller import Caller
 from .._errors import ApplyError, Closed, Forked, FormatTooNew, LeadershipLost, MachineFailed, RaftError
-from .._ffi.logs import raft_log
+from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
 from .._replicated.calls import Path, beginning_of
 from .._replicated.formats import EARLY_TIME_REPORT_FORMAT, TIMER_THROTTLE_FORMAT, prefix_for
@@ -48,8 +48,7 @@ async def keep_time(raft: Raft[Any], caller: Caller, machine: Machine) -> None:
         except (Closed, Forked, FormatTooNew, MachineFailed):
             return
         except RaftError as error:
-            place = {"node_id": raft.node_id, "term": begun_in}
-            raft_log.debug("node %d: alarms are delayed: %s", raft.node_id, error, extra=place)
+            NodeLog(raft.node_id).debug("alarms are delayed: %s", error, extra={"term": begun_in})
             await asyncio.sleep(_RETRY_DELAY_S)
 
 
@@ -95,8 +94,7 @@ async def _pass_time(
     except ApplyError as error:
         # A call that was overtaken by a new version or library format was not applied, and is retried.
         if error.committed:
-            text = "node %d: an alarm handler failed, and will not be retried: %s"
-            raft_log.error(text, node_id, error, extra={"node_id": node_id, "term": term})
+            NodeLog(node_id).error("an alarm handler failed, and will not be retried: %s", error, extra={"term": term})
 
 
 def internal_call(

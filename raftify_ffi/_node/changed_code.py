@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from .._errors import RaftError
-from .._ffi.logs import raft_log
+from .._ffi.logs import NodeLog
 from .._model.paths import expand_path
 from .._replicated.versions.fingerprint import Fingerprint, fingerprint_of
 from .._util.escape import escape
@@ -210,7 +210,7 @@ class CodeWatch:
     def _log(self, level: int, text: str) -> None:
         if text not in self._logged:
             self._logged.add(text)
-            raft_log.log(level, "node %d: %s", self._node_id, text, extra={"node_id": self._node_id, "term": None})
+            NodeLog(self._node_id).log(level, text)
 
 
 def _listed(names: list[str]) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from .._client.caller import Caller
 from .._errors import Closed, Forked, FormatTooNew, LeadershipLost, MachineFailed, RaftError
-from .._ffi.logs import raft_log
+from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
 from .._replicated.machine import Machine
 from .alarm_clock import internal_call
@@ -31,8 +31,7 @@ async def evict_caches(raft: Raft[Any], caller: Caller, machine: Machine) -> Non
         except (Closed, Forked, FormatTooNew, MachineFailed):
             return
         except RaftError as error:
-            place = {"node_id": raft.node_id, "term": None}
-            raft_log.debug("node %d: an eviction is delayed: %s", raft.node_id, error, extra=place)
+            NodeLog(raft.node_id).debug("an eviction is delayed: %s", error)
             await asyncio.sleep(_RETRY_DELAY_S)
         limits.wake()
 

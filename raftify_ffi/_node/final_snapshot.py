@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from .._errors import Closed, RaftError
 from .._ffi.library import lib
-from .._ffi.logs import raft_log
+from .._ffi.logs import NodeLog
 from .._model.status import Role, Status
 
 if TYPE_CHECKING:
@@ -44,11 +44,11 @@ async def take_final_snapshot(node: RunningNode, machine: Machine, limit: float)
     except Closed:
         pass  # the caller has stopped the node immediately
     except RaftError as error:
-        raft_log.warning(
-            "%s: stopping without a snapshot (shutdown_snapshot_timeout allowed %g s): %s. The next start replays the "
-            "log, so do not change the code of a command before then",
-            node.name, limit, error, extra={"node_id": node.node_id, "term": None},
-        )  # fmt: skip
+        text = (
+            "stopping without a snapshot (shutdown_snapshot_timeout allowed %g s): %s. The next start replays the "
+            "log, so do not change the code of a command before then"
+        )
+        NodeLog(node.node_id).warning(text, limit, error)
     finally:
         transfer.cancel()
     await asyncio.wait([transfer])

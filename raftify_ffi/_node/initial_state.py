@@ -19,7 +19,7 @@ from .._errors import (
     plain_copy,
 )
 from .._ffi.library import lib
-from .._ffi.logs import raft_log
+from .._ffi.logs import NodeLog
 from .._ffi.timeouts import Timeout, seconds
 from .._replicated.machine import Machine
 from .wait_reason import awaited
@@ -91,7 +91,7 @@ async def _write(raft: Raft[Any], caller: NodeCaller, machine: Machine) -> None:
             machine.obstacle = str(error)  # usually a missing majority, which is reported elsewhere
         if said and said != machine.obstacle:
             machine.obstacle = said
-            raft_log.error("node %d: %s", raft.node_id, said, extra={"node_id": raft.node_id, "term": None})
+            NodeLog(raft.node_id).error(said)
         await asyncio.sleep(_RETRY_DELAY_S)
 
 

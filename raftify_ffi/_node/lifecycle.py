@@ -32,7 +32,7 @@ from .._bridge.proposals import Outboxes
 from .._errors import ApplyError, Closed, RaftError, Removed, StateDiverged, error_from_json
 from .._ffi.event_queue import Record
 from .._ffi.library import lib
-from .._ffi.logs import LEVEL_POLL_INTERVAL_S, hand_over, level_name, loggers_of
+from .._ffi.logs import LEVEL_POLL_INTERVAL_S, NodeLog, hand_over, level_name, loggers_of
 from .._ffi.pointer import Pointer
 from .._ffi.timeouts import milliseconds
 from .._model.background import spawn
@@ -94,6 +94,7 @@ class RunningNode(NodeCalls):
         self._machine = machine
         self.code: CodeWatch | None = None
         self._loggers = loggers_of(logger)
+        self._log = NodeLog(node_id, self._loggers["raft"])
         #: The lowest level at which the engine emits log records.
         self._level = level_name(self._loggers)
 
@@ -193,7 +194,7 @@ class RunningNode(NodeCalls):
             if self._rebuilt or not (rebuild := await Rebuild.begin(self._store, opening.directory, error.index)):
                 raise
             self._rebuilt = rebuild
-            self._loggers["raft"].error(f"{self.name} {rebuild}", extra={"node_id": self.node_id, "term": None})
+            self._loggers["raft"].error(f"{self.name} {rebuild}", extra={"node_id": self.node_id})
             return await self._open()
         self.directory = opening.directory
         return Pointer(raw, lib.raftify_node_number(raw), self.name)
@@ -219,12 +220,13 @@ class RunningNode(NodeCalls):
         if not self._store.is_durable:
             return None
         self._store.host = Host(
-            self._config.max_proposal_size, self._warn, self._set_store_notice, self._store_failed, self._state_quota
+            self._config.max_proposal_size,
+            self._log.warning,
+            self._set_store_notice,
+            self._store_failed,
+            self._state_quota,
         )
         return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
-
-    def _warn(self, text: str) -> None:
-        self._loggers["raft"].warning("node %d: %s", self.node_id, text, extra={"node_id": self.node_id, "term": None})
 
     def _set_store_notice(self, text: str) -> None:
         with contextlib.suppress(RaftError):  # the node has stopped
@@ -239,10 +241,7 @@ class RunningNode(NodeCalls):
 
     def _store_failed(self, error: Exception) -> None:
         if self.applier is not None and not self.applier.has_ended:
-            extra = {"node_id": self.node_id, "term": None}
-            self._loggers["raft"].critical(
-                "node %d: stopped, because its store failed: %s", self.node_id, error, extra=extra
-            )
+            self._log.critical("stopped, because its store failed: %s", error)
             self.applier.failed(error)
             self.applier.stop()
 
@@ -288,22 +287,21 @@ class RunningNode(NodeCalls):
         """Creates the applier, and starts the task that runs it."""
         self.applier = Applier(
             pointer,
-            self.node_id,
+            self._log,
             self._store,
             self._config.on_apply_error == "stop",
             self.bridge.waiters,
             held_index=json.loads(self._status_text()).get("held_index", 0),
             on_progress=self._progress.set,
-            log=self._loggers["raft"],
             durations=self.measures.apply,
             spans=self.spans,
         )
         if self._store.queries_on_thread:
             patience, scheduler = self._config._hung_program(), self.applier.scheduler
-            scheduler.read_on(QueryThreads(self.node_id, patience, scheduler, self._loggers["raft"]))
+            scheduler.read_on(QueryThreads(patience, scheduler.postpone, self._log))
         if self._machine is not None:
             self._machine.repair_index = self._repair_index
-        self._queries = Queries(pointer, self.node_id, self._store.query, self.applier, self._loggers["raft"])
+        self._queries = Queries(pointer, self._store.query, self.applier, self._log)
         self._applier_task = self.applier.start(self._serve_store(self.applier))
         self.bridge.keep(self._applier_task)
         if self._store.switch_version and self.directory is not None:
@@ -582,8 +580,7 @@ class RunningNode(NodeCalls):
         self._released = True
         if self.applier is not None:
             self.applier.begin_nothing_more()
-        said = f"{self.name}: closed without its event loop, because that loop is blocked or not running"
-        self._loggers["raft"].warning(said, extra={"node_id": self.node_id, "term": None})
+        self._log.warning("closed without its event loop, because that loop is blocked or not running")
         if self._pointer is not None:
             self._pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)
         self._over_without_home()

@@ -39,12 +39,8 @@ class RaftBase(Generic[S]):
         config = config or Config()
         config.validate()
         if (configured := config.raft_config.id) and configured != node_id:
-            raft_log.warning(
-                "node %d ignores the setting raft.id = %r, because it was given its own id; remove the setting",
-                node_id,
-                configured,
-                extra={"node_id": node_id, "term": None},
-            )
+            text = "node %d ignores the setting raft.id = %r, because it was given its own id; remove the setting"
+            raft_log.warning(text, node_id, configured, extra={"node_id": node_id})
         #: The machine that keeps the state if the store derives from `Replicated`.
         self._machine = machine_of(store)
         #: The store as the node calls it.

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from .._errors import RaftError
-from .._ffi.logs import raft_log
+from .._ffi.logs import NodeLog
 from .._model.background import spawn
 from .._replicated.formats import NEWEST_FORMAT
 from .._replicated.machine import Machine
@@ -60,12 +60,7 @@ async def _tend_state(raft: Raft[Any], caller: NodeCaller, node: RunningNode, ma
             try:
                 await raft.snapshot()
             except RaftError as error:
-                raft_log.debug(
-                    "node %d: a required snapshot failed, and will be retried: %s",
-                    raft.node_id,
-                    error,
-                    extra={"node_id": raft.node_id, "term": None},
-                )
+                NodeLog(raft.node_id).debug("a required snapshot failed, and will be retried: %s", error)
                 machine.snapshot_is_due.set()
                 await asyncio.wait([ended], timeout=_RETRY_DELAY_S)
             due = asyncio.ensure_future(machine.snapshot_is_due.wait())

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from .._ffi.logs import raft_log
+from .._ffi.logs import NodeLog
 from .._model.quota import WARNING_FRACTION, quota_warning
 from .._replicated.size.estimate import TIME_SHARE, StateSize
 
@@ -68,7 +68,7 @@ async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> N
             quota = raft.status.quota
             if quota is not None and (text := quota_warning(estimate, quota.limit, quota.enforced, raft.addr)):
                 warned_at = now
-                raft_log.warning("node %d: %s", raft.node_id, text, extra={"node_id": raft.node_id, "term": None})
+                NodeLog(raft.node_id).warning(text)
 
 
 def _read_quota(raft: Raft[Any], size: StateSize) -> None:

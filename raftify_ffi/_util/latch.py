@@ -11,7 +11,7 @@ import asyncio
 import threading
 from typing import Generic, TypeVar
 
-from .threads import tell
+from .threads import resolve, tell
 
 T = TypeVar("T")
 
@@ -38,7 +38,7 @@ class Latch(Generic[T]):
             self._value.append(value)
             waiters, self._waiters = self._waiters, []
         for waiter in waiters:
-            tell(waiter.get_loop(), _wake, waiter)
+            tell(waiter.get_loop(), resolve, waiter)
 
     async def wait(self, seconds: float | None = None) -> T:
         """Waits for the value and returns it. Raises `asyncio.TimeoutError` after `seconds`."""
@@ -51,7 +51,7 @@ class Latch(Generic[T]):
         try:
             if not self._value:
                 # Avoid `wait_for`, which can swallow a cancellation before Python 3.12.
-                timer = None if seconds is None else loop.call_later(seconds, _wake, waiter)
+                timer = None if seconds is None else loop.call_later(seconds, resolve, waiter)
                 try:
                     await waiter
                 finally:
@@ -64,8 +64,3 @@ class Latch(Generic[T]):
                 if waiter in self._waiters:
                     self._waiters.remove(waiter)
         return self._value[0]
-
-
-def _wake(waiter: asyncio.Future[None]) -> None:
-    if not waiter.done():
-        waiter.set_result(None)

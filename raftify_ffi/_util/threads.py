@@ -80,7 +80,8 @@ def tell(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *argu
     return True
 
 
-def _resolve(future: asyncio.Future[Any], value: Any, error: BaseException | None) -> None:
+def resolve(future: asyncio.Future[Any], value: Any = None, error: BaseException | None = None) -> None:
+    """Sets the result or the exception of a future, unless it is already done or cancelled."""
     if future.done():
         return
     if error is not None:
@@ -106,7 +107,7 @@ async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: No
         except BaseException as raised:
             error = raised
         try:
-            tell(loop, _resolve, future, value, error)
+            tell(loop, resolve, future, value, error)
         finally:
             error = None  # the traceback of the exception holds this frame
             then()

@@ -63,7 +63,7 @@ def check_variables(context: click.Context, *, has_tls: bool) -> None:
             rejected.append(ascii(given)[1:-1])
         else:
             message = "ignoring the unknown environment variable %s; %s"
-            raft_log.warning(message, ascii(given)[1:-1], _advice(name, known), extra={"node_id": None, "term": None})
+            raft_log.warning(message, ascii(given)[1:-1], _advice(name, known))
     if rejected:
         names = ", ".join(sorted(name for name in known if name.startswith(f"{_PREFIX}TLS_")))
         raise CliError(

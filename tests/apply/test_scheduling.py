@@ -13,6 +13,7 @@ from raftify_ffi._apply import scheduler
 from raftify_ffi._apply.applier import Applier
 from raftify_ffi._apply.byte_store import inspect_store
 from raftify_ffi._bridge.completions import Waiters
+from raftify_ffi._ffi.logs import NodeLog
 
 
 class AsyncStore(Store):
@@ -43,7 +44,7 @@ async def test_the_loop_gets_its_turns(
     for module in (_applier, scheduler):
         monkeypatch.setattr(module, "time", clock)
     store = kind(clock)
-    applier = Applier(Node(), 1, inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
+    applier = Applier(Node(), NodeLog(1), inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
     task = applier.start(applier.run())
     await asyncio.sleep(0)
     applier.put(batch(micros), 1)

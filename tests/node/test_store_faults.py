@@ -21,6 +21,7 @@ from raftify_ffi._apply.byte_store import inspect_store
 from raftify_ffi._bridge.completions import Waiters
 from raftify_ffi._bridge.cross_loop import Errand
 from raftify_ffi._bridge.reads import Readers
+from raftify_ffi._ffi.logs import NodeLog
 from raftify_ffi._model.store_requests import ApplyRequest
 
 PATIENCE = 60.0
@@ -30,7 +31,7 @@ async def test_nothing_is_applied_behind_a_request_that_was_lost_on_its_way() ->
     """Ctrl-C or a lack of memory in the event loop may lose a request. A store with an index of its
     own would never be given those entries."""
     store = Store(Clock())
-    applier = Applier(Node(), 1, inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
+    applier = Applier(Node(), NodeLog(1), inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
     task = applier.start(applier.run())
     await asyncio.sleep(0)
     applier.put(batch([1, 1]), 1)
@@ -46,7 +47,7 @@ async def test_nothing_is_applied_behind_a_request_that_was_lost_on_its_way() ->
 async def test_a_request_that_was_interrupted_on_its_way_counts_as_lost() -> None:
     """The handler of a signal raises when the batch is about to be begun."""
     store = Store(Clock())
-    applier = Applier(Node(), 1, inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
+    applier = Applier(Node(), NodeLog(1), inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
     task = applier.start(applier.run())
     await asyncio.sleep(0)
 
@@ -103,7 +104,7 @@ async def test_an_exception_that_is_kept_does_not_keep_its_batch() -> None:
 
     waiters = Waiters(asyncio.get_running_loop())
     waiters.pending[1] = asyncio.get_running_loop().create_future()
-    applier = Applier(Library(), 1, inspect_store(Refusing(Clock())), False, waiters)  # type: ignore[arg-type]
+    applier = Applier(Library(), NodeLog(1), inspect_store(Refusing(Clock())), False, waiters)  # type: ignore[arg-type]
     task = applier.start(applier.run())
     await asyncio.sleep(0)
     payload = bytes(1 << 20)
@@ -192,7 +193,7 @@ async def test_what_a_command_raised_is_kept_for_proposers_of_this_node_alone() 
 
     for waits in (False, True):
         waiters = Waiters(asyncio.get_running_loop())
-        applier = Applier(Node(), 1, inspect_store(Refusing(Clock())), False, waiters)  # type: ignore[arg-type]
+        applier = Applier(Node(), NodeLog(1), inspect_store(Refusing(Clock())), False, waiters)  # type: ignore[arg-type]
         if waits:
             waiters.pending[7] = asyncio.get_running_loop().create_future()
         task = applier.start(applier.run())
