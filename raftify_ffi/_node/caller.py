@@ -30,6 +30,7 @@ from .._replicated.description import query_at
 from .._replicated.machine import Machine
 from .._replicated.methods import Command, Method, Query
 from .._replicated.part_paths import PartMethod
+from .._replicated.queries import answer_local_query
 from .._replicated.signature import Signature
 from .._replicated.versions.history import refused
 from .initial_state import first_state
@@ -217,7 +218,7 @@ class NodeCaller(Caller):
                 data = signature.write(arguments, named)
             except InvalidArgument as error:
                 raise with_active_version(error, interface, max(machine.interfaces)) from None
-            ask = partial(machine.ask, interface, signature, data)
+            ask = partial(answer_local_query, machine, interface, signature, data)
             # There is no answer if another version has become active meanwhile.
             if (answer := await self._run_query(ask, (signature.where, data), timeout)) is not None:
                 return signature.result(answer)  # type: ignore[no-any-return]

@@ -12,6 +12,7 @@
 - `codec/additions.py`: `Since`.
 - `methods.py`: the decorators. `context.py`: the context of a command, `self.raft`.
 - `machine.py`: the store. It uses `snapshot/`, `digest/`, `size/` and `versions/`.
+- `dispatch.py`: finding the command of a log entry. `queries.py`: answering queries.
 - `table/`: sorted maps for large state. `counted_size.py`: the size of tables and of the library's parts.
 - `large_results.py`, `low_memory.py`: the large calls that a node has no memory for.
 - `timed.py`: alarms. `_node/alarm_clock.py`: how the leader advances their clock.

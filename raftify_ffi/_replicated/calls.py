@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec import msgpack
 
-from .._errors import InvalidArgument, Refused
+from .._errors import InvalidArgument
 from .description import query_at
 from .formats import NEWEST_FORMAT
 from .methods import Command, Method
 from .part_paths import PartMethod, ResolvedPath
 from .replicated import Interface
-from .signature import Signature
+from .signature import Signature, wrong_call
 from .versions.history import refused
 
 if TYPE_CHECKING:
@@ -103,7 +103,7 @@ class Path:
             return active if signature is None else newest
         if target.name and target.name not in active.parts:
             text = f"{active.name} has no part {target.name!a} in library format {active.format}"
-            raise Refused(text, code="raftify.wrong_call").of_the_library()
+            raise wrong_call(text).of_the_library()
         return active
 
 

@@ -4,6 +4,9 @@ The log begins with an initial state, which the first leader proposes (`_node/in
 log wins, whichever node wrote it, and later ones are ignored. All nodes therefore start from the same result of
 `__init__`, whatever code each of them runs.
 
+`Machine` holds the state and runs commands on it. `dispatch.py` finds the command of an entry, `queries.py` answers
+queries, `versions/activation.py` builds the state of a new version, and `snapshot/rows.py` writes and reads snapshots.
+
 The engine decides at which entry another class version becomes active, and never asks an application to run a version
 that it does not support (S22, versions). `upgrade` builds the new state at that entry. The state's head records its
 actual version, which is still the old one if the upgrade failed.
@@ -12,60 +15,46 @@ actual version, which is still the old one if the upgrade failed.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, Final
 
 import msgspec
 
 from .._apply.faults import has_memory
-from .._apply.replies import text_of
-from .._errors import ApplyError, InvalidConfig, Refused, WrongDirectory, apply_error
+from .._errors import InvalidConfig, Refused, WrongDirectory
 from .._ffi.logs import raft_log
-from .._model.call_format import EncodedCall, is_call, read_call, split_headroom
+from .._model.call_format import is_call
 from .._model.digests import StateDigest
 from .._model.prepare import PrepareBatch, Verdict
 from .._model.store import Applied, placed
 from .._model.store_interface import Apply, Batch, Digests, Quota, Store
 from .._model.store_kind import CLASS_PREFIX
-from .._util.address_space import check_headroom
-from .._util.collector import without_collections
 from .._util.latch import Latch
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digest.passes import DIGEST_VERSION, ClassDigests
-from .formats import (
-    EXTRA_TYPES_UPGRADE_FORMAT,
-    HEADROOM_FORMAT,
-    INTERNAL_CALL_FORMAT,
-    INTERNAL_PREFIX,
-    NEWEST_FORMAT,
-    REFUSED_SUBCLASS_FORMAT,
-    STRICT_UPGRADE_FORMAT,
-)
+from .dispatch import Dispatcher
+from .formats import INTERNAL_PREFIX, NEWEST_FORMAT, REFUSED_SUBCLASS_FORMAT
 from .methods import Method
 from .part_paths import PartMethod, Recent, ResolvedPath
-from .queries import answer_query, run_query
+from .queries import answer_query
 from .replicated import Interface, Replicated, check_fields, in_format, versions_of
 from .requested_format import activation_formats, requested_format
-from .signature import Signature
+from .signature import Signature, wrong_call
 from .size.admission import LARGE_CALL_BYTES, judge
 from .size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from .size.frees_space import frees_space
 from .size.limits import Limits
 from .snapshot.chunks import ROW
-from .snapshot.read_back import ReadBack
-from .snapshot.rows import Reading, captured, head_of, whole
-from .table.table_dict import stored_attribute
+from .snapshot.rows import Reading, head_of, snapshot_of, whole
 from .timed import timed_parts
-from .versions.class_checks import enums_of, problems_of_upgrade, warnings_of
+from .versions.activation import activate
+from .versions.class_checks import enums_of, warnings_of
 from .versions.fingerprint import command_name
 from .versions.history import Versions
-from .versions.inactive_fields import Drafts, guard_fields, reset_added_fields
-from .versions.upgrades import check_marks, has_upgrade
+from .versions.inactive_fields import Drafts, guard_fields
+from .versions.upgrades import check_marks
 from .watch_index import Watched
 
-#: How many seconds snapshot work may run before it yields to the event loop.
-_YIELD_INTERVAL_S: Final = 0.004
 #: The arguments of entries smaller than this are copied. Larger entries use a memoryview.
 _MAX_COPY_BYTES: Final = 4096
 #: The maximum number of versions that a node can announce.
@@ -84,6 +73,8 @@ class Machine(Store, Digests, Quota):
     in_memory = True
     judged_command_size = LARGE_CALL_BYTES
     watched: Watched
+    #: Exists once there is a state.
+    _dispatcher: Dispatcher
 
     def __init__(self, state: Replicated) -> None:
         #: The interfaces of all versions: as callers see them, and in the library format of the last command.
@@ -129,10 +120,6 @@ class Machine(Store, Digests, Quota):
         self._digests = ClassDigests()
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
         self.limits = Limits(self)
-        #: The command signatures, by the prefix of their encoded calls. Empty until there is a state.
-        self._beginnings: dict[bytes, Signature] = {}
-        #: The offset of the command's name in that prefix.
-        self._name_at = len(self.interface.beginning("")) - 1
         #: Caches the signature and call prefix (None for a query) of each method called on this node, for the active
         #: version.
         self.called: dict[Method[Any, Any, Any], tuple[Signature, bytes | None]] = {}
@@ -150,7 +137,6 @@ class Machine(Store, Digests, Quota):
         #: succeed there on replay, and diverge from the others. Also set when a snapshot is needed to record the names
         #: of the enums.
         self.snapshot_is_due = asyncio.Event()
-        self._rested = 0.0
         #: Whether the state has fields that the active version lacks.
         self._has_inactive = False
         #: The last index that other code may have applied, and the function that checks those entries.
@@ -171,12 +157,9 @@ class Machine(Store, Digests, Quota):
         """Calls `on_replay` with the name and index of each command up to `until`, and with None after a restore."""
         self._replays_until, self._on_replay = until, on_replay
 
-    def _replaying(self, method: Signature | PartMethod, index: int) -> None:
-        part = method.target.part if isinstance(method, PartMethod) else None
-        signature = method.signature if isinstance(method, PartMethod) else method
-        for name, one in (part or self.interface).layout.commands.items():
-            if one.declared is signature.declared:
-                self._on_replay(command_name(part.kind if part else self.interface.name, name), index)
+    def of_part(self, target: ResolvedPath, signature: Signature, path: bytes | None) -> PartMethod:
+        """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
+        return PartMethod(target, signature, self._moment, path)
 
     def query(self, data: bytes, ended: Callable[[], None] | None = None) -> bytes:
         return answer_query(self, data, ended)
@@ -199,7 +182,7 @@ class Machine(Store, Digests, Quota):
             return StateDigest([])
         return await self._digests.digest(self.interface, self.state, cursor)
 
-    # ---- commands ----------------------------------------------------------------------------------------------------------------------
+    # ---- commands ----------------------------------------------------------------------------------------------------
 
     def apply(self, entry: bytes, applied: Applied) -> bytes:
         """Applies a single command, as a batch of its own."""
@@ -231,7 +214,8 @@ class Machine(Store, Digests, Quota):
         """
         self._raise_format(format)
         moment, state, size, replays_until = self._moment, self.state, self.size, self._replays_until
-        name_at, signature_at = self._name_at, self._beginnings.get
+        dispatcher = self._dispatcher
+        name_at, signature_at = dispatcher.name_offset, dispatcher.by_prefix.get
         has_inactive = self._has_inactive
         is_shared = has_inactive or bool(self.interface.parts)
 
@@ -247,14 +231,15 @@ class Machine(Store, Digests, Quota):
             if signature is not None:
                 arguments = entry[end:] if length < _MAX_COPY_BYTES else memoryview(entry)[end:]
             else:
-                signature, arguments = self._decode_call(entry, format)
+                signature, arguments = dispatcher.decode(entry, format)
             attributes = state.__dict__  # a command may have replaced it
             if attributes[RESERVED_ATTRIBUTE] is not moment:
-                raise self._taken()
+                raise self._shared_state_error()
             moment.index, moment._term, moment.now = index, term, time_us / 1e6
             moment._entry = entry
             if index <= replays_until:
-                self._replaying(signature, index)
+                for name in dispatcher.fingerprint_names(signature):
+                    self._on_replay(name, index)
             if is_shared:
                 RUNNING.moment = moment
                 if has_inactive:
@@ -272,7 +257,7 @@ class Machine(Store, Digests, Quota):
                         RUNNING.drafts = None
             if moment._changed is not None:
                 self.watched.ran(signature)
-            if len(attributes) != self._attributes and (strays := self._tidy()):
+            if len(attributes) != self._attributes and (strays := self._remove_undeclared()):
                 name, kind = strays[0], type(state).__name__
                 raise AttributeError(
                     f"{signature.where} sets {name}, which is not declared; add `{name}: <type>` to {kind}"
@@ -283,7 +268,7 @@ class Machine(Store, Digests, Quota):
 
     def _command_raised(self, signature: Signature | PartMethod, error: BaseException) -> None:
         """Cleans up after an exception, which is either the command's outcome or a fault of this node."""
-        self._tidy()
+        self._remove_undeclared()
         if isinstance(error, Refused):
             if self.interface.format >= REFUSED_SUBCLASS_FORMAT:
                 error._include_subclass()
@@ -292,85 +277,17 @@ class Machine(Store, Digests, Quota):
         if isinstance(error, MemoryError) and has_memory():
             raise ValueError(f"{signature.where} needs more memory than this node has") from None
 
-    def _decode_call(self, entry: bytes, format: int) -> tuple[Signature | PartMethod, msgspec.Raw]:
-        """Returns the command that an entry calls, and its encoded arguments."""
-        if entry.startswith(ROW):
-            # Do not parse it: nodes on other releases might interpret it differently.
-            raise self._wrong(f"{self.interface.name} already has its initial state")
-        is_internal = format >= INTERNAL_CALL_FORMAT and entry.startswith(INTERNAL_PREFIX)
-        if format >= HEADROOM_FORMAT:
-            _, entry = split_headroom(entry)  # it only matters to the leader
-        try:
-            call = read_call(entry.removeprefix(INTERNAL_PREFIX) if is_internal else entry)
-        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise self._wrong(f"a command must be encoded as [class, version, command, arguments]: {error}") from None
-        if is_internal:
-            return self._internal(call), call.arguments
-        if path := bytes(call.path):
-            part = path, call.name, call.cls, call.version
-            return self.part_methods.get(part) or self._of_part(*part), call.arguments
-        signature = self.interface.commands.get(call.name)
-        if call.cls == self.interface.name:
-            self.versions.check_call(self.interface, call.name, call.version)
-        if signature is None or call.cls != self.interface.name:
-            raise self._unknown(call)
-        return self.versions.for_callers(call.name, signature, call.version), call.arguments
-
     def _raise_format(self, format: int) -> None:
         if format > self._moment._format and self.has_begun:
             self._enter(self.declared[self.interface.version].in_format(format), self.state)
 
-    def _internal(self, call: EncodedCall) -> Signature | PartMethod:
-        """Returns the command of a call that a node has made on its own behalf."""
-        try:
-            if not bytes(call.path):
-                return self.interface.layout.commands[call.name]
-            target = ResolvedPath(self.interface, call.path)
-            return self.of_part(target, target.part.layout.commands[call.name], b"")
-        except (KeyError, ValueError) as error:
-            raise self._wrong(f"there is no internal command {call.name!r}: {error}") from None
-
-    def _of_part(self, path: bytes, name: str, cls: str, version: int) -> PartMethod:
-        """Looks up the command that a call to a part refers to."""
-        try:
-            target = ResolvedPath(self.interface, path)
-        except ValueError as error:
-            raise self._wrong(str(error)) from None
-        self.versions.check_call(self.interface, f"{target.name}.{name}", version)
-        if cls != target.part.kind:
-            raise self._wrong(f"{target.part.where} is {target.part.text}, but the command is for {cls}")
-        signature = self.interface.part_commands.get(f"{target.name}.{name}")
-        if signature is None:
-            raise self._wrong(f"{cls} has no command {name!r}")
-        method = self.of_part(target, self.versions.for_callers(f"{target.name}.{name}", signature, version), b"")
-        self.part_methods.keep((path, name, cls, version), method, len(path))
-        return method
-
-    def of_part(self, target: ResolvedPath, signature: Signature, path: bytes | None) -> PartMethod:
-        """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
-        return PartMethod(target, signature, self._moment, path)
-
-    def _wrong(self, text: str) -> Refused:
-        return Refused(text, code="raftify.wrong_call")
-
-    def _unknown(self, call: EncodedCall) -> Refused:
-        name = self.interface.name
-        if call.cls != name:
-            places = [part.where for part in self.interface.parts.values() if part.kind == call.cls]
-            hint = f", which is the part {places[0]}; call it with at(…)" if places else ""
-            return self._wrong(f"the state machine of this cluster is {name}, but the command is for {call.cls}{hint}")
-        return self._wrong(
-            f"{name} has no command {call.name!r}; available commands: "
-            f"{', '.join(sorted(self.interface.commands)) or 'none'}"
-        )
-
-    def _taken(self) -> WrongDirectory:
+    def _shared_state_error(self) -> WrongDirectory:
         kind = type(self.state).__name__
         return WrongDirectory(
             f"this node's {kind} object was also passed to another node; create a separate {kind}() for each node"
         )
 
-    def _tidy(self) -> list[str]:
+    def _remove_undeclared(self) -> list[str]:
         """Removes attributes that a snapshot would not contain, and returns their names. This happens immediately and
         identically on every node.
         """
@@ -387,28 +304,9 @@ class Machine(Store, Digests, Quota):
         this node only.
         """
         if len(self.state.__dict__) != self._attributes:
-            self._tidy()
+            self._remove_undeclared()
 
-    def ask(
-        self,
-        interface: Interface,
-        signature: Signature | PartMethod,
-        arguments: bytes,
-        ended: Callable[[], None] | None,
-    ) -> bytes | None:
-        """Runs a query of that interface, or returns None if another version has become active. Exceptions from the
-        query are raised in the form that a client would receive.
-        """
-        if self.interface is not interface:
-            return None
-        try:
-            return run_query(self, signature, arguments, ended)
-        except Refused as error:
-            raise apply_error(error.to_text(), committed=False) from None
-        except Exception as error:
-            raise ApplyError(text_of(error), committed=False) from error
-
-    # ---- versions ----------------------------------------------------------------------------------------------------------------------
+    # ---- versions ----------------------------------------------------------------------------------------------------
 
     async def upgrade(self, version: int, index: int, format: int = 1) -> None:
         """Upgrades to the version that is active from this index on. On failure, every node raises the same exception
@@ -424,67 +322,13 @@ class Machine(Store, Digests, Quota):
             raise
 
     async def _upgrade_to(self, new: Interface) -> None:
-        old, old_state, moment = self.interface, self.state, self._moment
-        strict = new.format >= STRICT_UPGRADE_FORMAT
-        if strict and (problems := problems_of_upgrade(old, new, self.versions.strict)):
-            raise TypeError(f"version {old.version} of {new.name} stays active: {problems[0]}")
-        for _ in reset_added_fields(old, old_state):
-            await self._rest()
-        moment._entry, RUNNING.moment = b"", moment
-        RUNNING.drafts = Drafts(new.version) if guard_fields(new) else None
-        try:
-            state = self._upgraded(new)
-        finally:
-            moment._entry = RUNNING.moment = RUNNING.drafts = None
-        if state is not old_state:
-            await self._check_upgraded(new, state, strict)
-        self.versions.switch(old, new, strict)
+        old, old_state, index = self.interface, self.state, self._moment.index
+        state = await activate(old, new, old_state, self.versions, self._moment, self._object)
         self._enter(new, state)
-        if moment.index <= self._replays_until:
-            self._on_replay(command_name(new.name, "upgrade()" if state is not old_state else ""), moment.index)
+        if index <= self._replays_until:
+            self._on_replay(command_name(new.name, "upgrade()" if state is not old_state else ""), index)
         if enums_of(new) != enums_of(old):
             self.snapshot_is_due.set()
-
-    def _upgraded(self, new: Interface) -> Any:
-        """Builds the state of the new version. If this raises, the old version stays active."""
-        old = self.state
-        if new.cls is type(old):
-            new.layout.create_parts(new.version, old)
-            return old
-        state = self._object(new)
-        attributes = state.__dict__
-        for name in attributes.keys() - {RESERVED_ATTRIBUTE}:
-            del attributes[name]  # set by `__init__` on this node only
-        inactive = new.layout.defaults(NEWEST_FORMAT)
-        attributes.update(inactive)
-        if has_upgrade(new.cls):
-            state.upgrade(old)
-        else:
-            attributes.update({name: stored_attribute(old, name) for name in new.attributes - inactive.keys()})
-            for name in new.attributes & new.parts.keys():
-                attributes[name] = new.parts[name].renewed(attributes[name], self._moment)
-        for name, default in new.layout.before_loading(1, self._moment).items():
-            if name not in new.layout.tables:  # `upgrade` cannot know the library's fields
-                attributes.setdefault(name, getattr(old, name, default))
-        if wrong := sorted((attributes.keys() - {RESERVED_ATTRIBUTE}) ^ new.attributes):
-            what = "does not set" if wrong[0] in new.attributes else "sets the undeclared field"
-            raise AttributeError(f"{new.name}.upgrade {what} {wrong[0]}; version {self.interface.version} stays active")
-        new.layout.convert_tables(attributes)
-        return state
-
-    async def _check_upgraded(self, new: Interface, state: Any, strict: bool) -> None:
-        """Raises if the new state could not be saved in a snapshot. Activation cannot be undone, so the entire state is
-        checked first.
-        """
-        self._rested = time.monotonic()
-        # Release 0.2.0 rejects a new state with time zones, and its logs must replay.
-        keeps_zones = new.format >= EXTRA_TYPES_UPGRADE_FORMAT
-        read_back = ReadBack(new, "strict" if strict else "lenient", {}, keeps_zones=keeps_zones)
-        try:
-            async for _ in await captured(read_back, state, 0, 0.0, self.versions, self._rest):
-                pass
-        except TypeError as error:
-            raise TypeError(f"version {self.interface.version} of {new.name} stays active: {error}") from None
 
     def _object(self, interface: Interface) -> Any:
         """Returns an object for the state of that version."""
@@ -506,15 +350,7 @@ class Machine(Store, Digests, Quota):
             self._warn_once(warning, warning)
         self.alarmed.set()  # the state may have alarms that no command has set on this node
         self._attributes = len(state.__dict__)
-        self._name_at = len(interface.beginning("")) - 1
-        since, in_force = self.versions.since, interface.version
-        # Calls from older versions are accepted if the command has not changed since.
-        self._beginnings = {
-            beginning: self.versions.for_callers(name, one, version)
-            for name, one in interface.commands.items()
-            for version in range(since.get(name, 1), in_force + 1)
-            if len(beginning := interface.beginning(name, version)) == len(interface.beginning(name))
-        }
+        self._dispatcher = Dispatcher(interface, self.versions, self._moment, self.part_methods)
         self.called.clear()
         self.part_methods.clear()
         self.watched.forget()
@@ -522,7 +358,7 @@ class Machine(Store, Digests, Quota):
         self._digests.abandon_pass()
         self.size.written += COMMAND_OVERHEAD_BYTES
 
-    # ---- the first state ---------------------------------------------------------------------------------------------------------------
+    # ---- the first state ---------------------------------------------------------------------------------------------
 
     def _begin(self, entry: bytes, applied: Applied) -> bytes:
         """Applies the initial state, or rejects an entry that precedes it."""
@@ -534,15 +370,15 @@ class Machine(Store, Digests, Quota):
             # A state from a later release stops this node. Bytes that are not a state at all stop no node.
             version = head_of(entry)["version"]
             if version != applied.version:
-                raise self._wrong(f"the initial state has version {version}, but version {applied.version} is active")
+                raise wrong_call(f"the initial state has version {version}, but version {applied.version} is active")
             self.restore(entry)
             self._moment.index, self._moment.now = applied.index, applied.time
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise self._wrong(f"cannot decode the initial state: {error}") from None
+            raise wrong_call(f"cannot decode the initial state: {error}") from None
         self._raise_format(applied.format)
         return b""
 
-    # ---- snapshots ---------------------------------------------------------------------------------------------------------------------
+    # ---- snapshots ---------------------------------------------------------------------------------------------------
 
     async def snapshot(self) -> AsyncIterator[bytes] | bytes:
         if self.foreign is not None and not self.has_begun:
@@ -552,53 +388,28 @@ class Machine(Store, Digests, Quota):
             )
         if not self.has_begun:
             return b""
-        self._rested = time.monotonic()
-        moment = self._moment
-        changes: dict[str, str] = {}
-        read_back = ReadBack(self.interface, "strict" if self.versions.strict else "lenient", changes)
-        pieces = await captured(read_back, self.state, moment.index, moment.now, self.versions, self._rest)
-        return pieces if self.versions.strict else self._with_warnings(pieces, changes)
-
-    async def _with_warnings(self, pieces: AsyncIterator[bytes], changes: dict[str, str]) -> AsyncIterator[bytes]:
-        async for piece in pieces:
-            yield piece
-        for field, change in changes.items():
-            self._warn_once(
-                field, f"{change}. A restart changes this value, so nodes can diverge; correct it with a command"
-            )
+        return await snapshot_of(self.interface, self.state, self._moment, self.versions, self._warn_once)
 
     def _warn_once(self, key: str, text: str) -> None:
         if key not in self._warned:
             self._warned.add(key)
             raft_log.warning("%s", text, extra={"node_id": None, "term": None})
 
-    async def _rest(self) -> None:
-        if time.monotonic() - self._rested > _YIELD_INTERVAL_S:
-            await asyncio.sleep(0)
-            self._rested = time.monotonic()
-
     def restore(self, data: bytes) -> None:
         """Restores a state in a single step."""
         reading = Reading(self.declared, self._moment)
         for _ in reading.take(data):
             pass
-        self._take(reading)
-        self.size.reset(len(data))
+        self._install(reading)
 
     async def restore_chunks(self, chunks: Any) -> None:
         reading = Reading(self.declared, self._moment)
-        self._rested = time.monotonic()
-        size = 0
-        async for chunk in chunks:
-            size += len(chunk)
-            for _ in without_collections(reading.take(chunk)):
-                check_headroom()
-                await self._rest()
+        await reading.take_all(chunks)
         if not reading.is_empty:
-            self._take(reading)
-            self.size.reset(size)
+            self._install(reading)
 
-    def _take(self, reading: Reading) -> None:
+    def _install(self, reading: Reading) -> None:
+        """Replaces the state with the one that has been read."""
         head, interface = reading.head, reading.interface
         versions = Versions(interface.version, head or {})
         state = self._object(interface)
@@ -615,6 +426,7 @@ class Machine(Store, Digests, Quota):
         for problem in self.problems:
             self._warn_once(problem, f"{problem}. A new cluster would be rejected for this")
         self.begun.set(None)
+        self.size.reset(reading.size)
 
 
 def machine_of(store: object) -> Machine | None:

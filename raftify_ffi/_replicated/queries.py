@@ -8,15 +8,17 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec import msgpack
 
-from .._errors import Refused
+from .._apply.replies import text_of
+from .._errors import ApplyError, Refused, apply_error
 from .._model.call_format import EncodedCall, read_call
 from .context import RUNNING
 from .description import base_names, description_of, description_of_part, queries_of, query_at
+from .dispatch import resolve
 from .large_results import release_result
 from .methods import Query
-from .part_paths import PartMethod, ResolvedPath
-from .replicated import LIBRARY
-from .signature import Signature
+from .part_paths import PartMethod
+from .replicated import LIBRARY, Interface
+from .signature import Signature, wrong_call
 from .state_id import result_prefix, unwrap_query
 from .versions.history import refused
 
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
 _encode: Final = msgpack.Encoder().encode
 
 
-def run_query(
+def _run_query(
     machine: Machine,
     signature: Signature | PartMethod,
     arguments: bytes | msgspec.Raw,
@@ -46,6 +48,26 @@ def run_query(
     return answer
 
 
+def answer_local_query(
+    machine: Machine,
+    interface: Interface,
+    signature: Signature | PartMethod,
+    arguments: bytes,
+    ended: Callable[[], None] | None,
+) -> bytes | None:
+    """Runs this node's own call of a query of that interface, or returns None if another version has become active.
+    Exceptions from the query are raised in the form that a client would receive.
+    """
+    if machine.interface is not interface:
+        return None
+    try:
+        return _run_query(machine, signature, arguments, ended)
+    except Refused as error:
+        raise apply_error(error.to_text(), committed=False) from None
+    except Exception as error:
+        raise ApplyError(text_of(error), committed=False) from error
+
+
 def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None) -> bytes:
     """Answers a query from the current state. Any exception is sent to the caller."""
     if (wrapped := unwrap_query(data)) is not None:
@@ -57,54 +79,43 @@ def _answer(machine: Machine, data: bytes, ended: Callable[[], None] | None) -> 
     try:
         asked = read_call(data)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        raise _wrong(f"a query must be encoded as [class, version, query, arguments]: {error}") from None
+        raise wrong_call(f"a query must be encoded as [class, version, query, arguments]: {error}") from None
     interface = machine.interface
     if not machine.has_begun:
         raise Refused(f"{interface.name} has no state yet; retry the query", code="raftify.no_state")
     if asked.cls == LIBRARY:
         if asked.name != "interface":
-            raise _wrong(f"the library has no query {asked.name!r}; available queries: interface")
+            raise wrong_call(f"the library has no query {asked.name!r}; available queries: interface")
         if bytes(asked.path):
-            return _encode(description_of_part(interface, _resolve(machine, asked).part))
+            return _encode(description_of_part(interface, resolve(machine.interface, asked.path).part))
         return _encode(description_of(interface))
     if path := bytes(asked.path):
         key = "query", path, asked.name, asked.cls, asked.version
         if (method := machine.part_methods.get(key)) is None:
             machine.part_methods.keep(key, method := _of_part(machine, asked), len(path))
-        return run_query(machine, method, asked.arguments, ended)
+        return _run_query(machine, method, asked.arguments, ended)
     if asked.cls != interface.name and asked.cls not in base_names(interface.cls):
-        raise _wrong(f"the state machine of this cluster is {interface.name}, but the query is for {asked.cls}")
-    return run_query(machine, _signature(machine, asked), asked.arguments, ended)
+        raise wrong_call(f"the state machine of this cluster is {interface.name}, but the query is for {asked.cls}")
+    return _run_query(machine, _signature(machine, asked), asked.arguments, ended)
 
 
 def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
     """Looks up the query of a part. Parts have no versions of their own, so the node validates the arguments and the
     caller validates the result.
     """
-    target = _resolve(machine, asked)
+    target = resolve(machine.interface, asked.path)
     part = target.part
     if asked.cls != part.kind and asked.cls not in base_names(part.cls):
-        raise _wrong(f"{part.where} is {part.text}, but the query is for {asked.cls}")
+        raise wrong_call(f"{part.where} is {part.text}, but the query is for {asked.cls}")
     query = getattr(part.cls, asked.name, None)
     if not isinstance(query, Query):
-        raise _wrong(f"{asked.cls} has no query {asked.name!r} on this node")
+        raise wrong_call(f"{asked.cls} has no query {asked.name!r} on this node")
     active = machine.interface.version
     signature = query_at(query, active)
     if signature is None or (asked.version > active and asked.version in signature.marks):
         needed = max(asked.version, query.since or 0)
         raise refused(f"{part.kind}.{asked.name} needs version {needed}, but version {active} is active", active)
     return machine.of_part(target, signature, None)
-
-
-def _resolve(machine: Machine, asked: EncodedCall) -> ResolvedPath:
-    try:
-        return ResolvedPath(machine.interface, asked.path)
-    except ValueError as error:
-        raise _wrong(str(error)) from None
-
-
-def _wrong(text: str) -> Refused:
-    return Refused(text, code="raftify.wrong_call")
 
 
 def _signature(machine: Machine, asked: EncodedCall) -> Signature:
@@ -126,5 +137,5 @@ def _signature(machine: Machine, asked: EncodedCall) -> Signature:
         return mine  # an old version that this node no longer has; the types are still checked
     if mine is None and asked.version == in_force and not isinstance(getattr(interface.cls, asked.name, None), Query):
         have = ", ".join(queries_of(interface)) or "none"
-        raise _wrong(f"{interface.name} has no query {asked.name!r} on this node; available queries: {have}")
+        raise wrong_call(f"{interface.name} has no query {asked.name!r} on this node; available queries: {have}")
     raise refused(f"{where} was called with version {asked.version}, but version {in_force} is active", in_force)

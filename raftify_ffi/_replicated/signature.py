@@ -203,7 +203,7 @@ class Signature:
                 data = fill(data, self._defaults, self._version)
             arguments = self._arguments.read(data, state)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise Refused(f"{self._shown}: {error}", code="raftify.wrong_call") from None
+            raise wrong_call(f"{self._shown}: {error}") from None
         if named := self._arguments.keyword_only:
             split = len(arguments) - len(named)
             value = self.function(state, *arguments[:split], **dict(zip(named, arguments[split:])))
@@ -284,3 +284,8 @@ def look_at(where: str, annotation: Any) -> Kind:
         return look(annotation)
     except TypeError as error:
         raise TypeError(f"{where}: {error}") from None
+
+
+def wrong_call(text: str) -> Refused:
+    """Returns the refusal of a call that is malformed, or that does not match the class."""
+    return Refused(text, code="raftify.wrong_call")

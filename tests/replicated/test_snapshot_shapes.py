@@ -23,6 +23,7 @@ from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
 from raftify_ffi._replicated.snapshot import sharing as snapshot_sharing
 from raftify_ffi._replicated.snapshot.chunks import BATCH_BYTES, BATCH_OBJECTS, MAX_CHUNK_BYTES
 from raftify_ffi._replicated.snapshot.read_back import ReadBack
+from raftify_ffi._replicated.snapshot.rows import Pacer
 
 SEEDS = 6
 
@@ -373,7 +374,7 @@ async def test_a_snapshot_leaves_no_work_for_the_garbage_collector_and_no_memory
 async def test_other_tasks_see_the_garbage_collector_unchanged_during_a_snapshot_and_a_restore(
     is_enabled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def rest(_: Machine) -> None:
+    async def rest(_: Pacer) -> None:
         seen.add(gc.isenabled())
 
     async def chunks() -> AsyncIterator[bytes]:
@@ -382,7 +383,7 @@ async def test_other_tasks_see_the_garbage_collector_unchanged_during_a_snapshot
             yield snapshot[at : at + 4096]
 
     seen: set[bool] = set()
-    monkeypatch.setattr(Machine, "_rest", rest)
+    monkeypatch.setattr(Pacer, "rest", rest)
     replica = Replica(holder := holder_of(Ledger))
     replica.state.values["a"] = Ledger(dict.fromkeys(range(COUNT), 1), [Account("ann", [])])
     machine = Machine(holder())

@@ -21,6 +21,7 @@ from ..arguments import MAX_COMMAND_ITEMS
 from ..formats import HEADROOM_FORMAT
 from ..low_memory import check_free_memory
 from ..part_paths import ResolvedPath
+from ..signature import wrong_call
 from .command_cost import MAX_EXPANSION, cost_of, kit_memory
 from .kit_growth import kit_growth
 from .limits import Limit
@@ -90,7 +91,7 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
         # A path has a few names and keys, but `ResolvedPath` would decode any number of them.
         path = bytes(call.path)
         if cost_of(path, MAX_COMMAND_ITEMS).items > MAX_COMMAND_ITEMS:
-            raise Refused("the path of the call is too long; check its encoding", code="raftify.wrong_call")
+            raise wrong_call("the path of the call is too long; check its encoding")
         target = ResolvedPath(machine.interface, path).part if path else machine.interface
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return 0  # running it gives the caller the right error, before any argument is decoded

@@ -10,13 +10,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
 from typing import Any, Final
 
 import msgspec
 from msgspec import msgpack
 
 from ..._errors import FormatTooNew, WrongDirectory
+from ..._util.address_space import check_headroom
 from ..._util.collector import without_collections
 from ..context import Moment
 from ..formats import NEWEST_FORMAT
@@ -33,6 +34,8 @@ _MAGIC: Final = "raftify"
 #: The keys that the head of a state always has.
 _REQUIRED_HEAD_KEYS: Final = frozenset(("class", "version", "fields", "commands", "index", "time"))
 
+#: How many seconds snapshot work may run before it yields to the event loop.
+_YIELD_INTERVAL_S: Final = 0.004
 #: After a pause, the commands that have waited get this long before the encoding competes with them.
 _HEAD_START_S: Final = 0.01
 
@@ -41,8 +44,7 @@ _END_MARKER: Final = row(msgpack.encode(None))
 
 
 def head(interface: Interface, index: int, now: float, versions: Versions) -> bytes:
-    place = {"index": index, "time": round(now * 1e6)}
-    facts = {**written_description(interface), **place, **versions.head()}
+    facts = {**written_description(interface), "index": index, "time": round(now * 1e6), **versions.head()}
     if enums := enums_of(interface):
         facts["enums"] = enums
     return row(msgpack.encode([_MAGIC, interface.format, facts]))
@@ -76,27 +78,51 @@ def whole(interface: Interface, state: Any, changes: dict[str, str] | None = Non
     return head(interface, 0, 0.0, versions) + b"".join(chunks_of(jobs)) + _END_MARKER
 
 
-Rest = Callable[[], Awaitable[None]]
+class Pacer:
+    """Lets other tasks run during long work on the event loop."""
+
+    def __init__(self) -> None:
+        self._rested_at = time.monotonic()
+
+    async def rest(self) -> None:
+        if time.monotonic() - self._rested_at > _YIELD_INTERVAL_S:
+            await asyncio.sleep(0)
+            self._rested_at = time.monotonic()
 
 
-async def captured(
-    read_back: ReadBack, state: Any, index: int, now: float, versions: Versions, rest: Rest
+async def snapshot_of(
+    interface: Interface, state: Any, moment: Moment, versions: Versions, warn: Callable[[str, str], None]
 ) -> AsyncIterator[bytes]:
-    """Captures the state. Commands may resume once this returns; the iterator does the remaining work. `rest` yields to
-    the event loop.
+    """Like `captured`. Unless the version is strict, a field that a restore would change is passed to `warn` with a
+    message, and does not fail the snapshot.
     """
-    interface = read_back.interface
+    changes: dict[str, str] = {}
+    read_back = ReadBack(interface, "strict" if versions.strict else "lenient", changes)
+    chunks = await captured(read_back, state, moment.index, moment.now, versions)
+
+    async def with_warnings() -> AsyncIterator[bytes]:
+        async for chunk in chunks:
+            yield chunk
+        for field, change in changes.items():
+            warn(field, f"{change}. A restart changes this value, so nodes can diverge; correct it with a command")
+
+    return chunks if versions.strict else with_warnings()
+
+
+async def captured(read_back: ReadBack, state: Any, index: int, now: float, versions: Versions) -> AsyncIterator[bytes]:
+    """Captures the state. Commands may resume once this returns; the iterator does the remaining work."""
+    interface, pacer = read_back.interface, Pacer()
     started = time.monotonic()
     jobs: deque[Job] = deque([(head(interface, index, now, versions),)])
     for field in interface.fields.values():
         for job in without_collections(capture(read_back, field, state)):
             jobs.append(job)
-            await rest()
+            await pacer.rest()
     jobs.append((_END_MARKER,))
-    return _encoded(jobs, rest, time.monotonic() - started)
+    return _encoded(jobs, pacer, time.monotonic() - started)
 
 
-async def _encoded(jobs: deque[Job], rest: Rest, paused_s: float) -> AsyncIterator[bytes]:
+async def _encoded(jobs: deque[Job], pacer: Pacer, paused_s: float) -> AsyncIterator[bytes]:
     """Runs the jobs. Each one is freed in a step of its own, even if the snapshot fails."""
     if paused_s > _HEAD_START_S:
         await asyncio.sleep(_HEAD_START_S)
@@ -104,11 +130,11 @@ async def _encoded(jobs: deque[Job], rest: Rest, paused_s: float) -> AsyncIterat
         for chunk in without_collections(chunks_of(jobs.popleft() for _ in range(len(jobs)))):
             if chunk:
                 yield chunk
-            await rest()
+            await pacer.rest()
     except Exception:
         while jobs:
             jobs.pop()
-            await rest()
+            await pacer.rest()
         raise
 
 
@@ -123,6 +149,8 @@ class Reading:
         self._interfaces = interfaces
         #: The interface of the state's version, or the newest one until the head has been read.
         self.interface = interfaces[max(interfaces)]
+        #: The number of bytes received.
+        self.size = 0
         self._data = bytearray()
         self.head: dict[str, Any] | None = None
         self._ended = False
@@ -131,6 +159,7 @@ class Reading:
 
     def take(self, chunk: bytes) -> Iterator[None]:
         """Parses all complete rows, and yields after each one."""
+        self.size += len(chunk)
         self._data += chunk
         while len(self._data) >= 5:
             end = 5 + int.from_bytes(self._data[1:5], "big")
@@ -142,6 +171,14 @@ class Reading:
                 yield from self._filling.finish(self.interface)
         if self.head is None and self._data and not self._data.startswith(ROW):
             raise self._foreign()
+
+    async def take_all(self, chunks: AsyncIterable[bytes]) -> None:
+        """Parses a whole snapshot in short steps. Raises `MemoryError` shortly before the process runs out."""
+        pacer = Pacer()
+        async for chunk in chunks:
+            for _ in without_collections(self.take(chunk)):
+                check_headroom()
+                await pacer.rest()
 
     def _pop(self, size: int) -> bytes:
         """Removes a row from the buffer, and returns its contents. A long row is copied only once."""

@@ -1,0 +1,78 @@
+"""Builds the state of the next class version, at the log entry that activates it (S22, versions)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
+from ..formats import EXTRA_TYPES_UPGRADE_FORMAT, NEWEST_FORMAT, STRICT_UPGRADE_FORMAT
+from ..replicated import Interface
+from ..snapshot.read_back import ReadBack
+from ..snapshot.rows import Pacer, captured
+from ..table.table_dict import stored_attribute
+from .class_checks import problems_of_upgrade
+from .history import Versions
+from .inactive_fields import Drafts, guard_fields, reset_added_fields
+from .upgrades import has_upgrade
+
+
+async def activate(
+    old: Interface,
+    new: Interface,
+    old_state: Any,
+    versions: Versions,
+    moment: Moment,
+    object_for: Callable[[Interface], Any],
+) -> Any:
+    """Returns the state of the new version, and records the switch in `versions`. If this raises, the old version stays
+    active. `object_for` provides the object if the new version has another class.
+    """
+    strict, pacer = new.format >= STRICT_UPGRADE_FORMAT, Pacer()
+    if strict and (problems := problems_of_upgrade(old, new, versions.strict)):
+        raise TypeError(f"version {old.version} of {new.name} stays active: {problems[0]}")
+    for _ in reset_added_fields(old, old_state):
+        await pacer.rest()
+    moment._entry, RUNNING.moment = b"", moment
+    RUNNING.drafts = Drafts(new.version) if guard_fields(new) else None
+    try:
+        if new.cls is type(old_state):
+            new.layout.create_parts(new.version, state := old_state)
+        else:
+            _fill(new, state := object_for(new), old.version, old_state, moment)
+    finally:
+        moment._entry = RUNNING.moment = RUNNING.drafts = None
+    if state is not old_state:
+        # Activation cannot be undone, so first prove that a snapshot can hold the entire state. Release 0.2.0 rejects a
+        # new state with time zones, and its logs must replay.
+        keeps_zones = new.format >= EXTRA_TYPES_UPGRADE_FORMAT
+        read_back = ReadBack(new, "strict" if strict else "lenient", {}, keeps_zones=keeps_zones)
+        try:
+            async for _ in await captured(read_back, state, 0, 0.0, versions):
+                pass
+        except TypeError as error:
+            raise TypeError(f"version {old.version} of {new.name} stays active: {error}") from None
+    versions.switch(old, new, strict)
+    return state
+
+
+def _fill(new: Interface, state: Any, old_version: int, old_state: Any, moment: Moment) -> None:
+    """Sets the fields of `state` with its method `upgrade`, or else from the old fields of the same names."""
+    attributes = state.__dict__
+    for name in attributes.keys() - {RESERVED_ATTRIBUTE}:
+        del attributes[name]  # set by `__init__` on this node only
+    inactive = new.layout.defaults(NEWEST_FORMAT)
+    attributes.update(inactive)
+    if has_upgrade(new.cls):
+        state.upgrade(old_state)
+    else:
+        attributes.update({name: stored_attribute(old_state, name) for name in new.attributes - inactive.keys()})
+        for name in new.attributes & new.parts.keys():
+            attributes[name] = new.parts[name].renewed(attributes[name], moment)
+    for name, default in new.layout.before_loading(1, moment).items():
+        if name not in new.layout.tables:  # `upgrade` cannot know the library's fields
+            attributes.setdefault(name, getattr(old_state, name, default))
+    if wrong := sorted((attributes.keys() - {RESERVED_ATTRIBUTE}) ^ new.attributes):
+        what = "does not set" if wrong[0] in new.attributes else "sets the undeclared field"
+        raise AttributeError(f"{new.name}.upgrade {what} {wrong[0]}; version {old_version} stays active")
+    new.layout.convert_tables(attributes)
