@@ -85,6 +85,8 @@ CHANGE_VERSION_FORMAT: Final = 2
 INLINE_TTL_FORMAT: Final = 2
 #: The change feed of dicts has checkpoints, which let a reader watch only a prefix.
 CHECKPOINT_FORMAT: Final = 2
+#: A dict write that raises after its first keys leaves their changes intact in the change feed.
+PARTIAL_WRITE_FORMAT: Final = 4
 #: A rate limiter carries used permits over to a changed rate or burst.
 RATE_CHANGE_FORMAT: Final = 2
 #: Idle rate limiters are pruned a page at a time instead of all in one command.

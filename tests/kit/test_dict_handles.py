@@ -138,7 +138,7 @@ async def test_large_dicts_are_read_and_cleared_in_pages(raft_cluster: RaftClust
 
 async def test_a_watch_fetches_only_changes(raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed, "PAGE_KEYS", 2)
-    monkeypatch.setattr("raftify_ffi.kit._dicts.state._MAX_KEPT_CHANGES", 20)
+    monkeypatch.setattr("raftify_ffi.kit._dicts.history._MAX_KEPT_CHANGES", 20)
     cluster = await raft_cluster(SharedState, nodes=1)
     async with kit.connect(*cluster.addrs.values()) as shared:
         config, long = shared.dict("config"), "a" * 100

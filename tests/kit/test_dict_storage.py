@@ -22,6 +22,7 @@ from raftify_ffi._replicated.replicated import signature_of
 from raftify_ffi._replicated.table import byte_table, field, ordered
 from raftify_ffi.kit import Dicts, Queues
 from raftify_ffi.kit._common.rows import Rows
+from raftify_ffi.kit._dicts import history as dict_history
 from raftify_ffi.kit._dicts import state
 
 SEEDS = 3
@@ -36,7 +37,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(field, "PIECE_ENTRIES", 5)
     monkeypatch.setattr(ordered, "_BUCKET_BITS", 2)
     monkeypatch.setattr(state, "_MAX_CLEARED_KEYS", 2)
-    monkeypatch.setattr(state, "_MAX_KEPT_CHANGES", 10)
+    monkeypatch.setattr(dict_history, "_MAX_KEPT_CHANGES", 10)
 
 
 def rows_of(snapshot: bytes) -> dict[str, Any]:
@@ -207,7 +208,7 @@ def test_the_leader_starts_long_delays_before_they_accumulate() -> None:
 
 @pytest.mark.parametrize("format", [1, 2])
 def test_forgetting_a_short_lived_dict_wakes_no_watcher_of_a_key(format: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state, "_MAX_KEPT_CHANGES", 40)
+    monkeypatch.setattr(dict_history, "_MAX_KEPT_CHANGES", 40)
     dicts, feed_wakes = Dicts(), 0
     dicts.raft._format = format
     for number in range(100):
@@ -224,8 +225,8 @@ def test_forgetting_a_short_lived_dict_wakes_no_watcher_of_a_key(format: int, mo
 def test_a_reader_whose_keys_do_not_change_never_falls_behind(
     name: str, prefix: str, size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state, "_MAX_KEPT_CHANGES", 40)
-    monkeypatch.setattr(state, "_MAX_KEPT_BYTES", 8000)
+    monkeypatch.setattr(dict_history, "_MAX_KEPT_CHANGES", 40)
+    monkeypatch.setattr(dict_history, "_MAX_KEPT_BYTES", 8000)
     dicts, known, since = Dicts(), 0, 0
     for number in range(200):
         for other, data in (("busy", bytes(size)), (str(number), ONE), (str(number), None)):
@@ -264,3 +265,22 @@ def test_a_new_leader_reports_the_time_immediately_so_that_ttls_read_correctly()
     later(dicts, 0)
     machine = SimpleNamespace(state=dicts)
     assert (_when(machine, (), 0, 0.0, {}), _when(machine, (), 1, 0.0, {})) == (180.0, 0.0)
+
+
+@pytest.mark.parametrize(("value", "ttls"), [("not bytes", {}), (ONE, {"bad": "no duration"})], ids=["value", "ttl"])
+def test_a_write_that_fails_after_its_first_key_keeps_the_change_feed_intact(
+    value: Any, ttls: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A command of the application can pass such arguments. Format 3 loses track of the history, also on replay."""
+    monkeypatch.setattr(dict_history, "_MAX_KEPT_CHANGES", 3)
+    old, new = Dicts(), Dicts()
+    old.raft._format = 3
+    for dicts in (old, new):
+        versions = [dicts.write("d", {key: ONE}, {}, {}) for key in "abc"]
+        with pytest.raises((TypeError, ValueError)):
+            dicts.write("d", {"good": ONE, "bad": value}, {}, ttls)
+        dicts.write("d", {"later": ONE}, {}, {})
+    assert [change.key for change in new.changes_since("d", versions[-1]).changes] == ["good", "later"]
+    assert (new.oldest, new.size) == (min(new.changes), sum(change.size for change in new.changes.values()))
+    assert old.oldest == 0
+    assert {number: change.key for number, change in old.changes.items()} == {1: "b", 2: "c", 3: "later"}

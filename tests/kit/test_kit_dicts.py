@@ -7,8 +7,10 @@ from kit_clock import later
 
 from raftify_ffi import Refused
 from raftify_ffi.kit._counters import Counters
-from raftify_ffi.kit._dicts import state
-from raftify_ffi.kit._dicts.state import Change, Dicts, Item
+from raftify_ffi.kit._dicts import history as dict_history
+from raftify_ffi.kit._dicts.history import Change
+from raftify_ffi.kit._dicts.items import Item
+from raftify_ffi.kit._dicts.state import Dicts
 from raftify_ffi.kit._limiters.state import Limits
 from raftify_ffi.kit._sets import Sets
 
@@ -50,9 +52,9 @@ def test_a_key_expires_after_its_time_and_not_if_it_was_set_again() -> None:
 def test_changes_give_each_change_once_or_say_that_one_has_to_begin_again(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(state, "_MAX_KEPT_CHANGES", 40)
-    monkeypatch.setattr(state, "_MAX_KEPT_BYTES", 300)
-    monkeypatch.setattr(state, "_MAX_REPLY_CHANGES", 3)
+    monkeypatch.setattr(dict_history, "_MAX_KEPT_CHANGES", 40)
+    monkeypatch.setattr(dict_history, "_MAX_KEPT_BYTES", 300)
+    monkeypatch.setattr(dict_history, "_MAX_REPLY_CHANGES", 3)
     chance, dicts = random.Random(seed), Dicts()
     made = list[Change]()
     readers = {(name, pace): 0 for name in ("busy", "quiet", "away") for pace in (0.5, 0.03)}

@@ -119,7 +119,7 @@ async def cluster_set(theme: Any, key: str, value: Any) -> int:
 async def test_who_was_away_for_too_long_has_to_begin_again(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftify_ffi.kit._dicts.state._MAX_KEPT_CHANGES", 3)
+    monkeypatch.setattr("raftify_ffi.kit._dicts.history._MAX_KEPT_CHANGES", 3)
     cluster = await raft_cluster(SharedState, nodes=1)
     async with kit.on(cluster[1].raft) as shared:
         theme = shared.dict("theme")

@@ -11,7 +11,7 @@ from machines import Replica
 from raftify_ffi import Replicated, Table, command
 from raftify_ffi._replicated.size import estimate
 from raftify_ffi.kit import SharedState
-from raftify_ffi.kit._dicts import state as dicts_state
+from raftify_ffi.kit._dicts import history as dict_history
 from raftify_ffi.kit._queues.messages import New, Taker
 from raftify_ffi.kit._queues.schedule import Times
 from raftify_ffi.kit._queues.zones import Zone
@@ -67,7 +67,7 @@ async def test_the_size_is_close_to_the_memory_and_survives_a_restart(
     item: str, format: int, length: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(estimate, "SizeWalk")
-    monkeypatch.setattr(dicts_state, "_MAX_KEPT_CHANGES", 1)  # the history is bounded, and does not count
+    monkeypatch.setattr(dict_history, "_MAX_KEPT_CHANGES", 1)  # the history is bounded, and does not count
     replica = Replica(Filled, format=format)
     ITEMS[item](SharedState(), lambda: "warm up", b"")
     empty = replica.machine.state_size()

@@ -14,7 +14,7 @@ from kit_clock import later
 from raftify_ffi import Refused, Replicated
 from raftify_ffi.kit import Leases
 from raftify_ffi.kit._counters import Counters
-from raftify_ffi.kit._dicts import state as dicts
+from raftify_ffi.kit._dicts import history as dict_history
 from raftify_ffi.kit._dicts.state import Dicts
 from raftify_ffi.kit._leases.state import ANY
 from raftify_ffi.kit._limiters.state import Limits
@@ -149,7 +149,7 @@ PARTS: dict[type[Any], tuple[Callable[[Any, random.Random], None], dict[str, Ite
 def test_a_command_names_every_query_whose_answer_it_changes(
     kind: type[Replicated], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dicts, "_MAX_KEPT_CHANGES", 4)
+    monkeypatch.setattr(dict_history, "_MAX_KEPT_CHANGES", 4)
     step, queries = PARTS[kind]
     assert queries.keys() == kind.__dict__["_NAMED_CHANGES"]
     asked = [(name, *arguments) for name, rows in queries.items() for arguments in rows]

@@ -7,7 +7,7 @@ dict that becomes a cache is indexed a page at a time, and evicts nothing until 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Annotated, Final
@@ -18,8 +18,11 @@ from ..._replicated.table.byte_table import ByteTable, TableBacked
 from ..._replicated.table.field import PIECE_ENTRIES
 from ..._replicated.table.keys import decode_text, encode_text
 from ..._replicated.table.typed import Table
+from ..._replicated.timed import Alarms
 from .items import Item, Items
 
+#: The prefix of the alarm that continues to index or shrink a cache. The alarms of keys start with a digit.
+CACHE_ALARM_PREFIX: Final = "_cache "
 #: What a key counts for in the size of its cache, in addition to its own length and that of its value.
 _KEY_OVERHEAD_BYTES: Final = 100
 #: The most keys that one step indexes or evicts, in addition to those that its command has written.
@@ -28,6 +31,9 @@ _MAX_KEYS_PER_STEP: Final = 1000
 _MAX_CACHES: Final = 10_000
 _EMPTY_INDEX_BYTES: Final = 600
 _VERSION_BYTES: Final = 8
+
+#: Takes the name of a dict, its new values with None for a deleted key, and their TTLs.
+_Write = Callable[[str, dict[str, bytes | None], dict[str, float]], int]
 
 
 @dataclass(frozen=True)
@@ -162,6 +168,14 @@ class Caches(Replicated):
         self._indexes.memory += cache.index.size - before
 
     # ---- evicting ----------------------------------------------------------------------------------------------------
+
+    def shrink(self, name: str, written: Mapping[str, bytes | None], alarms: Alarms, write: _Write) -> None:
+        """Evicts keys if the dict is a cache above its limit. An alarm continues what is too much for one command."""
+        if self.has_work(name):
+            if keys := self.excess(name, written):
+                write(name, dict.fromkeys(keys), {})
+            if self.has_work(name) and (alarm := CACHE_ALARM_PREFIX + name) not in alarms.fresh:
+                alarms.set(alarm, 0.0)
 
     def has_work(self, name: str) -> bool:
         """Returns whether a cache has yet to be indexed, or exceeds its limit."""

@@ -15,7 +15,8 @@ from .._common.part import PartProxy
 from .._common.retry import with_retries
 from .._common.tracker import StateTracker
 from .._common.upgrade import OLDER_RELEASE
-from .state import Change, Dicts, KeyPage
+from .history import Change
+from .state import Dicts, KeyPage
 
 T = TypeVar("T")
 

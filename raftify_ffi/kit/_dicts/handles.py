@@ -17,7 +17,7 @@ from ..._model.sizes import Size
 from .._common.part import Values
 from .._common.typed import V, ValueCodec
 from .._common.values import result_of, size_of, text_of, time_of
-from . import state
+from . import history
 from .caches import CacheInfo
 from .calls import DictCalls
 from .feed import PAGE_KEYS, Copies, Copy
@@ -396,7 +396,7 @@ class Changes(AsyncIterator[Change[V]], Generic[V]):
     def __init__(self, of: StoredDict[V], since: int | None, prefix: str) -> None:
         self._of = of
         self._feed = of.feed(prefix, since)
-        self._found: deque[state.Change] = deque()
+        self._found: deque[history.Change] = deque()
 
     async def __anext__(self) -> Change[V]:
         while not self._found:

@@ -36,6 +36,8 @@ _MIN_TTL_S: Final = 1e-9
 #: The memory for an entry of `fresh`, and for a dict's entry in `Dicts.versions`.
 _FRESH_TTL_BYTES: Final = 300
 _DICT_BYTES: Final = 200
+#: How many characters of a name or key a message quotes.
+QUOTED_CHARS: Final = 100
 
 
 class Item(NamedTuple):
@@ -47,6 +49,10 @@ class Item(NamedTuple):
 
 #: An item in format 1, with the previous and the next key.
 _Linked = tuple[Item, str | None, str | None]
+
+
+def describe_key(name: str, key: str) -> str:
+    return f"key {key[:QUOTED_CHARS]!r} in the dict {name[:QUOTED_CHARS]!r}"
 
 
 def _record(data: bytes, version: int, deadline: float = 0.0) -> bytes:

@@ -7,19 +7,17 @@ every change has a version of its own, so a reader can resume after any of them.
 consecutive versions, and all its keys get the last one. That version is chosen so that its lowest set bit covers the
 others, which lets `if_version` recognise them without storing anything.
 
-A reader of the change feed must resume before the changes after its version are discarded, even if none of them concern
-it. From format 2, a checkpoint follows each half of the retained history. It wakes the readers that would otherwise fall
-behind: readers of a prefix, and of a dict that has no retained changes.
+The commands and queries are declared here, because the log stores their names. `items.py` stores the keys, `history.py`
+retains their changes, `caches.py` evicts them, and `windows.py` has the algorithms of the rate limits.
 """
 
 from __future__ import annotations
 
 import math
 import time
-from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import accumulate, islice, repeat, takewhile
-from typing import Annotated, ClassVar, Final, Literal, NamedTuple
+from itertools import accumulate, islice, repeat
+from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple
 
 from msgspec import Meta, msgpack
 
@@ -29,6 +27,7 @@ from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
     CHECKPOINT_FORMAT,
     INLINE_TTL_FORMAT,
+    PARTIAL_WRITE_FORMAT,
     RESTORED_FIELDS_FORMAT,
     Added,
     Derived,
@@ -38,58 +37,27 @@ from ..._replicated.formats import (
 )
 from ..._replicated.large_results import reserve_result
 from ..._replicated.replicated import declared_fields_only
+from ..._replicated.signature import wrong_call
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
-from .._common.values import Seconds, value_of
-from .caches import CacheInfo, Caches
-from .items import Item, Items
+from .._common.values import Seconds
+from . import history
+from .caches import CACHE_ALARM_PREFIX, CacheInfo, Caches
+from .history import MAX_REPLY_BYTES, Change, Changes
+from .integers import incremented
+from .items import QUOTED_CHARS, Item, Items, describe_key
+from .windows import exceeds_sliding_window, moving_window_hit
 
-#: The maximum number of retained changes, and the maximum total size of their keys and values.
-_MAX_KEPT_CHANGES: Final = 10_000
-_MAX_KEPT_BYTES: Final = 1 << 24
-#: The maximum number of changes and bytes in a reply. The changes of its last version may exceed these limits.
-_MAX_REPLY_CHANGES: Final = 1000
-_MAX_REPLY_BYTES: Final = 1 << 20
 #: The maximum number of keys or names in a page.
 MAX_PAGE_KEYS: Final = 10_000
 #: The maximum number of keys that one command of `clear` deletes. The application is blocked while it runs.
 _MAX_CLEARED_KEYS: Final = 1000
-#: The integers that MessagePack can store.
-_INTEGERS: Final = range(-(1 << 63), 1 << 64)
-_QUOTED_CHARS: Final = 100
-#: The prefix of the alarm that continues to index or shrink a cache. The alarms of keys start with a digit.
-_CACHE_ALARM_PREFIX: Final = "_cache "
 #: The result of `write_each` for a write that a subclass has rejected.
 REJECTED: Final = -1
 
 PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_KEYS)]
 _Bytes = Annotated[int, Meta(ge=1)]
 _Share = Annotated[float, Meta(ge=0, le=1)]
-
-
-class Change(NamedTuple):
-    """A change of a key. `data` is None if the key was deleted or has expired."""
-
-    name: str
-    key: str
-    data: bytes | None
-    version: int
-
-    @property
-    def size(self) -> int:
-        return len(self.key) + len(self.data or b"")
-
-
-class Changes(NamedTuple):
-    """Changes of one dict, and the version up to which the list is complete."""
-
-    changes: list[Change]
-    version: int
-
-    @property
-    def is_full(self) -> bool:
-        """Whether the reply has reached a limit, so that there may be later changes."""
-        return len(self.changes) >= _MAX_REPLY_CHANGES or sum(one.size for one in self.changes) >= _MAX_REPLY_BYTES
 
 
 class Contents(NamedTuple):
@@ -117,21 +85,6 @@ class _Edit(NamedTuple):
     changes: Literal["value", "ttl"]
 
 
-def _describe(name: str, key: str) -> str:
-    return f"key {key[:_QUOTED_CHARS]!r} in the dict {name[:_QUOTED_CHARS]!r}"
-
-
-def _sum(name: str, key: str, item: Item | None, amount: int) -> int:
-    """Adds `amount` to the integer in a key. An absent key counts as 0."""
-    before = 0 if item is None else value_of(item.data)
-    if type(before) is not int:
-        text = f"{_describe(name, key)} does not hold an integer; set it to one, or delete it"
-        raise Refused(text, code="not_an_integer")
-    if (total := before + amount) not in _INTEGERS:
-        raise Refused(f"{_describe(name, key)} would exceed 64 bits; set it to a smaller number", code="overflow")
-    return total
-
-
 @changed_in(RESTORED_FIELDS_FORMAT)
 @declared_fields_only
 class Dicts(Timed):
@@ -155,7 +108,7 @@ class Dicts(Timed):
     #: The total size of these changes in bytes.
     size: int
     #: By dict: the version of its newest discarded change, and of its newest change. For a dict without an entry, both
-    #: are `gone`.
+    #: are `gone`: the version of the last change that was discarded together with the entry of its empty dict.
     versions: dict[str, tuple[int, int]]
     gone: int
     #: The range of versions that were assigned to single changes. Both are 0 before the first such write.
@@ -227,14 +180,14 @@ class Dicts(Timed):
                 self.raft._format,
                 "key {key!r} in the dict {name!r} has version {actual}, not the expected {expected}; "
                 "read it again and retry",
-                key=key[:_QUOTED_CHARS],
-                name=name[:_QUOTED_CHARS],
+                key=key[:QUOTED_CHARS],
+                name=name[:QUOTED_CHARS],
                 actual=has,
                 expected=versions[key],
             )
             raise Refused(text, code="changed", data={"version": has})
         version = self._write(name, values, ttls)
-        self._shrink_cache(name, values)
+        self._caches.shrink(name, values, self.alarms, self._write)
         return version
 
     @added_in(2)
@@ -251,9 +204,7 @@ class Dicts(Timed):
         several writes if `write` raises `Refused`, because the earlier ones cannot be undone.
         """
         if sum(sizes) != len(values):
-            raise Refused(
-                f"the sizes add up to {sum(sizes)}, but there are {len(values)} values", code="raftify.wrong_call"
-            )
+            raise wrong_call(f"the sizes add up to {sum(sizes)}, but there are {len(values)} values")
         self._check_lengths(name, values, ttls)
         if None not in values.values():
             return self._write_each(name, values, sizes, ttls)
@@ -283,7 +234,7 @@ class Dicts(Timed):
         versions = range(first, first + 2 * len(sizes), 2)
         self._last_version = versions[-1]
         self._store(name, values, ttls, versions, versions)
-        self._shrink_cache(name, values)
+        self._caches.shrink(name, values, self.alarms, self._write)
         return list(versions)
 
     @added_in(2)
@@ -292,8 +243,10 @@ class Dicts(Timed):
         """Adds to an integer, and returns the sum. An existing key keeps its TTL, and a new one gets `ttl`."""
         item = self.items.get(name, key)
         if item is None and not create:
-            raise Refused(f"{_describe(name, key)} does not exist; set it first, or pass create=True", code="missing")
-        total = _sum(name, key, item, amount)
+            raise Refused(
+                f"{describe_key(name, key)} does not exist; set it first, or pass create=True", code="missing"
+            )
+        total = incremented(name, key, item, amount)
         if item is None:
             self.write(name, {key: msgpack.encode(total)}, {}, {} if ttl is None else {key: ttl})
         else:
@@ -337,55 +290,6 @@ class Dicts(Timed):
         if exists := self.items.get(name, key) is not None:
             self.write(name, {key: data}, {}, {} if ttl is None else {key: ttl})
         return exists
-
-    # A rejected hit writes nothing, so it is answered at the quota too.
-
-    def _exceeds_sliding_window(
-        self, name: str, key: str, amount: int, limit: int, previous: str, weight: float, *_: object
-    ) -> bool:
-        carried_over = int(weight * _sum(name, previous, self.items.get(name, previous), 0))
-        return carried_over + _sum(name, key, self.items.get(name, key), amount) > limit
-
-    @added_in(3)
-    @command(frees_space=lambda self, *hit: self.items.has(*hit[:2]) or self._exceeds_sliding_window(*hit))
-    def hit_sliding_window(
-        self, name: str, key: str, amount: int, limit: int, previous: str, weight: _Share, ttl: Seconds
-    ) -> bool:
-        """Increments a key, unless it would exceed `limit` together with a share of the key `previous`."""
-        if self._exceeds_sliding_window(name, key, amount, limit, previous, weight):
-            return False
-        self.increment_key(name, key, amount, ttl, True)
-        return True
-
-    def _displaced_hits(self, name: str, key: str, amount: int, limit: int, since: float) -> list[str] | None:
-        """Returns the keys of the hits that a new one displaces, or None if one of them is still in the window."""
-        prefix = f"{key}\t"
-        end = f"{prefix}{max(0, _sum(name, prefix, self.items.get(name, prefix), amount) - limit):020d}"
-        displaced = []
-        for hit, item in takewhile(lambda found: found[0] < end, self.items.scan(name, prefix, prefix)):
-            if item and type(at := value_of(item.data)) is float and at > since:
-                return None
-            displaced.append(hit)
-        return displaced if amount <= limit else None
-
-    def _exceeds_moving_window(self, name: str, key: str, amount: int, limit: int, seconds: float, now: float) -> bool:
-        return self._displaced_hits(name, key, amount, limit, now - seconds) is None
-
-    @added_in(3)
-    @command(frees_space=_exceeds_moving_window)
-    def hit_moving_window(self, name: str, key: str, amount: int, limit: int, seconds: Seconds, now: float) -> bool:
-        """Records a hit, unless those in the last `seconds` would then exceed `limit`.
-
-        The key followed by a tab holds the running total. Each hit has a key that adds the total before it, in 20
-        digits, and holds its time. Displaced hits are deleted, so the cost does not depend on the limit.
-        """
-        if (displaced := self._displaced_hits(name, key, amount, limit, now - seconds)) is None:
-            return False
-        prefix = f"{key}\t"
-        total = _sum(name, prefix, self.items.get(name, prefix), amount)
-        added = {prefix: msgpack.encode(total), f"{prefix}{total - amount:020d}": msgpack.encode(now)}
-        self.write(name, {**dict.fromkeys(displaced[:_MAX_CLEARED_KEYS]), **added}, {}, dict.fromkeys(added, seconds))
-        return True
 
     def _next_version(self, changes: int) -> int:
         """Reserves versions for a write with this many changes, and returns the last one."""
@@ -437,53 +341,69 @@ class Dicts(Timed):
     ) -> None:
         """Stores values and records their changes. `keeps_ttl` is a key whose TTL stays as it is."""
         items, alarms, moment = self.items, self.alarms, self.raft
-        changes, oldest, size, versions = self.changes, self.oldest, self.size, self.versions
         has_alarms, is_cache = bool(alarms.fresh or alarms.times), self._caches.has(name)
         if (changed := moment._changed) is not None:
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
             for length in moment._prefix_lengths:
                 changed.update(("newest_with_prefix", name, key[:length]) for key in values)
-        room, has_own_ttls = self._checkpoint_room, moment._format >= INLINE_TTL_FORMAT
-        for (key, data), version, change_version in zip(values.items(), key_versions, change_versions):
-            # A command of the application can pass any value, and an invalid TTL would stop all keys from expiring.
-            ttl = alarms._seconds(ttls[key]) if has_own_ttls and data is not None and key in ttls else None
-            old = items.stored(name, key) if is_cache else None
-            if data is not None:
-                items.put(name, key, data, version, key == keeps_ttl)
-            elif not items.delete(name, key):
-                continue
-            if is_cache:
-                self._caches.record(name, key, old, None if data is None else Item(data, version))
-            if has_alarms and key != keeps_ttl:
-                alarms.cancel(pair(name, key))
-            if ttl is not None:
-                items.add_ttl(name, key, ttl)
-            elif data is not None and key in ttls:
-                alarms.set(pair(name, key), ttls[key])
-            change = Change(name, key, data, change_version)
-            versions[name] = versions.get(name, (self.gone, 0))[0], change_version
-            changes[oldest + len(changes)] = change
-            size += (added := change.size)
-            # Each change also counts for its share of the limit on their number.
-            if (
-                moment._format >= CHECKPOINT_FORMAT
-                and (room := room - added - _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES) < 0
-            ):
-                self._checkpoint_version, room = change_version, _MAX_KEPT_BYTES // 2
-                moment._changes("newest", ...)
-                moment._changes("newest_with_prefix", ...)
-            while len(changes) > _MAX_KEPT_CHANGES or size > _MAX_KEPT_BYTES:
-                size -= self._let_go(changes.pop(oldest))
-                oldest += 1
-        self.__dict__.update(oldest=oldest, size=size, _checkpoint_room=room)  # faster than the checked `__setattr__`
+        has_own_ttls = (format := moment._format) >= INLINE_TTL_FORMAT
+        fields: Any = self.__dict__  # faster than the checked `__setattr__`
+        oldest, size, room = self.oldest, self.size, self._checkpoint_room
+        try:
+            for (key, data), version, change_version in zip(values.items(), key_versions, change_versions):
+                # A command of the application can pass any value, and an invalid TTL would stop all keys from expiring.
+                ttl = alarms._seconds(ttls[key]) if has_own_ttls and data is not None and key in ttls else None
+                old = items.stored(name, key) if is_cache else None
+                if data is not None:
+                    items.put(name, key, data, version, key == keeps_ttl)
+                elif not items.delete(name, key):
+                    continue
+                if is_cache:
+                    self._caches.record(name, key, old, None if data is None else Item(data, version))
+                if has_alarms and key != keeps_ttl:
+                    alarms.cancel(pair(name, key))
+                if ttl is not None:
+                    items.add_ttl(name, key, ttl)
+                elif data is not None and key in ttls:
+                    alarms.set(pair(name, key), ttls[key])
+                history.append(fields, Change(name, key, data, change_version), items, moment)
+        except BaseException:
+            if format < PARTIAL_WRITE_FORMAT:  # these formats recorded the three only after the last key
+                fields.update(oldest=oldest, size=size, _checkpoint_room=room)
+            raise
 
     def on_alarm(self, name: str) -> None:
-        if name.startswith(_CACHE_ALARM_PREFIX):
-            self._caches.continue_indexing(cache := name.removeprefix(_CACHE_ALARM_PREFIX), self.items)
-            self._shrink_cache(cache, {})
+        if name.startswith(CACHE_ALARM_PREFIX):
+            self._caches.continue_indexing(cache := name.removeprefix(CACHE_ALARM_PREFIX), self.items)
+            self._caches.shrink(cache, {}, self.alarms, self._write)
         else:
             dict_name, key = unpair(name)
             self._write(dict_name, {key: None}, {})
+
+    # ---- rate limits -------------------------------------------------------------------------------------------------
+
+    # A rejected hit writes nothing, so it is answered at the quota too.
+
+    @added_in(3)
+    @command(frees_space=lambda self, *hit: self.items.has(*hit[:2]) or exceeds_sliding_window(self.items, *hit[:-1]))
+    def hit_sliding_window(
+        self, name: str, key: str, amount: int, limit: int, previous: str, weight: _Share, ttl: Seconds
+    ) -> bool:
+        """Increments a key, unless it would exceed `limit` together with a share of the key `previous`."""
+        if exceeds_sliding_window(self.items, name, key, amount, limit, previous, weight):
+            return False
+        self.increment_key(name, key, amount, ttl, True)
+        return True
+
+    @added_in(3)
+    @command(frees_space=lambda self, *hit: moving_window_hit(self.items, *hit) is None)
+    def hit_moving_window(self, name: str, key: str, amount: int, limit: int, seconds: Seconds, now: float) -> bool:
+        """Records a hit, unless those in the last `seconds` would then exceed `limit`."""
+        if (hit := moving_window_hit(self.items, name, key, amount, limit, seconds, now)) is None:
+            return False
+        displaced, added = hit
+        self.write(name, {**dict.fromkeys(displaced[:_MAX_CLEARED_KEYS]), **added}, {}, dict.fromkeys(added, seconds))
+        return True
 
     # ---- caches ------------------------------------------------------------------------------------------------------
 
@@ -494,19 +414,11 @@ class Dicts(Timed):
         if max_size is not None:
             check_name(self, "dict name", name, exists=bool(self.items.count(name)))
         self._caches.set_limit(name, max_size, self.items)
-        self._shrink_cache(name, {})
-
-    def _shrink_cache(self, name: str, written: dict[str, bytes | None]) -> None:
-        """Evicts keys if the dict is a cache above its limit. An alarm continues what is too much for one command."""
-        if self._caches.has_work(name):
-            if keys := self._caches.excess(name, written):
-                self._write(name, dict.fromkeys(keys), {})
-            if self._caches.has_work(name) and (alarm := _CACHE_ALARM_PREFIX + name) not in self.alarms.fresh:
-                self.alarms.set(alarm, 0.0)
+        self._caches.shrink(name, {}, self.alarms, self._write)
 
     @query
     def evictable_cache_size(self, prefix: str) -> int:
-        """Returns how much the next command could evict. Together they implement `size.limits.Evicting`."""
+        """Returns how many bytes `evict_cached_keys` could evict. The two implement `size.limits.Evicting`."""
         return self._caches.evictable_size(prefix)
 
     @internal_in(3)
@@ -523,18 +435,6 @@ class Dicts(Timed):
 
     # ---- changes -----------------------------------------------------------------------------------------------------
 
-    def _let_go(self, old: Change) -> int:
-        """Records that a change has been discarded, and returns its size."""
-        _, newest = self.versions.get(old.name, (0, 0))
-        if newest > old.version or self.items.count(old.name):
-            self.versions[old.name] = old.version, newest
-        else:
-            self.versions.pop(old.name, None)
-            self.gone = old.version
-            # Without a later checkpoint, `gone` is the version of every absent dict.
-            self.raft._changes("newest", old.name if old.version <= self._checkpoint_version else ...)
-        return old.size
-
     @query
     def changes_since(self, name: str, version: int) -> Changes:
         """Returns the changes of a dict after `version`, up to the size limit of a reply."""
@@ -542,7 +442,7 @@ class Dicts(Timed):
 
     @query
     def changes_with_prefix(self, name: str, version: int, prefix: str) -> Changes:
-        """The same for the keys that start with `prefix`."""
+        """Like `changes_since`, for the keys that start with `prefix`."""
         before, newest = self.versions.get(name, (self.gone, self.gone))
         if version < before:
             raise Refused(
@@ -550,28 +450,15 @@ class Dicts(Timed):
                     self.raft._format,
                     "changes to the dict {name!r} after version {version} are no longer kept; "
                     "read the dict again, then resume",
-                    name=name[:_QUOTED_CHARS],
+                    name=name[:QUOTED_CHARS],
                     version=version,
                 ),
                 code="begin_again",
             )
-        found, size = list[Change](), 0
-        if newest > version:
-            numbers = range(self.oldest, self.oldest + len(self.changes))
-            start = bisect_right(numbers, version, key=lambda number: self.changes[number].version)
-            for number in numbers[start:]:
-                change = self.changes[number]
-                if change.name != name or not change.key.startswith(prefix):
-                    continue
-                if (
-                    found
-                    and change.version != found[-1].version
-                    and (len(found) >= _MAX_REPLY_CHANGES or size >= _MAX_REPLY_BYTES)
-                ):
-                    return Changes(found, found[-1].version)
-                found.append(change)
-                size += change.size
-        return Changes(found, max(version, self.raft.index, self._last_version))
+        complete_to = max(version, self.raft.index, self._last_version)
+        if newest <= version:
+            return Changes([], complete_to)
+        return history.changes_after(self.changes, self.oldest, name, prefix, version, complete_to)
 
     @query
     def newest(self, name: str) -> int:
@@ -584,16 +471,12 @@ class Dicts(Timed):
         later. Format 1 has no checkpoints, so the query is rejected there.
         """
         if self.raft._format < CHECKPOINT_FORMAT:
-            raise Refused("Dicts has no query 'newest_with_prefix' in library format 1", code="raftify.wrong_call")
+            raise wrong_call("Dicts has no query 'newest_with_prefix' in library format 1")
         if not (checkpoint := self._checkpoint_version):
             return self.newest(name)  # the next change is followed by the first checkpoint
-        if self.newest(name) > checkpoint:
-            for change in reversed(self.changes.values()):
-                if change.version <= checkpoint:
-                    break
-                if change.name == name and change.key.startswith(prefix):
-                    return change.version
-        return checkpoint
+        if self.newest(name) <= checkpoint:
+            return checkpoint
+        return history.newest_after(self.changes, name, prefix, checkpoint)
 
     # ---- contents ----------------------------------------------------------------------------------------------------
 
@@ -609,14 +492,14 @@ class Dicts(Timed):
             item = self.items.get(name, key)
             found.append(item)
             size += 0 if item is None else len(item.data)
-            if size >= _MAX_REPLY_BYTES:
+            if size >= MAX_REPLY_BYTES:
                 break
         return found
 
     @query
     def contents(self, name: str) -> Contents:
         """Returns a whole dict, which is empty if it does not exist."""
-        reserve_result(f"the dict {name[:_QUOTED_CHARS]!r}", self.items.count(name), self.items.groups.size_of(name))
+        reserve_result(f"the dict {name[:QUOTED_CHARS]!r}", self.items.count(name), self.items.groups.size_of(name))
         return Contents(self.items.contents(name), self.newest(name))
 
     @query
@@ -624,7 +507,7 @@ class Dicts(Timed):
         """Returns the keys that start with `prefix` and follow `after`, stopping early at the size limit of a reply."""
         found, size = list[tuple[str, bytes, int]](), 0
         for visited, (key, item) in enumerate(self.items.scan(name, prefix, after)):
-            if visited == limit or size >= _MAX_REPLY_BYTES:
+            if visited == limit or size >= MAX_REPLY_BYTES:
                 return KeyPage(found, after, self.newest(name))
             after = key
             if item is not None:

@@ -13,7 +13,7 @@ from .._common.typed import V, ValueCodec
 from .._common.values import text_of
 from .calls import DictCalls, Write
 from .feed import Feed
-from .items import Item
+from .items import Item, describe_key
 from .state import Dicts
 
 
@@ -31,7 +31,7 @@ class StoredDict(Generic[V]):
             return self.codec.decode(key, data)
         except WrongType:
             pass  # describing a key takes longer than decoding its value, so only errors do that
-        return self.codec.decode(f"key {key[:100]!r} in the dict {self._name[:100]!r}", data)
+        return self.codec.decode(describe_key(self._name, key), data)
 
     def decoded(self, data: dict[str, bytes]) -> dict[str, V]:
         try:

@@ -185,7 +185,7 @@ class Caches:
         keys, key = client.shared.dict(name), self.random.choice(KEYS)
         Watcher(self.world, client, "a cached key", keys.watch(key), lambda: expected().get(key))
         # A shortened history is smaller than one of these values, so a watch of the dict could never catch up.
-        if not any(one.startswith("kit._dicts.state.") for one in shrunk):
+        if not any(one.startswith(("kit._dicts.state.", "kit._dicts.history.")) for one in shrunk):
             Watcher(self.world, client, "a cache", keys.watch(), expected)
 
     async def _user(self, client: Client) -> None:

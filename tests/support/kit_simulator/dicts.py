@@ -38,7 +38,11 @@ RATE, BURST = 0.5, 2
 #: The most bytes in the key and value of a change.
 MAX_CHANGE_BYTES = 5
 #: The limits that make a read of several keys take several queries.
-READ_LIMITS = {"kit._dicts.state._MAX_REPLY_BYTES", "kit._dicts.feed.PAGE_KEYS", "kit._dicts.calls._MAX_KEYS_PER_QUERY"}
+READ_LIMITS = {
+    "kit._dicts.history.MAX_REPLY_BYTES",
+    "kit._dicts.feed.PAGE_KEYS",
+    "kit._dicts.calls._MAX_KEYS_PER_QUERY",
+}
 
 
 @dataclass(eq=False)
@@ -97,7 +101,8 @@ class DictModel:
         #: The most changes that other dicts have made, and the fewest that the history keeps.
         self.other_changes = 0
         self.kept_changes = min(
-            limit("kit._dicts.state._MAX_KEPT_CHANGES"), limit("kit._dicts.state._MAX_KEPT_BYTES") // MAX_CHANGE_BYTES
+            limit("kit._dicts.history._MAX_KEPT_CHANGES"),
+            limit("kit._dicts.history._MAX_KEPT_BYTES") // MAX_CHANGE_BYTES,
         )
         world.cluster.observers.append(self._observe)
         world.cluster.divergences.append(self._diverge)

@@ -15,10 +15,10 @@ from raftify_ffi.kit import SharedState, on  # noqa: F401
 
 #: By module and constant.
 SMALL_VALUES = {
-    "kit._dicts.state._MAX_KEPT_CHANGES": (6, 16),
-    "kit._dicts.state._MAX_KEPT_BYTES": (60,),
-    "kit._dicts.state._MAX_REPLY_CHANGES": (1, 3),
-    "kit._dicts.state._MAX_REPLY_BYTES": (1, 6),
+    "kit._dicts.history._MAX_KEPT_CHANGES": (6, 16),
+    "kit._dicts.history._MAX_KEPT_BYTES": (60,),
+    "kit._dicts.history._MAX_REPLY_CHANGES": (1, 3),
+    "kit._dicts.history.MAX_REPLY_BYTES": (1, 6),
     "kit._dicts.state._MAX_CLEARED_KEYS": (1, 2),
     "kit._dicts.caches._MAX_KEYS_PER_STEP": (1, 2),
     "kit._dicts.feed.PAGE_KEYS": (1, 2),

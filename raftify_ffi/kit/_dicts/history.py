@@ -1,0 +1,115 @@
+"""The recent changes of all dicts, which the nodes retain for the change feed.
+
+A reader of the change feed must resume before the changes after its version are discarded, even if none of them concern
+it. From format 2, a checkpoint follows each half of the retained history. It wakes the readers that would otherwise fall
+behind: readers of a prefix, and of a dict that has no retained changes.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from typing import Final, NamedTuple, TypedDict
+
+from ..._replicated.context import Moment
+from ..._replicated.formats import CHECKPOINT_FORMAT
+from .items import Items
+
+#: The maximum number of retained changes, and the maximum total size of their keys and values.
+_MAX_KEPT_CHANGES: Final = 10_000
+_MAX_KEPT_BYTES: Final = 1 << 24
+#: The maximum number of changes and bytes in a reply. The changes of its last version may exceed these limits.
+_MAX_REPLY_CHANGES: Final = 1000
+MAX_REPLY_BYTES: Final = 1 << 20
+
+
+class Change(NamedTuple):
+    """A change of a key. `data` is None if the key was deleted or has expired."""
+
+    name: str
+    key: str
+    data: bytes | None
+    version: int
+
+    @property
+    def size(self) -> int:
+        return len(self.key) + len(self.data or b"")
+
+
+class Changes(NamedTuple):
+    """Changes of one dict, and the version up to which the list is complete."""
+
+    changes: list[Change]
+    version: int
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the reply has reached a limit, so that there may be later changes."""
+        return len(self.changes) >= _MAX_REPLY_CHANGES or sum(one.size for one in self.changes) >= MAX_REPLY_BYTES
+
+
+class History(TypedDict):
+    """The fields of `Dicts` that hold the history. Snapshots store them there, so they cannot become a part."""
+
+    changes: dict[int, Change]
+    oldest: int
+    size: int
+    versions: dict[str, tuple[int, int]]
+    gone: int
+    _checkpoint_version: int
+    _checkpoint_room: int
+
+
+def append(history: History, change: Change, items: Items, moment: Moment) -> None:
+    """Records a change that has been made to `items`, and discards the oldest ones that exceed the limits."""
+    changes, versions = history["changes"], history["versions"]
+    name, key, data, version = change
+    versions[name] = versions.get(name, (history["gone"], 0))[0], version
+    changes[history["oldest"] + len(changes)] = change
+    size = len(key) + len(data or b"")  # `change.size`, without a call for every write
+    history["size"] += size
+    if moment._format >= CHECKPOINT_FORMAT:
+        # Each change also counts for its share of the limit on their number.
+        history["_checkpoint_room"] -= size + _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES
+        if history["_checkpoint_room"] < 0:
+            history["_checkpoint_version"], history["_checkpoint_room"] = version, _MAX_KEPT_BYTES // 2
+            moment._changes("newest", ...)
+            moment._changes("newest_with_prefix", ...)
+    while len(changes) > _MAX_KEPT_CHANGES or history["size"] > _MAX_KEPT_BYTES:
+        old = changes.pop(history["oldest"])
+        history["oldest"] += 1
+        history["size"] -= old.size
+        _, newest = versions.get(old.name, (0, 0))
+        if newest > old.version or items.count(old.name):
+            versions[old.name] = old.version, newest
+        else:
+            versions.pop(old.name, None)
+            history["gone"] = old.version
+            # Without a later checkpoint, `gone` is the version of every absent dict.
+            moment._changes("newest", old.name if old.version <= history["_checkpoint_version"] else ...)
+
+
+def changes_after(
+    changes: dict[int, Change], oldest: int, name: str, prefix: str, version: int, complete_to: int
+) -> Changes:
+    """Returns the changes after `version` of a dict's keys with this prefix, up to the limits of a reply."""
+    found, size = list[Change](), 0
+    numbers = range(oldest, oldest + len(changes))
+    for number in numbers[bisect_right(numbers, version, key=lambda number: changes[number].version) :]:
+        change = changes[number]
+        if change.name != name or not change.key.startswith(prefix):
+            continue
+        if (len(found) >= _MAX_REPLY_CHANGES or size >= MAX_REPLY_BYTES) and change.version != found[-1].version:
+            return Changes(found, found[-1].version)
+        found.append(change)
+        size += change.size
+    return Changes(found, complete_to)
+
+
+def newest_after(changes: dict[int, Change], name: str, prefix: str, checkpoint: int) -> int:
+    """Returns the version of the newest change of a dict's keys with this prefix, or `checkpoint` if that is later."""
+    for change in reversed(changes.values()):
+        if change.version <= checkpoint:
+            break
+        if change.name == name and change.key.startswith(prefix):
+            return change.version
+    return checkpoint
