@@ -92,7 +92,7 @@ RATE_CHANGE_FORMAT: Final = 2
 #: Idle rate limiters are pruned a page at a time instead of all in one command.
 GRADUAL_PRUNING_FORMAT: Final = 3
 #: Snapshots store the encoded entries of an `OrderedTable`, which need no sorting.
-PACKED_KIT_FORMAT: Final = 3
+ORDERED_TABLE_FORMAT: Final = 3
 #: Commands see the parts' public fields as they were before tables replaced them (`restored.py`).
 RESTORED_FIELDS_FORMAT: Final = 4
 #: Jobs are stored in the job table instead of in linked lists.

@@ -23,7 +23,7 @@ from .codec.annotations import Kind
 from .codec.generics import filled, home_of, open_parameters, types_given
 from .codec.hints import enclosing_names, field_hints, method_hints
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone
-from .formats import NEWEST_FORMAT, PACKED_KIT_FORMAT, Added, Derived, Removed
+from .formats import NEWEST_FORMAT, ORDERED_TABLE_FORMAT, Added, Derived, Removed
 from .layout import Field, Layout, Marked, Part, needs_no_arguments, rows
 from .methods import Command, Method
 from .restored import is_lost
@@ -294,7 +294,7 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
 def declared_fields_only(cls: type[T]) -> type[T]:
     """Makes a class reject undeclared attributes, and convert what is assigned to its tables.
 
-    The kit's public parts use this as a decorator. They and applications' subclasses must behave the same
+    The kit's parts call this when they are defined. They and applications' subclasses must behave the same
     whether or not this process has inspected `SharedState`.
     """
     if cls.__setattr__ is object.__setattr__:
@@ -312,7 +312,7 @@ def _set_declared(part: Any, name: str, value: Any) -> None:
             text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"
             raise AttributeError(message_in(part.raft._format, text, kind=type(part).__name__, name=name))
         if name in layout.tables:
-            old = None if is_lost(part.raft, PACKED_KIT_FORMAT) else part.__dict__.get(name)
+            old = None if is_lost(part.raft, ORDERED_TABLE_FORMAT) else part.__dict__.get(name)
             value = layout.tables[name].replacement(old, value)
     object.__setattr__(part, name, value)
 

@@ -8,9 +8,9 @@ from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
 from .._replicated.formats import RESTORED_FIELDS_FORMAT, changed_in
-from .._replicated.replicated import declared_fields_only
 from .._replicated.table.ordered import OrderedTable
 from .._replicated.table.table_dict import DictField
+from ._common.declaration import kit_part
 from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.paging import PageSize, page_of
 from ._common.part import PartProxy
@@ -19,7 +19,7 @@ from ._common.values import text_of
 
 
 @changed_in(RESTORED_FIELDS_FORMAT)
-@declared_fields_only
+@kit_part
 class Counters(Replicated):
     """The state machine behind `Counter`. Counters with the value 0 are not stored."""
 

@@ -17,6 +17,7 @@ from .._model.call_format import read_call
 from .._model.url import is_prefix
 from .._replicated.formats import added_in
 from .._replicated.table.typed import Table
+from ._common.declaration import kit_part
 
 #: Every node reads the size of each such prefix regularly.
 MAX_QUOTAS: Final = 1000
@@ -37,6 +38,7 @@ class PrefixUsage:
     quota: int | None
 
 
+@kit_part
 class PrefixQuotas(Replicated):
     limits: Table[str, int]
     #: The index of the last change.

@@ -14,10 +14,10 @@ from .._errors import InvalidArgument
 from .._replicated.arguments import MAX_COMMAND_ITEMS
 from .._replicated.formats import RESTORED_FIELDS_FORMAT, Added, Removed, changed_in
 from .._replicated.large_results import reserve_result
-from .._replicated.replicated import declared_fields_only
 from .._replicated.restored import lost_in
 from .._replicated.table.field import pieces
 from .._replicated.table.ordered import GroupedTable, StoredGroups, in_order
+from ._common.declaration import kit_part
 from ._common.grouped_rows import GroupedRows
 from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
 from ._common.paging import MAX_PAGE_ITEMS, PageSize, page_of
@@ -79,7 +79,7 @@ class Members(GroupedRows, Replicated):
 
 
 @changed_in(RESTORED_FIELDS_FORMAT)
-@declared_fields_only
+@kit_part
 class Sets(Replicated):
     """The state machine behind `Set`. Empty sets are not stored."""
 

@@ -10,7 +10,7 @@ from itertools import product
 from typing import Any
 
 import pytest
-from msgspec import msgpack
+from msgspec import Raw, msgpack
 
 from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, Replicated, command, kit
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
@@ -19,8 +19,9 @@ from raftify_ffi._replicated.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.size import admission
-from raftify_ffi._replicated.size.command_cost import cost_of, kit_memory
+from raftify_ffi._replicated.size.command_cost import cost_of
 from raftify_ffi.kit import Dicts, SharedState, _sets
+from raftify_ffi.kit._common.call_cost import price
 from raftify_ffi.testing import RaftClusters
 
 MIB = 1 << 20
@@ -265,7 +266,8 @@ def test_the_estimate_covers_most_of_the_memory_that_a_command_needs_while_it_ru
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
-    assert peak < 1.5 * kit_memory(cost_of(entry))
+    memory, _ = price(Raw(), cost_of(entry), max_memory=0)
+    assert peak < 1.5 * memory
 
 
 def test_a_command_that_fits_the_quota_but_not_the_memory_is_rejected() -> None:

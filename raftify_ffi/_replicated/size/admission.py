@@ -22,8 +22,7 @@ from ..formats import HEADROOM_FORMAT
 from ..low_memory import check_free_memory
 from ..part_paths import ResolvedPath
 from ..signature import wrong_call
-from .command_cost import MAX_EXPANSION, cost_of, kit_memory
-from .kit_growth import kit_growth
+from .command_cost import MAX_EXPANSION, cost_of
 from .limits import Limit
 
 if TYPE_CHECKING:
@@ -35,7 +34,6 @@ LARGE_CALL_BYTES: Final = 64 << 10
 _ENTRY_COPIES: Final = 4
 #: What a small call may add to the state, besides its length.
 _ENTRY_OVERHEAD_BYTES: Final = 100
-_KIT_PACKAGE: Final = "raftify_ffi.kit."
 
 
 def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
@@ -98,21 +96,22 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
     size, where = machine.size, f"{call.cls[:100]}.{call.name[:100]}"
     quota = size.limit if size.is_enforced else None
     max_memory = max(MIN_AFFORDABLE_BYTES, node_memory() // 2) if quota is None else affordable_memory(quota)
-    is_of_kit = any(call.name in vars(base) and base.__module__.startswith(_KIT_PACKAGE) for base in target.cls.__mro__)
-    if not is_of_kit and len(entry) * MAX_EXPANSION <= min(room, max_memory):
+    # A part may price the methods that it has itself, but not those that a subclass adds. Their items are limited.
+    owners = (base for base in target.cls.__mro__ if {call.name, "__raftify_price__"} <= vars(base).keys())
+    price = next((base.__raftify_price__ for base in owners), None)
+    if not price and len(entry) * MAX_EXPANSION <= min(room, max_memory):
         return len(entry)
     signature = target.layout.commands.get(call.name)
     has_sets = signature is not None and any("set[" in kind.text for kind in signature.kinds.values())
-    cost = cost_of(entry, MAX_COMMAND_ITEMS if is_of_kit else inf, max_memory, has_sets)
-    if is_of_kit and cost.items > MAX_COMMAND_ITEMS:
+    cost = cost_of(entry, MAX_COMMAND_ITEMS if price else inf, max_memory, has_sets)
+    if price and cost.items > MAX_COMMAND_ITEMS:
         raise Refused(
             f"one call to {where} has {cost.items:,} items, but the limit is {MAX_COMMAND_ITEMS:,}; split it into "
             "several calls",
             code="too_many",
             data={"limit": MAX_COMMAND_ITEMS},
         )
-    memory = kit_memory(cost) if is_of_kit else cost.memory
-    growth = kit_growth(call.arguments, cost) if is_of_kit and memory <= max_memory else memory
+    memory, growth = price(call.arguments, cost, max_memory) if price else (cost.memory, cost.memory)
     if max(memory, growth) <= max_memory:
         copies_bytes = _ENTRY_COPIES * len(entry)
         check_free_memory(f"one call to {where}", memory + copies_bytes, copies_bytes)

@@ -21,8 +21,6 @@ _SET_BYTES: Final = 224
 _SET_ENTRY_BYTES: Final = 48
 #: The most memory that one encoded byte can need: an empty set in a set.
 MAX_EXPANSION: Final = _SLOT_BYTES + _SET_BYTES + _SET_ENTRY_BYTES
-#: What a command of the kit allocates for each value while it runs: results, changes, and TTLs that have not started.
-_WORKING_VALUE_BYTES: Final = 128
 
 
 class Cost(NamedTuple):
@@ -92,11 +90,6 @@ def cost_of(entry: bytes, max_items: float = inf, max_memory: float = inf, has_s
             at += header + length
             memory += own_memory + length
     return Cost(items, values, memory)
-
-
-def kit_memory(cost: Cost) -> int:
-    """Returns the memory that a call to the kit needs while it runs."""
-    return cost.memory + cost.values * _WORKING_VALUE_BYTES
 
 
 def scalars_in(encoded: Raw) -> Iterator[memoryview]:

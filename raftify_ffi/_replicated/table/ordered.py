@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec import msgpack
 
-from ..formats import PACKED_KIT_FORMAT
+from ..formats import ORDERED_TABLE_FORMAT
 from . import field
 from .byte_table import ESCAPED_BYTE, ByteTable, TableBacked, end_of_prefix
 from .field import Step, TableBackedMapping
@@ -128,7 +128,7 @@ class OrderedTable(TableBackedMapping[K, V]):
 
     __slots__ = ("__weakref__", "_dict")
 
-    PACKED_FORMAT = PACKED_KIT_FORMAT
+    PACKED_FORMAT = ORDERED_TABLE_FORMAT
 
     _data: _Positioned
 

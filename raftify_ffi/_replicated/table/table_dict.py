@@ -11,7 +11,7 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, V
 from types import MappingProxyType
 from typing import Any, NoReturn
 
-from ..formats import PACKED_KIT_FORMAT
+from ..formats import ORDERED_TABLE_FORMAT
 from ..restored import is_lost
 from .byte_table import TableBacked
 
@@ -146,7 +146,7 @@ class DictField:
         value = vars(part)[self._name]
         if not hasattr(value, "as_dict"):
             return value
-        if is_lost(part.raft, PACKED_KIT_FORMAT):
+        if is_lost(part.raft, ORDERED_TABLE_FORMAT):
             value.detach_dict()  # the command's result must not depend on whether this node has unpacked the table
             return value
         return value.as_dict()

@@ -19,7 +19,7 @@ from typing import Annotated, ClassVar, Final
 
 from ... import Refused, Replicated, command, query
 from ..._replicated.formats import Derived
-from ..._replicated.replicated import declared_fields_only
+from .._common.declaration import kit_part
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex
 from .._common.paging import PageSize, names_of_page
@@ -52,7 +52,7 @@ class ChannelInfo:
     size: int
 
 
-@declared_fields_only
+@kit_part
 class Channels(Replicated):
     """The state machine behind `Channel`."""
 

@@ -36,8 +36,8 @@ from ..._replicated.formats import (
     internal_in,
 )
 from ..._replicated.large_results import reserve_result
-from ..._replicated.replicated import declared_fields_only
 from ..._replicated.signature import wrong_call
+from .._common.declaration import kit_part
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds
@@ -86,7 +86,7 @@ class _Edit(NamedTuple):
 
 
 @changed_in(RESTORED_FIELDS_FORMAT)
-@declared_fields_only
+@kit_part
 class Dicts(Timed):
     """The state machine behind `Dict`. Empty dicts are not stored.
 

@@ -23,7 +23,7 @@ from ..._legacy.format_1_messages import message_in
 from ..._replicated.counted_size import Sizes, text_size
 from ..._replicated.formats import Added, Derived, added_in
 from ..._replicated.large_results import collect_result
-from ..._replicated.replicated import declared_fields_only
+from .._common.declaration import kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.name_index import NameIndex
 from .._common.paging import PageSize, names_of_page
@@ -121,7 +121,7 @@ class Rooms(Rows[str, int, int]):
     """By name: the number of holders for each value of `room`."""
 
 
-@declared_fields_only
+@kit_part
 class Leases(Timed):
     """The state machine behind locks, semaphores, elections, groups and barriers.
 

@@ -31,10 +31,10 @@ from ..._replicated.formats import (
     added_in,
     changed_in,
 )
-from ..._replicated.replicated import declared_fields_only
 from ..._replicated.table.field import pieces
 from ..._replicated.table.ordered import OrderedTable
 from ..._replicated.table.table_dict import DictField
+from .._common.declaration import kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.paging import PageSize, page_of
 from .schedule import Gap, Reservation, Schedule, add_gap, permits_behind
@@ -75,7 +75,7 @@ class LimiterInfo:
 
 
 @changed_in(RESTORED_FIELDS_FORMAT)
-@declared_fields_only
+@kit_part
 class Limits(Replicated):
     """The state machine behind `Limiter`."""
 

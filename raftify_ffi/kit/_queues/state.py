@@ -27,7 +27,7 @@ from ..._replicated.formats import (
     internal_in,
 )
 from ..._replicated.large_results import collect_result
-from ..._replicated.replicated import declared_fields_only
+from .._common.declaration import kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.values import Seconds
@@ -72,7 +72,7 @@ _QUEUE_RECHECK_S: Final = 10.0
 _STATE_NAMES: Final = {state: name for name, state in STATES.items()}
 
 
-@declared_fields_only
+@kit_part
 class Queues(Dispatcher):
     """The state machine behind `Queue` and `Timers`. A queue is created by its first job, worker or timer."""
 

@@ -1,4 +1,4 @@
-"""Estimates the bytes that an encoded call adds to the kit's state if all its items are new.
+"""Estimates the memory that a large call to the kit needs, and the bytes that it adds if all its items are new.
 
 The state can be several times larger than the call: tables escape the zero bytes of a key, and repeat the key beside a
 large value and in the index of TTLs. `test_large_commands.py` compares each estimate with the real growth.
@@ -11,10 +11,12 @@ from typing import Final
 import msgspec
 from msgspec import Raw, msgpack
 
-from ..table.byte_table import entry_size
-from ..table.ordered import group_overhead
-from .command_cost import Cost, scalars_in
+from ..._replicated.size.command_cost import Cost, scalars_in
+from ..._replicated.table.byte_table import entry_size
+from ..._replicated.table.ordered import group_overhead
 
+#: What a command allocates for each value while it runs: results, changes, and TTLs that have not started.
+_WORKING_VALUE_BYTES: Final = 128
 #: What any other value takes in the kit's tables, apart from its encoding.
 _STORED_VALUE_BYTES: Final = 16
 #: The version and the deadline before a dict's value, and the fixed part of a key in the index of TTLs.
@@ -41,7 +43,13 @@ class _Arguments(msgspec.Struct):
 _read_arguments: Final = msgpack.Decoder(_Arguments).decode
 
 
-def kit_growth(encoded: Raw, cost: Cost) -> int:
+def price(arguments: Raw, cost: Cost, max_memory: int) -> tuple[int, int]:
+    """Returns the memory that a call needs while it runs, and its growth. It reads no call that exceeds `max_memory`."""
+    memory = cost.memory + cost.values * _WORKING_VALUE_BYTES
+    return memory, _growth(arguments, cost) if memory <= max_memory else memory
+
+
+def _growth(encoded: Raw, cost: Cost) -> int:
     try:
         arguments = _read_arguments(encoded)
     except (ValueError, RecursionError, msgspec.MsgspecError):
