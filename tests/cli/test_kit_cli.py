@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
+from leader_failures import Failure
+from polling import eventually
 from processes import Process, free_ports, run_command
 
 from raftify_ffi import connect_blocking
@@ -45,7 +47,7 @@ def service(tmp_path: Path) -> Iterator[tuple[dict[int, Process], dict[int, str]
 
 @pytest.mark.deep
 def test_three_commands_are_a_service_that_goes_on_without_one_of_them(
-    service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path
+    service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path, failure: Failure
 ) -> None:
     nodes, addrs = service
     all_of_them = ",".join(addrs.values())
@@ -70,7 +72,9 @@ def test_three_commands_are_a_service_that_goes_on_without_one_of_them(
         with started(tmp_path, *second) as other:
             busy = run_command([*CLI, "lock", "--timeout", "0", addrs[1], "none", "true"], tmp_path, ENVIRONMENT)
             assert busy.returncode == 0
-            nodes[3].kill()
+            with connect_blocking(*addrs.values()) as client:
+                leader = eventually("a leader is known", lambda: client.status().leader_id)
+            failure.fail_process(nodes[leader].pid)
             assert leader_of(all_of_them, tmp_path) == '"first"'
             one.close_input()
             assert one.wait(PATIENCE) == 0
@@ -78,7 +82,7 @@ def test_three_commands_are_a_service_that_goes_on_without_one_of_them(
             assert leader_of(all_of_them, tmp_path) == '"second"'
             other.interrupt(signal.SIGTERM)
             assert other.wait(PATIENCE) == 128 + signal.SIGTERM
-    for node in (nodes[1], nodes[2]):
+    for node in [node for node_id, node in nodes.items() if node_id != leader]:
         node.interrupt(signal.SIGINT)
         assert node.wait(PATIENCE) == 0
 

@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 from child_environment import environment
 from cluster import free_addrs
+from leader_failures import Failure
 from locations import PROGRAMS
 from polling import eventually
 from processes import Process, run_command
@@ -100,7 +101,9 @@ def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commi
 
 @pytest.mark.parametrize("commit", LIBRARY_FORMATS)
 @pytest.mark.parametrize(("size", "upgraded"), [(3, 1), (3, 2), (5, 3)])
-def test_a_mixed_cluster_survives_killed_leaders(tmp_path: Path, commit: str, size: int, upgraded: int) -> None:
+def test_a_mixed_cluster_survives_failed_leaders(
+    tmp_path: Path, commit: str, size: int, upgraded: int, failure: Failure
+) -> None:
     """Nodes of 0.1.0 do not act on a refused connection (S31, fast failover)."""
     older = older_environment(commit)
     peers = dict(enumerate(free_addrs(size), start=1))
@@ -115,8 +118,9 @@ def test_a_mixed_cluster_survives_killed_leaders(tmp_path: Path, commit: str, si
         numbers = [int(client.propose(b"", timeout=PATIENCE))]
         for _ in range(4):
             leader = eventually("a leader is known", lambda: client.status(timeout=PATIENCE).leader_id)
-            nodes[leader].kill()
+            failure.fail_process(nodes[leader].pid)
             numbers.append(int(client.propose(b"", timeout=PATIENCE)))
+            nodes[leader].kill()
             nodes[leader] = start(leader)
             nodes[leader].wait_for_line("up", PATIENCE)
     assert numbers == [1, 2, 3, 4, 5]

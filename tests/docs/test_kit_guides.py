@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 from doc_examples import Block, blocks_of
+from leader_failures import Failure
 from processes import Process, free_ports
 
 from raftify_ffi import kit
@@ -81,7 +82,7 @@ def inside(program: str, parts: list[Block]) -> str:
     return f"{head}{connect}{textwrap.indent(names + lines, ' ' * 8)}\n\nasyncio.run(main())\n"
 
 
-def test_three_commands_start_what_the_overview_says(tmp_path: Path) -> None:
+def test_three_commands_start_what_the_overview_says(tmp_path: Path, failure: Failure) -> None:
     guide = of("kit.md", "embedding.md")
     assert guide.keys() == {"three nodes", "save"}
     ports = dict(zip(("7001", "7002", "7003"), map(str, free_ports(3))))
@@ -100,7 +101,7 @@ def test_three_commands_start_what_the_overview_says(tmp_path: Path) -> None:
         for number in (1, 2):
             with Process([sys.executable, "visit.py"], tmp_path, ENVIRONMENT) as program:
                 program.wait_for_line(f"visit {number}", PATIENCE)
-            nodes[0].kill()
+            failure.fail_process(nodes[0].pid)
     (tmp_path / "shop").mkdir()
     (tmp_path / "shop" / "shop.py").write_text(placed(shop.text))
     with Process([sys.executable, "shop.py"], tmp_path / "shop", ENVIRONMENT) as program:

@@ -18,6 +18,7 @@ import pytest
 from cli_runner import answer, raftify_cli
 from cluster import free_addrs
 from doc_examples import blocks_of
+from leader_failures import Failure
 from polling import TIMEOUT, eventually
 from processes import Process
 
@@ -74,8 +75,12 @@ class Site:
                 kit.on(client).within(TIMEOUT).dict("d").set("key", "kept")
         self.wait_until_healthy()
 
-    def lose(self, node_id: int) -> None:
-        self.nodes.pop(node_id).kill()
+    def lose(self, node_id: int, failure: Failure | None = None) -> None:
+        node = self.nodes.pop(node_id)
+        if failure is None:
+            node.kill()
+        else:
+            failure.fail_process(node.pid)
         shutil.rmtree(self.log_dir(node_id))
 
     def list_instead(self, old_id: int, node_id: int, addr: str) -> None:
@@ -161,9 +166,9 @@ def test_the_advice_of_a_node_that_lost_its_disk_works(site: Site, lost: int) ->
 
 @pytest.mark.deep
 @every_position
-def test_a_lost_machine_is_replaced_at_another_address(site: Site, lost: int) -> None:
+def test_a_lost_machine_is_replaced_at_another_address(site: Site, lost: int, failure: Failure) -> None:
     site.bootstrap()
-    site.lose(lost)
+    site.lose(lost, failure)
     site.list_instead(lost, NEW_ID, site.spare_addr)
     site.start_new_node()
     site.run(COMMANDS["while the new process runs"], lost)

@@ -15,6 +15,7 @@ from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
 
 import pytest
 from celery_cluster import PATIENCE_S, kill_group
+from leader_failures import Failure
 from locations import ROOT
 from polling import eventually
 from processes import Process, free_ports, run_command
@@ -45,7 +46,7 @@ def kill_nodes(directory: Path) -> None:
 
 @pytest.mark.deep
 @pytest.mark.hangs_after(900)
-def test_the_site_keeps_serving_while_each_node_is_killed(tmp_path: Path) -> None:
+def test_the_site_keeps_serving_while_each_node_is_killed(tmp_path: Path, failure: Failure) -> None:
     ports = dict(zip(PORTS, map(str, free_ports(len(PORTS)))))
     for file in EXAMPLE.rglob("*.*"):
         if not {"logs", "__pycache__"} & set((path := file.relative_to(EXAMPLE)).parts):
@@ -71,9 +72,12 @@ def test_the_site_keeps_serving_while_each_node_is_killed(tmp_path: Path) -> Non
         browser.get("/admin/")
         browser.post("/admin/login/?next=/admin/", username="admin", password="admin")
         for number in "123":  # one of them is the leader
-            run(kill.replace("-1.", f"-{number}."))
+            kill_node = kill.replace("-1.", f"-{number}.")
+            run(kill_node.replace("kill -9", "kill -STOP") if failure.is_silent else kill_node)
             assert f"<td>{number}</td>" in browser.post(f"/buy/{number}").partition("Your latest orders")[2]
             assert f"{number} order" in browser.get("/admin/shop/order/")
+            if failure.is_silent:
+                run(kill_node)
             run(restart.replace(" 1\n", f" {number}\n"))
         eventually("all orders are packed", lambda: browser.get("/").count("<td>packed</td>") == 3, PATIENCE_S)
         run("python manage.py makemigrations --check; python manage.py test")

@@ -20,9 +20,11 @@ from typing import Any
 import pytest
 from cli_runner import run_line
 from doc_examples import blocks
+from leader_failures import Failure
 from locations import ROOT
 from polling import eventually
 from processes import Process, free_ports, run_command
+from skips import need
 
 from raftify_ffi import RaftError, RaftServiceClient
 from raftify_ffi.kit import SqliteStore
@@ -71,6 +73,8 @@ class Programs:
 
     def start(self, program: str, *nodes: int) -> None:
         for node in nodes or (1, 2, 3):
+            if node in self.nodes:
+                self.nodes[node].kill()
             self.nodes[node] = self.run(program, str(node))
 
     def client(self) -> RaftServiceClient:
@@ -86,10 +90,10 @@ class Programs:
                 await asyncio.sleep(0.1)
         raise AssertionError(f"{addr} knows no leader: {[node.text() for node in self.nodes.values()]}")
 
-    async def kill_leader(self) -> int:
-        """Kills the node that leads, and returns its id."""
+    async def fail_leader(self, failure: Failure) -> int:
+        """Makes the leader fail, and returns its id."""
         leader = await self.leader(self.addrs[0])
-        self.nodes.pop(leader).kill()
+        failure.fail_process(self.nodes[leader].pid)
         return leader
 
     async def ready(self) -> None:
@@ -149,13 +153,13 @@ def test_a_lock_passes_on_first_come_first_served_with_higher_tokens() -> None:
     assert locks.queues == {}
 
 
-async def test_one_owner_at_a_time_has_the_lock_while_the_leader_dies(programs: Programs) -> None:
+async def test_one_owner_at_a_time_has_the_lock_while_the_leader_dies(programs: Programs, failure: Failure) -> None:
     programs.start("locks.py")
     # mkdir fails if another owner is there.
     alone = "mkdir busy && echo has $TOKEN && sleep 0.5 && rmdir busy"
     owners = [programs.run("locks.py", "shelf", "sh", "-c", alone) for _ in range(5)]
     owners[0].wait_for_line("has ", PATIENCE)
-    await programs.kill_leader()
+    await programs.fail_leader(failure)
     for owner in owners:
         assert owner.wait(PATIENCE) == 0, owner.text()
     script = programs.script("with locks.py")
@@ -217,7 +221,7 @@ asyncio.run(main())
 """
 
 
-async def test_every_job_is_done_although_a_worker_and_the_leader_die(programs: Programs) -> None:
+async def test_every_job_is_done_although_a_worker_and_the_leader_die(programs: Programs, failure: Failure) -> None:
     jobs = module("jobs").Jobs
     programs.start("jobs.py")
     (programs.directory / "worker.py").write_text(WORKER)
@@ -229,13 +233,13 @@ async def test_every_job_is_done_although_a_worker_and_the_leader_die(programs: 
         one.wait_for_line("begins job-3", PATIENCE)
         one.kill()
         other = programs.run("worker.py", "")
-        killed = await programs.kill_leader()
+        failed = await programs.fail_leader(failure)
         for name in names[10:]:
             await client.within(PATIENCE).call(jobs.put, name)
     left = set(names) - {f"job-{number}" for number in range(3)}
     while left:
         left.discard(other.wait_for_line("has done", PATIENCE).split()[-1])
-    programs.start("jobs.py", killed)
+    programs.start("jobs.py", failed)
     programs.script("with jobs.py").wait_for_line("resized cat.jpg", PATIENCE)
 
 
@@ -248,16 +252,18 @@ def rows_of(path: Path) -> list[Any]:
 
 
 @pytest.mark.deep
-async def test_the_database_has_the_same_rows_on_every_node_after_kill_9(programs: Programs) -> None:
+async def test_the_database_has_the_same_rows_on_every_node_after_a_failover(
+    programs: Programs, failure: Failure
+) -> None:
     programs.start("sql.py")
     await programs.ready()
     assert json.loads(programs.shell("while sql.py runs")[-1]) == [{"number": 3}]
-    killed = await programs.kill_leader()
+    failed = await programs.fail_leader(failure)
     async with programs.client() as client:
         db = SqliteStore.on(client)
         for number in range(50):
             await db.execute("INSERT INTO stock VALUES (?, ?)", [f"table-{number}", number], timeout=PATIENCE)
-        programs.start("sql.py", killed)
+        programs.start("sql.py", failed)
         assert await db.query("SELECT count(*) FROM stock", timeout=PATIENCE) == [(51,)]
 
     def same() -> bool:
@@ -270,7 +276,7 @@ async def test_the_database_has_the_same_rows_on_every_node_after_kill_9(program
 # ---- batteries -------------------------------------------------------------------------------------------------------------------------
 
 
-async def test_each_call_counts_once_while_the_leader_dies(programs: Programs) -> None:
+async def test_each_call_counts_once_while_the_leader_dies(programs: Programs, failure: Failure) -> None:
     kind = module("batteries").Batteries
     programs.start("batteries.py")
 
@@ -287,7 +293,7 @@ async def test_each_call_counts_once_while_the_leader_dies(programs: Programs) -
     async with programs.client() as one, programs.client() as other:
         await one.within(PATIENCE).call(kind.add, "calls", 0)
         counting = [asyncio.create_task(count(client)) for client in (one, other, one, other)]
-        await programs.kill_leader()
+        await programs.fail_leader(failure)
         done = sum(await asyncio.gather(*counting))
         assert await one.within(PATIENCE).call(kind.add, "calls", 0) == 200
         assert await one.within(PATIENCE).call(kind.replace, "number", str(done), "over"), done
@@ -296,13 +302,16 @@ async def test_each_call_counts_once_while_the_leader_dies(programs: Programs) -
 # ---- the web service -------------------------------------------------------------------------------------------------------------------
 
 
-async def test_what_was_put_on_one_node_is_read_on_the_others_after_its_death(programs: Programs) -> None:
+async def test_what_was_put_on_one_node_is_read_on_the_others_after_its_death(
+    programs: Programs, failure: Failure
+) -> None:
+    need("curl")
     programs.start("web_service.py")
     for node in programs.nodes.values():
         node.wait_for_line("Running on", PATIENCE)
     await programs.ready()
     assert programs.shell("while web_service.py runs")[-1] == '"blue"'
-    programs.nodes.pop(1).kill()
+    failure.fail_process(programs.nodes.pop(1).pid)
     for node in programs.nodes:
         read = functools.partial(run_command, ["curl", "-s", f"{programs.web[node]}/colour"], programs.directory)
         eventually(f"node {node} answers", lambda read=read: read().stdout == '"blue"', PATIENCE)

@@ -5,6 +5,7 @@ import time
 from types import SimpleNamespace
 
 import pytest
+from leader_failures import Failure
 from polling import until
 
 from raftify_ffi import InvalidConfig, Replicated, Timed, command, query
@@ -142,16 +143,18 @@ async def test_an_alarm_that_fails_is_told_and_holds_up_no_other(
     await until(lambda: "an alarm handler failed, and will not be retried: KeyError: 'ann'" in caplog.text)
 
 
-async def test_alarms_ring_once_through_a_change_of_leader(raft_cluster: RaftClusters) -> None:
+async def test_alarms_ring_once_through_a_change_of_leader(raft_cluster: RaftClusters, failure: Failure) -> None:
     cluster = await raft_cluster(House, nodes=3)
     begun = time.monotonic()
     for name, seconds in (("ann", 0.5), ("bob", 60.0), ("eve", 1.0)):
         await cluster.at("guests").call(Guests.come, name, seconds)
     await have_left(cluster, ["ann"])
     assert time.monotonic() - begun >= 0.5
-    await cluster.leader.kill()
+    leader = cluster.leader
+    await failure.fail(leader)
     await have_left(cluster, ["ann", "eve"])
     assert time.monotonic() - begun >= 1.0
+    await failure.restart(leader)
     await cluster.restart_all()
     await cluster.at("guests").call(Guests.come, "dan", 0.1)
     await have_left(cluster, ["ann", "eve", "dan"])

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from cluster import leader_of, nodes_in_one_loop, one_node
+from leader_failures import Failure
 from members import Member, cluster_of
 from stores import Purses
 
@@ -16,8 +17,8 @@ from raftify_ffi._ffi.log_inspection import inspect
 from raftify_ffi.testing import RaftClusters
 
 
-async def test_leaders_are_killed_under_load_and_each_call_of_the_others_counts_once(
-    tmp_path: Path, log_engine: str
+async def test_leaders_fail_under_load_and_each_call_of_the_others_counts_once(
+    tmp_path: Path, log_engine: str, failure: Failure
 ) -> None:
     """Each caller has a purse of its own, so each answer says whether its calls counted once."""
     settings = {"snapshot_entries": 500, "trailing_entries": 50, "log_engine": log_engine}
@@ -26,9 +27,9 @@ async def test_leaders_are_killed_under_load_and_each_call_of_the_others_counts_
         async def earn(member: Member) -> None:
             await member.call("earn", callers=40, run=member.run)
 
-        async def more(count: int) -> None:
+        async def more(count: int, members: list[Member]) -> None:
             async def earned() -> int:
-                return sum(await asyncio.gather(*(member.call("earned") for member in cluster.members)))
+                return sum(await asyncio.gather(*(member.call("earned") for member in members)))
 
             goal = await earned() + count
             while await earned() < goal:
@@ -37,12 +38,15 @@ async def test_leaders_are_killed_under_load_and_each_call_of_the_others_counts_
         for member in cluster.members:
             await earn(member)
         for _ in range(4):
-            await asyncio.wait_for(more(400), 60)
+            await asyncio.wait_for(more(400, cluster.members), 60)
             leader = await cluster.leader()
+            failure.fail_process(leader.pid)
+            if failure.is_silent:  # a restart would end any wait for it
+                await asyncio.wait_for(more(400, [one for one in cluster.members if one is not leader]), 60)
             await leader.kill()
             await leader.start()
             await earn(leader)
-        await asyncio.wait_for(more(400), 60)
+        await asyncio.wait_for(more(400, cluster.members), 60)
         ends = [await member.call("stop_earning") for member in cluster.members]
         assert [wrong for end in ends for wrong in end["wrong"]] == []
         for member in cluster.members:

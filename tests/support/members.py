@@ -13,7 +13,7 @@ import signal
 import sys
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -179,7 +179,8 @@ class Member:
     def signal(self, number: int) -> None:
         assert self._process is not None
         if self._process.returncode is None:
-            os.kill(self._process.pid, number)
+            with suppress(ProcessLookupError):  # it was reaped, and the event loop has yet to hear of it
+                os.kill(self._process.pid, number)
 
     def pause(self) -> None:
         """Pauses the process, and returns once all its threads have stopped."""
