@@ -12,6 +12,7 @@ from ._ffi.logs import raft_log, shown_on_stderr
 from ._model.address import checked_node_id
 from ._model.config import Config
 from ._model.events import RoleChanged
+from ._model.native_config import invalid
 from ._model.peers import Peers, checked_peers
 from ._model.status import Role
 from ._node.raft import Raft
@@ -102,12 +103,9 @@ def _built(store: S, nodes: Mapping[int, str] | None, node_id: int, config: Conf
         )
     checked_node_id(node_id)
     if node_id not in members:
-        raise InvalidConfig(
-            f"node_id: {node_id!r} is not one of the nodes ({', '.join(map(str, members))}); add it to nodes with its "
-            "address, or correct the id",
-            field="node_id",
-            value=node_id,
-        )
+        ids = ", ".join(map(str, members))
+        problem = f"is not one of the nodes ({ids}); add it to nodes with its address, or correct the id"
+        raise invalid("node_id", node_id, problem)
     return Raft.build(node_id, str(members[node_id]), store, config, members), members
 
 
@@ -138,8 +136,8 @@ async def _serve(
 
         try:
             port = MonitoringPort(raft, http)
-        except InvalidConfig as invalid:
-            return _last_words(raft.node_id, "did not start", invalid)
+        except InvalidConfig as refusal:
+            return _last_words(raft.node_id, "did not start", refusal)
         _tell(raft, f"node {raft.node_id} serves metrics, probes and a status page at {port.url} (no authentication)")
     loop = asyncio.get_running_loop()
     asked = asyncio.Event()

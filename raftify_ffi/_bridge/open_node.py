@@ -46,20 +46,17 @@ class Opening:
         node_id: int,
         addr: str,
         peers: Mapping[int, str] | None,
-        applied_index: int | None,
-        log_level: str,
         store: Store,
-        code_settings: Mapping[str, object],
+        settings: Mapping[str, object],
     ) -> None:
-        self._code_settings = code_settings
+        """`settings` are those that follow from neither `config` nor `store`."""
         self._runtime = runtime
         self._queue = queue
         self._config = config
         self._node_id = node_id
         self._addr = addr
         self._peers = peers
-        self._applied_index = applied_index
-        self._log_level = log_level
+        self._settings = settings
         self._store = store
         #: Guards `_raw`. Reentrant, because a finalizer may find the event loop closed and abandon everything on it.
         self._lock = threading.RLock()
@@ -82,8 +79,7 @@ class Opening:
         settings = {
             **default_buffers(memory, self._config.max_proposal_size),
             **self._config.settings(),
-            **self._code_settings,
-            "log_level": self._log_level,
+            **self._settings,
             "answers_queries": store.answers_queries,
             "digest_version": 0 if store.digests is None else store.digests.digest_version,
             "language": language(),
@@ -95,8 +91,6 @@ class Opening:
         }
         if store.quota is not None and store.quota.in_memory and "state_quota" not in settings:
             settings["state_quota"], settings["enforce_state_quota"] = default_quota(), False
-        if self._applied_index is not None:
-            settings["applied_index"] = self._applied_index
         if store.supported_versions:
             versions = (f"{number}:{hash}" if hash else str(number) for number, hash in store.supported_versions)
             settings["versions"], settings["activate_versions"] = ",".join(versions), store.activates_versions

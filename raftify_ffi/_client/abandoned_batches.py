@@ -12,6 +12,7 @@ import time
 from typing import Any
 
 from .._errors import RaftTimeout
+from .._ffi.timeouts import remaining
 from .._util.latch import Latch
 
 
@@ -25,8 +26,7 @@ class AbandonedBatches(dict["asyncio.Task[Any]", Latch[None]]):
 
     async def wait(self, limit: float | None) -> float | None:
         """Waits for the currently abandoned batches, and returns the remaining seconds of `limit`."""
-        deadline = None if limit is None else time.monotonic() + limit
-        own, left = asyncio.current_task(), limit
+        own, begun, left = asyncio.current_task(), time.monotonic(), limit
         for batch, finished in list(self.items()):
             if batch is own:
                 break  # the later ones wait for this one
@@ -40,5 +40,5 @@ class AbandonedBatches(dict["asyncio.Task[Any]", Latch[None]]):
                     "write that was cancelled; check that the cluster is reachable, and retry",
                     retryable=True,
                 ) from None
-            left = None if deadline is None else max(0.0, deadline - time.monotonic())
+            left = remaining(limit, begun)
         return left

@@ -59,8 +59,7 @@ class BlockingClient:
         )
         self._shown = repr(self._threads.make())  # also validates the arguments
 
-    # ---- shutdown
-    # --------------------------------------------------------------------------------------------------------
+    # ---- shutdown ------------------------------------------------------------------------------------------------------
 
     def close(self) -> None:
         """Closes the client and its connections. Other threads' pending calls raise `Closed`. Closing is idempotent."""

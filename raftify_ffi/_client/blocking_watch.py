@@ -16,7 +16,6 @@ from .._ffi.durations import Duration
 from .._ffi.timeouts import seconds
 from .._util.threads import tell
 
-T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 S = TypeVar("S")
 W = TypeVar("W", bound="BlockingWatch[Any]")

@@ -18,7 +18,7 @@ import msgspec
 from .._bridge.proposals import Outbox
 from .._errors import ConnectionFailed, InvalidArgument, NoLeader, QuotaExceeded, RaftTimeout, Refused
 from .._ffi.event_queue import Answer
-from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
 from .._model.call_format import headroom_prefix
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Role, Status, not_joined
@@ -185,8 +185,7 @@ class Caller(ABC):
             left = self._left(timeout, begun)
 
     def _left(self, timeout: Timeout, begun: float) -> float | None:
-        limit = self.limit(timeout)
-        return None if limit is None else max(0.0, begun + limit - time.monotonic())
+        return remaining(self.limit(timeout), begun)
 
     @abstractmethod
     async def _query(

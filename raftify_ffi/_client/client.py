@@ -20,7 +20,7 @@ from .._bridge.proposals import outcomes_of
 from .._errors import InvalidArgument
 from .._ffi.durations import Duration
 from .._ffi.library import lib
-from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
 from .._legacy.aliases import also
 from .._legacy.eraftpb import checked_message, encode_message
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2, Message
@@ -94,8 +94,7 @@ class RaftServiceClient:
         """Creates a client from the addresses of one or more members, for use with `async with`."""
         return cls(*addrs, tls=tls, session=session)
 
-    # ---- shutdown
-    # --------------------------------------------------------------------------------------------------------
+    # ---- shutdown ------------------------------------------------------------------------------------------------------
 
     async def close(self) -> None:
         """Closes the client and its connections. Pending calls raise `Closed`. Closing is idempotent."""
@@ -275,9 +274,7 @@ class RaftServiceClient:
         begun = time.monotonic()
         status = await self._caller.member_status(timeout)
         changes = changes_of(request, set(status.voters), set(status.learners))
-        limit = seconds(timeout, None)
-        left = timeout if limit is None else max(0.0, begun + limit - time.monotonic())
-        await self._change_members(changes, left)
+        await self._change_members(changes, timeout if timeout is DEFAULT else remaining(seconds(timeout, None), begun))
 
     async def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
         """Transfers leadership to `node_id`, or by default to the voter with the most up-to-date log.

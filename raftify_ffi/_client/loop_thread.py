@@ -25,6 +25,7 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 from .._bridge import registry  # noqa: F401  (what it does at the exit of the program has to come after what is done here)
 from .._errors import Closed, InvalidArgument
+from .._util.cancel_scope import cancel_all
 from .._util.latch import Latch
 from .._util.process_hooks import at_exit
 from .._util.threads import EXIT_TIMEOUT_S, start_daemon, tell
@@ -232,9 +233,7 @@ class LoopThread(Generic[C]):
         # Closing has ended whatever the calls were waiting for, so their tasks need only a few loop iterations.
         if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
             _, late = await asyncio.wait(tasks, timeout=_CLOSE_GRACE_S)
-            for task in late:
-                task.cancel()
-            await asyncio.gather(*late, return_exceptions=True)
+            await cancel_all(late)
 
 
 class ProcessThreads(Generic[C]):

@@ -118,8 +118,10 @@ def call(function: Any, *arguments: Any) -> None:
         raise take_error(status, slot[0])
 
 
-def taken_json(out: Any, size: Any) -> dict[str, Any]:
-    """Parses and frees a JSON string from the library, given the out-parameters for its address and length."""
+def call_for_json(function: Any, *arguments: Any) -> dict[str, Any]:
+    """Like `call`, for a function that returns JSON in two out-parameters: its address and its length."""
+    out, size = ffi.new("char **"), ffi.new("size_t *")
+    call(function, *arguments, out, size)
     try:
         found: dict[str, Any] = json.loads(bytes(ffi.buffer(out[0], size[0])))
     finally:

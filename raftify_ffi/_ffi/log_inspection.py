@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from .library import call, ffi, lib, taken_json
+from .library import call_for_json, lib
 
 
 def inspect(directory: str | os.PathLike[str], start: int = 0, limit: int = 1000) -> dict[str, Any]:
@@ -26,7 +26,4 @@ def inspect(directory: str | os.PathLike[str], start: int = 0, limit: int = 1000
     `FormatTooNew` if a newer version wrote it.
     """
     path = os.fsencode(directory)
-    out = ffi.new("char **")
-    size = ffi.new("size_t *")
-    call(lib.raftify_inspect, path, len(path), start, limit, out, size)
-    return taken_json(out, size)
+    return call_for_json(lib.raftify_inspect, path, len(path), start, limit)

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sized
 from typing import Any
 
-from .library import call, ffi, lib, taken_json
+from .library import call, call_for_json, lib
 from .peer_table import peer_table
+
+
+def _sized(data: Sized) -> tuple[Sized, int]:
+    """Returns the two arguments in which the library takes a string or an array."""
+    return data, len(data)
 
 
 def check(path: str | os.PathLike[str]) -> dict[str, Any]:
@@ -18,17 +23,12 @@ def check(path: str | os.PathLike[str]) -> dict[str, Any]:
     The check is read-only, and works while the node is running. Raises a `StorageError`: `WrongDirectory` if the path
     is neither, or `FormatTooNew` if a newer version wrote it.
     """
-    text = os.fsencode(path)
-    out = ffi.new("char **")
-    size = ffi.new("size_t *")
-    call(lib.raftify_check, text, len(text), out, size)
-    return taken_json(out, size)
+    return call_for_json(lib.raftify_check, *_sized(os.fsencode(path)))
 
 
 def extract_state(backup: str | os.PathLike[str], into: str | os.PathLike[str]) -> None:
     """Verifies a backup, and writes the store's own snapshot from it to a new file. Raises a `StorageError`."""
-    source, target = os.fsencode(backup), os.fsencode(into)
-    call(lib.raftify_extract_state, source, len(source), target, len(target))
+    call(lib.raftify_extract_state, *_sized(os.fsencode(backup)), *_sized(os.fsencode(into)))
 
 
 def rebuild(
@@ -48,14 +48,29 @@ def rebuild(
     Returns a report: `directories`, `token`, `last_index`, … On failure, raises a `StorageError` or `InvalidConfig` and
     leaves nothing behind.
     """
-    texts = [os.fsencode(source), os.fsencode(into), token.encode()]
-    out = ffi.new("char **")
-    size = ffi.new("size_t *")
-    (from_text, into_text, token_text) = texts
+    paths = *_sized(os.fsencode(source)), *_sized(os.fsencode(into))
     with peer_table(peers) as table:
-        call(
-            lib.raftify_rebuild,
-            *(from_text, len(from_text), into_text, len(into_text), table, len(table)),
-            *(node_id, token_text, len(token_text), skip, out, size),
-        )
-    return taken_json(out, size)
+        return call_for_json(lib.raftify_rebuild, *paths, *_sized(table), node_id, *_sized(token.encode()), skip)
+
+
+def import_directory(
+    old: str | os.PathLike[str],
+    log_dir: str | os.PathLike[str],
+    *,
+    node_id: int,
+    raft_addr: str,
+    peers: Mapping[int, str] | None = None,
+    cluster_id: str = "",
+) -> dict[str, Any]:
+    """Creates `<log_dir>/node-<node_id>` from the directory `old`, which the raftify 0.1.x crate wrote.
+
+    `old` is not modified, and must not be in use. Its snapshot and all its entries are imported and treated as
+    committed. The other `peers` join with empty directories once this node has started.
+
+    Returns a report: `directory`, `snapshot`, `first_index`, `last_index`, `commands`, `newly_committed`, … On failure,
+    raises a `StorageError` or `InvalidConfig` and leaves nothing behind.
+    """
+    paths = *_sized(os.fsencode(old)), *_sized(os.fsencode(log_dir))
+    identity = node_id, *_sized(raft_addr.encode()), *_sized(cluster_id.encode())
+    with peer_table(peers or {}) as table:
+        return call_for_json(lib.raftify_import, *paths, *identity, *_sized(table))

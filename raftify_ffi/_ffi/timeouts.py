@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import enum
 import math
+import time
 from typing import Final
 
 from .._errors import InvalidArgument
@@ -63,3 +64,8 @@ def span(ms: int, default: float) -> float | None:
     if ms == DEFAULT_MS:
         return default
     return None if ms == _NONE_MS else ms / 1000
+
+
+def remaining(limit: float | None, begun: float) -> float | None:
+    """Returns what is left of `limit` seconds that started at the monotonic time `begun`. None means no limit."""
+    return None if limit is None else max(0.0, begun + limit - time.monotonic())

@@ -13,24 +13,12 @@ from .aliases import also
 
 Deserializer = Callable[[bytes], object]
 
-KINDS = (
-    "entry_data",
-    "entry_context",
-    "confchange_context",
-    "confchangev2_context",
-    "message_context",
-    "snapshot_data",
-    "log_entry",
-    "fsm",
-)
 
 _functions: dict[str, Deserializer] = {}
 
 
 def set_deserializer(kind: str, function: Deserializer | None) -> None:
-    """Sets the function for a kind (one of `KINDS`), or removes it if `function` is None."""
-    if kind not in KINDS:
-        raise ValueError(f"unknown deserializer kind {kind!r}; use one of {', '.join(KINDS)}")
+    """Sets the function for a kind, or removes it if `function` is None."""
     if function is None:
         _functions.pop(kind, None)
     else:
@@ -40,17 +28,6 @@ def set_deserializer(kind: str, function: Deserializer | None) -> None:
 def get_deserializer(*kinds: str) -> Deserializer | None:
     """Returns the function for the first of `kinds` that has one, or None."""
     return next((_functions[kind] for kind in kinds if kind in _functions), None)
-
-
-def describe(data: bytes, *kinds: str) -> str:
-    """Formats the bytes with the registered function, falling back to their `repr`."""
-    function = get_deserializer(*kinds)
-    if function is None:
-        return repr(data)
-    try:
-        return str(function(data))
-    except Exception as error:
-        return f"{data!r} (not decoded: {type(error).__name__}: {error})"
 
 
 @also(cb="function")

@@ -8,7 +8,7 @@ from .._errors import InvalidArgument
 from .messages import ConfState, Entry, Message, Snapshot
 
 
-def _varint(value: int) -> bytes:
+def varint(value: int) -> bytes:
     out = bytearray()
     value &= 0xFFFF_FFFF_FFFF_FFFF
     while value > 0x7F:
@@ -20,16 +20,16 @@ def _varint(value: int) -> bytes:
 
 def _number(tag: int, value: int) -> bytes:
     """Encodes a field of wire type 0. The value 0 is left out, as in every proto3 message."""
-    return _varint(tag << 3) + _varint(int(value)) if value else b""
+    return varint(tag << 3) + varint(int(value)) if value else b""
 
 
 def _bytes(tag: int, value: bytes, *, always: bool = False) -> bytes:
     """Encodes a field of wire type 2."""
-    return _varint(tag << 3 | 2) + _varint(len(value)) + value if value or always else b""
+    return varint(tag << 3 | 2) + varint(len(value)) + value if value or always else b""
 
 
 def _packed(tag: int, values: Iterable[int]) -> bytes:
-    return _bytes(tag, b"".join(_varint(value) for value in values))
+    return _bytes(tag, b"".join(varint(value) for value in values))
 
 
 def _entry(entry: Entry) -> bytes:

@@ -274,7 +274,7 @@ class Config:
         cannot be changed while a node runs.
         """
         if not isinstance(other, Config):
-            raise InvalidConfig(f"cfg: {other!r} must be a Config", field="cfg", value=other)
+            raise invalid("cfg", other, "must be a Config")
         other.validate()
         before, after = self.settings(), other.settings()
         changed = [name for name in {**before, **after} if before.get(name) != after.get(name)]

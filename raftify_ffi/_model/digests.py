@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+import msgspec
+
 
 class DigestPart(NamedTuple):
     """The hash of one named part of a slice, such as a field, a table or a key."""
@@ -46,7 +48,7 @@ class StateDifference:
     @classmethod
     def from_json(cls, facts: Mapping[str, Any]) -> StateDifference:
         """Converts the decoded JSON of the native library."""
-        return cls(facts["label"], facts["index"], tuple(tuple(group) for group in facts["groups"]))
+        return msgspec.convert(facts, cls, str_keys=True)
 
 
 @dataclass(frozen=True)
@@ -90,7 +92,7 @@ class ReplacedState:
     @classmethod
     def from_json(cls, facts: Mapping[str, Any]) -> ReplacedState:
         """Converts the decoded JSON of the native library."""
-        return cls(facts["index"], facts["source"], facts["backup"])
+        return msgspec.convert(facts, cls, str_keys=True)
 
 
 @dataclass(frozen=True)
@@ -111,16 +113,7 @@ class Verification:
     @classmethod
     def from_json(cls, facts: Mapping[str, Any]) -> Verification:
         """Converts the decoded JSON of the native library."""
-        running, last = facts["running"], facts["last"]
-        if running is not None:
-            running = CheckProgress(running["started_index"], running["slices"], running["progress"])
-        if last is not None:
-            skipped = {int(node_id): reason for node_id, reason in last["skipped"].items()}
-            indexes = last["started_index"], last["finished_index"]
-            last = CheckResult(*indexes, last["time"], last["slices"], tuple(last["compared"]), skipped)
-        differences = tuple(map(StateDifference.from_json, facts["differences"]))
-        replaced = tuple(map(ReplacedState.from_json, facts.get("replaced_states", ())))
-        return cls(tuple(facts["waiting_for"]), running, last, differences, replaced)
+        return msgspec.convert(facts, cls, str_keys=True)
 
 
 @dataclass(frozen=True)
@@ -143,5 +136,4 @@ class RepairStatus:
     @classmethod
     def from_json(cls, facts: Mapping[str, Any]) -> RepairStatus:
         """Converts the decoded JSON of the native library."""
-        waiting_for = tuple(facts["waiting_for"])
-        return cls(facts["index"], facts["source"], waiting_for, facts["phase"], facts["backup"], facts["error"])
+        return msgspec.convert(facts, cls, str_keys=True)

@@ -1,6 +1,6 @@
 """The events that `raft.events()` yields. Each iterator has its own bounded queue, and starts with the current status.
 
-The engine sends each event as JSON, and `_EVENT_FACTORIES` converts it to an object. An event that is not listed there
+The engine sends each event as JSON, and `_CLASS_BY_NAME` names its class. An event that is not listed there
 becomes an `UnknownEvent`.
 """
 
@@ -15,8 +15,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+import msgspec
+
 from .._errors import InvalidArgument, RaftError, RaftTimeout, plain_copy
-from .._util.threads import tell
+from .._util.threads import resolve, tell
 from .reentrancy import refuse_inside_store
 from .status import Role, Status
 
@@ -228,40 +230,35 @@ class UnknownEvent(Event):
     facts: Mapping[str, Any]
 
 
-def _members(facts: dict[str, Any]) -> Event:
-    addresses = {int(node_id): addr for node_id, addr in facts["addresses"].items()}
-    return MembersChanged(facts["index"], tuple(facts["voters"]), tuple(facts["learners"]), addresses)
-
-
-_EVENT_FACTORIES: Final[Mapping[str, Callable[[dict[str, Any]], Event]]] = {
-    "leader_changed": lambda facts: LeaderChanged(facts["term"], facts["leader_id"]),
-    "role_changed": lambda facts: RoleChanged(facts["term"], Role(facts["role"])),
-    "members_changed": _members,
-    "snapshot_taken": lambda facts: SnapshotTaken(facts["index"], facts["size"]),
-    "snapshot_installed": lambda facts: SnapshotInstalled(facts["index"], facts["size"]),
-    "snapshot_failed": lambda facts: SnapshotNotTaken(facts["index"], facts["reason"]),
-    "snapshot_damaged": lambda facts: SnapshotDamaged(facts["index"], facts["stands_in"], facts["reason"]),
-    "snapshot_not_sent": lambda facts: SnapshotNotSent(facts["peer"], facts["index"], facts["reason"]),
-    "peer_refused": lambda facts: PeerRefused(facts["peer"], facts["reason"]),
-    "disk_hung": lambda facts: DiskHung(facts["millis"]),
-    "disk_recovered": lambda facts: DiskRecovered(),
-    "version_changed": lambda facts: VersionChanged(facts["index"], facts["version"]),
-    "held_back": lambda facts: HeldBack(facts["version"], facts["reason"]),
-    "state_diverged": lambda facts: NodeDiverged(facts["node_id"], facts["index"]),
-    "states_differ": lambda facts: StatesDiffer(facts["index"], facts["label"], tuple(map(tuple, facts["groups"]))),
-    "states_agree": lambda facts: StatesAgree(facts["index"]),
-    "state_replaced": lambda facts: StateReplaced(facts["index"], facts["source"], facts["backup"]),
-    "repair_started": lambda facts: RepairStarted(facts["index"], facts["source"]),
-    "backup_saved": lambda facts: BackupSaved(facts["index"], facts["path"]),
-    "repair_finished": lambda facts: RepairFinished(facts["index"], facts["source"]),
+_CLASS_BY_NAME: Final[Mapping[str, type[Event]]] = {
+    "leader_changed": LeaderChanged,
+    "role_changed": RoleChanged,
+    "members_changed": MembersChanged,
+    "snapshot_taken": SnapshotTaken,
+    "snapshot_installed": SnapshotInstalled,
+    "snapshot_failed": SnapshotNotTaken,
+    "snapshot_damaged": SnapshotDamaged,
+    "snapshot_not_sent": SnapshotNotSent,
+    "peer_refused": PeerRefused,
+    "disk_hung": DiskHung,
+    "disk_recovered": DiskRecovered,
+    "version_changed": VersionChanged,
+    "held_back": HeldBack,
+    "state_diverged": NodeDiverged,
+    "states_differ": StatesDiffer,
+    "states_agree": StatesAgree,
+    "state_replaced": StateReplaced,
+    "repair_started": RepairStarted,
+    "backup_saved": BackupSaved,
+    "repair_finished": RepairFinished,
 }
 
 
 def event_from_json(text: bytes) -> Event:
     facts = json.loads(text)
     try:
-        return _EVENT_FACTORIES[facts["event"]](facts)
-    except (AttributeError, KeyError, TypeError, ValueError, OverflowError):
+        return msgspec.convert(facts, _CLASS_BY_NAME[facts["event"]], str_keys=True)
+    except (KeyError, TypeError, msgspec.ValidationError):
         return UnknownEvent(facts)
 
 
@@ -321,8 +318,8 @@ class EventStream:
         self._timeout = seconds
 
     def _wake(self) -> None:
-        if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)
+        if self._waiter is not None:
+            resolve(self._waiter)
 
     def __aiter__(self) -> EventStream:
         return self

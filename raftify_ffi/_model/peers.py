@@ -7,8 +7,8 @@ import enum
 from collections.abc import Iterator, Mapping, MutableMapping
 from typing import Any
 
-from .._errors import InvalidConfig
 from .address import checked_address, checked_node_id
+from .native_config import invalid
 
 
 class InitialRole(enum.IntEnum):
@@ -32,11 +32,7 @@ def checked_role(value: object) -> InitialRole:
     try:
         return InitialRole(value)  # type: ignore[arg-type]
     except ValueError:
-        raise InvalidConfig(
-            f"role: {value!r} is not a valid role; use InitialRole.LEADER, .VOTER or .LEARNER",
-            field="role",
-            value=value,
-        ) from None
+        raise invalid("role", value, "is not a valid role; use InitialRole.LEADER, .VOTER or .LEARNER") from None
 
 
 class Peer(str):
@@ -144,7 +140,5 @@ def checked_peers(value: object) -> Peers | None:
     if value is None or isinstance(value, Peers):
         return value
     if not isinstance(value, Mapping):
-        raise InvalidConfig(
-            f'peers: {value!r} must be None, a Peers object or a dict {{id: "host:port"}}', field="peers", value=value
-        )
+        raise invalid("peers", value, 'must be None, a Peers object or a dict {id: "host:port"}')
     return Peers(value)

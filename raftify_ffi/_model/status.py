@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
+
+import msgspec
 
 from .digests import RepairStatus, Verification
+
+#: The fields of a status that its JSON has even if they are None.
+_NULLABLE: Final = ("leader_id", "error", "uptime")
 
 
 class Role(str, enum.Enum):
@@ -161,26 +165,11 @@ class Status:
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""
-        facts = dataclasses.asdict(self)
+        facts = {
+            name: value for name, value in dataclasses.asdict(self).items() if value is not None or name in _NULLABLE
+        }
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
-        for name in (
-            "versions",
-            "languages",
-            "code_notice",
-            "format",
-            "verification",
-            "repair",
-            "quota",
-            "release",
-            "certificate_expires",
-            "certificate_renewal_due",
-            "store_notice",
-            "replies",
-            "switch_blocker",
-        ):
-            if facts[name] is None:
-                del facts[name]
         for peer in facts["peers"].values():
             if peer["release"] is None:
                 del peer["release"]
@@ -189,65 +178,8 @@ class Status:
     @classmethod
     def from_json(cls, text: str | bytes) -> Status:
         """Parses the JSON text that `RaftServiceClient.debug_node` returns."""
-        facts = json.loads(text)
-        return cls(
-            node_id=facts["node_id"],
-            addr=facts["addr"],
-            role=Role(facts["role"]),
-            term=facts["term"],
-            leader_id=facts["leader_id"],
-            last_index=facts["last_index"],
-            commit_index=facts["commit_index"],
-            applied_index=facts["applied_index"],
-            snapshot_index=facts["snapshot_index"],
-            voters=tuple(facts["voters"]),
-            learners=tuple(facts["learners"]),
-            # A newer node may send fields that this version does not know.
-            peers={
-                int(node_id): PeerStatus(**{key: peer[key] for key in _PEER_KEYS if key in peer})
-                for node_id, peer in facts["peers"].items()
-            },
-            error=facts.get("error"),
-            versions=_versions(facts.get("versions")),
-            languages=facts.get("languages"),
-            code_notice=facts.get("code_notice"),
-            uptime=facts.get("uptime"),
-            format=_format(facts.get("format")),
-            verification=Verification.from_json(facts["verification"]) if "verification" in facts else None,
-            repair=RepairStatus.from_json(facts["repair"]) if "repair" in facts else None,
-            quota=_quota(facts.get("quota")),
-            release=facts.get("release"),
-            certificate_expires=facts.get("certificate_expires"),
-            certificate_renewal_due=facts.get("certificate_renewal_due"),
-            store_notice=facts.get("store_notice"),
-            replies=_replies(facts.get("replies")),
-            switch_blocker=facts.get("switch_blocker"),
-        )
-
-
-def _versions(facts: Mapping[str, Any] | None) -> Versions | None:
-    if facts is None:
-        return None
-    known = {int(node_id): tuple(numbers) for node_id, numbers in facts["known"].items()}
-    return Versions(facts["in_force"], facts["since_index"], known, facts.get("refused", False))
-
-
-def _format(facts: Mapping[str, Any] | None) -> LibraryFormat | None:
-    if facts is None:
-        return None
-    supported = {int(node_id): number for node_id, number in facts["supported"].items()}
-    return LibraryFormat(facts["active"], facts["since_index"], supported, tuple(facts["waiting_for"]))
-
-
-def _quota(facts: Mapping[str, Any] | None) -> QuotaStatus | None:
-    return None if facts is None else QuotaStatus(facts["size"], facts["limit"], facts["enforced"])
-
-
-def _replies(facts: Mapping[str, Any] | None) -> ReplyStatus | None:
-    return None if facts is None else ReplyStatus(facts["size"], facts["limit"], facts["delayed"], facts["dropped"])
-
-
-_PEER_KEYS = tuple(field.name for field in dataclasses.fields(PeerStatus))
+        # A newer node may send fields that this version does not know, which are ignored.
+        return msgspec.json.decode(text, type=cls)
 
 
 @dataclass(frozen=True)
@@ -263,8 +195,7 @@ class SnapshotInfo:
     @classmethod
     def from_json(cls, text: str | bytes) -> SnapshotInfo:
         """Parses the library's JSON description of a snapshot."""
-        facts = json.loads(text)
-        return cls(index=facts["index"], term=facts["term"], size=facts["size"], path=facts["path"])
+        return msgspec.json.decode(text, type=cls)
 
 
 def not_joined(node_id: int, addr: str) -> str:

@@ -9,12 +9,12 @@ from .overview import JOB_STATES, MAX_NAMED_ROWS, Overview, Section, shown_name
 def kit_metrics(node_id: int, overview: Overview, now: float) -> str:
     page = Page(node_id)
     for kind, section in overview.items():
-        page.add_one(kind, "gauge", f"Number of {kind}.", section.count)
+        page.gauge(kind, f"Number of {kind}.", section.count)
     if "queues" in overview:
         _add_queues(page, overview["queues"], now)
     if "locks" in overview:
         for who in ("holders", "waiters"):
-            page.add_one(f"lock_{who}", "gauge", f"Number of {who} of all leases.", overview["locks"].totals[who])
+            page.gauge(f"lock_{who}", f"Number of {who} of all leases.", overview["locks"].totals[who])
     if "prefixes" in overview:
         _add_prefixes(page, overview["prefixes"])
     return page.text()

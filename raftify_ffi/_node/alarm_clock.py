@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from .._client.caller import Caller
-from .._errors import ApplyError, Closed, Forked, FormatTooNew, LeadershipLost, MachineFailed, RaftError
+from .._errors import ApplyError, LeadershipLost, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
 from .._replicated.calls import Path, beginning_of
@@ -17,9 +17,7 @@ from .._replicated.methods import Command
 from .._replicated.replicated import signature_of
 from .._replicated.timed import MAX_ALARMS_PER_COMMAND, Timed, timed_at
 from .._util.cancel_scope import within_seconds
-
-if TYPE_CHECKING:
-    from .raft import Raft
+from .leadership import CANNOT_LEAD, Member
 
 #: The minimum interval between two checks of the alarms, in seconds.
 _MIN_POLL_INTERVAL_S: Final = 0.01
@@ -32,7 +30,7 @@ _MAX_REPORT_INTERVAL_S: Final = 10.0
 _RETRY_DELAY_S: Final = 1.0
 
 
-async def keep_time(raft: Raft[Any], caller: Caller, machine: Machine) -> None:
+async def keep_time(raft: Member, caller: Caller, machine: Machine) -> None:
     """Fires alarms while this node is the leader. Returns when the node has stopped."""
     if not any(machine.timed.values()):
         return
@@ -45,7 +43,7 @@ async def keep_time(raft: Raft[Any], caller: Caller, machine: Machine) -> None:
                 await _lead(raft.node_id, caller, machine, term, begun)
         except LeadershipLost:
             continue
-        except (Closed, Forked, FormatTooNew, MachineFailed):
+        except CANNOT_LEAD:
             return
         except RaftError as error:
             NodeLog(raft.node_id).debug("alarms are delayed: %s", error, extra={"term": begun_in})

@@ -16,13 +16,13 @@ from .._apply.query_threads import SLOW_QUERY_ADVICE, Work
 from .._bridge.proposals import Outbox
 from .._client.caller import Caller
 from .._client.routes import Route, Routes, suffix_of
-from .._errors import Closed, InvalidArgument, RaftTimeout, Refused
+from .._errors import Closed, FormatTooNew, InvalidArgument, RaftTimeout, Refused, plain_copy
 from .._ffi.event_queue import Answer, query_arguments
 from .._ffi.library import lib
-from .._ffi.timeouts import DEFAULT, Timeout, seconds
+from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
 from .._model.config import Config
 from .._model.reentrancy import refuse_inside_store
-from .._model.status import Status
+from .._model.status import SnapshotInfo, Status
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
 from .._replicated.calls import Path, check_method, with_active_version
@@ -33,9 +33,9 @@ from .._replicated.part_paths import PartMethod
 from .._replicated.queries import answer_local_query
 from .._replicated.signature import Signature
 from .._replicated.versions.history import refused
-from .initial_state import first_state
 from .lifecycle import RunningNode
 from .read import Read
+from .wait_reason import awaited
 
 T = TypeVar("T")
 
@@ -96,7 +96,7 @@ class NodeCaller(Caller):
         """
         node, timeout = await self.opened(timeout)
         if self.machine is not None:
-            timeout = await first_state(node, self.machine, timeout)
+            timeout = await _first_state(node, self.machine, timeout)
         return node, timeout
 
     def read(self, fn: Callable[[Any], Any] | None, timeout: Timeout) -> Read[Any, Any]:
@@ -119,6 +119,9 @@ class NodeCaller(Caller):
         seconds(timeout, None)  # reject an invalid timeout before anything is awaited
         node, left = await self.opened(timeout, default)
         return await node.request(function, *arguments, timeout=left, default=default)
+
+    async def snapshot(self, timeout: Timeout) -> SnapshotInfo:
+        return SnapshotInfo.from_json(await self.request(lib.raftify_snapshot, timeout=timeout, default=600.0))
 
     # ---- the transport -----------------------------------------------------------------------------------------------
 
@@ -254,6 +257,43 @@ class NodeCaller(Caller):
             return await answer  # type: ignore[no-any-return]
         finally:
             timer.cancel()
+
+
+async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) -> Timeout:
+    """Waits until the initial state is available, and returns the remaining timeout. Raises if the node stops first, or
+    if its application is too old for the cluster.
+    """
+    if machine.has_begun:
+        return timeout
+    limit = seconds(timeout, node.request_timeout)
+    since = time.monotonic()
+    begun, ended = asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(node.ended.wait())
+    rejected = asyncio.ensure_future(machine.rejected.wait())
+    # The engine fails this read immediately if the application is too old.
+    serves = asyncio.ensure_future(node.request(lib.raftify_read, timeout=limit, default=node.request_timeout))
+    try:
+        await asyncio.wait([begun, ended, rejected, serves], timeout=limit, return_when=asyncio.FIRST_COMPLETED)
+        if serves.done() and isinstance(error := serves.exception(), FormatTooNew):
+            raise error
+        left = remaining(limit, since)
+        await asyncio.wait([begun, ended, rejected], timeout=left, return_when=asyncio.FIRST_COMPLETED)
+        if ended.done():
+            raise plain_copy(ended.result() or Closed(f"{node.name} is closed"))
+        if not begun.done():
+            if rejected.done():
+                raise plain_copy(rejected.result())
+            name = machine.interface.cls.__name__
+            reason = machine.obstacle or f"no leader has written the initial state of {name} yet"
+            if not machine.obstacle and (now := node.status()).leader_id is None:
+                reason += f": {awaited(now, {})}"
+            elif not machine.obstacle and machine.problems:
+                reason += f": {machine.problems[0]}"
+            raise RaftTimeout(f"{node.name}: timed out after {limit:g} s: {reason}", retryable=True)
+    finally:
+        for waiting in (begun, ended, rejected, serves):
+            waiting.cancel()
+        await asyncio.gather(serves, return_exceptions=True)
+    return remaining(limit, since)
 
 
 def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature, bytes | None]:

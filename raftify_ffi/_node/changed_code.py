@@ -12,19 +12,17 @@ import logging
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
 from .._errors import RaftError
 from .._ffi.logs import NodeLog
 from .._model.paths import expand_path
+from .._replicated.machine import Machine
 from .._replicated.versions.fingerprint import Fingerprint, fingerprint_of
 from .._util.escape import escape
-
-if TYPE_CHECKING:
-    from .._replicated.machine import Machine
-    from .lifecycle import RunningNode
+from .requests import NodeCalls
 
 _FILE_NAME: Final = "code.json"
 _POLL_INTERVAL_S: Final = 0.25
@@ -62,7 +60,7 @@ class CodeWatch:
         self._changes: dict[tuple[int, int], dict[str, bool]] = {}
         self._reported = {"code_error": "", "code_notice": ""}
         self._logged: set[str] = set()
-        self._node: RunningNode | None = None
+        self._node: NodeCalls | None = None
         try:
             self._code = fingerprint_of(machine.declared)
         except Exception as error:  # it inspects arbitrary objects, and must not keep the node from starting
@@ -94,7 +92,7 @@ class CodeWatch:
             changed_at = history.runs[-1].until or 1 << 62
         return {"code": msgspec.json.encode(self._announced).decode(), "code_changed_at": changed_at}
 
-    def begin(self, node: RunningNode, held_index: int, snapshot_index: int) -> None:
+    def begin(self, node: NodeCalls, held_index: int, snapshot_index: int) -> None:
         """Records that this code applies the log from now on. Called before the first command is applied."""
         if not self._code.classes:
             return
@@ -158,7 +156,7 @@ class CodeWatch:
     def _report(self) -> None:
         assert self._node is not None
         with suppress(RaftError):  # the node has stopped
-            others = json.loads(self._node._status_text()).get("other_code", {})
+            others = json.loads(self._node.status_text()).get("other_code", {})
             for setting, expected in (("code_error", False), ("code_notice", True)):
                 texts = [text for text in (self._replay_text(expected), self._members_text(others, expected)) if text]
                 if (text := ". ".join(texts)) != self._reported[setting]:

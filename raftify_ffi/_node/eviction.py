@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
 from .._client.caller import Caller
-from .._errors import Closed, Forked, FormatTooNew, LeadershipLost, MachineFailed, RaftError
+from .._errors import LeadershipLost, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
 from .._replicated.machine import Machine
 from .alarm_clock import internal_call
-
-if TYPE_CHECKING:
-    from .raft import Raft
+from .leadership import CANNOT_LEAD, Member
 
 _RETRY_DELAY_S: Final = 0.1
 
 
-async def evict_caches(raft: Raft[Any], caller: Caller, machine: Machine) -> None:
+async def evict_caches(raft: Member, caller: Caller, machine: Machine) -> None:
     """Runs until the node has stopped."""
     limits = machine.limits
     while not raft.is_finished():
@@ -28,7 +26,7 @@ async def evict_caches(raft: Raft[Any], caller: Caller, machine: Machine) -> Non
                 await _evict(caller, machine)
         except LeadershipLost:
             continue  # the engine has returned the waiting commands to their nodes
-        except (Closed, Forked, FormatTooNew, MachineFailed):
+        except CANNOT_LEAD:
             return
         except RaftError as error:
             NodeLog(raft.node_id).debug("an eviction is delayed: %s", error)

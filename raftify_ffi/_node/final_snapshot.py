@@ -5,16 +5,14 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from .._errors import Closed, RaftError
 from .._ffi.library import lib
 from .._ffi.logs import NodeLog
 from .._model.status import Role, Status
-
-if TYPE_CHECKING:
-    from .._replicated.machine import Machine
-    from .lifecycle import RunningNode
+from .._replicated.machine import Machine
+from .requests import NodeCalls
 
 #: How long the node may take to apply the entries that it already has.
 _CATCH_UP_S: Final = 0.5
@@ -23,7 +21,7 @@ _POLL_INTERVAL_S: Final = 0.005
 _TRANSFER_AFTER_S: Final = 0.1
 
 
-async def take_final_snapshot(node: RunningNode, machine: Machine, limit: float) -> None:
+async def take_final_snapshot(node: NodeCalls, machine: Machine, limit: float) -> None:
     """Stops applying commands, and takes a snapshot of the resulting state, within `limit` seconds."""
     applier, begun = node.applier, time.monotonic()
     assert applier is not None
@@ -63,7 +61,7 @@ def _can_reach(status: Status, index: int) -> bool:
     return status.applied_index < index and status.error is None and (commits or index <= status.commit_index)
 
 
-async def _hand_over(node: RunningNode) -> None:
+async def _hand_over(node: NodeCalls) -> None:
     """Transfers leadership whenever this node leads, until it is cancelled."""
     while True:
         await asyncio.sleep(_TRANSFER_AFTER_S)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from typing import Final, TypeVar
 
 from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument, MembershipError
 from .._ffi.logs import raft_log
-from .._ffi.timeouts import DEFAULT, Timeout, seconds
+from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
 from .._model.address import checked_address, checked_node_id
 from .._model.config import Config
 from .._model.events import EventStream, PeerRefused
@@ -19,6 +20,7 @@ from .._model.status import Status
 from .._model.store_kind import STORE_MISMATCH_ADVICE
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
+from .._util.cancel_scope import cancel_all
 from .raft import Raft
 
 S = TypeVar("S")
@@ -52,11 +54,7 @@ async def join_cluster(
     config = kind(1, raft_addr, store, cfg, Peers()).config
     if replace is not None:
         checked_node_id(replace, "replace")
-    limit = seconds(timeout, config.conf_change_request_timeout)
-    deadline = None if limit is None else time.monotonic() + limit
-
-    def left() -> float | None:
-        return None if deadline is None else max(0.0, deadline - time.monotonic())
+    left = partial(remaining, seconds(timeout, config.conf_change_request_timeout), time.monotonic())
 
     async with RaftServiceClient.connect(*seeds, tls=config.tls) as client:
         ticket = await client.reserve_id(raft_addr, timeout=left())
@@ -114,9 +112,7 @@ async def _unless_store_differs(events: EventStream, join: Awaitable[None]) -> N
             raise MembershipError(f"{reason}. Then join again from the same address", committed=None)
         await joining
     finally:
-        joining.cancel()
-        watching.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(tasks)
 
 
 def _warn_of_absent(members: Status, replaced: int | None) -> None:

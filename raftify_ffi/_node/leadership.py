@@ -8,14 +8,31 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from types import TracebackType
+from typing import Final, Protocol
 
-from .._errors import Closed, InvalidArgument, LeadershipLost, RaftTimeout
+from .._errors import Closed, Forked, FormatTooNew, InvalidArgument, LeadershipLost, MachineFailed, RaftTimeout
+from .._ffi.timeouts import remaining
 from .._model.events import Event, EventStream, LeaderChanged, RoleChanged
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import Role
 from .._util.cancel_scope import CancelScope
 from .lifecycle import RunningNode
+
+#: The errors after which a node can no longer act as the leader.
+CANNOT_LEAD: Final = (Closed, Forked, FormatTooNew, MachineFailed)
+
+
+class Member(Protocol):
+    """What a leader's background work needs of a `Raft`, or of a replica in the kit's simulator."""
+
+    @property
+    def node_id(self) -> int: ...
+
+    def is_finished(self) -> bool: ...
+
+    def leadership(self) -> AbstractAsyncContextManager[int]: ...
 
 
 class Leadership:
@@ -53,9 +70,9 @@ class Leadership:
 
     async def _lead(self, node: RunningNode) -> int:
         events = node.event_stream()
-        deadline = None if self._timeout is None else time.monotonic() + self._timeout
+        begun = time.monotonic()
         while True:
-            events.limit(None if deadline is None else max(0, deadline - time.monotonic()))
+            events.limit(remaining(self._timeout, begun))
             try:
                 await anext(events)
             except StopAsyncIteration:

@@ -146,8 +146,7 @@ class RaftNode:
     async def leave_joint(self) -> None:
         """Does nothing, because the cluster leaves a joint configuration automatically. Kept for compatibility."""
 
-    # ---- properties
-    # ------------------------------------------------------------------------------------------------------
+    # ---- properties ----------------------------------------------------------------------------------------------------
 
     async def is_leader(self) -> bool:
         """Returns whether this node leads its cluster."""

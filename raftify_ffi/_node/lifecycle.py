@@ -154,7 +154,7 @@ class RunningNode(NodeCalls):
             raise
         self._pointer = pointer
         if self.code is not None:
-            facts = json.loads(self._status_text())
+            facts = json.loads(self.status_text())
             self.code.begin(self, facts["held_index"], facts["snapshot_index"])
         self._begin_to_serve(pointer)
         self.bridge.sources.attach(pointer.number, self)
@@ -168,28 +168,18 @@ class RunningNode(NodeCalls):
 
     async def _open(self) -> Pointer:
         """Opens the node in the engine. From then on, it holds its directory."""
-        applied_index = await self._applied_index()
-        code_settings: dict[str, object] = {}
+        settings: dict[str, object] = {"log_level": self._level}
+        if self._store.is_durable:
+            settings["applied_index"] = await self._applied_index()
         if self._machine is not None:
             self.code = CodeWatch(self.node_id, self._machine, self._config.log_dir)
-            code_settings = self.code.settings()
+            settings |= self.code.settings()
         if self._closing:
             raise self._closed_while_it_started()
-        bridge = self.bridge
-        opening = Opening(
-            bridge.runtime,
-            bridge.queue.raw,
-            self._config,
-            self.node_id,
-            self.addr,
-            self._peers,
-            applied_index,
-            self._level,
-            self._store,
-            code_settings,
-        )
+        runtime, queue = self.bridge.runtime, self.bridge.queue.raw
+        opening = Opening(runtime, queue, self._config, self.node_id, self.addr, self._peers, self._store, settings)
         try:
-            raw = await bridge.open(opening)
+            raw = await self.bridge.open(opening)
         except StateDiverged as error:
             if self._rebuilt or not (rebuild := await Rebuild.begin(self._store, opening.directory, error.index)):
                 raise
@@ -215,10 +205,8 @@ class RunningNode(NodeCalls):
             self._level = level
         self.home.call_later(LEVEL_POLL_INTERVAL_S, self._follow_levels)
 
-    async def _applied_index(self) -> int | None:
-        """Returns the applied index of a durable store, or None for a store that starts empty."""
-        if not self._store.is_durable:
-            return None
+    async def _applied_index(self) -> int:
+        """Opens a durable store, and returns its applied index."""
         self._store.host = Host(
             self._config.max_proposal_size,
             self._log.warning,
@@ -234,7 +222,7 @@ class RunningNode(NodeCalls):
 
     def _state_quota(self) -> int | None:
         try:
-            quota = json.loads(self._status_text()).get("quota")
+            quota = json.loads(self.status_text()).get("quota")
         except RaftError:  # the node has stopped
             return None
         return int(quota["limit"]) if quota and quota["enforced"] else None
@@ -291,7 +279,7 @@ class RunningNode(NodeCalls):
             self._store,
             self._config.on_apply_error == "stop",
             self.bridge.waiters,
-            held_index=json.loads(self._status_text()).get("held_index", 0),
+            held_index=json.loads(self.status_text()).get("held_index", 0),
             on_progress=self._progress.set,
             durations=self.measures.apply,
             spans=self.spans,
@@ -305,13 +293,13 @@ class RunningNode(NodeCalls):
         self._applier_task = self.applier.start(self._serve_store(self.applier))
         self.bridge.keep(self._applier_task)
         if self._store.switch_version and self.directory is not None:
-            checks = check_until_switch(self._store, Path(self.directory), self._status_text, self.change_setting)
+            checks = check_until_switch(self._store, Path(self.directory), self.status_text, self.change_setting)
             self._switch_check = spawn(f"the switch checks of node {self.node_id}", checks)
             self.bridge.keep(self._switch_check)
 
     def _repair_index(self) -> int:
         """Returns the `repair_index` of the state's id. May be called from any thread."""
-        return repair_index_of(self._status_text())
+        return repair_index_of(self.status_text())
 
     def report_state_size(self) -> None:
         """Tells the engine about a change of the state's size that no command has caused."""
@@ -414,8 +402,7 @@ class RunningNode(NodeCalls):
         self.measures.failed(error)
         return error
 
-    # ---- shutdown
-    # --------------------------------------------------------------------------------------------------------
+    # ---- shutdown ------------------------------------------------------------------------------------------------------
 
     @property
     def drain_timeout(self) -> float:
@@ -542,8 +529,7 @@ class RunningNode(NodeCalls):
                 self.ended.set(error)
             self._progress.set()
 
-    # ---- shutdown without the home loop
-    # ----------------------------------------------------------------------------------
+    # ---- shutdown without the home loop --------------------------------------------------------------------------------
 
     @property
     def is_over(self) -> bool:

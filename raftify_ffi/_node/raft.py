@@ -11,13 +11,7 @@ from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
-from .._errors import (
-    Closed,
-    InvalidArgument,
-    RaftError,
-    RaftTimeout,
-    plain_copy,
-)
+from .._errors import Closed, InvalidArgument, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._legacy.aliases import also
@@ -175,7 +169,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
             self._tending = asyncio.get_running_loop().create_task(tend(self, self._caller, node, self._machine))
             node.bridge.keep(self._tending)
         if self.config.replace_lost_voters is not None:
-            work = replace_lost_voters(self, node, self.config.replace_lost_voters)
+            work = replace_lost_voters(node, self.members, self.config.tls, self.config.replace_lost_voters)
             self._replacing = asyncio.get_running_loop().create_task(work)
             node.bridge.keep(self._replacing)
 

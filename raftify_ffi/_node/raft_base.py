@@ -11,6 +11,7 @@ from .._errors import InvalidConfig
 from .._ffi.logs import raft_log
 from .._model.address import checked_address, checked_node_id
 from .._model.config import Config
+from .._model.native_config import invalid
 from .._model.peers import checked_peers, learners_of
 from .._model.status import Role, Status
 from .._model.ticket import ClusterJoinTicket
@@ -35,7 +36,7 @@ class RaftBase(Generic[S]):
         self._node_id = checked_node_id(node_id)
         self._raft_addr = checked_address(raft_addr, "raft_addr")
         if config is not None and not isinstance(config, Config):
-            raise InvalidConfig(f"cfg: {config!r} must be a Config", field="cfg", value=config)
+            raise invalid("cfg", config, "must be a Config")
         config = config or Config()
         config.validate()
         if (configured := config.raft_config.id) and configured != node_id:

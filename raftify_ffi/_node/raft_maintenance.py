@@ -32,7 +32,7 @@ class RaftMaintenance(RaftBase[S]):
             SnapshotFailed: No snapshot could be taken.
         """
         refuse_inside_store("snapshot()")
-        return SnapshotInfo.from_json(await self._caller.request(lib.raftify_snapshot, timeout=timeout, default=600.0))
+        return await self._caller.snapshot(timeout)
 
     async def verify(
         self, *, on_progress: Callable[[CheckProgress], object] | None = None, timeout: Duration | None = None

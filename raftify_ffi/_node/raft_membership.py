@@ -6,9 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from .._errors import (
-    InvalidArgument,
-)
+from .._errors import InvalidArgument
 from .._ffi.durations import Duration
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, Timeout, seconds

@@ -6,15 +6,9 @@ import asyncio
 import time
 from typing import TypeVar
 
-from .._errors import (
-    Closed,
-    InvalidArgument,
-    NoLeader,
-    RaftError,
-    RaftTimeout,
-)
+from .._errors import Closed, InvalidArgument, NoLeader, RaftError, RaftTimeout
 from .._ffi.durations import Duration
-from .._ffi.timeouts import DEFAULT, Timeout, seconds
+from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
 from .._model.events import EventStream
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import Role, Status
@@ -87,15 +81,14 @@ class RaftMonitoring(RaftCommands[S]):
             raise InvalidArgument(
                 f"wait_for(applied={applied!r}): applied must be an integer log index, such as raft.status.commit_index"
             )
-        limit = seconds(timeout, self.config.request_timeout)
-        deadline = None if limit is None else time.monotonic() + limit
+        limit, begun = seconds(timeout, self.config.request_timeout), time.monotonic()
         node, timeout = await self._caller.opened(timeout)
         if asyncio.get_running_loop() is not node.home:
             at_home = self.wait_for(leader=leader, applied=applied, timeout=timeout, ready=ready)
             return await node.bridge.at_home(at_home, seconds(timeout, limit))
         if ready and not node.caught_up:
             try:
-                await self.read(timeout=None if deadline is None else max(0.0, deadline - time.monotonic()))
+                await self.read(timeout=remaining(limit, begun))
             except RaftTimeout as error:
                 raise _not_ready(node, limit, error) from error
             node.caught_up = True
@@ -109,8 +102,7 @@ class RaftMonitoring(RaftCommands[S]):
             if over:
                 await asyncio.sleep(0)  # let other tasks run before raising
                 raise Closed(f"{node.name} has stopped{': ' + status.error if status.error else ''}")
-            left = None if deadline is None else deadline - time.monotonic()
-            if left is not None and left <= 0:
+            if (left := remaining(limit, begun)) == 0:
                 if leader and status.leader_id is None:
                     reason = awaited(status, self._peers or {})
                     raise NoLeader(f"no leader within {limit:g} s: {reason}", retryable=True)

@@ -22,7 +22,7 @@ from .._bridge.registry import bridge_of_running_loop
 from .._errors import Closed, MachineFailed, RaftError, RaftTimeout, plain_copy
 from .._ffi.library import ffi, lib
 from .._ffi.pointer import Pointer
-from .._ffi.timeouts import Timeout, milliseconds, seconds
+from .._ffi.timeouts import Timeout, milliseconds, remaining, seconds
 from .._model.events import EventHub, EventStream
 from .._model.status import Role, Status
 from .._telemetry.histograms import Durations, Measures
@@ -88,7 +88,7 @@ class NodeCalls:
             raise RaftTimeout(f"{self.name} was still starting after {limit:g} s", retryable=True) from None
         if error is not None:
             raise plain_copy(error)
-        return None if limit is None else max(0.0, begun + limit - time.monotonic())
+        return remaining(limit, begun)
 
     # ---- requests ------------------------------------------------------------------------------------------------------------------------
 
@@ -155,7 +155,7 @@ class NodeCalls:
         return self._last_status or Status(self.node_id, self.addr, Role.STOPPED)
 
     def _read_status(self) -> Status:
-        status = Status.from_json(self._status_text())
+        status = Status.from_json(self.status_text())
         if status.role is Role.STOPPED and status.error is None and (failure := self._store_failure()):
             status = replace(status, error=str(failure))  # the library knows only that it was closed
         # A command counts as applied once its proposer has the result, even if the library has not
@@ -170,7 +170,7 @@ class NodeCalls:
         """Returns the metrics of the node. May be called from any thread."""
         durations = {"propose": self.measures.propose.read(), "apply": self.measures.apply.read()}
         try:
-            found = json.loads(self._status_text())["durations"]
+            found = json.loads(self.status_text())["durations"]
             durations |= {name: Durations(**found[name], bounds=found["bounds"]) for name in ("commit", "sync")}
         except Closed:
             pass  # the engine has no measurements yet, or freed them with the node
@@ -186,7 +186,8 @@ class NodeCalls:
             return None
         return Disk(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
 
-    def _status_text(self) -> bytes:
+    def status_text(self) -> bytes:
+        """Returns the engine's status as JSON, which has more fields than `Status`. Thread-safe."""
         text, size = ffi.new("char **"), ffi.new("size_t *")
         self.pointer.call(lib.raftify_node_status, text, size)
         try:

@@ -6,45 +6,43 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
 from .._errors import RaftError
 from .._ffi.logs import NodeLog
+from .._ffi.timeouts import DEFAULT
 from .._model.background import spawn
 from .._replicated.formats import NEWEST_FORMAT
 from .._replicated.machine import Machine
+from .._util.cancel_scope import cancel_all
 from .alarm_clock import keep_time
+from .caller import NodeCaller
 from .eviction import evict_caches
 from .initial_state import found
+from .leadership import Member
+from .lifecycle import RunningNode
 from .size_monitor import monitor_size
-
-if TYPE_CHECKING:
-    from .caller import NodeCaller
-    from .lifecycle import RunningNode
-    from .raft import Raft
 
 #: The delay before a failed snapshot is retried, in seconds.
 _RETRY_DELAY_S: Final = 1.0
 
 
-async def tend(raft: Raft[Any], caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
+async def tend(raft: Member, caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
     """Runs the background work until the node stops."""
     tasks = [spawn(f"the alarm clock of node {raft.node_id}", keep_time(raft, caller, machine))]
-    tasks.append(spawn(f"the size monitor of node {raft.node_id}", monitor_size(raft, machine.size, node)))
+    tasks.append(spawn(f"the size monitor of node {raft.node_id}", monitor_size(node, machine.size)))
     tasks.append(spawn(f"the cache eviction of node {raft.node_id}", evict_caches(raft, caller, machine)))
     if node.code is not None:
         tasks.append(spawn(f"the code comparison of node {raft.node_id}", node.code.watch()))
     try:
         await _tend_state(raft, caller, node, machine)
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(tasks)
 
 
-async def _tend_state(raft: Raft[Any], caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
+async def _tend_state(raft: Member, caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
     await found(raft, caller, machine)
-    format = raft.status.format
+    format = node.status().format
     if machine.has_begun and (format is None or format.active < NEWEST_FORMAT):
         # Not earlier: a new format would lock another application out of its own log.
         with suppress(RaftError):  # the node has stopped
@@ -58,7 +56,7 @@ async def _tend_state(raft: Raft[Any], caller: NodeCaller, node: RunningNode, ma
                 continue
             machine.snapshot_is_due.clear()
             try:
-                await raft.snapshot()
+                await caller.snapshot(DEFAULT)
             except RaftError as error:
                 NodeLog(raft.node_id).debug("a required snapshot failed, and will be retried: %s", error)
                 machine.snapshot_is_due.set()

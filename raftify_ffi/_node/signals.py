@@ -7,7 +7,7 @@ import os
 import signal
 import threading
 from collections.abc import Callable
-from types import FrameType, TracebackType
+from types import FrameType
 from typing import Any, Final, NoReturn
 
 _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
@@ -41,9 +41,7 @@ class EndSignals:
                 self._before[number] = signal.signal(number, self._handle)
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         for number, handler in self._before.items():
             # A handler that was not installed from Python cannot be restored from Python.
             signal.signal(number, signal.SIG_DFL if handler is None else handler)

@@ -6,15 +6,12 @@ import asyncio
 import time
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
 from .._ffi.logs import NodeLog
 from .._model.quota import WARNING_FRACTION, quota_warning
 from .._replicated.size.estimate import TIME_SHARE, StateSize
-
-if TYPE_CHECKING:
-    from .lifecycle import RunningNode
-    from .raft import Raft
+from .lifecycle import RunningNode
 
 #: How long the walk runs at a time when it has priority, and the pause between two such slices.
 _SLICE_S: Final = 0.004
@@ -30,13 +27,13 @@ _QUOTA_INTERVAL_S: Final = 0.25
 _WARNING_INTERVAL_S: Final = 300.0
 
 
-async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> None:
+async def monitor_size(node: RunningNode, size: StateSize) -> None:
     """Runs until it is cancelled."""
     saved, saved_at = _MAX_SAVED_S, time.monotonic()
     read_at = warned_at = -_WARNING_INTERVAL_S
     is_fast = is_full = False
     written, written_at = size.written, saved_at
-    size.refresh_limit = partial(_read_quota, raft, size)
+    size.refresh_limit = partial(_read_quota, node, size)
     size.refresh_limit()
     while True:
         await size.changed.wait()
@@ -65,12 +62,12 @@ async def monitor_size(raft: Raft[Any], size: StateSize, node: RunningNode) -> N
         estimate = size.estimate()
         is_full = size.is_enforced and estimate >= limit - 1
         if estimate >= limit * WARNING_FRACTION and now - warned_at >= _WARNING_INTERVAL_S:
-            quota = raft.status.quota
-            if quota is not None and (text := quota_warning(estimate, quota.limit, quota.enforced, raft.addr)):
+            quota = node.status().quota
+            if quota is not None and (text := quota_warning(estimate, quota.limit, quota.enforced, node.addr)):
                 warned_at = now
-                NodeLog(raft.node_id).warning(text)
+                NodeLog(node.node_id).warning(text)
 
 
-def _read_quota(raft: Raft[Any], size: StateSize) -> None:
-    quota = raft.status.quota
+def _read_quota(node: RunningNode, size: StateSize) -> None:
+    quota = node.status().quota
     size.set_limit(None if quota is None else quota.limit, quota is not None and quota.enforced)

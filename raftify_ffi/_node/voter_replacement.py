@@ -20,15 +20,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from .._errors import Closed, RaftError
 from .._ffi.logs import raft_log
+from .._model.members import MemberChanges
 from .._model.status import PeerStatus, Role, Status
-
-if TYPE_CHECKING:
-    from .lifecycle import RunningNode
-    from .raft import Raft
+from .._model.tls import TlsConfig
+from .lifecycle import RunningNode
 
 #: The longest poll interval in seconds, and the minimum number of polls within the configured period.
 _MAX_POLL_INTERVAL_S: Final = 1.0
@@ -88,7 +87,7 @@ class LostVoters:
         )
 
 
-async def replace_lost_voters(raft: Raft[Any], node: RunningNode, limit: float) -> None:
+async def replace_lost_voters(node: RunningNode, members: MemberChanges, tls: TlsConfig | None, limit: float) -> None:
     """Replaces lost voters until the node stops."""
     lost = LostVoters(limit)
     ended = asyncio.ensure_future(node.ended.wait())
@@ -96,25 +95,27 @@ async def replace_lost_voters(raft: Raft[Any], node: RunningNode, limit: float) 
         while not ended.done():
             await asyncio.wait([ended], timeout=lost.look_every)
             found = None if ended.done() else lost.look(node.status(), time.monotonic())
-            if found is not None and not await _replace(raft, node, found, limit):
+            if found is not None and not await _replace(node, members, tls, found, limit):
                 await asyncio.wait([ended], timeout=min(_RETRY_DELAY_S, limit))
     finally:
         ended.cancel()
 
 
-async def _replace(raft: Raft[Any], node: RunningNode, found: Replacement, limit: float) -> bool:
+async def _replace(
+    node: RunningNode, members: MemberChanges, tls: TlsConfig | None, found: Replacement, limit: float
+) -> bool:
     """Tries the replacement, and returns whether it succeeded. The reason is logged either way."""
     status = node.status()
     extra = {"node_id": node.node_id, "term": status.term}
     voter, learner = (f"node {one} ({status.peers[one].addr})" for one in (found.voter, found.learner))
     try:
-        if witness := await _who_is_connected(raft, status, found):
+        if witness := await _who_is_connected(tls, status, found):
             raft_log.warning(
                 "%s will not be replaced: this leader has not heard from it for %g s, but node %d is connected to it; "
                 "check the network between them", voter, limit, witness, extra=extra,
             )  # fmt: skip
             return False
-        await raft.members.promote(found.learner).remove(found.voter)
+        await members.promote(found.learner).remove(found.voter)
     except Closed:
         return False
     except RaftError as error:
@@ -127,12 +128,12 @@ async def _replace(raft: Raft[Any], node: RunningNode, found: Replacement, limit
     return True
 
 
-async def _who_is_connected(raft: Raft[Any], status: Status, found: Replacement) -> int | None:
+async def _who_is_connected(tls: TlsConfig | None, status: Status, found: Replacement) -> int | None:
     """Returns a healthy voter that is connected to the lost one, or None. Raises if a healthy voter does not reply."""
     from .._client.client import RaftServiceClient
 
     for witness in found.witnesses:
-        async with RaftServiceClient.connect(status.peers[witness].addr, tls=raft.config.tls) as client:
+        async with RaftServiceClient.connect(status.peers[witness].addr, tls=tls) as client:
             peer = (await client.status(timeout=_STATUS_TIMEOUT_S)).peers.get(found.voter)
         if peer is not None and peer.connected:
             return witness

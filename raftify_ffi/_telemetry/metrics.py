@@ -50,8 +50,12 @@ class Page:
         if lines:
             self.lines += [f"# HELP raftify_{name} {text}", f"# TYPE raftify_{name} {kind}", *lines]
 
-    def add_one(self, name: str, kind: str, text: str, value: float) -> None:
-        self.add(name, kind, text, [("", "", value)])
+    def gauge(self, name: str, text: str, value: float | None) -> None:
+        """Adds a gauge with one sample, unless the value is unknown."""
+        self.add(name, "gauge", text, [] if value is None else [("", "", value)])
+
+    def counter(self, name: str, text: str, value: float) -> None:
+        self.add(name, "counter", text, [("", "", value)])
 
     def add_histogram(self, name: str, text: str, durations: Durations) -> None:
         counts = list(accumulate(durations.counts))
@@ -75,74 +79,47 @@ def metrics_of(
 ) -> str:
     """Returns one node's metrics. Per-peer metrics have a `peer` label. `failures` counts failed calls by error."""
     page, peers = Page(status.node_id), status.peers.items()
-    for name, text, value in (
-        ("running", "Whether the node is running.", status.role not in (Role.STOPPED, Role.REMOVED)),
-        ("has_leader", "Whether the node knows a leader.", status.leader_id is not None),
-        ("is_leader", "Whether the node is the leader.", status.role is Role.LEADER),
-        (
-            "has_error",
-            "Whether an error prevents the node from taking part in its cluster. Its status has the details.",
-            bool(status.error),
-        ),
-        ("term", "The node's current term.", status.term),
-        ("voters", "Number of voters in the cluster.", len(status.voters)),
-        ("learners", "Number of learners in the cluster.", len(status.learners)),
-        ("last_log_index", "The index of the last entry in the log.", status.last_index),
-        ("snapshot_index", "The index of the last entry in the newest snapshot.", status.snapshot_index),
-    ):
-        page.add_one(name, "gauge", text, value)
-    page.add_one(
-        "committed_entries_total",
-        "counter",
-        "Number of entries that the node knows to be committed.",
-        status.commit_index,
+    page.gauge("running", "Whether the node is running.", status.role not in (Role.STOPPED, Role.REMOVED))
+    page.gauge("has_leader", "Whether the node knows a leader.", status.leader_id is not None)
+    page.gauge("is_leader", "Whether the node is the leader.", status.role is Role.LEADER)
+    text = "Whether an error prevents the node from taking part in its cluster. Its status has the details."
+    page.gauge("has_error", text, bool(status.error))
+    page.gauge("term", "The node's current term.", status.term)
+    page.gauge("voters", "Number of voters in the cluster.", len(status.voters))
+    page.gauge("learners", "Number of learners in the cluster.", len(status.learners))
+    page.gauge("last_log_index", "The index of the last entry in the log.", status.last_index)
+    page.gauge("snapshot_index", "The index of the last entry in the newest snapshot.", status.snapshot_index)
+    page.counter(
+        "committed_entries_total", "Number of entries that the node knows to be committed.", status.commit_index
     )
-    page.add_one("applied_entries_total", "counter", "Number of entries applied to the store.", status.applied_index)
+    page.counter("applied_entries_total", "Number of entries applied to the store.", status.applied_index)
     verification = status.verification or Verification()
-    page.add_one(
-        "state_differences",
-        "gauge",
-        "The known differences between the members' states.",
-        len(verification.differences),
-    )
-    page.add_one(
+    page.gauge("state_differences", "The known differences between the members' states.", len(verification.differences))
+    page.gauge(
         "replaced_states",
-        "gauge",
         "The unacknowledged states that this node gave up for a snapshot while the members' states differed.",
         len(verification.replaced_states),
     )
     if verification.last is not None:
-        page.add_one(
-            "state_check_timestamp_seconds", "gauge", "When states were last compared.", verification.last.time
-        )
+        page.gauge("state_check_timestamp_seconds", "When states were last compared.", verification.last.time)
     if (quota := status.quota) is not None:
-        page.add_one("state_size_bytes", "gauge", "The size of the state, as the quota counts it.", quota.size)
-        if quota.limit is not None:
-            page.add_one("state_quota_bytes", "gauge", "The cluster's state quota.", quota.limit)
+        page.gauge("state_size_bytes", "The size of the state, as the quota counts it.", quota.size)
+        page.gauge("state_quota_bytes", "The cluster's state quota.", quota.limit)
     if (replies := status.replies) is not None:
-        page.add_one("reply_bytes", "gauge", "The size of the results that clients have not read yet.", replies.size)
-        page.add_one("reply_limit_bytes", "gauge", "The setting max_reply_bytes.", replies.limit)
-        page.add_one(
-            "delayed_results_total",
-            "counter",
-            "Number of query results that exceeded the reply budget.",
-            replies.delayed,
+        page.gauge("reply_bytes", "The size of the results that clients have not read yet.", replies.size)
+        page.gauge("reply_limit_bytes", "The setting max_reply_bytes.", replies.limit)
+        page.counter(
+            "delayed_results_total", "Number of query results that exceeded the reply budget.", replies.delayed
         )
-        page.add_one(
-            "dropped_results_total",
-            "counter",
-            "Number of command results that exceeded the reply budget.",
-            replies.dropped,
+        page.counter(
+            "dropped_results_total", "Number of command results that exceeded the reply budget.", replies.dropped
         )
     if disk is not None:
-        page.add_one("disk_size_bytes", "gauge", "The size of the file system with the node's directory.", disk.size)
-        page.add_one("disk_free_bytes", "gauge", "The space that is available on that file system.", disk.free)
-    if (expires := status.certificate_expires) is not None:
-        page.add_one("certificate_expiry_timestamp_seconds", "gauge", "When the node's certificate expires.", expires)
-    if (due := status.certificate_renewal_due) is not None:
-        page.add_one(
-            "certificate_renewal_timestamp_seconds", "gauge", "When the node's certificate is due for renewal.", due
-        )
+        page.gauge("disk_size_bytes", "The size of the file system with the node's directory.", disk.size)
+        page.gauge("disk_free_bytes", "The space that is available on that file system.", disk.free)
+    expires, due = status.certificate_expires, status.certificate_renewal_due
+    page.gauge("certificate_expiry_timestamp_seconds", "When the node's certificate expires.", expires)
+    page.gauge("certificate_renewal_timestamp_seconds", "When the node's certificate is due for renewal.", due)
     if status.release is not None:
         page.add(
             "release_info", "gauge", "The release that the node runs.", [("", label("release", status.release), 1)]

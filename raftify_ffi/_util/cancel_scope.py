@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Collection
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -54,6 +54,13 @@ async def finishes(task: asyncio.Future[Any], limit: float | None = None) -> boo
         if not task.cancelled():
             task.exception()  # asyncio would log it if the caller was cancelled
     return not task.cancelled()
+
+
+async def cancel_all(tasks: Collection[asyncio.Future[Any]]) -> None:
+    """Cancels the tasks, waits until they have ended, and discards their exceptions."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def shielded(task: asyncio.Future[T]) -> T:

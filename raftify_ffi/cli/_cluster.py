@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from .._model.url import is_url
-from .._util.cancel_scope import within_seconds
+from .._util.cancel_scope import cancel_all, within_seconds
 from . import _endpoints
 from ._exit import CliError, ExitCode, InvalidAddress, one_line
 
@@ -120,9 +120,7 @@ async def first_alive(addrs: Sequence[str], timeout: float) -> list[str]:
             if not pending:
                 await probes[addrs[0]]  # raises its failure
     finally:
-        for task in probes.values():
-            task.cancel()
-        await asyncio.gather(*probes.values(), return_exceptions=True)
+        await cancel_all(probes.values())
 
 
 @asynccontextmanager

@@ -105,7 +105,7 @@ def import_command(
             ExitCode.USAGE,
         )
     parse_addr(raft_addr)
-    from raftify_ffi._ffi.log_import import import_directory
+    from .._ffi.offline import import_directory
 
     report = import_directory(old, new, node_id=node_id, raft_addr=raft_addr, peers=members, cluster_id=cluster_id)
     if _render.wants_json(output):

@@ -8,6 +8,7 @@ from typing import Final
 
 import click
 
+from .._util.cancel_scope import cancel_all
 from . import _cluster, _options, _render, _status
 from ._exit import CliError, ExitCode
 
@@ -30,9 +31,7 @@ async def find_leader(addrs: Sequence[str], timeout: float) -> _status.View:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         return done.pop().result()
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(tasks)
 
 
 @click.group()

@@ -123,22 +123,11 @@ class Raft(_node.Raft[S]):
         logger: object = None,
         initial_peers: Mapping[int, str] | None = None,
     ) -> Raft[T]:
-        """Creates a node, like `build`. Versions 0.1.37 to 0.1.42 use this name for the first node."""
+        """Creates a node, like `build`. Versions 0.1.37 to 0.1.42 use this name for the first node, and
+        `new_follower` for all others."""
         return cls.build(node_id, raft_addr, fsm, config, initial_peers, logger=logger)
 
-    @classmethod
-    @also(addr="raft_addr")
-    def new_follower(
-        cls,
-        node_id: int,
-        raft_addr: str,
-        fsm: T,
-        config: Config | None = None,
-        logger: object = None,
-        initial_peers: Mapping[int, str] | None = None,
-    ) -> Raft[T]:
-        """Creates a node, like `build`. Versions 0.1.37 to 0.1.42 use this name for all other nodes."""
-        return cls.build(node_id, raft_addr, fsm, config, initial_peers, logger=logger)
+    new_follower = bootstrap_cluster
 
     def run(self, *, timeout: Duration | None = None) -> Call[None]:
         """Starts the node immediately, and returns an awaitable that waits until it stops. `timeout` limits only

@@ -446,7 +446,7 @@ class Cluster(Generic[S]):
         """
         return Comparison(self._comparable, self._compared)
 
-    def _comparable(self) -> list[Node[S]]:
+    def _comparable(self) -> list[Raft[S]]:
         running = [node for node in self.nodes if node.is_running]
         if not running:
             raise InvalidArgument("states_equal(): no node is running")
@@ -454,7 +454,7 @@ class Cluster(Generic[S]):
             raise InvalidArgument(
                 "states_equal(): the nodes are partitioned; compare them after the partition has ended"
             )
-        return running
+        return [node.raft for node in running]
 
     async def _compared(self) -> str:
         """Returns the first difference, or an empty string."""

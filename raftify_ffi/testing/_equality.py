@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .._errors import InvalidArgument
+from .._node.raft import Raft
 from ._states import first_difference, state_at_once
-
-if TYPE_CHECKING:
-    from ._cluster import Node
 
 
 class Equality:
@@ -33,7 +31,7 @@ class Comparison:
     compares immediately, and raises if the states differ while a node is lagging.
     """
 
-    def __init__(self, nodes: Callable[[], Sequence[Node[Any]]], waiting: Callable[[], Awaitable[str]]) -> None:
+    def __init__(self, nodes: Callable[[], Sequence[Raft[Any]]], waiting: Callable[[], Awaitable[str]]) -> None:
         self._nodes = nodes
         self._waiting = waiting
         #: The result of the last comparison.
@@ -55,9 +53,9 @@ class Comparison:
                 raise InvalidArgument(
                     f"{type(node.store).__name__}.snapshot must be awaited; use: assert await cluster.states_equal()"
                 )
-            states[node.id] = state
+            states[node.node_id] = state
         self._seen = Equality(first_difference(states))
-        applied = {node.id: node.status.applied_index for node in nodes}
+        applied = {node.node_id: node.status.applied_index for node in nodes}
         if not self._seen and len(set(applied.values())) > 1:
             last = min(applied, key=lambda node_id: applied[node_id])
             raise InvalidArgument(

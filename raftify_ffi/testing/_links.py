@@ -22,6 +22,8 @@ import threading
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
+from .._legacy.eraftpb import varint
+from .._util.cancel_scope import cancel_all
 from ._ports import free_ports
 
 _LOOPBACK_HOST: Final = "127.0.0.1"
@@ -34,15 +36,6 @@ _MAX_HANDSHAKE_BYTES: Final = 4096
 _POLL_INTERVAL_S: Final = 0.05
 
 
-def _varint(number: int) -> bytes:
-    out = bytearray()
-    while number > 0x7F:
-        out.append(number & 0x7F | 0x80)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
-
-
 def _address(listening: socket.socket) -> str:
     return f"{_LOOPBACK_HOST}:{listening.getsockname()[1]}"
 
@@ -53,7 +46,7 @@ def _handshake(speaker: int, to: int, addr: str) -> bytes:
     These fields are adjacent, and hold the ids of both ends and the sender's address.
     """
     name = addr.encode()
-    return b"\x10" + _varint(speaker) + b"\x18" + _varint(to) + b"\x22" + _varint(len(name)) + name
+    return b"\x10" + varint(speaker) + b"\x18" + varint(to) + b"\x22" + varint(len(name)) + name
 
 
 class Links:
@@ -111,9 +104,7 @@ class Links:
 
         async def dropped() -> None:
             ended = [task for task, link in self._connections.items() if node_id in (link.to, link.speaker)]
-            for task in ended:
-                task.cancel()
-            await asyncio.gather(*ended, return_exceptions=True)
+            await cancel_all(ended)
 
         await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(dropped(), self._loop))
 

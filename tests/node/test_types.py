@@ -37,7 +37,6 @@ from raftify_ffi import (
 )
 from raftify_ffi._apply.byte_store import inspect_store
 from raftify_ffi._ffi.timeouts import DEFAULT, milliseconds
-from raftify_ffi._legacy.deserializers import describe, set_entry_data_deserializer
 from raftify_ffi._model.members import ChangeKind, changes_of
 from raftify_ffi._model.store import contiguous_bytes
 
@@ -308,16 +307,6 @@ def test_timeouts_are_never_shortened() -> None:
     for bad in (-1, float("nan"), True, "soon"):
         with pytest.raises(InvalidArgument):
             milliseconds(bad)  # type: ignore[arg-type]
-
-
-def test_a_deserializer_that_raises_costs_its_text_only() -> None:
-    set_entry_data_deserializer(lambda data: data.decode("ascii"))
-    try:
-        assert describe(b"abc", "entry_data") == "abc"
-        assert "UnicodeDecodeError" in describe(b"\xff", "entry_data")
-    finally:
-        set_entry_data_deserializer(None)
-    assert describe(b"abc", "entry_data") == "b'abc'"
 
 
 def test_building_needs_no_loop_and_says_what_is_wrong() -> None:
