@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib import import_module
 from typing import Any
 
@@ -97,6 +97,12 @@ def _show_version(context: click.Context, _parameter: click.Parameter, asked: bo
         context.exit()
 
 
+def _tls_option(name: str, **settings: Any) -> Callable[[Any], Any]:
+    """Declares the option and the environment variable for a field of `TlsConfig`."""
+    option, variable = f"--tls-{name.replace('_', '-')}", f"RAFTIFY_TLS_{name.upper()}"
+    return click.option(option, name, cls=VariableOption, envvar=variable, **settings)
+
+
 #: Each line of the table keeps its place by the \\b, which click would otherwise give up.
 _EXIT_CODES_HELP = "\n".join(["Exit codes:", "", "\b", *(f"  {code:3d}  {code.text}" for code in ExitCode)])
 
@@ -109,41 +115,15 @@ _EXIT_CODES_HELP = "\n".join(["Exit codes:", "", "\b", *(f"  {code:3d}  {code.te
 )
 @_endpoints.option
 @click.option("--debug", is_flag=True, help="Also show the Python traceback on failure.")
-@click.option(
-    "--tls-cert",
-    metavar="FILE",
-    cls=VariableOption,
-    envvar="RAFTIFY_TLS_CERT",
-    help="Client certificate to present to the nodes (PEM).",
-)
-@click.option(
-    "--tls-key",
-    metavar="FILE",
-    cls=VariableOption,
-    envvar="RAFTIFY_TLS_KEY",
-    help="Private key of that certificate (PEM).",
-)
-@click.option(
-    "--tls-ca",
-    metavar="FILE",
-    cls=VariableOption,
-    envvar="RAFTIFY_TLS_CA",
-    help="CA that signed the nodes' certificates (PEM).",
-)
-@click.option(
-    "--tls-server-name",
+@_tls_option("cert", metavar="FILE", help="Client certificate to present to the nodes (PEM).")
+@_tls_option("key", metavar="FILE", help="Private key of that certificate (PEM).")
+@_tls_option("ca", metavar="FILE", help="CA that signed the nodes' certificates (PEM).")
+@_tls_option(
+    "server_name",
     metavar="NAME",
-    cls=VariableOption,
-    envvar="RAFTIFY_TLS_SERVER_NAME",
     help="Name in the nodes' certificates, if it differs from the host in their addresses.",
 )
-@click.option(
-    "--tls-require-role",
-    is_flag=True,
-    cls=VariableOption,
-    envvar="RAFTIFY_TLS_REQUIRE_ROLE",
-    help="Reject certificates that have no role.",
-)
+@_tls_option("require_role", is_flag=True, help="Reject certificates that have no role.")
 @click.option(
     "--version",
     is_flag=True,
@@ -153,15 +133,7 @@ _EXIT_CODES_HELP = "\n".join(["Exit codes:", "", "\b", *(f"  {code:3d}  {code.te
     help="Show the version and exit.",
 )
 @click.pass_context
-def app(
-    context: click.Context,
-    debug: bool,
-    tls_cert: str | None,
-    tls_key: str | None,
-    tls_ca: str | None,
-    tls_server_name: str | None,
-    tls_require_role: bool,
-) -> None:
+def app(context: click.Context, /, debug: bool, **tls: Any) -> None:
     """Inspect and manage raftify_ffi clusters.
 
     ADDR is host:port, several of them separated by commas, or a raftify:// URL. It is optional, and defaults to
@@ -171,10 +143,7 @@ def app(
     If the nodes use TLS, this tool needs a certificate too. Pass its files with the --tls options before the
     command, or set RAFTIFY_TLS_CERT, RAFTIFY_TLS_KEY, RAFTIFY_TLS_CA and RAFTIFY_TLS_SERVER_NAME.
     """
-    state = context.ensure_object(dict)
-    state["debug"] = debug
-    state["tls"] = {"cert": tls_cert, "key": tls_key, "ca": tls_ca, "server_name": tls_server_name}
-    state["tls"]["require_role"] = tls_require_role
+    context.ensure_object(dict).update(debug=debug, tls=tls)
 
 
 def execute(args: Sequence[str]) -> int:

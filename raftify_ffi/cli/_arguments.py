@@ -11,7 +11,7 @@ import click
 
 from .._model.paths import expand_path
 from . import _endpoints
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 
 
 class ShowHelp(Exception):
@@ -134,10 +134,10 @@ def read_bytes(path: str, limit: int = -1) -> bytes:
     """Returns up to `limit` bytes of a file, or of stdin for `-`."""
     if path == "-":
         if sys.stdin is None:
-            raise CliError("stdin is closed; pass a readable file", ExitCode.USAGE)
+            raise InvalidUsage("stdin is closed; pass a readable file")
         return sys.stdin.buffer.read(limit)
     try:
         with open(path, "rb") as file:
             return file.read(limit)
     except OSError as error:
-        raise CliError(f"{path}: {error.strerror}; pass a readable file", ExitCode.USAGE) from error
+        raise InvalidUsage(f"{path}: {error.strerror}; pass a readable file") from error

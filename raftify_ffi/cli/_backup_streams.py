@@ -9,14 +9,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from . import _progress, _render
-from ._exit import CliError, ExitCode
+from ._exit import CliError, InvalidUsage
 from ._temporary import temporary_directory
 
 
 def write_to_stdout(save: Callable[[str], object]) -> None:
     """Calls `save` with the path of a new file, and copies that file to stdout."""
     if sys.__stdout__ is None or sys.stdout.isatty():
-        raise CliError("a backup is binary data; redirect stdout to a file or pipe, or name a file", ExitCode.USAGE)
+        raise InvalidUsage("a backup is binary data; redirect stdout to a file or pipe, or name a file")
     with _temporary_path() as path:
         save(path)
         size = os.path.getsize(path)
@@ -42,7 +42,7 @@ def as_file(file: str) -> Iterator[str]:
         yield file
         return
     if sys.stdin is None or sys.stdin.isatty():
-        raise CliError("- reads the backup from stdin; pipe it in, or write ./- for a file named -", ExitCode.USAGE)
+        raise InvalidUsage("- reads the backup from stdin; pipe it in, or write ./- for a file named -")
     with _temporary_path() as path:
         try:
             with open(path, "wb") as copy, _progress.polled(lambda: f"reading stdin: {_render.size_text(copy.tell())}"):
@@ -50,7 +50,7 @@ def as_file(file: str) -> Iterator[str]:
         except OSError as error:
             raise CliError(f"cannot copy stdin to {path}: {error.strerror}; set TMPDIR, or name a file") from error
         if not os.path.getsize(path):
-            raise CliError("stdin is empty; pipe a backup in, or write ./- for a file named -", ExitCode.USAGE)
+            raise InvalidUsage("stdin is empty; pipe a backup in, or write ./- for a file named -")
         yield path
 
 

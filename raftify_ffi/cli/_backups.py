@@ -5,8 +5,7 @@ from __future__ import annotations
 
 import os
 import shlex
-import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from datetime import datetime, timezone
 from pathlib import Path
@@ -17,8 +16,8 @@ import click
 from .._errors import FormatTooNew, InvalidConfig, RaftError
 from .._model.status import SnapshotInfo
 from .._replicated.snapshot.rows import head_of
-from . import _arguments, _backup_streams, _cluster, _decode, _options, _persisted, _progress, _render
-from ._exit import CliError, ExitCode, code_of, one_line
+from . import _arguments, _backup_streams, _cluster, _options, _persisted, _progress, _render
+from ._exit import CliError, ExitCode, InvalidUsage, code_of, one_line
 from ._import import parse_peers
 from ._temporary import temporary_directory
 
@@ -34,13 +33,6 @@ _INSTALL_ADVICE = (
 )
 
 
-_output = click.option(
-    "-o",
-    "--output",
-    type=click.Choice(["table", "json"]),
-    default=None,
-    help="Output format. Default: text on a terminal, otherwise JSON.",
-)
 _peers = click.option(
     "--peers",
     multiple=True,
@@ -48,6 +40,13 @@ _peers = click.option(
     metavar="ID=HOST:PORT,...",
     help="All members of the new cluster. They are voters.",
 )
+
+
+def _into(default: str) -> Callable[[Any], Any]:
+    text = "New directory in which to create the nodes' directories."
+    return click.option(
+        "--into", default=default, show_default=True, metavar="DIR", callback=_arguments.path, help=text
+    )
 
 
 @click.group(short_help="Take snapshots, and save or restore backups.")
@@ -60,13 +59,9 @@ def snapshot() -> None:
 @_options.online
 def snapshot_create(addr: str, timeout: float, output: str | None) -> None:
     """Take a snapshot now on the node that answers, and compact its log."""
-    info = asdict(
-        _cluster.change(_cluster.split_addrs([addr]), timeout, lambda client: client.snapshot(timeout=timeout))
-    )
-    if _render.wants_json(output):
-        _render.print_json(_decode.jsonable(info))
-    else:
-        _render.line(f"snapshot at index {info['index']}, term {info['term']}: {info['size']} bytes in {info['path']}")
+    info = _cluster.change(addr, timeout, lambda client: client.snapshot(timeout=timeout))
+    sentence = f"snapshot at index {info.index}, term {info.term}: {info.size} bytes in {info.path}"
+    _render.say(output, sentence, asdict(info))
 
 
 # ---- a backup ------------------------------------------------------------------------------------------------------------------------------
@@ -75,15 +70,9 @@ def snapshot_create(addr: str, timeout: float, output: str | None) -> None:
 @snapshot.command("save", short_help="Write a backup of a running cluster to a file.")
 @_options.any_node
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
-@click.option(
-    "--timeout",
-    type=_options.Seconds(min=0, min_open=True),
-    default=None,
-    metavar="TIME",
-    help="Timeout for the entire backup. Default: none, as long as data keeps arriving.",
-)
+@_options.timeout_with_help("Timeout for the entire backup. Default: none, as long as data keeps arriving.", None)
 @_progress.option
-@_output
+@_options.text_output_option
 def _save(addr: str, file: str, timeout: float | None, output: str | None) -> None:
     """Write a backup of the running cluster to FILE. It contains the state, the client sessions, the versions and
     the members, and includes every command that was acknowledged earlier.
@@ -93,7 +82,6 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
 
     If FILE is -, the backup is verified in a temporary file (in TMPDIR) and then written to stdout.
     """
-    addrs = _cluster.split_addrs([addr])
 
     def save(path: str) -> SnapshotInfo:
         def received() -> str:
@@ -102,7 +90,7 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
 
         with _progress.polled(received):
             return _cluster.change(
-                addrs, timeout or _CONNECT_TIMEOUT_S, lambda client: client.backup(path, timeout=timeout)
+                addr, timeout or _CONNECT_TIMEOUT_S, lambda client: client.backup(path, timeout=timeout)
             )
 
     if file == "-":
@@ -110,7 +98,7 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
         return
     info = save(file)
     if _render.wants_json(output):
-        _render.print_json({"index": info.index, "term": info.term, "size": info.size, "path": info.path})
+        _render.print_json(asdict(info))
     else:
         _render.paragraph(
             f"{file}: a verified backup, with everything up to index {info.index} ({_render.size_text(info.size)})"
@@ -120,7 +108,7 @@ def _save(addr: str, file: str, timeout: float | None, output: str | None) -> No
 @snapshot.command("inspect", short_help="Describe a backup and verify its integrity.")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @_progress.option
-@_output
+@_options.text_output_option
 def _inspect(file: str, output: str | None) -> None:
     """Describe the backup FILE, and read all of it to verify its integrity.
 
@@ -130,9 +118,7 @@ def _inspect(file: str, output: str | None) -> None:
     with _backup_streams.as_file(file) as path:
         found = look(path)
     if found["kind"] != "backup":
-        raise CliError(
-            f"{file}: this is a node's directory, not a backup; check it with: raftify_cli check {file}", ExitCode.USAGE
-        )
+        raise InvalidUsage(f"{file}: this is a node's directory, not a backup; check it with: raftify_cli check {file}")
     state = class_of(found.pop("head", None))
     if _render.wants_json(output):
         _render.print_json({**found, "class": state})
@@ -158,7 +144,7 @@ def _inspect(file: str, output: str | None) -> None:
 @snapshot.command("export", short_help="Write the database of an SQL backup to an SQLite file.")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @click.argument("database", type=click.Path(), callback=_arguments.path)
-@_output
+@_options.text_output_option
 def _export(file: str, database: str, output: str | None) -> None:
     """Verify the backup FILE of an SQL cluster, and write its database to a new file that sqlite3 can open.
 
@@ -168,12 +154,12 @@ def _export(file: str, database: str, output: str | None) -> None:
     from .._sql.node.pages import native
 
     if os.path.lexists(database):
-        raise CliError(f"{database} exists already; name a new file", ExitCode.USAGE)
+        raise InvalidUsage(f"{database} exists already; name a new file")
     with _backup_streams.as_file(file) as path, temporary_directory() as directory:
         extract_state(path, state := Path(directory, "state"))
         with state.open("rb") as stream:
             if not stream.peek().startswith(b"SQLite format 3\0"):
-                raise CliError(f"{file} is not the backup of an SQL cluster; name one that is", ExitCode.USAGE)
+                raise InvalidUsage(f"{file} is not the backup of an SQL cluster; name one that is")
             native.export(iter(lambda: stream.read(_EXPORT_CHUNK_BYTES), b""), Path(database))
     if _render.wants_json(output):
         _render.print_json({"path": database, "size": os.path.getsize(database)})
@@ -188,14 +174,7 @@ def _damaged(found: Mapping[str, Any]) -> str:
 @snapshot.command("restore", short_help="Create the directories of a new cluster from a backup.")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
 @_peers
-@click.option(
-    "--into",
-    default="restored",
-    show_default=True,
-    metavar="DIR",
-    callback=_arguments.path,
-    help="New directory in which to create the nodes' directories.",
-)
+@_into("restored")
 @click.option("--id", "node_id", type=click.IntRange(min=1, max=2**64 - 1), help="Create only this node's directory.")
 @click.option(
     "--token",
@@ -204,7 +183,7 @@ def _damaged(found: Mapping[str, Any]) -> str:
     help="With --id: the token that was printed when the first node was restored.",
 )
 @_progress.option
-@_output
+@_options.text_output_option
 def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, token: str, output: str | None) -> None:
     """Create the directories of a new cluster from the backup FILE, one for each of the --peers.
 
@@ -242,7 +221,7 @@ def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, 
 @click.command("check", short_help="Verify the integrity of a node's directory.")
 @click.argument("directory", metavar="DIR", callback=_arguments.path)
 @_progress.option
-@_output
+@_options.text_output_option
 def _check(directory: str, output: str | None) -> None:
     """Read all of DIR, a node's directory or a backup, and report any damage.
 
@@ -271,14 +250,7 @@ def _check(directory: str, output: str | None) -> None:
 @click.command("recover", short_help="Create a new cluster from the survivors of a lost majority.")
 @click.argument("directories", metavar="DIR...", nargs=-1, required=True, callback=_arguments.path)
 @_peers
-@click.option(
-    "--into",
-    default="recovered",
-    show_default=True,
-    metavar="DIR",
-    callback=_arguments.path,
-    help="New directory in which to create the nodes' directories.",
-)
+@_into("recovered")
 @click.option(
     "--skip",
     type=click.IntRange(min=1, max=2**64 - 1),
@@ -287,7 +259,7 @@ def _check(directory: str, output: str | None) -> None:
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @_progress.option
-@_output
+@_options.text_output_option
 def _recover(
     directories: tuple[str, ...], peers: tuple[str, ...], into: str, skip: int | None, yes: bool, output: str | None
 ) -> None:
@@ -319,9 +291,7 @@ def _recover(
                 "code that rejects the command.",
                 err=True,
             )
-        if not sys.stdin.isatty():
-            raise CliError("nothing was done; add --yes to confirm", ExitCode.USAGE)
-        click.confirm("Create the new cluster?", abort=True, err=True)
+        _render.confirm("Create the new cluster?", "add --yes to confirm")
     report = rebuilt(newest, into, members, None, "", skip or 0)
     if _render.wants_json(output):
         _render.print_json({"from": newest, **report})
@@ -343,18 +313,15 @@ def newest_of(found: Mapping[str, Mapping[str, Any]]) -> str:
     term, and among equals the highest index."""
     for directory, one in found.items():
         if one["kind"] != "directory":
-            raise CliError(
-                f"{directory}: this is a backup; restore it with: raftify_cli snapshot restore {directory}",
-                ExitCode.USAGE,
+            raise InvalidUsage(
+                f"{directory}: this is a backup; restore it with: raftify_cli snapshot restore {directory}"
             )
     readable = {directory: one for directory, one in found.items() if "index" in one}
     if not readable:
         reasons = "; ".join(problem for one in found.values() for problem in one["problems"])
         raise CliError(f"no directory can be read: {reasons}; restore a backup", ExitCode.CORRUPT)
     if len({one["incarnation"] for one in readable.values()}) > 1:
-        raise CliError(
-            "the directories belong to different clusters; pass the directories of one cluster only", ExitCode.USAGE
-        )
+        raise InvalidUsage("the directories belong to different clusters; pass the directories of one cluster only")
     # A directory with damage may still be of use, but only if there is no other.
     return max(readable, key=lambda name: (readable[name]["whole"], readable[name]["term"], readable[name]["index"]))
 
@@ -364,17 +331,14 @@ def command_at(index: int, newest: str, found: Mapping[str, Mapping[str, Any]]) 
     or if there is none."""
     for directory, one in found.items():
         if one.get("snapshot") and one["snapshot"]["index"] >= index:
-            raise CliError(
+            raise InvalidUsage(
                 f"--skip: the command at index {index} has been applied, because the snapshot of {directory} includes "
-                "it; pass the index at which every node stops",
-                ExitCode.USAGE,
+                "it; pass the index at which every node stops"
             )
     entries = _persisted.report(newest, index, 1)["entries"]
     if not entries or entries[0]["index"] != index or not _persisted.is_command(entries[0]):
-        raise CliError(
-            f"--skip: there is no command at index {index}; list the entries with: raftify_cli debug persisted "
-            f"{newest}",
-            ExitCode.USAGE,
+        raise InvalidUsage(
+            f"--skip: there is no command at index {index}; list the entries with: raftify_cli debug persisted {newest}"
         )
     return f"the command at index {index}, {_render.short(_persisted.entry_view(entries[0], None, False)['data'])},"
 
@@ -394,7 +358,7 @@ def warning(directory: str, found: Mapping[str, Any], others: int) -> str:
 def look(path: str) -> dict[str, Any]:
     """Returns what the library says of a directory or backup."""
     if not Path(path).exists():
-        raise CliError(f"{path}: no such file or directory; check the path", ExitCode.USAGE)
+        raise InvalidUsage(f"{path}: no such file or directory; check the path")
     from .._ffi.offline import check
 
     with _progress.polled(lambda: f"verifying {_render.size_text(_progress.bytes_in(path))}"):
@@ -405,9 +369,9 @@ def rebuilt(
     source: str, into: str, members: Mapping[int, str], node_id: int | None, token: str, skip: int = 0
 ) -> dict[str, Any]:
     if not Path(source).exists():
-        raise CliError(f"{source}: no such file or directory; check the path", ExitCode.USAGE)
+        raise InvalidUsage(f"{source}: no such file or directory; check the path")
     if token and node_id is None:
-        raise CliError("--token requires --id, because it applies to one node's directory", ExitCode.USAGE)
+        raise InvalidUsage("--token requires --id, because it applies to one node's directory")
     from .._ffi.offline import rebuild
 
     def written() -> str:
@@ -426,9 +390,7 @@ def rebuilt(
         known = look(source).get("members") if error.message.startswith("peers:") else None
         if not known:
             raise
-        raise CliError(
-            f"--{one_line(error)}; the members in {source} are {members_text(known)}", ExitCode.USAGE
-        ) from error
+        raise InvalidUsage(f"--{one_line(error)}; the members in {source} are {members_text(known)}") from error
     if report["clock_behind"]:
         _render.paragraph(
             "warning: the source was restored or recovered with a clock that was ahead of this machine's. New fencing tokens "

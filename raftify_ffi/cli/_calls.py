@@ -25,7 +25,7 @@ from .._replicated.codec.type_text import type_of
 from .._replicated.description import Description, MethodDescription, ParameterDescription
 from .._util.escape import escape_json
 from . import _cluster, _decode, _options, _render, _values
-from ._exit import CliError, ExitCode, one_line
+from ._exit import CliError, ExitCode, InvalidUsage, one_line
 
 if TYPE_CHECKING:
     from .._client.client import RaftServiceClient
@@ -94,68 +94,53 @@ def call(
     """
     if file is not None:
         arguments += (os.fsdecode(_values.read(file)),)
-    call_method(_cluster.split_addrs([addr]), Typed(method, arguments, named, at), timeout)
+    call_method(addr, Typed(method, arguments, named, at), timeout)
 
 
 @click.command("query", short_help="Run a read-only query on the cluster's state machine.", **_options.OPTIONS_FIRST)
 @query_parameters
-def query(
-    addr: str,
-    query: str | None,
-    arguments: tuple[str, ...],
-    at: str | None,
-    named: str | None,
-    data: str | None,
-    timeout: float,
-) -> None:
+def query(addr: str, data: str | None, timeout: float, **typed: Any) -> None:
     """Like `call`, but only accepts queries. The result reflects every command that was acknowledged earlier.
 
     For a byte-level store, pass --data instead of a query name.
     """
-    addrs = _cluster.split_addrs([addr])
-    if data is not None:
-        query_bytes(addrs, _data(query, data), timeout)
+    if isinstance(asked := _query_of(data, **typed), Typed):
+        call_method(addr, asked, timeout, only_query=True)
     else:
-        call_method(addrs, _typed_query(query, arguments, named, at), timeout, only_query=True)
+        answer = _cluster.change(addr, timeout, lambda client: client.query(asked, timeout=timeout))
+        _render.print_json(_decode.plain(answer))
 
 
 @click.command("watch", short_help="Show a query's result whenever it changes.", **_options.OPTIONS_FIRST)
 @query_parameters
-def watch(
-    addr: str,
-    query: str | None,
-    arguments: tuple[str, ...],
-    at: str | None,
-    named: str | None,
-    data: str | None,
-    timeout: float,
-) -> None:
+def watch(addr: str, data: str | None, timeout: float, **typed: Any) -> None:
     """Show a query's result, and then each new result, until Ctrl-C. Each result is one line of JSON. Intermediate
     results may be skipped when changes are rapid, but the latest one is always shown.
     """
-    addrs = _cluster.split_addrs([addr])
-    if data is not None:
-        watch_bytes(addrs, _data(query, data), timeout)
+    asked = _query_of(data, **typed)
+    if isinstance(asked, Typed):
+        _cluster.change(addr, timeout, lambda client: _watch_query(client, asked, timeout))
     else:
-        watch_query(addrs, _typed_query(query, arguments, named, at), timeout)
+        _cluster.change(addr, timeout, lambda client: _watch_bytes(client, asked))
 
 
-def _data(query: str | None, data: str) -> bytes:
+def _query_of(
+    data: str | None, query: str | None, arguments: tuple[str, ...], named: str | None, at: str | None
+) -> Typed | bytes:
+    """Returns the query of a class, or the one for a store of bytes."""
+    if data is None:
+        if query is None:
+            raise InvalidUsage("the query is missing; pass its name, or use --data for a byte-level store")
+        return Typed(query, arguments, named, at)
     if query is not None:
-        raise CliError(f"{query}: pass either a query name or --data, not both", ExitCode.USAGE)
+        raise InvalidUsage(f"{query}: pass either a query name or --data, not both")
     return data.encode(errors="surrogateescape")
-
-
-def _typed_query(query: str | None, arguments: tuple[str, ...], named: str | None, at: str | None) -> Typed:
-    if query is None:
-        raise CliError("the query is missing; pass its name, or use --data for a byte-level store", ExitCode.USAGE)
-    return Typed(query, arguments, named, at)
 
 
 COMMANDS = (call, query, watch)
 
 
-def call_method(addrs: Sequence[str], typed: Typed, timeout: float, *, only_query: bool = False) -> None:
+def call_method(addr: str, typed: Typed, timeout: float, *, only_query: bool = False) -> None:
     """Calls a command or a query and prints its result as JSON."""
 
     async def work(client: RaftServiceClient) -> Any:
@@ -164,43 +149,28 @@ def call_method(addrs: Sequence[str], typed: Typed, timeout: float, *, only_quer
         return _read(method, await _until(timeout, lambda left: ask(data, timeout=left)))
 
     # Within a session a command is applied once.
-    _render.print_json(_cluster.change(addrs, timeout, work, session=True))
+    _render.print_json(_cluster.change(addr, timeout, work, session=True))
 
 
-def watch_query(addrs: Sequence[str], typed: Typed, timeout: float) -> None:
+async def _watch_query(client: RaftServiceClient, typed: Typed, timeout: float) -> None:
     """Prints the answer to a query, and then each other one, as one line of JSON."""
-
-    async def work(client: RaftServiceClient) -> None:
-        shown = None
-        while True:
-            method, data = await _written(client, typed, timeout, only_query=True)
-            try:
-                async for answer in client.watch(data):
-                    if answer != shown:
-                        shown = answer
-                        _print_line(_read(method, answer))
-            except Refused as error:
-                # Another version came into force, in which the query may be written differently.
-                if error.code != "raftify.version":
-                    raise
-
-    _cluster.change(addrs, timeout, work)
+    shown = None
+    while True:
+        method, data = await _written(client, typed, timeout, only_query=True)
+        try:
+            async for answer in client.watch(data):
+                if answer != shown:
+                    shown = answer
+                    _print_line(_read(method, answer))
+        except Refused as error:
+            # Another version came into force, in which the query may be written differently.
+            if error.code != "raftify.version":
+                raise
 
 
-def query_bytes(addrs: Sequence[str], data: bytes, timeout: float) -> None:
-    """Asks a store of bytes and prints its answer."""
-    answer = _cluster.change(addrs, timeout, lambda client: client.query(data, timeout=timeout))
-    _render.print_json(_decode.plain(answer))
-
-
-def watch_bytes(addrs: Sequence[str], data: bytes, timeout: float) -> None:
-    """Prints the answer of a store of bytes, and then each other one."""
-
-    async def work(client: RaftServiceClient) -> None:
-        async for answer in client.watch(data):
-            _print_line(_decode.plain(answer))
-
-    _cluster.change(addrs, timeout, work)
+async def _watch_bytes(client: RaftServiceClient, data: bytes) -> None:
+    async for answer in client.watch(data):
+        _print_line(_decode.plain(answer))
 
 
 def _print_line(value: Any) -> None:
@@ -237,10 +207,9 @@ def _path(at: str | None) -> bytes:
     try:
         return msgpack.encode(json.decode(at, type=list[Any]))
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        raise CliError(
+        raise InvalidUsage(
             f'--at {at}: {error}; pass the path to the part as a JSON array of names and keys, such as \'["locks", '
-            '"report"]\'',
-            ExitCode.USAGE,
+            '"report"]\''
         ) from None
 
 
@@ -269,7 +238,7 @@ async def _written(
     description = await _described(client, path, timeout)
     method = _method_of(description, typed.name)
     if only_query and method.kind != "query":
-        raise CliError(f"{typed.name} is a command, not a query; use: raftify_cli call", ExitCode.USAGE)
+        raise InvalidUsage(f"{typed.name} is a command, not a query; use: raftify_cli call")
     arguments = values_of(method, typed.arguments, typed.named)
     return method, _entry(description.cls, description.version, method.name, arguments, path)
 
@@ -279,7 +248,7 @@ def _method_of(description: Description, name: str) -> MethodDescription:
         if method.name == name:
             return method
     known = "; ".join(sorted(map(str, description.methods))) or "none; use --at to call the methods of its parts"
-    raise CliError(f"{description.cls} has no method {name!r}; available methods: {known}", ExitCode.USAGE)
+    raise InvalidUsage(f"{description.cls} has no method {name!r}; available methods: {known}")
 
 
 def _read(method: MethodDescription, answer: bytes) -> Any:
@@ -324,7 +293,7 @@ def _named(method: MethodDescription, named: str | None) -> dict[str, msgspec.Ra
 
 
 def _wrong(method: MethodDescription, reason: str) -> CliError:
-    return CliError(f"{method}: {reason}", ExitCode.USAGE)
+    return InvalidUsage(f"{method}: {reason}")
 
 
 def _value(method: MethodDescription, parameter: ParameterDescription, text: str) -> Any:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from . import _arguments, _options, _render
-from ._exit import CliError, ExitCode
+from ._exit import CliError, InvalidUsage
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -37,7 +37,7 @@ _HOST_NAME_PATTERN: Final = re.compile(
 
 
 def _wrong(reason: str) -> CliError:
-    return CliError(f"--host {reason}", ExitCode.USAGE)
+    return InvalidUsage(f"--host {reason}")
 
 
 def parse_hosts(given: Sequence[str]) -> dict[str, list[str]]:
@@ -69,7 +69,7 @@ def parse_clients(given: Sequence[str], nodes: Collection[str]) -> dict[str, str
         else:
             found[name] = role.lower()
             continue
-        raise CliError(f"--client {text}: {reason}", ExitCode.USAGE)
+        raise InvalidUsage(f"--client {text}: {reason}")
     return found
 
 
@@ -306,7 +306,7 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
     is issued for the same key.
     """
     if not hosts and not clients:
-        raise CliError("--host is missing; name each node, for example --host node-1=10.0.0.1", ExitCode.USAGE)
+        raise InvalidUsage("--host is missing; name each node, for example --host node-1=10.0.0.1")
     nodes, folder = parse_hosts(hosts), Path(directory)
     roles: Mapping[str, str | None] = parse_clients(clients, nodes)
     try:

@@ -12,13 +12,15 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from .._errors import ConnectionFailed, NoLeader, RaftTimeout, Refused, TlsError
+from .._model.tls import TlsConfig
 from .._model.url import is_url
 from .._util.cancel_scope import cancel_all, within_seconds
 from . import _endpoints
-from ._exit import CliError, ExitCode, InvalidAddress, one_line
+from ._exit import CliError, ExitCode, InvalidAddress, InvalidUsage, one_line
 
 if TYPE_CHECKING:
-    from raftify_ffi import RaftServiceClient, TlsConfig
+    from .._client.client import RaftServiceClient
 
 T = TypeVar("T")
 Status = Mapping[str, Any]
@@ -67,7 +69,7 @@ def chosen_tls(default: TlsConfig | None = None) -> TlsConfig | None:
     if not named.get("require_role") and not (default and default.require_role):
         return tls
     if tls is None:
-        raise CliError("--tls-require-role needs TLS; add --tls-cert, --tls-key and --tls-ca", ExitCode.USAGE)
+        raise InvalidUsage("--tls-require-role needs TLS; add --tls-cert, --tls-key and --tls-ca")
     return dataclasses.replace(tls, require_role=True)
 
 
@@ -77,10 +79,7 @@ def _tls_of_options(named: Mapping[str, Any]) -> TlsConfig | None:
         return None
     for option, name in TLS_OPTIONS.items():
         if name not in given and name != "server_name":
-            raise CliError(
-                f"{option} is missing: --tls-cert, --tls-key and --tls-ca must be used together", ExitCode.USAGE
-            )
-    from raftify_ffi import TlsConfig
+            raise InvalidUsage(f"{option} is missing: --tls-cert, --tls-key and --tls-ca must be used together")
 
     return TlsConfig.from_dict(given)
 
@@ -126,9 +125,8 @@ async def first_alive(addrs: Sequence[str], timeout: float) -> list[str]:
 @asynccontextmanager
 async def connected(addrs: Sequence[str], timeout: float, *, session: bool = False) -> AsyncIterator[RaftServiceClient]:
     alive = await first_alive(addrs, timeout)
-    from raftify_ffi import RaftServiceClient
-
     from .._client.caller import caller_of
+    from .._client.client import RaftServiceClient
 
     async with RaftServiceClient.connect(*alive, tls=chosen_tls(), session=session) as client:
         caller_of(client).is_stale = _endpoints.reads_stale()
@@ -138,7 +136,6 @@ async def connected(addrs: Sequence[str], timeout: float, *, session: bool = Fal
 @contextmanager
 def on_service() -> Iterator[None]:
     """A context for commands that need a cluster of `raftify_cli serve`. If this one is another, the error says so."""
-    from .._errors import Refused
 
     try:
         yield
@@ -150,13 +147,6 @@ def on_service() -> Iterator[None]:
         if " has no query " in reason or " has no command " in reason:
             cure = "this command needs a newer release; upgrade every member"
         raise CliError(f"{reason}: {cure}", ExitCode.REJECTED) from error
-
-
-def run(work: Awaitable[T]) -> T:
-    async def body() -> T:
-        return await work
-
-    return asyncio.run(body())
 
 
 async def transfer_leader(client: RaftServiceClient, node_id: int | None, timeout: float) -> int | None:
@@ -172,7 +162,6 @@ async def transfer_leader(client: RaftServiceClient, node_id: int | None, timeou
 
 
 async def node_status(addr: str, timeout: float) -> dict[str, Any]:
-    from raftify_ffi import ConnectionFailed, NoLeader, RaftTimeout, TlsError
 
     async with connected([addr], timeout) as client:
         try:
@@ -188,14 +177,12 @@ async def node_status(addr: str, timeout: float) -> dict[str, Any]:
         return status
 
 
-def change(
-    addrs: Sequence[str], timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]], *, session: bool = False
-) -> T:
-    """Makes one call through a client of these nodes, which finds the leader automatically. Within a session, a
-    command is applied at most once, however often it is retried."""
+def change(addr: str, timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]], *, session: bool = False) -> T:
+    """Makes one call through a client of the nodes at `addr`, which finds the leader automatically. Within a session,
+    a command is applied at most once, however often it is retried."""
 
     async def work() -> T:
-        async with connected(addrs, timeout, session=session) as client:
+        async with connected(split_addrs([addr]), timeout, session=session) as client:
             return await call(client)
 
-    return run(work())
+    return asyncio.run(work())

@@ -2,58 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from typing import Any
 
 import click
 
 from . import _cluster, _options, _persisted, _render
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 
 
-@click.group(commands=[_persisted.debug_persisted, _persisted.debug_persisted_all, _persisted.debug_entries])
-def debug() -> None:
-    """Show a node's directory, or the status of a running node."""
-
-
-@click.group(commands=[_persisted.describe_logs, _persisted.describe_metadata])
-def describe() -> None:
-    """Show a node's log entries, metadata or status."""
-
-
-@debug.command("node")
+@click.command("node")
 @_options.any_node
 @_options.online
-def debug_node(addr: str, timeout: float, output: str | None) -> None:
+def _node(addr: str, timeout: float, output: str | None) -> None:
     """Show the status of the node at ADDR."""
-    show_node(_one(addr), timeout, output)
-
-
-@describe.command("node")
-@_options.any_node
-@_options.online
-def describe_node(addr: str, timeout: float, output: str | None) -> None:
-    """Show the status of the node at ADDR."""
-    show_node(_one(addr), timeout, output)
-
-
-def _one(addr: str) -> str:
     first, *others = _cluster.split_addrs([addr])
     if others:
-        raise CliError(
-            f"{addr}: expected the address of one node; for several nodes, use: raftify_cli status", ExitCode.USAGE
-        )
-    return first
-
-
-def show_node(addr: str, timeout: float, output: str | None) -> None:
-    status = _cluster.run(_cluster.node_status(addr, timeout))
+        raise InvalidUsage(f"{addr}: expected the address of one node; for several nodes, use: raftify_cli status")
+    status = asyncio.run(_cluster.node_status(first, timeout))
     if _render.wants_json(output):
         _render.print_json(status)
         return
     console = _render.console()
     plain = {key: value for key, value in status.items() if key != "peers"}
-    console.print(_render.fields(f"node {status.get('node_id')} at {addr}", plain))
+    console.print(_render.fields(f"node {status.get('node_id')} at {first}", plain))
     console.print(
         _render.table("peers", ("id", "addr", "kind", "connected", "match", "lag", "seen"), peer_rows(status))
     )
@@ -72,6 +45,16 @@ def peer_rows(status: _cluster.Status) -> list[list[object]]:
         since = None if seen is None else f"{seen:.1f} s"
         rows.append([int(key), peer.get("addr"), kind, connected_, peer.get("match_index"), peer.get("lag"), since])
     return rows
+
+
+@click.group(commands=[_persisted.debug_persisted, _persisted.debug_persisted_all, _persisted.debug_entries, _node])
+def debug() -> None:
+    """Show a node's directory, or the status of a running node."""
+
+
+@click.group(commands=[_persisted.describe_logs, _persisted.describe_metadata, _node])
+def describe() -> None:
+    """Show a node's log entries, metadata or status."""
 
 
 COMMANDS = (debug, describe)

@@ -8,12 +8,10 @@ import math
 import os
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
-from ._exit import CliError, ExitCode, one_line
-
-#: The longest text of one command in a table. In JSON it is never cut.
-TABLE_WIDTH = 96
+from ._exit import InvalidUsage, one_line
 
 Decoder = Callable[[bytes], object]
 
@@ -22,21 +20,20 @@ def imported(option: str, spec: str, expected: str) -> Any:
     """Returns the object that an option names as `module:attribute`."""
     module_name, _, attribute = spec.partition(":")
     if not module_name or not attribute:
-        raise CliError(f"{option} {spec}: expected {expected}", ExitCode.USAGE)
+        raise InvalidUsage(f"{option} {spec}: expected {expected}")
     here = os.getcwd()
     if here not in sys.path:
         sys.path.insert(0, here)
     try:
         target: Any = importlib.import_module(module_name)
     except Exception as error:
-        raise CliError(
+        raise InvalidUsage(
             f"{option} {spec}: cannot import {module_name}: {one_line(error)}; "
-            "start raftify_cli where it can be imported",
-            ExitCode.USAGE,
+            "start raftify_cli where it can be imported"
         ) from error
     for part in attribute.split("."):
         if not hasattr(target, part):
-            raise CliError(f"{option} {spec}: {module_name} has no {attribute}; check its spelling", ExitCode.USAGE)
+            raise InvalidUsage(f"{option} {spec}: {module_name} has no {attribute}; check its spelling")
         target = getattr(target, part)
     return target
 
@@ -52,9 +49,7 @@ def load(spec: str) -> Decoder:
     target = imported("--decode", spec, "module:Class, for instance myapp.commands:SetCommand")
     target = getattr(target, "decode", target)
     if not callable(target):
-        raise CliError(
-            f"--decode {spec}: {spec.partition(':')[2]} must be callable or have a decode method", ExitCode.USAGE
-        )
+        raise InvalidUsage(f"--decode {spec}: {spec.partition(':')[2]} must be callable or have a decode method")
     decoder: Decoder = target
     return decoder
 
@@ -62,12 +57,9 @@ def load(spec: str) -> Decoder:
 def plain(data: bytes) -> object:
     """Returns a value that JSON can hold: the text if the bytes are readable text, and otherwise
     base64 under a key of its own, so that nothing is lost."""
-    try:
-        text = data.decode("utf-8")
-    except UnicodeDecodeError:
-        return {"base64": base64.b64encode(data).decode("ascii")}
-    if all(c.isprintable() or c in "\t\n\r" for c in text):
-        return text
+    with suppress(UnicodeDecodeError):
+        if all(c.isprintable() or c in "\t\n\r" for c in data.decode()):
+            return data.decode()
     return {"base64": base64.b64encode(data).decode("ascii")}
 
 

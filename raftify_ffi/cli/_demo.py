@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 
 
 @click.command(short_help="Run an interactive demo cluster with a web page.")
@@ -24,7 +24,7 @@ def demo(port: int | None, open_browser: bool) -> None:
     try:
         run(port, open_browser)
     except CannotDo as error:
-        raise CliError(str(error), ExitCode.USAGE) from error
+        raise InvalidUsage(str(error)) from error
 
 
 COMMANDS = (demo,)

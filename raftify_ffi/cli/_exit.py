@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import enum
 
+from .. import _errors
+
 
 class ExitCode(enum.IntEnum):
     """The exit codes of `raftify_cli`. Scripts may rely on them, because the numbers never change."""
@@ -39,38 +41,43 @@ class CliError(Exception):
         self.code = code
 
 
-class InvalidAddress(CliError):
+class InvalidUsage(CliError):
+    """A mistake in the command line, or in something that it names."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, ExitCode.USAGE)
+
+
+class InvalidAddress(InvalidUsage):
     """Raised when `text` is neither a `host:port` address nor a valid URL."""
 
     def __init__(self, message: str, text: str) -> None:
-        super().__init__(message, ExitCode.USAGE)
+        super().__init__(message)
         self.text = text
 
 
-#: The exit codes of the library's errors, the most special class first. The classes are given by
-#: name, because the library may be imported later than this table.
-_EXIT_CODE_BY_ERROR: tuple[tuple[str, ExitCode], ...] = (
-    ("NoLeader", ExitCode.UNHEALTHY),
-    ("RaftTimeout", ExitCode.TIMEOUT),
-    ("LeadershipLost", ExitCode.TIMEOUT),
-    ("ConnectionFailed", ExitCode.NO_CONNECTION),
-    ("CorruptData", ExitCode.CORRUPT),
-    ("InvalidConfig", ExitCode.USAGE),
-    ("InvalidArgument", ExitCode.USAGE),
-    ("NotLeader", ExitCode.REJECTED),
-    ("Overloaded", ExitCode.REJECTED),
-    ("ProposalTooLarge", ExitCode.REJECTED),
-    ("ApplyError", ExitCode.REJECTED),
-    ("SnapshotFailed", ExitCode.REJECTED),
-    ("MembershipError", ExitCode.REJECTED),
-    ("PermissionDenied", ExitCode.REJECTED),
+#: The exit codes of the library's errors, the most specific class first.
+_EXIT_CODE_BY_ERROR: tuple[tuple[type[Exception], ExitCode], ...] = (
+    (_errors.NoLeader, ExitCode.UNHEALTHY),
+    (_errors.RaftTimeout, ExitCode.TIMEOUT),
+    (_errors.LeadershipLost, ExitCode.TIMEOUT),
+    (_errors.ConnectionFailed, ExitCode.NO_CONNECTION),
+    (_errors.CorruptData, ExitCode.CORRUPT),
+    (_errors.InvalidConfig, ExitCode.USAGE),
+    (_errors.InvalidArgument, ExitCode.USAGE),
+    (_errors.NotLeader, ExitCode.REJECTED),
+    (_errors.Overloaded, ExitCode.REJECTED),
+    (_errors.ProposalTooLarge, ExitCode.REJECTED),
+    (_errors.ApplyError, ExitCode.REJECTED),
+    (_errors.SnapshotFailed, ExitCode.REJECTED),
+    (_errors.MembershipError, ExitCode.REJECTED),
+    (_errors.PermissionDenied, ExitCode.REJECTED),
 )
 
 
 def code_of(error: BaseException) -> ExitCode:
     """Returns the exit code for an error of the library."""
-    names = {base.__name__ for base in type(error).__mro__}
-    return next((code for name, code in _EXIT_CODE_BY_ERROR if name in names), ExitCode.FAILURE)
+    return next((code for kind, code in _EXIT_CODE_BY_ERROR if isinstance(error, kind)), ExitCode.FAILURE)
 
 
 def one_line(error: BaseException) -> str:

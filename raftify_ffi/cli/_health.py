@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 import click
@@ -32,7 +33,7 @@ def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | No
 
         _watch.watch(_cluster.split_addrs(addrs), timeout, output)
         return
-    view = _cluster.run(_status.assess(_cluster.split_addrs(addrs), timeout, min(timeout, _STATUS_CATCH_UP_S)))
+    view = asyncio.run(_status.assess(_cluster.split_addrs(addrs), timeout, min(timeout, _STATUS_CATCH_UP_S)))
     if not view.statuses:
         raise view.first_failure()
     healthy, why = view.judge()
@@ -58,7 +59,7 @@ def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
 
     The exit code is 0 if the cluster is healthy, 5 if it is not, and 3 if no node answers.
     """
-    view = _cluster.run(_status.assess(_cluster.split_addrs(addrs), timeout, timeout))
+    view = asyncio.run(_status.assess(_cluster.split_addrs(addrs), timeout, timeout))
     if not view.statuses:
         raise view.first_failure()
     healthy, why = view.judge()

@@ -11,7 +11,7 @@ import click
 
 from . import _arguments, _options, _render
 from ._cluster import parse_addr
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 
 
 def parse_peers(values: Sequence[str]) -> dict[int, str]:
@@ -23,15 +23,10 @@ def parse_peers(values: Sequence[str]) -> dict[int, str]:
             continue
         node_id, equals, addr = part.partition("=")
         if not equals or not (node_id.isascii() and node_id.isdigit()) or int(node_id) == 0:
-            raise CliError(
-                f"--peers {part}: expected id=host:port, for instance 1=127.0.0.1:7001,2=127.0.0.1:7002",
-                ExitCode.USAGE,
-            )
+            raise InvalidUsage(f"--peers {part}: expected id=host:port, for instance 1=127.0.0.1:7001,2=127.0.0.1:7002")
         parse_addr(addr)
         if peers.setdefault(int(node_id), addr) != addr:
-            raise CliError(
-                f"--peers: node {node_id} has two addresses, {peers[int(node_id)]} and {addr}", ExitCode.USAGE
-            )
+            raise InvalidUsage(f"--peers: node {node_id} has two addresses, {peers[int(node_id)]} and {addr}")
     return peers
 
 
@@ -96,13 +91,12 @@ def import_command(
     index. `raftify_cli debug persisted` shows both.
     """
     if not Path(old).is_dir():
-        raise CliError(f"{old}: no such directory; pass the directory that contains raftify's data.mdb", ExitCode.USAGE)
+        raise InvalidUsage(f"{old}: no such directory; pass the directory that contains raftify's data.mdb")
     members = parse_peers(peers)
     raft_addr = addr or members.get(node_id)
     if raft_addr is None:
-        raise CliError(
-            f"the address of node {node_id} is missing; pass it in --peers ({node_id}=host:port), or with --addr",
-            ExitCode.USAGE,
+        raise InvalidUsage(
+            f"the address of node {node_id} is missing; pass it in --peers ({node_id}=host:port), or with --addr"
         )
     parse_addr(raft_addr)
     from .._ffi.offline import import_directory

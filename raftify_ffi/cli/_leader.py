@@ -45,7 +45,7 @@ def leader() -> None:
 def leader_show(addr: str, timeout: float, output: str | None) -> None:
     """Show the id, address and term of the leader."""
     addrs = _cluster.split_addrs([addr])
-    view = _cluster.run(find_leader(addrs, timeout))
+    view = asyncio.run(find_leader(addrs, timeout))
     newest = view.member_status()
     leader = newest["leader_id"]
     if leader is None:
@@ -71,8 +71,7 @@ def leader_transfer(addr: str, node_id: int | None, timeout: float, output: str)
 
     Without NODE_ID, the voter with the most up-to-date log is chosen.
     """
-    addrs = _cluster.split_addrs([addr])
-    now = _cluster.change(addrs, timeout, lambda client: _cluster.transfer_leader(client, node_id, timeout))
+    now = _cluster.change(addr, timeout, lambda client: _cluster.transfer_leader(client, node_id, timeout))
     _render.say(
         output, f"leadership was transferred to node {now}" if now else "leadership was transferred", {"leader_id": now}
     )

@@ -21,29 +21,22 @@ if TYPE_CHECKING:
 _TOKEN_VARIABLE: Final = "RAFTIFY_TOKEN"
 
 
-def _runs_a_program(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Adds the arguments of a command that runs another program."""
-    for add in (
-        click.argument("program", metavar="PROGRAM [ARGUMENT]...", nargs=-1, required=True, type=click.UNPROCESSED),
-        click.argument("name"),
-        _options.any_node,
-        click.option(
-            "--ttl",
-            default="10s",
-            show_default=True,
-            metavar="TIME",
-            help="Lease TTL: how long after the last renewal another client may take over. Examples: 90, 15m, 1h.",
-        ),
-    ):
-        function = add(function)
-    return function
-
-
-@click.command(
-    "lock",
-    short_help="Run a program while holding a distributed lock.",
-    context_settings={"allow_interspersed_args": False},
+#: The parameters of a command that runs another program.
+_runs_a_program = _options.combined(
+    click.option(
+        "--ttl",
+        default="10s",
+        show_default=True,
+        metavar="TIME",
+        help="Lease TTL: how long after the last renewal another client may take over. Examples: 90, 15m, 1h.",
+    ),
+    _options.any_node,
+    click.argument("name"),
+    click.argument("program", metavar="PROGRAM [ARGUMENT]...", nargs=-1, required=True, type=click.UNPROCESSED),
 )
+
+
+@click.command("lock", short_help="Run a program while holding a distributed lock.", **_options.OPTIONS_FIRST)
 @click.option(
     "--timeout",
     type=_options.Seconds(min=0),
@@ -69,11 +62,7 @@ def _lock(addr: str, name: str, program: tuple[str, ...], ttl: str, timeout: flo
     return _with_program(addr, program, work)
 
 
-@click.command(
-    "elect",
-    short_help="Run a program while this process is the elected leader.",
-    context_settings={"allow_interspersed_args": False},
-)
+@click.command("elect", short_help="Run a program while this process is the elected leader.", **_options.OPTIONS_FIRST)
 @click.option(
     "--value",
     metavar="TEXT",
@@ -131,7 +120,7 @@ def _with_program(
                 return 128 + signals.received[-1]
 
     with _cluster.on_service():
-        return _cluster.run(connected())
+        return asyncio.run(connected())
 
 
 @click.command("locks", short_help="Show the holders and waiters of locks and other leases.")

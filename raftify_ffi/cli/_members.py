@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from .._errors import RaftError, RaftTimeout
 from . import _cluster, _options, _render
 from ._exit import CliError, ExitCode
 
 if TYPE_CHECKING:
-    from raftify_ffi import RaftServiceClient, Status
+    from .._client.client import RaftServiceClient
+    from .._model.status import Status
 
 _POLL_INTERVAL_S: Final = 0.1
 
@@ -28,7 +30,7 @@ def member() -> None:
 @_options.online
 def member_list(addr: str, timeout: float, output: str | None) -> None:
     """List the voters and learners with their addresses."""
-    status = _cluster.change(_cluster.split_addrs([addr]), timeout, lambda client: _member_status(client, timeout))
+    status = _cluster.change(addr, timeout, lambda client: _member_status(client, timeout))
     addresses = _addresses(status)
     members: list[dict[str, Any]] = [
         {"id": id_, "addr": addresses.get(id_), "kind": kind, "leader": id_ == status.leader_id}
@@ -54,9 +56,8 @@ def member_add(addr: str, node_id: int, node_addr: str, learner: bool, timeout: 
     NODE_ID must never have been used by a member. Start the node before or after this command, with an empty
     directory, and with the current members among its peers.
     """
-    addrs = _cluster.split_addrs([addr])
     _cluster.parse_addr(node_addr)
-    _cluster.change(addrs, timeout, lambda client: add_member(client, node_id, node_addr, learner, timeout))
+    _cluster.change(addr, timeout, lambda client: add_member(client, node_id, node_addr, learner, timeout))
     _render.say(
         output,
         f"node {node_id} at {node_addr} is a member",
@@ -71,9 +72,8 @@ def member_add(addr: str, node_id: int, node_addr: str, learner: bool, timeout: 
 @_options.changes
 def member_update_address(addr: str, node_id: int, node_addr: str, timeout: float, output: str) -> None:
     """Change the address at which the other members reach NODE_ID to NODE_ADDR."""
-    addrs = _cluster.split_addrs([addr])
     _cluster.parse_addr(node_addr)
-    _cluster.change(addrs, timeout, lambda client: client.members.update_address(node_id, node_addr, timeout=timeout))
+    _cluster.change(addr, timeout, lambda client: client.members.update_address(node_id, node_addr, timeout=timeout))
     _render.say(output, f"the address of node {node_id} is now {node_addr}", {"id": node_id, "addr": node_addr})
 
 
@@ -83,8 +83,7 @@ def member_update_address(addr: str, node_id: int, node_addr: str, timeout: floa
 @_options.changes
 def member_promote(addr: str, node_id: int, timeout: float, output: str) -> None:
     """Promote the learner NODE_ID to a voter."""
-    addrs = _cluster.split_addrs([addr])
-    _cluster.change(addrs, timeout, lambda client: client.members.promote(node_id, timeout=timeout))
+    _cluster.change(addr, timeout, lambda client: client.members.promote(node_id, timeout=timeout))
     _render.say(output, f"node {node_id} is a voter", {"id": node_id, "kind": "voter"})
 
 
@@ -97,8 +96,7 @@ def member_remove(addr: str, node_id: int, timeout: float, output: str) -> None:
 
     Its id cannot be reused. To rejoin, the node needs a new id.
     """
-    addrs = _cluster.split_addrs([addr])
-    was_member = _cluster.change(addrs, timeout, lambda client: remove_member(client, node_id, timeout))
+    was_member = _cluster.change(addr, timeout, lambda client: remove_member(client, node_id, timeout))
     # This is no failure, because the node is not a member, as was asked for. But a user who
     # mistyped an id must not read that the node was removed.
     said = (
@@ -119,9 +117,8 @@ def member_replace(addr: str, old_id: int, new_id: int, new_addr: str, timeout: 
     NEW_ID must never have been used by a member. Start the new node with an empty directory, before or after this
     command. It becomes a voter once it has caught up. If the old node comes back, the others reject it.
     """
-    addrs = _cluster.split_addrs([addr])
     _cluster.parse_addr(new_addr)
-    changed = _cluster.change(addrs, timeout, lambda client: replace_member(client, old_id, new_id, new_addr, timeout))
+    changed = _cluster.change(addr, timeout, lambda client: replace_member(client, old_id, new_id, new_addr, timeout))
     # A repeated command succeeds. But a user who mistyped OLD_ID must not read that it was replaced.
     said = (
         f"node {new_id} at {new_addr} has replaced node {old_id}"
@@ -146,8 +143,6 @@ def _addresses(status: Status) -> dict[int, str]:
 async def add_member(client: RaftServiceClient, node_id: int, addr: str, learner: bool, timeout: float) -> None:
     """Adds a member. If its node does not run yet, the error says that it is a learner and when it
     becomes a voter."""
-    from raftify_ffi import RaftTimeout
-
     try:
         await client.members.add(node_id, addr, learner=learner, timeout=timeout)
     except RaftTimeout as error:
@@ -163,8 +158,6 @@ async def add_member(client: RaftServiceClient, node_id: int, addr: str, learner
 async def replace_member(client: RaftServiceClient, old_id: int, node_id: int, addr: str, timeout: float) -> bool:
     """Removes one member and adds another in the same step, and waits until that is a voter. Returns False if the
     members had already been changed."""
-    from raftify_ffi import RaftTimeout
-
     members = _addresses(await _member_status(client, timeout))
     if old_id not in members:
         if members.get(node_id) == addr:
@@ -199,8 +192,6 @@ async def _wait_until_voter(client: RaftServiceClient, node_id: int, addr: str, 
 
 async def _learner_advice(client: RaftServiceClient, node_id: int, timeout: float) -> str:
     """Says why the cluster rejects a new member, or else that waiting is enough."""
-    from raftify_ffi import RaftError
-
     with contextlib.suppress(RaftError):
         peer = (await client.status(timeout=timeout)).peers.get(node_id)
         if peer is not None and peer.refused:

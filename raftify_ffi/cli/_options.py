@@ -28,13 +28,13 @@ def combined(*decorators: Callable[[F], F]) -> Callable[[F], F]:
     return apply
 
 
-output_option = click.option(
-    "-o",
-    "--output",
-    type=click.Choice(["table", "json"]),
-    default=None,
-    help="Output format. Default: a table on a terminal, otherwise JSON.",
-)
+def _table_or_json(on_terminal: str) -> Callable[[Any], Any]:
+    text = f"Output format. Default: {on_terminal} on a terminal, otherwise JSON."
+    return click.option("-o", "--output", type=click.Choice(["table", "json"]), default=None, help=text)
+
+
+output_option = _table_or_json("a table")
+text_output_option = _table_or_json("text")
 
 
 #: For commands whose output is JSON in any case. They take the option like all others.
@@ -68,14 +68,12 @@ class NodeId(click.IntRange):
             self.fail(error.message.replace(self.name, "node id"), param, ctx)
 
 
-timeout_option = click.option(
-    "--timeout",
-    type=Seconds(min=0, min_open=True),
-    default=5.0,
-    show_default=True,
-    metavar="TIME",
-    help="Timeout for the call.",
-)
+def timeout_with_help(text: str, default: float | None = 5.0) -> Callable[[Any], Any]:
+    kind = Seconds(min=0, min_open=True)
+    return click.option("--timeout", type=kind, default=default, show_default=True, metavar="TIME", help=text)
+
+
+timeout_option = timeout_with_help("Timeout for the call.")
 changes = combined(timeout_option, sentence_option)
 node_id_type = NodeId(min=1, max=2**64 - 1)
 online = combined(timeout_option, output_option)

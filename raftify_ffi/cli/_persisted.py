@@ -13,7 +13,7 @@ import click
 from .._legacy.deserializers import get_deserializer
 from .._replicated.display import shown as objects_entry
 from . import _arguments, _decode, _options, _render
-from ._exit import CliError, ExitCode
+from ._exit import CliError, InvalidUsage
 
 #: The keys of a report that are about its entries. The others are its metadata.
 _ENTRY_KEYS = ("entries", "next_index")
@@ -28,11 +28,9 @@ def report(directory: str, start: int, limit: int) -> dict[str, Any]:
     terms of what the user typed. The library names the others."""
     path = Path(directory)
     if not path.exists():
-        raise CliError(
-            f"{directory}: no such directory; pass a node's directory, such as ./logs/node-1", ExitCode.USAGE
-        )
+        raise InvalidUsage(f"{directory}: no such directory; pass a node's directory, such as ./logs/node-1")
     if not path.is_dir():
-        raise CliError(f"{directory}: this is a file; pass a node's directory, such as ./logs/node-1", ExitCode.USAGE)
+        raise InvalidUsage(f"{directory}: this is a file; pass a node's directory, such as ./logs/node-1")
     try:
         empty = not os.listdir(path)
     except OSError as error:
@@ -41,7 +39,7 @@ def report(directory: str, start: int, limit: int) -> dict[str, Any]:
         ) from error
     if empty:
         raise CliError(f"{directory}: the directory is empty: no node has been started there; check the path")
-    from raftify_ffi._ffi.log_inspection import inspect
+    from .._ffi.log_inspection import inspect
 
     return inspect(path, start, limit)
 
@@ -84,10 +82,7 @@ def show_all(parent: str, *, start: int, limit: int, decode: str | None, raw: bo
     """Shows the same for every node whose directory is in `parent`."""
     nodes = {int(path.name[5:]): path for path in Path(parent).glob("node-*") if path.name[5:].isdecimal()}
     if not nodes:
-        raise CliError(
-            f"{parent}: contains no node directories; pass the nodes' log_dir, such as ./logs",
-            ExitCode.USAGE,
-        )
+        raise InvalidUsage(f"{parent}: contains no node directories; pass the nodes' log_dir, such as ./logs")
     found = {path.name: _read(str(path), start, limit, decode, raw) for _, path in sorted(nodes.items())}
     if _render.wants_json(output):
         _render.print_json(found)
@@ -164,45 +159,42 @@ _offline = _options.combined(
 
 @click.command("persisted", short_help="Show the log and the metadata in a node's directory.")
 @_offline
-def debug_persisted(directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None) -> None:
+def debug_persisted(directory: str, **options: Any) -> None:
     """Show the hard state, the snapshot, the members and the log entries in DIR, the directory of
     one node.
 
     Nothing is written, and the node may be running.
     """
-    show(directory, start=start, limit=limit, what="all", decode=decode, raw=raw, output=output)
+    show(directory, what="all", **options)
 
 
 @click.command("persisted-all", short_help="Show the log and metadata of every node in a log_dir.")
 @_offline
-def debug_persisted_all(
-    directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None
-) -> None:
+def debug_persisted_all(directory: str, **options: Any) -> None:
     """Run `debug persisted` on every node directory in DIR."""
-    show_all(directory, start=start, limit=limit, decode=decode, raw=raw, output=output)
+    show_all(directory, **options)
 
 
 @click.command("entries", short_help="Show the log entries in a node's directory.")
 @_offline
-def debug_entries(directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None) -> None:
+def debug_entries(directory: str, **options: Any) -> None:
     """Show the log entries in DIR, the directory of one node. Equivalent to `describe logs`.
 
     A node's log cannot be read over the network, so run this on the machine that has the directory.
     """
     if ":" in directory and not Path(directory).exists():
-        raise CliError(
+        raise InvalidUsage(
             f"{directory}: a node's log cannot be read over the network; run this on the node's machine and pass its "
-            "directory, such as ./logs/node-1",
-            ExitCode.USAGE,
+            "directory, such as ./logs/node-1"
         )
-    show(directory, start=start, limit=limit, what="logs", decode=decode, raw=raw, output=output)
+    show(directory, what="logs", **options)
 
 
 @click.command("logs", short_help="Show the log entries in a node's directory.")
 @_offline
-def describe_logs(directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None) -> None:
+def describe_logs(directory: str, **options: Any) -> None:
     """Show the log entries in DIR, the directory of one node."""
-    show(directory, start=start, limit=limit, what="logs", decode=decode, raw=raw, output=output)
+    show(directory, what="logs", **options)
 
 
 @click.command("metadata", short_help="Show the metadata in a node's directory.")

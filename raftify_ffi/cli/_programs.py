@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 
 _GUARD_SCRIPT: Final = str(Path(__file__).with_name("_guard.py"))
 
@@ -26,10 +26,10 @@ def typed_program(program: Sequence[str]) -> tuple[str, ...]:
     `CliError` if there is no such program."""
     found = tuple(program[1:] if program[0] == "--" else program)
     if not found:
-        raise CliError("the program is missing; pass it after --", ExitCode.USAGE)
+        raise InvalidUsage("the program is missing; pass it after --")
     if shutil.which(found[0]) is None:
         cure = "options must come before ADDR" if found[0].startswith("-") else "check its name"
-        raise CliError(f"{found[0]}: program not found; {cure}", ExitCode.USAGE)
+        raise InvalidUsage(f"{found[0]}: program not found; {cure}")
     return found
 
 

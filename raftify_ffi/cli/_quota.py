@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import click
@@ -9,7 +10,7 @@ import click
 from .._model.quota import format_size, quota_usage
 from .._model.sizes import SIZE_FORMS, to_bytes
 from . import _cluster, _options, _paging, _render, _service
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 from ._leader import find_leader
 
 
@@ -41,17 +42,13 @@ def quota() -> None:
 @_options.online
 def quota_show(addr: str, timeout: float, output: str | None) -> None:
     """Show the size of the state and its quota."""
-    view = _cluster.run(find_leader(_cluster.split_addrs([addr]), timeout))
+    view = asyncio.run(find_leader(_cluster.split_addrs([addr]), timeout))
     newest = view.member_status()
     if not (facts := newest.get("quota")):
-        raise CliError(
-            f"node {newest['node_id']} does not report the size of its state; upgrade it, or add state_size() to its store",
-            ExitCode.USAGE,
+        raise InvalidUsage(
+            f"node {newest['node_id']} does not report the size of its state; upgrade it, or add state_size() to its store"
         )
-    if _render.wants_json(output):
-        _render.print_json(facts)
-    else:
-        _render.line(quota_usage(facts["size"], facts["limit"], facts["enforced"]))
+    _render.say(output, quota_usage(facts["size"], facts["limit"], facts["enforced"]), facts)
 
 
 @quota.command("list", short_help="List the prefixes with their sizes and quotas.")
@@ -92,8 +89,7 @@ def quota_set(addr: str, size: int, prefix: str | None, timeout: float, output: 
         outcome = f"now has a quota of {format_size(size)}" if size else "no longer has a quota"
         _render.say(output, f"the prefix {prefix} {outcome}", {"prefix": prefix, "limit": size or None})
         return
-    addrs = _cluster.split_addrs([addr])
-    _cluster.change(addrs, timeout, lambda client: client.set_state_quota(size or None, timeout=timeout))
+    _cluster.change(addr, timeout, lambda client: client.set_state_quota(size or None, timeout=timeout))
     sentence = f"the state quota is now {format_size(size)}" if size else "the members' own quotas apply again"
     _render.say(output, sentence, {"limit": size or None})
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from . import _arguments, _options, _render
-from ._exit import CliError, ExitCode
+from ._exit import CliError, InvalidUsage
 from ._persisted import report
 
 
@@ -38,7 +38,7 @@ def rehearse(directory: str, store: str, against: str | None, output: str | None
     try:
         found = rehearse(Path(directory), store, against)
     except ProcessFailed as error:
-        raise CliError(error.reason, ExitCode.USAGE) from error
+        raise InvalidUsage(error.reason) from error
     difference, first = found.difference, found.first_raised
     if _render.wants_json(output):
         told = asdict(found)

@@ -16,23 +16,32 @@ from typing import TYPE_CHECKING
 import click
 
 from .._util.escape import escape, escape_json
-from ._decode import TABLE_WIDTH
+from ._exit import InvalidUsage
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult
     from rich.table import Table
     from rich.text import Text
 
+#: The longest text of one value in a table. In JSON it is never cut.
+TABLE_WIDTH = 96
 #: A width that no table reaches.
 UNLIMITED_WIDTH = 10_000
 
 
-def say(output: str, sentence: str, facts: Mapping[str, object]) -> None:
+def say(output: str | None, sentence: str, facts: Mapping[str, object]) -> None:
     """Says what was done, or gives the same as JSON."""
-    if output == "json":
+    if wants_json(output):
         print_json(facts)
     else:
         line(sentence)
+
+
+def confirm(question: str, without_terminal: str) -> None:
+    """Asks before a destructive step, and raises unless the answer is yes."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise InvalidUsage(f"nothing was done; {without_terminal}")
+    click.confirm(question, abort=True, err=True)
 
 
 def line(text: str, *, err: bool = False) -> None:
@@ -92,10 +101,10 @@ def whole(value: object) -> str:
     return printable(" ".join(text.split()))
 
 
-def short(value: object, width: int = TABLE_WIDTH) -> str:
-    """Returns the value on one line, cut at `width`."""
+def short(value: object) -> str:
+    """Returns the value on one line, cut at `TABLE_WIDTH`."""
     text = whole(value)
-    return text if len(text) <= width else text[: width - 1] + "…"
+    return text if len(text) <= TABLE_WIDTH else text[: TABLE_WIDTH - 1] + "…"
 
 
 def size_text(size: float) -> str:

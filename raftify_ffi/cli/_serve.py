@@ -18,7 +18,7 @@ from .._model.store_kind import KIT_STORE, SQL_STORE
 from .._util.allocator import unmap_large_buffers, use_small_threads
 from . import _arguments, _cluster, _decode
 from ._endpoints import DEFAULT_ADDR
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 from ._import import parse_peers
 from ._options import Seconds
 from ._quota import Size
@@ -222,7 +222,7 @@ def _database_path(log_dir: str, node_id: int, sql: bool) -> Path:
             KIT_STORE: "was not created with --sql; omit --sql, or use another --log-dir",
         }
         reason = reasons.get(found, f"holds the data of another application, {found}; use another --log-dir")
-        raise CliError(f"{parent / own} {reason}", ExitCode.USAGE)
+        raise InvalidUsage(f"{parent / own} {reason}")
     directory = parent / f"sql-{node_id}"
     if sql:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -247,10 +247,9 @@ def _check_default_peers(log_dir: str, node_id: int) -> None:
         addr = members.get(str(stored_id))
         if addr and f"{stored_id}={addr}" != _DEFAULT_PEERS:
             peers = ",".join(f"{member}={members[member]}" for member in sorted(members, key=int))
-            raise CliError(
+            raise InvalidUsage(
                 f"{directory} holds node {stored_id} at {addr}, but --peers defaults to {_DEFAULT_PEERS}; to start that node, "
-                f"add --id {stored_id} --peers {peers}; for a new cluster, use another --log-dir",
-                ExitCode.USAGE,
+                f"add --id {stored_id} --peers {peers}; for a new cluster, use another --log-dir"
             )
 
 

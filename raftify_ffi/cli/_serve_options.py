@@ -11,7 +11,7 @@ import click
 from click.core import ParameterSource
 
 from . import _arguments
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 from ._variables import SERVE_PREFIX
 
 #: The value of --id that derives the id from the host name.
@@ -53,18 +53,18 @@ def read_config(context: click.Context, parameter: click.Parameter, value: str |
     try:
         settings = read_toml(file)
     except OSError as error:
-        raise CliError(f"{file}: {error.strerror}; check the path", ExitCode.USAGE) from None
+        raise InvalidUsage(f"{file}: {error.strerror}; check the path") from None
     table = settings.pop("serve", {})
     if not isinstance(table, dict):
-        raise CliError(f"{file}: serve must be a table; put its keys below a line [serve]", ExitCode.USAGE)
+        raise InvalidUsage(f"{file}: serve must be a table; put its keys below a line [serve]")
     options = {_key(option): option for option in context.command.params if option is not parameter}
     defaults = {}
     for key, given in table.items():
         if (option := options.get(key)) is None:
             advice = f"use one of {', '.join(options)}" if table_of(key) is None else remedy("serve.", key, [])
-            raise CliError(f"{file}: serve.{key} is not an option; {advice}", ExitCode.USAGE)
+            raise InvalidUsage(f"{file}: serve.{key} is not an option; {advice}")
         if isinstance(given, (dict, list)) and not option.multiple:
-            raise CliError(f"{file}: serve.{key} takes one value; remove the brackets", ExitCode.USAGE)
+            raise InvalidUsage(f"{file}: serve.{key} takes one value; remove the brackets")
         defaults[option.name or key] = _words(given) if option.multiple else str(given)
     context.default_map = defaults
     return settings
@@ -100,9 +100,8 @@ def id_from_hostname(nodes: Mapping[int, str]) -> int:
     ordinal = re.fullmatch(r"(.+-)([0-9]+)", name)
     # If other members are listed under names of this form, the ordinal could select the id of one of them.
     if ordinal is None or any(other.startswith(ordinal[1]) for other in names.values()):
-        raise CliError(
-            f"--id {HOSTNAME}: the host name {name} does not identify one node; list it once in --peers, or pass a number",
-            ExitCode.USAGE,
+        raise InvalidUsage(
+            f"--id {HOSTNAME}: the host name {name} does not identify one node; list it once in --peers, or pass a number"
         )
     return int(ordinal[2]) + 1
 

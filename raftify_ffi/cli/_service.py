@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -38,4 +39,4 @@ def ask(addr: str, work: Callable[[Shared], Awaitable[T]]) -> T:
             return await work(shared)
 
     with _cluster.on_service():
-        return _cluster.run(run())
+        return asyncio.run(run())

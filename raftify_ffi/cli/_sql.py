@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import re
 import shlex
@@ -28,7 +29,7 @@ _MIN_COLUMN_CHARS: Final = 12
 _AMBIGUOUS_TEXT: Final = re.compile(r"[\s']*(NULL|-?Infinity|base64:\S*)[\s']*")
 
 
-def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
+def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
     """Runs one statement, as a query if it changes nothing and otherwise on every node, or several in one
     transaction."""
     from .._sql.client.scripts import check_comments, statements_of
@@ -57,7 +58,7 @@ def run(addrs: Sequence[str], sql: str, parameters: Sequence[str], timeout: floa
         return [await db.execute(sql, parameters, timeout=timeout)]
 
     with _on_database():
-        _show(_cluster.change(addrs, timeout, work), output)
+        _show(_cluster.change(addr, timeout, work), output)
 
 
 @contextlib.contextmanager
@@ -81,7 +82,7 @@ def _session(addrs: Sequence[str], timeout: float) -> Iterator[BlockingSession]:
     from .._sql.client.blocking_sessions import BlockingSession
     from .._sql.client.sessions import Settings
 
-    _cluster.run(_cluster.first_alive(addrs, timeout))
+    asyncio.run(_cluster.first_alive(addrs, timeout))
     settings = Settings(addrs, _cluster.chosen_tls(), timeout, pragmas={"foreign_keys": 1})
     settings.is_stale = _endpoints.reads_stale()
     if (url := _endpoints.chosen_url()) is not None and "statement_timeout" in url.options:
@@ -189,7 +190,7 @@ def sql(
     if file is not None or statement == "-":
         with _sql_dumps.opened(file or "-") as source:
             if file is None and not (source.is_dump or source.is_database):
-                return run(addrs, "".join(source.lines()), parameters, timeout, output)
+                return run(addr, "".join(source.lines()), parameters, timeout, output)
             with _session(addrs, timeout) as session:
                 load = _sql_dumps.load if file is None else _sql_dumps.import_source
                 _show([Rows(rowcount=load(session, source))], output)
@@ -198,7 +199,7 @@ def sql(
             shell = Shell(session, lambda rows: _show([rows], output))
             shell.run(statement and " ".join([statement, *map(shlex.quote, parameters)]))
     else:
-        run(addrs, statement, parameters, timeout, output)
+        run(addr, statement, parameters, timeout, output)
 
 
 COMMANDS = (sql,)

@@ -13,7 +13,7 @@ from .._model.quota import quota_usage, quota_warning
 from .._model.status import not_joined
 from .._model.store_kind import STORE_MISMATCH_ADVICE
 from . import _differences, _render
-from ._cluster import node_status
+from ._cluster import node_status, split_addrs
 from ._exit import CliError, ExitCode, code_of, one_line
 
 if TYPE_CHECKING:
@@ -99,12 +99,10 @@ class View:
             return ""
         following, known = versions["in_force"] + 1, versions["known"]
         members = sorted((*newest["voters"], *newest["learners"]))
-        late = [str(node) for node in members if following not in known.get(str(node), ())]
+        late = [node for node in members if following not in known.get(str(node), ())]
         if not late or len(late) == len(members):
             return ""
-        return (
-            f"version {following} is waiting for the new application on node{'s' * (len(late) > 1)} {', '.join(late)}"
-        )
+        return f"version {following} is waiting for the new application on {_differences.nodes(late)}"
 
     def mixture(self) -> str:
         """Returns which members run which language, and what to do. Returns an empty text if it is the
@@ -126,7 +124,7 @@ class View:
         for status in sorted(self.statuses, key=lambda status: status["node_id"]):
             if status.get("switch_blocker"):
                 nodes.setdefault(status["switch_blocker"], []).append(status["node_id"])
-        return [f"node{'s' * (len(ids) > 1)} {', '.join(map(str, ids))}: {text}" for text, ids in nodes.items()]
+        return [f"{_differences.nodes(ids)}: {text}" for text, ids in nodes.items()]
 
     def release_of(self, node: int | None) -> str | None:
         """Returns the release that the other members last saw on a node."""
@@ -360,7 +358,7 @@ class View:
 
 def _without_majority(silent: Mapping[int, float]) -> list[Advice]:
     """Returns what to do while the voters that are left are no majority."""
-    nodes = f"node{'s' * (len(silent) > 1)} {', '.join(map(str, silent))}"
+    nodes = _differences.nodes(list(silent))
     reason = (
         f"{nodes} {'have' if len(silent) > 1 else 'has'} been unreachable for {min(silent.values()) / 60:.0f} "
         "minutes. Start enough of them for a majority, and nothing is lost. If their disks are permanently lost"
@@ -413,6 +411,11 @@ async def look(addrs: Sequence[str], timeout: float) -> View:
     return View(answers, {addr: now - begun[addr] for addr in silent})
 
 
+def view_of(addr: str, timeout: float) -> View:
+    """Runs `look` for the argument ADDR."""
+    return asyncio.run(look(split_addrs([addr]), timeout))
+
+
 async def assess(addrs: Sequence[str], timeout: float, catch_up: float) -> View:
     """Like `look`, but also finds the members that fail to apply the leader's current log within `catch_up`
     seconds. A fixed target works under any load, and with nodes of earlier releases."""
@@ -458,15 +461,8 @@ def rows_of(view: View, facts: Callable[[dict[str, Any], int], list[object]]) ->
     rows: list[list[Any]] = []
     for addr, answer in view.answers.items():
         if isinstance(answer, CliError):
-            rows.append(
-                [
-                    ids.get(addr),
-                    addr,
-                    _render.styled("unreachable", style="red"),
-                    *[None] * 5,
-                    view.release_of(ids.get(addr)),
-                ]
-            )
+            unreachable = _render.styled("unreachable", style="red")
+            rows.append([ids.get(addr), addr, unreachable, *[None] * 5, view.release_of(ids.get(addr))])
             continue
         role = _render.styled("leader *", style="green bold") if answer["role"] == "leader" else answer["role"]
         lag = max(0, commit - answer["applied_index"])

@@ -12,7 +12,7 @@ from typing import Any, Final
 import click
 
 from . import _arguments, _options, _render
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 
 #: Stops an endless input. The cluster's own limit, `max_proposal_size`, is usually lower.
 _MAX_INPUT_MIB: Final = 256
@@ -61,14 +61,14 @@ def _parse_json(source: str | bytes, name: str) -> Any:
     try:
         return json.loads(source)
     except (ValueError, RecursionError) as error:
-        raise CliError(f"{name}: invalid JSON ({error}); omit --json to pass a string", ExitCode.USAGE) from None
+        raise InvalidUsage(f"{name}: invalid JSON ({error}); omit --json to pass a string") from None
 
 
 def read(path: str) -> bytes:
     """Returns the contents of a file, or of stdin for `-`."""
     data = _arguments.read_bytes(path, (_MAX_INPUT_MIB << 20) + 1)
     if len(data) > _MAX_INPUT_MIB << 20:
-        raise CliError(f"{_name(path)}: the input is larger than {_MAX_INPUT_MIB} MiB; split it up", ExitCode.USAGE)
+        raise InvalidUsage(f"{_name(path)}: the input is larger than {_MAX_INPUT_MIB} MiB; split it up")
     return data
 
 

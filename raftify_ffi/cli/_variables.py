@@ -12,7 +12,7 @@ import click
 
 from .._ffi.logs import raft_log
 from .._model.paths import unquoted
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 
 SERVE_PREFIX: Final = "RAFTIFY_SERVE_"
 _PREFIX: Final = "RAFTIFY_"
@@ -66,10 +66,9 @@ def check_variables(context: click.Context, *, has_tls: bool) -> None:
             raft_log.warning(message, ascii(given)[1:-1], _advice(name, known))
     if rejected:
         names = ", ".join(sorted(name for name in known if name.startswith(f"{_PREFIX}TLS_")))
-        raise CliError(
+        raise InvalidUsage(
             f"{', '.join(rejected)}: the node did not start, because it would ignore what looks like a TLS setting; "
-            f"unset it, and use {names}, or the table [tls] of --config",
-            ExitCode.USAGE,
+            f"unset it, and use {names}, or the table [tls] of --config"
         )
 
 

@@ -3,33 +3,27 @@
 from __future__ import annotations
 
 import dataclasses
-import sys
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from . import _cluster, _differences, _options, _render, _status
-from ._exit import CliError, ExitCode
+from ._exit import CliError, ExitCode, InvalidUsage
 from ._progress import Progress
 
 if TYPE_CHECKING:
-    from raftify_ffi import CheckProgress, RepairStatus, Verification
+    from .._model.digests import CheckProgress, RepairStatus
 
 _BACKUP_PATTERN: Final = "backups/before-repair-{index}.snapshot"
 
-_timeout_option = click.option(
-    "--timeout",
-    type=_options.Seconds(min=0, min_open=True),
-    default=5.0,
-    show_default=True,
-    metavar="TIME",
-    help="How long to wait for the nodes to answer. The work itself has no time limit.",
+_timeout_option = _options.timeout_with_help(
+    "How long to wait for the nodes to answer. The work itself has no time limit."
 )
 
 
 def _cluster_view(addr: str, timeout: float) -> tuple[_status.View, dict[str, Any]]:
     """Returns the members' statuses, and the one that describes the cluster best. Raises if there is no leader."""
-    view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout))
+    view = _status.view_of(addr, timeout)
     newest = view.member_status()
     if newest["leader_id"] is None:
         raise CliError(f"nothing was done: {view.judge()[1]}", ExitCode.UNHEALTHY)
@@ -57,9 +51,7 @@ def verify(addr: str, timeout: float, output: str) -> None:
         def show(running: CheckProgress) -> None:
             progress.show(f"comparing states: {running.progress:.0%}, {running.slices} slices")
 
-        result: Verification = _cluster.change(
-            _cluster.split_addrs([addr]), timeout, lambda client: client.verify(on_progress=show)
-        )
+        result = _cluster.change(addr, timeout, lambda client: client.verify(on_progress=show))
     facts = dataclasses.asdict(result)
     differences = [_differences.describe(one) for one in facts["differences"]]
     # A member leaves the pass after its first difference, which needs no second explanation.
@@ -100,11 +92,9 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
     view, newest = _cluster_view(addr, timeout)
     members = sorted((*newest["voters"], *newest["learners"]))
     if source not in members:
-        raise CliError(
-            f"node {source} is not a member; --from must name one of {_differences.nodes(members)}", ExitCode.USAGE
-        )
+        raise InvalidUsage(f"node {source} is not a member; --from must name one of {_differences.nodes(members)}")
     if members == [source]:
-        raise CliError(f"node {source} is the only member, so there is nothing to repair", ExitCode.USAGE)
+        raise InvalidUsage(f"node {source} is the only member, so there is nothing to repair")
     source_addr = next((status["addr"] for status in view.statuses if status["node_id"] == source), None)
     if source_addr is None:
         raise CliError(f"node {source} does not answer; start it, or choose another node", ExitCode.NO_CONNECTION)
@@ -112,17 +102,15 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
     if not yes:
         _confirm(view, source, others)
     # A source that cannot take a snapshot would pause the whole cluster, so find that out first.
-    _cluster.change([source_addr], timeout, lambda client: client.snapshot(timeout=None))
+    _cluster.change(source_addr, timeout, lambda client: client.snapshot(timeout=None))
     with Progress() as progress:
 
         def show(status: RepairStatus) -> None:
             waiting = f"waiting for {_differences.nodes(status.waiting_for)}" if status.waiting_for else "finishing"
             progress.show(f"repairing at index {status.index}: {status.error or waiting}")
 
-        result: RepairStatus = _cluster.change(
-            _cluster.split_addrs([addr]), timeout, lambda client: client.repair(source, on_progress=show)
-        )
-    _report_repair(result, others, _cluster.run(_status.look([source_addr], timeout)), output)
+        result = _cluster.change(addr, timeout, lambda client: client.repair(source, on_progress=show))
+    _report_repair(result, others, _status.view_of(source_addr, timeout), output)
 
 
 def _confirm(view: _status.View, source: int, others: list[int]) -> None:
@@ -133,9 +121,7 @@ def _confirm(view: _status.View, source: int, others: list[int]) -> None:
         f"saves its state in its data directory, as {_BACKUP_PATTERN.format(index='INDEX')}. Writes may pause.",
         err=True,
     )
-    if not sys.stdin.isatty():
-        raise CliError("nothing was done; to repair without a prompt, add --yes", ExitCode.USAGE)
-    click.confirm(f"Keep the state of node {source}?", abort=True, err=True)
+    _render.confirm(f"Keep the state of node {source}?", "to repair without a prompt, add --yes")
 
 
 def _report_repair(result: RepairStatus, others: list[int], view: _status.View, output: str) -> None:
@@ -164,14 +150,14 @@ def acknowledge(addr: str, timeout: float, output: str) -> None:
     While the members' states differ, a node saves its own state as a backup before it catches up from another group's
     snapshot. The cluster counts as unhealthy until you acknowledge that. The exit code is 5 if a member does not answer.
     """
-    view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout)).members_only()
+    view = _status.view_of(addr, timeout).members_only()
     view.member_status()  # raises unless a member has answered
     cleared = [
         {"node_id": status["node_id"], **dataclasses.asdict(state)}
         for node_addr, status in view.answers.items()
         # Older releases report nothing, and would reject the request.
         if not isinstance(status, CliError) and _differences.replaced([status])
-        for state in _cluster.change([node_addr], timeout, lambda client: client.acknowledge_replaced_states())
+        for state in _cluster.change(node_addr, timeout, lambda client: client.acknowledge_replaced_states())
     ]
     if output == "json":
         _render.print_json({"acknowledged": cleared})

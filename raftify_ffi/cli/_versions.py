@@ -39,7 +39,7 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
     """Show the active version of the cluster's state machine, the versions that each member supports, and which
     members still need the previous version's class.
     """
-    view = _cluster.run(_status.look(_cluster.split_addrs([addr]), timeout))
+    view = _status.view_of(addr, timeout)
     newest = view.member_status()
     versions = newest.get("versions") or {"in_force": 1, "since_index": 0, "known": {}}
     snapshots = {status["node_id"]: status["snapshot_index"] for status in view.statuses}
@@ -62,21 +62,16 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
     console.print(_render.table(None, ("id", "knows", "snapshot_index"), rows))
     if refused:
         nodes = ", ".join(map(str, refused))
-        console.print(
-            _render.styled(
-                f"the store failed to upgrade on: {nodes}. Deploy a fixed application to every member, then run: "
-                f"raftify_cli version set ADDR {in_force}"
-            )
+        text = (
+            f"the store failed to upgrade on: {nodes}. Deploy a fixed application to every member, then run: "
+            f"raftify_cli version set ADDR {in_force}"
         )
-    elif since:
+        console.print(text)
+    elif since and waiting:
         nodes = ", ".join(map(str, waiting))
-        console.print(
-            _render.styled(
-                f"the previous version is still needed, until these nodes take a new snapshot: {nodes}"
-                if waiting
-                else "older versions are no longer needed, and can be removed"
-            )
-        )
+        console.print(f"the previous version is still needed, until these nodes take a new snapshot: {nodes}")
+    elif since:
+        console.print("older versions are no longer needed, and can be removed")
     console.print(_render.styled(describe_format(newest)))
 
 
@@ -89,7 +84,7 @@ def version_set(addr: str, number: int, timeout: float, output: str) -> None:
 
     Every member must run an application that supports it. Activation cannot be undone.
     """
-    _cluster.change(_cluster.split_addrs([addr]), timeout, lambda client: client.set_version(number, timeout=timeout))
+    _cluster.change(addr, timeout, lambda client: client.set_version(number, timeout=timeout))
     _render.say(output, f"version {number} is active", {"version": number})
 
 

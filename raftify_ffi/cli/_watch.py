@@ -18,7 +18,7 @@ from rich.text import Text
 
 from . import _render
 from ._cluster import connected, transfer_leader
-from ._exit import CliError, ExitCode
+from ._exit import InvalidUsage
 from ._status import View, explained, look, rows_of
 from ._watch_keys import Keys
 
@@ -144,13 +144,9 @@ async def _watch(addrs: Sequence[str], timeout: float) -> None:
 def watch(addrs: Sequence[str], timeout: float, output: str | None) -> None:
     """Shows the status until q or Ctrl-C is pressed."""
     if output == "json" or not sys.stdout.isatty():
-        raise CliError(
-            "--watch requires a terminal; in a script, run the command repeatedly with -o json", ExitCode.USAGE
-        )
+        raise InvalidUsage("--watch requires a terminal; in a script, run the command repeatedly with -o json")
     if _render.console().is_dumb_terminal:
-        raise CliError(
-            "--watch requires a terminal that can move the cursor (check TERM); omit --watch", ExitCode.USAGE
-        )
+        raise InvalidUsage("--watch requires a terminal that can move the cursor (check TERM); omit --watch")
     try:
         asyncio.run(_watch(addrs, timeout))
     except KeyboardInterrupt:
