@@ -9,7 +9,8 @@ import asyncio
 import json
 import pickle
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -299,6 +300,16 @@ class Refused(ApplyError):
         if self.code is not None and self.code.startswith("raftify."):
             self.committed, self.retryable = False, self.code == "raftify.no_state"
         return self
+
+
+@contextmanager
+def suppress_refusal(code: str) -> Iterator[None]:
+    """Continues after the block if it raises a `Refused` with this code."""
+    try:
+        yield
+    except Refused as error:
+        if error.code != code:
+            raise
 
 
 #: The attributes of a `Refused` that are sent another way, or that the receiving side sets.

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from .._errors import Refused
+from .._errors import suppress_refusal
 from .._model.quota import format_size
 from .._util.escape import escape_json
 from . import _calls, _options, _paging, _render, _service, _values
@@ -87,11 +87,8 @@ async def _all_names(shared: Shared) -> list[str]:
     from ..kit._common.upgrade import OLDER_RELEASE
     from ..kit._connect import part_of
 
-    try:
+    with suppress_refusal(OLDER_RELEASE):
         return [name for name, _ in await _paging.read_numbers(shared, "dicts", Dicts.name_page)]
-    except Refused as error:
-        if error.code != OLDER_RELEASE:
-            raise
     part, names = part_of(shared, "dicts")
     return [names.local(name) for name in await part.call(Dicts.names) if names.has(name)]
 

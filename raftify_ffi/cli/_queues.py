@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from .._errors import Refused
+from .._errors import suppress_refusal
 from . import _calls, _options, _paging, _render, _service, _values
 from ._exit import CliError
 from ._program_signals import ProgramSignals
@@ -146,12 +146,9 @@ def _show(addr: str, name: str | None, output: str | None) -> None:
 
         names = [] if name is None else [name]
         if name is None:
-            try:
+            with suppress_refusal(OLDER_RELEASE):
                 queues = await shared.list_queues(limit=None)
                 return {one.name: Counts(*one[1:6])._asdict() for one in queues}
-            except Refused as error:
-                if error.code != OLDER_RELEASE:
-                    raise
             part, namespace = part_of(shared, "queues")
             names = [namespace.local(one) for one in await part.call(Queues.names) if namespace.has(one)]
         return {one: (await shared.queue(one).counts())._asdict() for one in names}
@@ -286,15 +283,10 @@ def _timers(addr: str) -> None:
 
     async def describe(shared: Shared) -> dict[str, str]:
         texts = await shared.timers.all()
-        try:
-            timers = await shared.timers.page(limit=None)
-        except Refused as error:
-            if error.code != OLDER_RELEASE:
-                raise
-            timers = []
-        for timer in timers:
-            if timer.name in texts and timer.estimated_next:
-                texts[timer.name] += f", next at {timer.estimated_next:%Y-%m-%d %H:%M:%S} UTC"
+        with suppress_refusal(OLDER_RELEASE):
+            for timer in await shared.timers.page(limit=None):
+                if timer.name in texts and timer.estimated_next:
+                    texts[timer.name] += f", next at {timer.estimated_next:%Y-%m-%d %H:%M:%S} UTC"
         return texts
 
     _render.print_json(_service.ask(addr, describe))

@@ -23,8 +23,9 @@ from kombu.utils.functional import retry_over_time
 from vine import promise
 
 from ... import QuotaExceeded, RaftError, kit
+from ..._errors import suppress_refusal
 from ._chords import Chord
-from ._session import Session, check_setup, is_conflict, is_outage, session_for, through_outages
+from ._session import Session, check_setup, is_outage, session_for, through_outages
 
 T = TypeVar("T")
 Meta = dict[str, Any]
@@ -145,12 +146,9 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         def replace(version: int) -> Any:
             """Returns None once the value is stored, or else the entry that is in the way."""
             while True:
-                try:
+                with suppress_refusal("changed"):
                     self._results.set(key, value, ttl=ttl, if_version=version)
                     return None
-                except RaftError as error:
-                    if not is_conflict(error):
-                        raise
                 if (current := self._results.entry(key)) is not None:
                     return current
                 version = 0

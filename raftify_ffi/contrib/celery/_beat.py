@@ -10,8 +10,9 @@ from typing import Any, Final
 
 from celery.exceptions import ImproperlyConfigured
 
-from ... import QuotaExceeded, RaftError, kit
-from ._session import check_setup, is_conflict, is_outage, session_for
+from ... import QuotaExceeded, kit
+from ..._errors import suppress_refusal
+from ._session import check_setup, is_outage, session_for
 from ._ticks import Run, SharedScheduler
 
 logger = logging.getLogger("raftify.celery")
@@ -76,13 +77,10 @@ class Scheduler(SharedScheduler):
         return self._store(entry.name, value, old.version)
 
     def _store(self, name: str, value: dict[str, Any], version: int, ttl: float | None = None) -> bool:
-        try:
+        with suppress_refusal("changed"):
             self._last_runs.set(name, value, if_version=version, ttl=ttl)
-        except RaftError as error:
-            if not is_conflict(error):
-                raise
-            return False
-        return True
+            return True
+        return False
 
     def _is_transient(self, error: Exception) -> bool:
         return is_outage(error) or isinstance(error, QuotaExceeded) or super()._is_transient(error)

@@ -11,8 +11,8 @@ from __future__ import annotations
 import math
 from typing import Any, Final, NamedTuple
 
-from ... import RaftError, kit
-from ._session import is_conflict
+from ... import kit
+from ..._errors import suppress_refusal
 
 _CHORDS: Final = "celery.chords"
 
@@ -63,14 +63,11 @@ class Chord:
         if len(parts) < size + len(await self._keys.scan(self._prefix + "added/", limit=None)):
             return None
         structure = await self._keys.get(self._prefix + "structure")
-        try:
+        with suppress_refusal("changed"):
             await self._set("size", [size, part], entry.version)
-        except RaftError as error:
-            if not is_conflict(error):
-                raise
-            return None
-        parts.sort(key=lambda part: (math.inf if part.value[0] is None else part.value[0], part.version))
-        return Header([part.value[1] for part in parts], structure)
+            parts.sort(key=lambda part: (math.inf if part.value[0] is None else part.value[0], part.version))
+            return Header([part.value[1] for part in parts], structure)
+        return None
 
     async def delete(self) -> None:
         await self._keys.clear(self._prefix)

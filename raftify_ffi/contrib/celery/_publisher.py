@@ -22,6 +22,7 @@ from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils.json import dumps
 
 from ... import QuotaExceeded, RaftError, Refused, kit
+from ..._errors import suppress_refusal
 from ...kit._common.upgrade import OLDER_RELEASE
 from ._distant import WAITS, control_command, delivery_date, ids_to_revoke, store_revoked
 from ._expiry import ExpiringQueue, Lifetime, ttl_of
@@ -277,10 +278,7 @@ def call_kit(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
 
 def _put_at(put: Callable[..., int], message: Payload, date: datetime) -> bool:
     """Returns False if the cluster has yet to be upgraded for this. The task then waits in a worker."""
-    try:
+    with suppress_refusal(OLDER_RELEASE):
         put(dumps({**message, WAITS: True}), at=date)
-    except Refused as error:
-        if error.code != OLDER_RELEASE:
-            raise
-        return False
-    return True
+        return True
+    return False

@@ -20,6 +20,7 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.utils.compat import detect_environment
 
 from ... import Closed, RaftError, Refused, kit
+from ..._errors import suppress_refusal
 from ..._model.background import log_if_failed
 from ...kit._common.upgrade import OLDER_RELEASE
 from .._outages import is_unavailable
@@ -42,11 +43,6 @@ def is_outage(error: BaseException | None) -> bool:
     return is_unavailable(error) or (isinstance(error, Refused) and error.code in _OUTAGE_CODES)
 
 
-def is_conflict(error: RaftError) -> bool:
-    """Returns whether a write was rejected because of its `if_version`."""
-    return isinstance(error, Refused) and error.code == "changed"
-
-
 async def through_outages(call: Callable[[], Awaitable[T]]) -> T:
     """Retries an idempotent call until the cluster answers it."""
     while True:
@@ -60,12 +56,9 @@ async def through_outages(call: Callable[[], Awaitable[T]]) -> T:
 
 async def if_supported(call: Awaitable[T]) -> T | None:
     """Returns the result of a call, or None if the cluster has yet to be upgraded for it."""
-    try:
+    with suppress_refusal(OLDER_RELEASE):
         return await call
-    except Refused as error:
-        if error.code != OLDER_RELEASE:
-            raise
-        return None
+    return None
 
 
 def check_setup(url: str) -> None:

@@ -15,6 +15,7 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 from ... import QuotaExceeded, Refused, kit
+from ..._errors import suppress_refusal
 from .._outages import ClusterUnavailable, check_cluster, connection_errors
 from .._upgrades import NewCommands
 from ._eviction import SizeLimit, check_aliases, max_size_of
@@ -147,11 +148,8 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
         with self._outage_as_miss(key):
             if ttl == 0:
                 return self._dict.ttl(name) is None
-            try:
+            with suppress_refusal("changed"):
                 return self._store({name: _dumps(value)}, ttl, if_version=0)
-            except Refused as error:
-                if error.code != "changed":
-                    raise
         return False
 
     @connection_errors()

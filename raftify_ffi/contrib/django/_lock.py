@@ -11,7 +11,8 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final
 
-from ... import Refused, kit
+from ... import kit
+from ..._errors import suppress_refusal
 from .._outages import connection_errors
 
 MAX_TTL_S: Final = 1e9
@@ -130,24 +131,18 @@ class Lock:
 
     def _set(self, token: str | bytes, ttl: float | None, version: int) -> bool:
         """Returns False if the key no longer has this version."""
-        try:
+        with suppress_refusal("changed"):
             self._keys.set(self.name, _stored(token), ttl=min(ttl, MAX_TTL_S) if ttl else None, if_version=version)
-        except Refused as error:
-            if error.code != "changed":
-                raise
-            return False
-        return True
+            return True
+        return False
 
     @connection_errors()
     def _change(self, action: str, token: str | bytes, write: Callable[[int], bool]) -> None:
         """Makes a conditional write while the key holds the token. It is retried if another thread has extended it."""
         while (entry := self._keys.entry(self.name)) is not None and entry.value == _stored(token):
-            try:
+            with suppress_refusal("changed"):
                 if write(entry.version):
                     return
-            except Refused as error:
-                if error.code != "changed":
-                    raise
         raise LockNotOwnedError(
             f"cannot {action} the lock {self.name!r}: it has expired or was deleted; give it a longer timeout",
             self.name,
