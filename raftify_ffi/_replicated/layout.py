@@ -10,6 +10,7 @@ from __future__ import annotations
 import copy
 import types
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -35,45 +36,34 @@ class Marked(NamedTuple):
     default: Callable[[], Any]
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Layout:
     """The fields and commands of a class. `at` leaves out what was added after some version."""
 
-    __slots__ = (
-        "added", "attributes", "commands", "derived", "fields", "formats", "marked", "marks", "parts", "removed", "since",
-        "tables",
-    )  # fmt: skip
+    #: The fields that hold plain values, and the fields that hold parts.
+    fields: dict[str, Kind]
+    parts: dict[str, Part]
+    #: The signatures of the commands, by their names in the log.
+    commands: dict[str, Signature]
+    #: The version that added each command. Commands that have always existed are omitted.
+    since: dict[str, int]
+    #: The fields and the commands that exist only in some library formats.
+    added: dict[str, Added]
+    formats: dict[str, range]
+    #: The fields and parts that are marked with `Since`.
+    marked: dict[str, Marked]
+    #: The versions that any marker names, also within types and parts, each with one such place. `since` is not included.
+    marks: dict[int, str]
+    #: The formats that store each field that objects no longer have, and the defaults of the derived attributes.
+    removed: dict[str, range]
+    derived: dict[str, Callable[[], Any]]
+    #: The fields that hold a table. `fields` describes them as dicts.
+    tables: dict[str, TableType]
+    #: The names of an object's attributes, in every version.
+    attributes: frozenset[str] = field(init=False)
 
-    def __init__(
-        self,
-        fields: dict[str, Kind],
-        parts: dict[str, Part],
-        commands: dict[str, Signature],
-        since: dict[str, int],
-        added: dict[str, Added],
-        formats: dict[str, range],
-        marked: dict[str, Marked],
-        marks: dict[int, str],
-        removed: dict[str, range],
-        derived: dict[str, Callable[[], Any]],
-        tables: dict[str, TableType],
-    ) -> None:
-        #: The fields that hold plain values, and the fields that hold parts.
-        self.fields, self.parts = fields, parts
-        #: The fields that hold a table. `fields` describes them as dicts.
-        self.tables = tables
-        #: The signatures of the commands, by their names in the log.
-        self.commands = commands
-        #: The version that added each command. Commands that have always existed are omitted.
-        self.since = since
-        #: The fields and the commands that exist only in some library formats.
-        self.added, self.formats = added, formats
-        #: The formats that store each field that objects no longer have, and the defaults of the derived attributes.
-        self.removed, self.derived = removed, derived
-        self.attributes = frozenset((*fields, *parts, *derived)).difference(removed)
-        self.marked = marked
-        #: The versions that any marker names, also within types and parts, each with one such place. `since` is not
-        #: included.
-        self.marks = marks
+    def __post_init__(self) -> None:
+        self.attributes = frozenset((*self.fields, *self.parts, *self.derived)).difference(self.removed)
 
     def at(self, version: int) -> Layout:
         """Returns the layout in a class version. Objects keep all their attributes: the later ones count as `added`."""

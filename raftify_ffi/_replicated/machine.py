@@ -123,11 +123,11 @@ class Machine(Store, Digests, Quota):
         #: Caches the signature and call prefix (None for a query) of each method called on this node, for the active
         #: version.
         self.called: dict[Method[Any, Any, Any], tuple[Signature, bytes | None]] = {}
-        #: A similar cache for recently called methods of parts, whether called locally or through the log.
+        #: Caches the recently called methods of parts, whether they were called on this node or through the log.
         self.part_methods = Recent()
         #: Whether this node has received the cluster's state.
         self.has_begun = False
-        #: Set when there is a state.
+        #: Lets tasks wait until `has_begun` is true.
         self.begun: Latch[None] = Latch()
         #: The first command that arrived before any state and is not a method call.
         self.foreign: Applied | None = None
@@ -139,7 +139,8 @@ class Machine(Store, Digests, Quota):
         self.snapshot_is_due = asyncio.Event()
         #: Whether the state has fields that the active version lacks.
         self._has_inactive = False
-        #: The last index that other code may have applied, and the function that checks those entries.
+        #: The last index that an earlier run may have applied with different application code, and the function that
+        #: compares the code of each command up to there (`_node/changed_code.py`).
         self._replays_until = 0
         self._on_replay: Callable[[str | None, int], None] = lambda name, index: None
 
@@ -223,8 +224,8 @@ class Machine(Store, Digests, Quota):
             index, term, time_us = next(positions)
             length = len(entry)
             size.written += length + COMMAND_OVERHEAD_BYTES
-            # A short name ends at this offset. Calls from Python always start with such a prefix; other clients may
-            # encode the same call differently.
+            # The byte at `name_at` is 0xA0 plus the length of the command's name, so the name ends at `end`. Calls from
+            # Python always start with such a prefix; other clients may encode the same call differently.
             end = name_at + entry[name_at] - 0x9F if length > name_at else 0
             signature: Signature | PartMethod | None = signature_at(entry[:end])
             arguments: bytes | memoryview | msgspec.Raw

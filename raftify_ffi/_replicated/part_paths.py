@@ -25,7 +25,7 @@ _read_path: Final = msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 class ResolvedPath:
-    """A resolved path to a part. A path consists of field names, each followed by a key if the field is a dict of
+    """The parts that a path leads through. A path consists of field names, each followed by a key if the field is a dict of
     parts.
     """
 

@@ -10,8 +10,8 @@ import enum
 import json
 import types
 import typing
-from collections.abc import Iterable
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Any, Final, Literal, NamedTuple
 
 from msgspec import Meta
 from msgspec import inspect as seen
@@ -19,6 +19,7 @@ from msgspec import inspect as seen
 from ..table.byte_table import TableBacked
 from .additions import Addition, additions_in, marked_fields, reject_misplaced
 from .generics import open_parameters
+from .type_text import SCALARS
 
 #: The supported types, for messages.
 SUPPORTED_TYPES: Final = (
@@ -26,39 +27,18 @@ SUPPORTED_TYPES: Final = (
     "dataclasses, NamedTuple, TypedDict and msgspec.Struct"
 )
 
-SCALAR_NAMES: Final[dict[type[seen.Type], str]] = {
-    seen.NoneType: "None",
-    seen.BoolType: "bool",
-    seen.IntType: "int",
-    seen.FloatType: "float",
-    seen.StrType: "str",
-    seen.BytesType: "bytes",
-    seen.DateTimeType: "datetime",
-    seen.DateType: "date",
-    seen.TimeType: "time",
-    seen.TimeDeltaType: "timedelta",
-    seen.DecimalType: "Decimal",
-    seen.UUIDType: "UUID",
-}
-_COLLECTION_NAMES: Final[dict[type[seen.Type], str]] = {
-    seen.ListType: "list",
-    seen.SetType: "set",
-    seen.FrozenSetType: "frozenset",
+_SCALAR_NAMES: Final = {type(seen.type_info(scalar)): name for name, scalar in SCALARS.items()}
+_COLLECTION_TYPES: Final[dict[type[seen.Type], Any]] = {
+    seen.ListType: list,
+    seen.SetType: set,
+    seen.FrozenSetType: frozenset,
 }
 #: The Python types that msgspec writes and reads without a loss if a value has exactly that type.
-_LOSSLESS_TYPES: Final[dict[type[seen.Type], type]] = {
-    seen.NoneType: type(None),
-    seen.BoolType: bool,
-    seen.IntType: int,
-    seen.FloatType: float,
-    seen.StrType: str,
-    seen.BytesType: bytes,
-}
-
+_LOSSLESS_TYPES: Final = {type(seen.type_info(cls)): cls for cls in (type(None), bool, int, float, str, bytes)}
 
 #: The constraints that are part of a type's text. The list is fixed, because constraints added by a later msgspec would
 #: otherwise change the text of every type.
-CONSTRAINT_NAMES: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
+_CONSTRAINT_NAMES: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length", "tz")
 
 
 class Kind(NamedTuple):
@@ -131,18 +111,18 @@ class _Look:
 
     def text(self, kind: seen.Type, path: str = "") -> str:
         kind = bare(kind)
-        if (name := SCALAR_NAMES.get(type(kind))) is not None:
+        if (name := _SCALAR_NAMES.get(type(kind))) is not None:
             self.ints |= isinstance(kind, seen.IntType)
             self.floats |= isinstance(kind, seen.FloatType)
             self.nans |= isinstance(kind, (seen.FloatType, seen.DecimalType))
             self.dates |= isinstance(kind, seen.DateTimeType)
             self.times |= isinstance(kind, (seen.DateTimeType, seen.TimeType))
             return name + _limits(kind)
-        if (name := _COLLECTION_NAMES.get(type(kind))) is not None:
+        if (collection := _COLLECTION_TYPES.get(type(kind))) is not None:
             self.sets |= not isinstance(kind, seen.ListType)
             self.fixed &= isinstance(kind, seen.FrozenSetType)
             item: seen.Type = kind.item_type  # type: ignore[attr-defined]
-            return f"{name}[{self.text(item, path)}]{_limits(kind)}"
+            return f"{collection.__name__}[{self.text(item, path)}]{_limits(kind)}"
         if isinstance(kind, seen.VarTupleType):
             return f"tuple[{self.text(kind.item_type, path)}, ...]{_limits(kind)}"
         if isinstance(kind, seen.TupleType):
@@ -253,6 +233,23 @@ def bare(kind: seen.Type) -> seen.Type:
     return kind
 
 
+def rebuilt(kind: Any, inner: Callable[[seen.Type], Any]) -> Any:
+    """Converts a result of `type_info` back to an annotation, without its constraints. `inner` converts the types
+    within a container. The type must not be a union.
+    """
+    if type(kind) in _SCALAR_NAMES:
+        return SCALARS[_SCALAR_NAMES[type(kind)]]
+    if type(kind) in _COLLECTION_TYPES:
+        return _COLLECTION_TYPES[type(kind)][inner(kind.item_type)]
+    if isinstance(kind, seen.VarTupleType):
+        return tuple[inner(kind.item_type), ...]  # type: ignore[misc]
+    if isinstance(kind, seen.TupleType):
+        return tuple[tuple(map(inner, kind.item_types))]  # type: ignore[misc]
+    if isinstance(kind, seen.DictType):
+        return dict[inner(kind.key_type), inner(kind.value_type)]  # type: ignore[misc]
+    return Literal[kind.values] if isinstance(kind, seen.LiteralType) else kind.cls
+
+
 def _member_path(kind: seen.Type) -> str:
     """Distinguishes the members of a union that could otherwise contain enums at the same path."""
     kind = bare(kind)
@@ -260,18 +257,20 @@ def _member_path(kind: seen.Type) -> str:
         return f"[{kind.tag}]"
     if isinstance(kind, seen.EnumType):
         return "[str]" if any(isinstance(one.value, str) for one in kind.cls) else "[int]"
-    return "[item]" if type(kind) in _COLLECTION_NAMES or isinstance(kind, seen.VarTupleType) else ""
+    return "[item]" if type(kind) in _COLLECTION_TYPES or isinstance(kind, seen.VarTupleType) else ""
 
 
 def _values(values: Iterable[Any]) -> str:
     return " | ".join(sorted(json.dumps(value) for value in values))
 
 
+def constraints(kind: object) -> dict[str, Any]:
+    return {name: limit for name in _CONSTRAINT_NAMES if (limit := getattr(kind, name, None)) is not None}
+
+
 def _limits(kind: seen.Type | Meta) -> str:
     """Returns the text for constraints such as `Annotated[int, msgspec.Meta(ge=0)]`."""
-    said = [
-        f"{name}={json.dumps(limit)}" for name in CONSTRAINT_NAMES if (limit := getattr(kind, name, None)) is not None
-    ]
+    said = [f"{name}={json.dumps(limit)}" for name, limit in constraints(kind).items()]
     return f"({', '.join(said)})" if said else ""
 
 

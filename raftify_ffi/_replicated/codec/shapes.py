@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import typing
 from functools import cached_property
-from typing import Annotated, Any, Final, Literal, NamedTuple, Union
+from typing import Annotated, Any, Final, NamedTuple, Union
 
 import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from .annotations import CONSTRAINT_NAMES, SCALAR_NAMES, Kind, bare, look
+from .annotations import Kind, bare, constraints, look, rebuilt
 from .compare import has_extra_attributes
-from .type_text import SCALARS
 from .values import Codec
 
 _PYTHON_TYPES: Final[dict[type[seen.Type], Any]] = {
@@ -83,7 +82,7 @@ class Shape:
     def _member(self, cls: type, length: int) -> Any:
         """Returns the member for a value of this class and length, or None if it may violate a constraint."""
         info = self._members.get(cls)
-        limits = _constraints(info)
+        limits = constraints(info)
         fits = limits.get("min_length", 0) <= length <= limits.get("max_length", length)
         return info if fits and "pattern" not in limits else None
 
@@ -101,7 +100,7 @@ class Shape:
                 key, value = None, self._shape_of(info.item_type)
                 batch = self._nested(list[value.kind.annotation])  # type: ignore[name-defined]
             fixed = value.kind.fixed and (key is None or key.kind.fixed)
-            self._items[cls] = Items(key, value, batch, fixed, cls in (dict, list, set) and not _constraints(info))
+            self._items[cls] = Items(key, value, batch, fixed, cls in (dict, list, set) and not constraints(info))
         return None if info is None else self._items.get(cls)
 
     def record(self, value: Any) -> Record | None:
@@ -139,28 +138,10 @@ class Shape:
 _UNSET: Final[Any] = msgspec.UNSET
 
 
-def _constraints(info: Any) -> dict[str, Any]:
-    return {name: limit for name in CONSTRAINT_NAMES if (limit := getattr(info, name, None)) is not None}
-
-
 def _annotation_of(info: Any) -> Any:
     """Converts the result of `type_info`, in which generics and forward references are resolved, to an annotation."""
     info = bare(info)
-    base = _PYTHON_TYPES.get(type(info))
-    if type(info) in SCALAR_NAMES:
-        base = SCALARS[SCALAR_NAMES[type(info)]]
-    elif isinstance(info, seen.UnionType):
+    if isinstance(info, seen.UnionType):
         return Union[tuple(map(_annotation_of, info.types))]  # noqa: UP007  (the members are only known at run time)
-    elif isinstance(info, seen.LiteralType):
-        return Literal[info.values]
-    elif hasattr(info, "cls"):
-        return info.cls
-    elif isinstance(info, seen.DictType):
-        base = dict[_annotation_of(info.key_type), _annotation_of(info.value_type)]  # type: ignore[misc]
-    elif isinstance(info, seen.TupleType):
-        base = tuple[tuple(map(_annotation_of, info.item_types))]  # type: ignore[misc]
-    elif isinstance(info, seen.VarTupleType):
-        base = tuple[_annotation_of(info.item_type), ...]  # type: ignore[misc]
-    else:
-        base = _PYTHON_TYPES[type(info)][_annotation_of(info.item_type)]
-    return Annotated[base, msgspec.Meta(**limits)] if (limits := _constraints(info)) else base
+    base = rebuilt(info, _annotation_of)
+    return Annotated[base, msgspec.Meta(**limits)] if (limits := constraints(info)) else base

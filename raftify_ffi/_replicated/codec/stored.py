@@ -11,22 +11,15 @@ import collections
 import dataclasses
 import typing
 from collections.abc import Callable
-from typing import Any, Final, Literal, Union
+from typing import Any, Final, Union
 
 import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from .annotations import SCALAR_NAMES, bare
+from .annotations import bare, rebuilt
 from .compare import field_names
-from .type_text import SCALARS, typed_dict
-
-_COLLECTION_TYPES: Final[dict[type[seen.Type], Any]] = {
-    seen.ListType: list,
-    seen.SetType: set,
-    seen.FrozenSetType: frozenset,
-}
-
+from .type_text import typed_dict
 
 #: The class attribute in which the stand-in for a dataclass, Struct or NamedTuple keeps the real class.
 _REAL_CLASS_ATTRIBUTE: Final = "__stands_in_for__"
@@ -65,20 +58,8 @@ class StoredDecoder:
         return Union[tuple(stand_ins)]  # noqa: UP007  (the members are only known at run time)
 
     def _member(self, kind: Any) -> Any:
-        if type(kind) in SCALAR_NAMES:
-            return SCALARS[SCALAR_NAMES[type(kind)]]
-        if type(kind) in _COLLECTION_TYPES:
-            return _COLLECTION_TYPES[type(kind)][self._stand_in(kind.item_type)]
-        if isinstance(kind, seen.VarTupleType):
-            return tuple[self._stand_in(kind.item_type), ...]  # type: ignore[misc]
-        if isinstance(kind, seen.TupleType):
-            return tuple[tuple(map(self._stand_in, kind.item_types))]  # type: ignore[misc]
-        if isinstance(kind, seen.DictType):
-            return dict[self._stand_in(kind.key_type), self._stand_in(kind.value_type)]  # type: ignore[misc]
-        if isinstance(kind, seen.EnumType):
-            return kind.cls
-        if isinstance(kind, seen.LiteralType):
-            return Literal[kind.values]
+        if not hasattr(kind, "fields"):
+            return rebuilt(kind, self._stand_in)
         if isinstance(kind, seen.TypedDictType):
             return typed_dict("Record", {one.name: self._stand_in(one.type) for one in kind.fields}, total=False)
         cls = typing.get_origin(kind.cls) or kind.cls

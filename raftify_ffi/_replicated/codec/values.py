@@ -121,7 +121,7 @@ class Codec:
         return data, self._as_stored(data, decoded, keep_ints)
 
     def round_trip_in_format_1(self, value: Any) -> tuple[bytes, Any]:
-        """The same for results in library format 1, which loses UTC offsets and reapplies `__post_init__`."""
+        """Like `round_trip`, for results in library format 1. That format loses UTC offsets and reapplies `__post_init__`."""
         try:
             data = _encode(value)
         except OverflowError:

@@ -122,9 +122,7 @@ class _SharingColumns(Columns):
     def _build_records(self, kind: Any, fields: list[Sequence[Any]]) -> Sequence[Any]:
         records = super()._build_records(kind, fields)
         has_eq = kind.__struct_config__.eq if issubclass(kind, Struct) else kind.__eq__ is not object.__eq__
-        if not (is_frozen(kind) and has_eq):
-            return records
-        if _has_unique(fields):
+        if not (is_frozen(kind) and has_eq) or _has_unique(fields):
             return records
         first: dict[tuple[int, ...], Any] = {}
         return tuple(map(first.setdefault, zip(*(map(id, column) for column in fields)), records))

@@ -174,7 +174,7 @@ class TableBackedMapping(TableBacked, MutableMapping[K, V]):
         return ((key, data, len(key) + len(data)) for key, data in self._data.scan())
 
     def dict_steps(self) -> Iterator[Step]:
-        """The same before `PACKED_FORMAT`."""
+        """Yields the decoded entries, for a snapshot in a library format before `PACKED_FORMAT`."""
         raise NotImplementedError
 
     def load(self, piece: dict[bytes, bytes]) -> None:

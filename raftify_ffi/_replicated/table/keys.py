@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import inspect as seen
 
-from ..codec.annotations import CONSTRAINT_NAMES, bare
+from ..codec.annotations import bare, constraints
 
 _FLOAT: Final = struct.Struct(">d")
 _INVERT: Final = bytes(range(255, -1, -1))
@@ -78,7 +78,7 @@ def key_codec(annotation: Any) -> KeyCodec:
 
 def _codec_of(info: seen.Type) -> KeyCodec:
     info = bare(info)
-    if all(getattr(info, name, None) is None for name in CONSTRAINT_NAMES):
+    if not constraints(info):
         if isinstance(info, seen.StrType):
             return _scalar_codec(str, encode_text, decode_text)
         if isinstance(info, seen.BytesType):

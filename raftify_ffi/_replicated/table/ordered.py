@@ -135,7 +135,7 @@ class OrderedTable(TableBackedMapping[K, V]):
     def __init__(self) -> None:
         super().__init__()
         self._data = _Positioned()
-        #: The same entries, once an application has used the field.
+        #: A copy of the entries as a real dict, once an application has used the field.
         self._dict: TableDict | None = None
 
     def __setstate__(self, state: Any) -> None:
@@ -303,7 +303,7 @@ class GroupedTable(TableBacked):
             yield decode_text(name), _count_in(value)
 
     def scan(self, name: str, prefix: bytes = b"", after: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """The same for the keys of a group, with their values."""
+        """Yields a group's keys that start with `prefix` and follow `after` in sorted order, with their values."""
         own = _prefix(name)
         for key, value in self._items.scan_prefix(own + prefix, None if after is None else own + after):
             yield key[len(own) :], value[POSITION_BYTES:]

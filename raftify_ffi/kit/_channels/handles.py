@@ -8,7 +8,6 @@ from typing import Generic, TypeVar
 
 from ..._client.batcher import ByName
 from ..._client.blocking_watch import BlockingWatch
-from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
 from ..._model.watch import Watch
 from .._common.errors import MessagesMissed
@@ -16,7 +15,7 @@ from .._common.part import PartProxy
 from .._common.runner import BlockingHandle
 from .._common.tracker import StateTracker
 from .._common.typed import V, ValueCodec
-from .._common.upgrade import OLDER_RELEASE
+from .._common.upgrade import suppress_older_release
 from .._common.values import text_of
 from .state import Channels, Delivery, check_size
 
@@ -36,11 +35,8 @@ class Publisher:
 
     async def query(self, limit: Timeout, query: Callable[[], Awaitable[T]]) -> T:
         """Runs a query of the part. After an upgrade, the state has the part only from the next command on."""
-        try:
+        with suppress_older_release():
             return await query()
-        except Refused as error:
-            if error.code != OLDER_RELEASE:
-                raise
         await self._send(limit, [])
         return await query()
 

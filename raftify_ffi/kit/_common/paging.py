@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable
 from itertools import islice
 from typing import Annotated, AnyStr, Final, TypeVar
 
 from msgspec import Meta
 
+from ..._errors import InvalidArgument
 from .values import count_of
 
 V = TypeVar("V")
@@ -21,6 +23,13 @@ PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_ITEMS)]
 def page_size(where: str, limit: object) -> int:
     """Returns `limit` if it is a `PageSize`, and raises `InvalidArgument` otherwise."""
     return count_of(where, "limit", limit, MAX_PAGE_ITEMS)
+
+
+def wanted(limit: int | None) -> int:
+    """Returns the number of items that a caller asks for."""
+    if limit is not None and (isinstance(limit, bool) or not isinstance(limit, int) or limit < 1):
+        raise InvalidArgument(f"limit={limit!r}: the limit must be an integer of at least 1, or None for no limit")
+    return limit or sys.maxsize
 
 
 def page_of(items: Iterable[tuple[AnyStr, V]], limit: int) -> dict[AnyStr, V]:

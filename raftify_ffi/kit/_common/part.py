@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class PartProxy:
-    """A part of the state, the deadline of the calls to it, and the percentage of the headroom that they may use.
+    """Calls one part of the state, with a deadline and with the percentage of the quota's headroom that it may use.
 
     A call or watch that the cluster does not support yet raises `Refused` with the code `OLDER_RELEASE`.
     """

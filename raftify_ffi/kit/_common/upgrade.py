@@ -7,6 +7,8 @@ node that answers it. No other module of the kit reads that text.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
 from ..._errors import Refused
@@ -71,6 +73,16 @@ def check_release(method: Method[Any, Any, Any], refusal: Refused) -> None:
         + (hint if _says(refusal, _NO_CHANNELS) else ""),
         code=OLDER_RELEASE,
     ).of_the_library() from None
+
+
+@contextmanager
+def suppress_older_release() -> Iterator[None]:
+    """Ends the block quietly if the cluster lacks a method, so that the code after it can fall back on an older one."""
+    try:
+        yield
+    except Refused as error:
+        if error.code != OLDER_RELEASE:
+            raise
 
 
 def lacks_state_ids(refusal: Refused) -> bool:

@@ -14,7 +14,7 @@ from ..._ffi.timeouts import Timeout
 from .._common.part import PartProxy
 from .._common.retry import with_retries
 from .._common.tracker import StateTracker
-from .._common.upgrade import OLDER_RELEASE
+from .._common.upgrade import OLDER_RELEASE, suppress_older_release
 from .history import Change
 from .state import Dicts, KeyPage
 
@@ -136,11 +136,8 @@ class Copy:
 
     async def _begin(self) -> None:
         feed, page = self._feed, None
-        try:
+        with suppress_older_release():
             page = await self._page()
-        except Refused as error:
-            if error.code != OLDER_RELEASE:
-                raise
         # A whole dict that fits in a page is read again, because `contents` keeps the order of insertion.
         if page is None or (page.next is None and not feed.prefix):
             items, feed.since = await feed.ask(partial(feed.tracker.query, Dicts.contents, feed.name))

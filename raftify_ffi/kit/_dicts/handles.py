@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import sys
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
@@ -14,6 +13,7 @@ from ..._errors import InvalidArgument, Refused
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from ..._model.sizes import Size
+from .._common.paging import wanted
 from .._common.part import Values
 from .._common.typed import V, ValueCodec
 from .._common.values import result_of, size_of, text_of, time_of
@@ -100,9 +100,9 @@ class Dict(Generic[V]):
         """Returns the values of those keys that exist. Up to 1,000 keys and 1 MiB are read atomically."""
         if isinstance(keys, (str, bytes)) or not isinstance(keys, Iterable):
             raise InvalidArgument(f"get_many(): expected a list of keys, not {keys!r}")
-        wanted = [text_of("dict key", key) for key in keys]
-        items = await self._stored.find(wanted)
-        return {key: self._stored.decode(key, item.data) for key, item in zip(wanted, items) if item is not None}
+        keys = [text_of("dict key", key) for key in keys]
+        items = await self._stored.find(keys)
+        return {key: self._stored.decode(key, item.data) for key, item in zip(keys, items) if item is not None}
 
     async def set(self, key: str, value: V, *, ttl: Duration | None = None, if_version: int | None = None) -> int:
         """Sets a key, and returns its new version.
@@ -247,11 +247,10 @@ class Dict(Generic[V]):
             after: Return only the keys after this one, such as the last key of the previous page.
             limit: The size of the page, or None for all keys. A shorter page is the last.
         """
-        if limit is not None and (isinstance(limit, bool) or not isinstance(limit, int) or limit < 1):
-            raise InvalidArgument(f"limit={limit!r}: the limit must be an integer of at least 1, or None for no limit")
+        most = wanted(limit)
         prefix, after = text_of("prefix", prefix), None if after is None else text_of("after", after)
         found: list[KeyEntry[V]] = []
-        while size := min((limit or sys.maxsize) - len(found), PAGE_KEYS):
+        while size := min(most - len(found), PAGE_KEYS):
             page = await self._stored.part.call(Dicts.key_page, self.name, prefix, after, size)
             found += [KeyEntry(key, self._stored.decode(key, data), version) for key, data, version in page.items]
             if (after := page.next) is None:

@@ -10,13 +10,12 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from ..._errors import Refused
 from ..._model.background import spawn
 from .._common.part import PartProxy
 from .._common.renewal import clock
 from .._common.retry import until_closed
 from .._common.tracker import StateTracker
-from .._common.upgrade import OLDER_RELEASE
+from .._common.upgrade import suppress_older_release
 from .state import Leases
 
 if TYPE_CHECKING:
@@ -60,7 +59,7 @@ class BreakWatch:
 
     async def _watch(self) -> None:
         while True:
-            try:
+            with suppress_older_release():
                 async for index in self._tracker.watch(Leases.latest_break):
                     if self._tracker.was_replaced or self._replaced_at is None:
                         self._tracker.reset()
@@ -69,7 +68,4 @@ class BreakWatch:
                     elif index > self._latest:
                         self._renew([one for one in self._granted.values() if one.token < index])
                     self._latest = index
-            except Refused as error:
-                if error.code != OLDER_RELEASE:
-                    raise
             await asyncio.sleep(_RETRY_DELAY_S)  # meanwhile, renewals still notice

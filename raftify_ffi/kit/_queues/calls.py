@@ -8,13 +8,13 @@ from typing import Final, NamedTuple
 
 from ..._client.batcher import ByName
 from ..._client.repeat import Repeater
-from ..._errors import RaftError, Refused
+from ..._errors import RaftError
 from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import Timeout
 from .._common.part import PartProxy
 from .._common.releases import Releases
 from .._common.retry import log_failure
-from .._common.upgrade import OLDER_RELEASE
+from .._common.upgrade import suppress_older_release
 from .._common.wait_queue import come_near
 from .messages import Batch, Delivery, Held, Put, Receipt, Taken, Taker, slot_of
 from .state import Queues
@@ -108,12 +108,9 @@ class QueueCalls:
         was_held = await self._dones.of(queue).ask(_Done(Held(number, token), limit))
         if was_held or not late:
             return was_held
-        try:
+        with suppress_older_release():
             return await self.part.within(limit).call(Queues.done_late, queue, number, attempt)
-        except Refused as error:
-            if error.code != OLDER_RELEASE:
-                raise
-            return False
+        return False
 
     async def _put(self, at: tuple[str, Timeout], puts: list[Put]) -> list[int]:
         queue, part = at[0], self.part.within(at[1])

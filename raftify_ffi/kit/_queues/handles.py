@@ -11,13 +11,14 @@ from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from .._common.errors import WrongType
 from .._common.namespace import Namespace
+from .._common.paging import wanted
 from .._common.part import PartProxy
 from .._common.typed import V, ValueCodec
 from .._common.upgrade import OLDER_RELEASE
 from .._common.values import text_of, time_of, value_of
 from .calls import QueueCalls
 from .consumer import Consumer, list_of
-from .listing import by_name, page_size, wanted
+from .listing import by_name, page_size
 from .messages import (
     MAX_JOBS_PER_COMMAND,
     MAX_QUEUES_PER_WORKER,

@@ -2,26 +2,18 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sized
 from typing import Any, TypeVar
 
-from ..._errors import InvalidArgument
 from ..._replicated.methods import Query
 from .._common.namespace import Namespace
+from .._common.paging import wanted
 from .._common.part import PartProxy
 from .._common.values import text_of
 from .messages import QueueStats
 from .timers import MAX_PAGE_ITEMS, Pending
 
 N = TypeVar("N", QueueStats, Pending)
-
-
-def wanted(limit: int | None) -> int:
-    """Returns the number of items that a caller asks for."""
-    if limit is not None and (isinstance(limit, bool) or not isinstance(limit, int) or limit < 1):
-        raise InvalidArgument(f"limit={limit!r}: the limit must be an integer of at least 1, or None for no limit")
-    return limit or sys.maxsize
 
 
 def page_size(most: int, found: Sized) -> int:

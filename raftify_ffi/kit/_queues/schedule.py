@@ -16,7 +16,7 @@ from ..._replicated.formats import LONG_CRON_SEARCH_FORMAT
 
 #: How many days `next_time` searches. 29 February on a given weekday can be 40 years away.
 SEARCH_DAYS: Final = 15_000
-#: The same in library format 1, which misses such dates.
+#: How many days it searches in library format 1, which therefore misses such dates.
 _SEARCH_DAYS_FORMAT_1: Final = 3000
 
 Minute = Annotated[int, Meta(ge=0, le=59)]

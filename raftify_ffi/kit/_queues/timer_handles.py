@@ -6,12 +6,12 @@ import time
 from datetime import datetime, timedelta, timezone, tzinfo
 from typing import Any, NamedTuple
 
-from ..._errors import InvalidArgument, Refused
+from ..._errors import InvalidArgument
 from ..._ffi.durations import Duration
 from ..._ffi.logs import raft_log
 from .._common.namespace import Namespace
 from .._common.part import PartProxy
-from .._common.upgrade import OLDER_RELEASE
+from .._common.upgrade import suppress_older_release
 from .._common.values import text_of, time_of, value_of, written
 from .cron import text_of_times, times_of
 from .listing import by_name
@@ -163,33 +163,27 @@ class Timers:
             after: The name of the last timer on the previous page.
             limit: The size of the page, or None for all timers. A shorter page is the last.
         """
-        return await self._infos_of(await self._list(prefix, after, limit))
+        return await self._infos_of(await by_name(self._part, Queues.timer_page, self._names, prefix, after, limit))
 
     async def all(self) -> dict[str, str]:
         """Returns the pending timers by name, each with a description of its schedule and queue."""
-        try:
-            timers = await self._list()
-        except Refused as error:
-            if error.code != OLDER_RELEASE:
-                raise
-            found = (await self._part.call(Queues.all_timers)).items()
-            timers = [pending_of(name, timer) for name, timer in found if self._names.has(name) and is_pending(timer)]
+        timers = await self._all_pending()
         return {self._names.local(timer.name): _shown(timer, self._names.local(timer.queue)) for timer in timers}
 
-    async def _list(self, prefix: str = "", after: str | None = None, limit: int | None = None) -> list[Pending]:
-        return await by_name(self._part, Queues.timer_page, self._names, prefix, after, limit)
+    async def _all_pending(self) -> list[Pending]:
+        with suppress_older_release():
+            return await by_name(self._part, Queues.timer_page, self._names)
+        found = (await self._part.call(Queues.all_timers)).items()
+        return [pending_of(name, timer) for name, timer in found if self._names.has(name) and is_pending(timer)]
 
     async def _infos_of(self, timers: list[Pending]) -> list[TimerInfo]:
         """Describes the timers, with estimates of when the periodic ones fire next."""
         periodic = [timer.name for timer in timers if timer.seconds]
         dates: dict[str, float | None] = {}
-        try:
+        with suppress_older_release():
             for start in range(0, len(periodic), MAX_PAGE_ITEMS):
                 names = periodic[start : start + MAX_PAGE_ITEMS]
                 dates.update(zip(names, await self._part.call(Queues.estimated_firings, names), strict=True))
-        except Refused as error:
-            if error.code != OLDER_RELEASE:
-                raise
         return [self._info_of(timer, dates.get(timer.name)) for timer in timers]
 
     def _info_of(self, timer: Pending, estimate: float | None = None) -> TimerInfo:
