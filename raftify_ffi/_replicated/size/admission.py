@@ -96,9 +96,9 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
     size, where = machine.size, f"{call.cls[:100]}.{call.name[:100]}"
     quota = size.limit if size.is_enforced else None
     max_memory = max(MIN_AFFORDABLE_BYTES, node_memory() // 2) if quota is None else affordable_memory(quota)
-    # A part may price the methods that it has itself, but not those that a subclass adds. Their items are limited.
-    owners = (base for base in target.cls.__mro__ if {call.name, "__raftify_price__"} <= vars(base).keys())
-    price = next((base.__raftify_price__ for base in owners), None)
+    # A part may price the calls of its own methods, which are then limited in items too. A subclass's methods are not.
+    namespaces = (vars(base) for base in target.cls.__mro__ if call.name in vars(base))
+    price = next((names["__raftify_price__"] for names in namespaces if "__raftify_price__" in names), None)
     if not price and len(entry) * MAX_EXPANSION <= min(room, max_memory):
         return len(entry)
     signature = target.layout.commands.get(call.name)
