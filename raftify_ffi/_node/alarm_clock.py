@@ -11,7 +11,7 @@ from .._errors import ApplyError, LeadershipLost, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
 from .._replicated.calls import Path, beginning_of
-from .._replicated.formats import EARLY_TIME_REPORT_FORMAT, TIMER_THROTTLE_FORMAT, prefix_for
+from .._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
 from .._replicated.machine import Machine
 from .._replicated.methods import Command
 from .._replicated.replicated import signature_of
@@ -62,7 +62,7 @@ async def _lead(node_id: int, caller: Caller, machine: Machine, term: int, begun
             when = _when(machine, names, term, now, noticed)
             if when is not None and when <= now:
                 noticed.pop(names, None)
-                await _throttle_timers(caller, machine, names)
+                await _report_quotas(caller, machine, names)
                 await _pass_time(node_id, caller, machine, names, term, time.monotonic() - begun)
             if when is not None:
                 looks.append(when)
@@ -74,13 +74,10 @@ async def _lead(node_id: int, caller: Caller, machine: Machine, term: int, begun
         await asyncio.sleep(_MIN_POLL_INTERVAL_S)  # batch alarms that are set in quick succession
 
 
-async def _throttle_timers(caller: Caller, machine: Machine, names: tuple[str, ...]) -> None:
-    """Tells the kit's queues which quotas have been reached, if that has changed. Applying must not read them (S28)."""
-    part: Any = timed_at(machine.state, names)
-    if machine.interface.format < TIMER_THROTTLE_FORMAT or not hasattr(part, "_throttled_timers"):
-        return
-    if (reached := machine.limits.reached() if part.timers else []) != part._throttled_timers:
-        await caller.propose(internal_call(machine, names, type(part).throttle_timers, reached), DEFAULT)
+async def _report_quotas(caller: Caller, machine: Machine, names: tuple[str, ...]) -> None:
+    """Lets a part log which quotas have been reached before its alarms fire. Applying must not read them (S28)."""
+    if call := timed_at(machine.state, names).__raftify_quota_report__(machine.limits.reached):
+        await caller.propose(internal_call(machine, names, *call), DEFAULT)
 
 
 async def _pass_time(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Iterable, Iterator, Sized
+from collections.abc import Callable, Iterable, Iterator, Sized
 from datetime import timedelta
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol
@@ -226,6 +226,10 @@ class Timed(Replicated):
         self.alarms = Alarms()
 
     def _own_alarms(self) -> OwnAlarms | None:
+        return None
+
+    def __raftify_quota_report__(self, reached: Callable[[], list[str]]) -> tuple[Any, list[str]] | None:
+        """Returns an internal command and its argument, if the part must learn the result of `Limits.reached`."""
         return None
 
     def on_alarm(self, name: str) -> None:

@@ -7,9 +7,9 @@ lease on it. If the worker neither finishes the job nor renews the lease in time
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain, islice
-from typing import Annotated, ClassVar, Final
+from typing import Annotated, Any, ClassVar, Final
 
 from msgspec import Meta
 
@@ -145,6 +145,12 @@ class Queues(Dispatcher):
         if last is not None and timer.queue.startswith(tuple(self._throttled_timers)):
             return timer.job
         return self._put(timer.queue, New(timer.data, timer.priority, 0.0, timer.attempts))
+
+    def __raftify_quota_report__(self, reached: Callable[[], list[str]]) -> tuple[Any, list[str]] | None:
+        if self.raft._format < TIMER_THROTTLE_FORMAT:
+            return None
+        prefixes = reached() if self.timers else []
+        return None if prefixes == self._throttled_timers else (type(self).throttle_timers, prefixes)
 
     @internal_in(TIMER_THROTTLE_FORMAT)
     @command(frees_space=True)
