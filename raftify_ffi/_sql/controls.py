@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from .._errors import Refused
-from .format import HEADER
+from .flags import SINGLE_CALLER_FLAG
 from .syntax import CONTROL_VERBS, Kind, Syntax, classify, parse_control
 
 NO_TRANSACTION: Final = "each call is one transaction; use begin() for a transaction that spans several calls"
@@ -96,7 +96,7 @@ def check_command(statements: list[list[Any]]) -> bool:
             raise _rejected(NO_TRANSACTION, position)
         elif kind in (Kind.SAVEPOINT, Kind.SETTING):
             idle = position, f"this statement would have no effect, because {NO_TRANSACTION}"
-        elif kind in _WORK and sql != HEADER:
+        elif kind in _WORK and sql != SINGLE_CALLER_FLAG:
             if kind in _CHANGES and wanted != enforced:
                 raise _rejected(_FOREIGN_KEYS, position)
             has_work, has_changes = True, has_changes or kind in _CHANGES

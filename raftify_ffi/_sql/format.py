@@ -7,9 +7,9 @@ must stay readable forever.
     query     [sql, parameters, seconds]
     answer    [columns, rows]
 
-Parameters are an array, or a map if they are named. A command that batches several callers consists of `SHARED`
-followed by all their statements. Any other command starts with `HEADER`, which never runs. In library format 2, the
-answers to both have `lastrowid` as a fourth item. Older clients send neither, and get three items.
+Parameters are an array, or a map if they are named. The first statement of a command is a flag (`flags.py`), which says
+whether it comes from one caller or batches several. In library format 2, each answer to such a command has `lastrowid`
+as a fourth item. Older clients get three items.
 
 In format 2, the log holds an `Entry` in place of the command, and interactive transactions send a `Request`. A
 connection's query is a `SessionQuery`, and another query cancels SQL by its id. All of these start with a byte that
@@ -29,6 +29,7 @@ from msgspec import msgpack
 
 from .._errors import InvalidArgument, Refused
 from .._model.wrong_cluster import unreadable_result
+from .flags import BATCH_FLAG, SINGLE_CALLER_FLAG
 
 #: The types that SQLite supports.
 Value = None | int | float | str | bytes
@@ -38,24 +39,6 @@ _TYPES: Final = frozenset((type(None), int, float, str, bytes))
 _MIN_INTEGER: Final = -(1 << 63)
 MAX_ROW_ID: Final = (1 << 63) - 1
 
-#: `NOTICING` as older clients send it. It also matches indexes, such as one `ON price_changes (item)`.
-OLD_NOTICING: Final = (
-    "sql LIKE '%deferred%' OR sql LIKE '%last_insert_rowid%'"
-    " OR sql LIKE CASE type WHEN 'table' THEN '%(%changes%(%' ELSE '%changes%(%' END"
-)
-#: Matches the rows of `sqlite_master` that let one command observe another in the same transaction. Either a constraint
-#: is deferred to the end of the transaction, or a trigger, view or default reads what the connection did before. An
-#: index can do neither.
-NOTICING: Final = f"type != 'index' AND ({OLD_NOTICING})"
-#: The first statement of a command that batches several callers. It fails if such a row exists, because commands may
-#: not call `sqlite_source_id()`.
-SHARED: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {NOTICING}"
-#: `SHARED` as older clients send it. Never send this text: older nodes answer it from a cache that can be stale,
-#: while they execute any other.
-OLD_SHARED: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {OLD_NOTICING}"
-
-#: The first statement of any other command. It has no rows of parameters.
-HEADER: Final = "--2"
 #: The answer to a command without statements.
 NO_RESULTS: Final = b"\x90"
 _ENTRY_PREFIX: Final = b"\xc1E"
@@ -67,6 +50,8 @@ ID_BYTES: Final = 16
 #: Starts the reply to a `BEGIN` that has asked for a token. The token and the answer follow.
 TOKEN_PREFIX: Final = b"\xc1K"
 TOKEN_BYTES: Final = 8
+#: How often the client of an open transaction tells the leader that it is alive.
+HEARTBEAT_INTERVAL_S: Final = 1.0
 
 #: The error code for a command that an older leader logged after format 2 was activated. It is safe to retry.
 NOT_PREPARED: Final = "raftify.sql_not_prepared"
@@ -286,13 +271,13 @@ def write_command(statements: Iterable[tuple[Any, Iterable[Any]]]) -> bytes:
     return _encoded([[_sql(sql), *map(_parameters, rows)] for sql, rows in statements])
 
 
-#: `SHARED`, encoded with its single, empty parameter row.
-_SHARED_BYTES: Final = msgpack.encode([SHARED, []])
-_HEADER_BYTES: Final = msgpack.encode([HEADER])
-_PAIR_WITH_HEADER: Final = b"\x92" + _HEADER_BYTES
+#: The flags, encoded as statements. Only `BATCH_FLAG` has a row of parameters, because older nodes must run it.
+_BATCH_FLAG_BYTES: Final = msgpack.encode([BATCH_FLAG, []])
+_SINGLE_CALLER_BYTES: Final = msgpack.encode([SINGLE_CALLER_FLAG])
+_PAIR_START: Final = b"\x92" + _SINGLE_CALLER_BYTES
 
 
-def joined(commands: Sequence[tuple[bytes, int]], first: bytes = _SHARED_BYTES) -> bytes:
+def join_commands(commands: Sequence[tuple[bytes, int]], first: bytes = _BATCH_FLAG_BYTES) -> bytes:
     """Merges encoded commands, each given with its number of statements, into one that starts with `first`."""
     count = 1 + sum(count for _, count in commands)
     # A MessagePack array is a length header followed by its items, with no terminator.
@@ -300,9 +285,9 @@ def joined(commands: Sequence[tuple[bytes, int]], first: bytes = _SHARED_BYTES) 
     return b"".join((b"\xdd", count.to_bytes(4, "big"), first, *statements))
 
 
-def with_header(command: bytes, count: int) -> bytes:
-    """Prepends `HEADER` to a command of `count` statements."""
-    return _PAIR_WITH_HEADER + command[1:] if count == 1 else joined([(command, count)], _HEADER_BYTES)
+def with_single_caller_flag(command: bytes, count: int) -> bytes:
+    """Prepends `SINGLE_CALLER_FLAG` to a command of `count` statements."""
+    return _PAIR_START + command[1:] if count == 1 else join_commands([(command, count)], _SINGLE_CALLER_BYTES)
 
 
 def write_request(

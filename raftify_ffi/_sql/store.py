@@ -16,7 +16,8 @@ from .._model.native_config import checked
 from .._model.paths import expand_path
 from .._node.raft import Raft
 from .client.database import BlockingDatabase, Database
-from .format import HEADER, read_command, read_entry
+from .flags import SINGLE_CALLER_FLAG
+from .format import read_command, read_entry
 from .node.limits import WriteLimits
 from .node.pages.database import PAGES_PREFIX
 from .node_store import SqlNodeStore
@@ -157,7 +158,7 @@ class SqliteStore:
             return []
         entry = read_entry(command)
         commands = [command] if entry is None else [call.command for call in entry.calls]
-        return [statement for one in commands for statement in read_command(one) if statement != [HEADER]]
+        return [statement for one in commands for statement in read_command(one) if statement != [SINGLE_CALLER_FLAG]]
 
     def query(self, data: bytes) -> bytes | Awaitable[bytes]:
         """Answers a query encoded by `Database`, from this node's current state."""

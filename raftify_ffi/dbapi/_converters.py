@@ -7,11 +7,10 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from .._sql.flags import DECLARED_TYPES_FLAG
 from .._sql.format import Rows
 from .._sql.syntax import Kind, classify
 
-#: If a statement starts with this comment, the nodes append a NUL and the declared type to the name of each column.
-_WITH_TYPES: Final = "/*decltypes*/"
 _TYPE_IN_NAME: Final = re.compile(r"\[([^[\]]*)]")
 _FIRST_WORD: Final = re.compile(r"[^ (]*")
 
@@ -22,7 +21,7 @@ def requesting_types(sql: str, detect_types: int) -> str:
         return sql
     kind, verb, _ = classify(sql)
     has_columns = verb in ("SELECT", "VALUES") or (kind is Kind.WRITE and "returning" in sql.lower())
-    return _WITH_TYPES + sql if has_columns else sql
+    return DECLARED_TYPES_FLAG + sql if has_columns else sql
 
 
 def converted(rows: Rows, detect_types: int) -> tuple[tuple[str, ...], Iterator[tuple[Any, ...]]]:

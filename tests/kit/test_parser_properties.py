@@ -141,7 +141,7 @@ def test_long_sql_does_not_hang_a_parser(start: str, repeated: str) -> None:
     sql = start + repeated * 300_000 + "x"
     assert statements_of(sql) == [sql]
     assert syntax.is_write(sql) is not sql.startswith("SELECT")
-    assert calls._may_share.__wrapped__(sql) is sql.startswith(("INSERT", "UPDATE"))
+    assert calls._may_batch.__wrapped__(sql) is sql.startswith(("INSERT", "UPDATE"))
 
 
 # ---- cron lines --------------------------------------------------------------------------------------------------------

@@ -18,7 +18,7 @@ from raftify_ffi._client.client_caller import ClientCaller
 from raftify_ffi._model.url import ClusterUrl
 from raftify_ffi._sql.client import calls as _calls
 from raftify_ffi._sql.client.database import Database
-from raftify_ffi._sql.format import joined, read_command, write_command
+from raftify_ffi._sql.format import join_commands, read_command, write_command
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
@@ -221,10 +221,10 @@ async def test_calls_with_other_deadlines_go_by_themselves_and_wrong_ones_are_re
     ],
 )
 def test_statements_that_may_share_a_command(sql: str, may: bool) -> None:
-    assert _calls._may_share(sql) is may
+    assert _calls._may_batch(sql) is may
 
 
 def test_commands_of_any_size_are_joined() -> None:
     for count in (1, 15, 16, 65_536):
         command = write_command([("DELETE FROM t", [()])] * count)
-        assert len(read_command(joined([(command, count), (command, count)]))) == 1 + 2 * count
+        assert len(read_command(join_commands([(command, count), (command, count)]))) == 1 + 2 * count

@@ -21,7 +21,7 @@ from raftify_ffi._sql.format import (
     NOT_PREPARED,
     Action,
     read_answers,
-    with_header,
+    with_single_caller_flag,
     write_request,
     write_statement,
 )
@@ -90,7 +90,7 @@ async def test_an_interrupt_does_not_hide_the_row_ids_of_a_table(db: Alone) -> N
     connection.set_trace_callback(lambda sql: connection.interrupt() if "max(rowid)" in sql else None)
     await db.run("INSERT INTO t VALUES (1)")
     connection.set_trace_callback(None)
-    (answer,) = await db.propose(with_header(write_statement("INSERT INTO t (rowid) VALUES (7)", ()), 1))
+    (answer,) = await db.propose(with_single_caller_flag(write_statement("INSERT INTO t (rowid) VALUES (7)", ()), 1))
     assert read_answers(answer)[1].lastrowid == 7
 
 
@@ -105,7 +105,7 @@ async def test_malformed_commands_are_rejected(db: Alone) -> None:
 
 async def test_leading_whitespace_does_not_change_a_result(db: Alone) -> None:
     await db.run("CREATE TABLE t (v)", " INSERT INTO t VALUES (1)")
-    (answer,) = await db.propose(with_header(write_statement("INSERT INTO t VALUES (1)", ()), 1))
+    (answer,) = await db.propose(with_single_caller_flag(write_statement("INSERT INTO t VALUES (1)", ()), 1))
     assert read_answers(answer)[1].lastrowid == 2
 
 

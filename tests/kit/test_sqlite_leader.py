@@ -18,7 +18,7 @@ from sqlite_store import Alone, copied, opened
 from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi._sql.client.scripts import statements_of
-from raftify_ffi._sql.format import Action, joined, read_answers, write_query, write_request, write_statement
+from raftify_ffi._sql.format import Action, join_commands, read_answers, write_query, write_request, write_statement
 from raftify_ffi._sql.legacy.file import connect
 from raftify_ffi._sql.legacy.functions import Functions
 from raftify_ffi._sql.legacy.rules import QueryRules, WriteRules
@@ -176,7 +176,7 @@ async def test_a_write_reruns_only_the_watches_of_its_tables(db: Alone) -> None:
 async def test_batched_callers_get_their_own_row_ids(db: Alone, tmp_path: Path, sql: str, row_ids: list[Any]) -> None:
     await db.run("CREATE TABLE t (id INTEGER PRIMARY KEY, v UNIQUE)")
     for _ in range(3):
-        (result,) = await db.propose(joined([(write_statement(sql, [value]), 1) for value in (7, 5, 9)]))
+        (result,) = await db.propose(join_commands([(write_statement(sql, [value]), 1) for value in (7, 5, 9)]))
         assert [rows.lastrowid for rows in read_answers(result)[1:]] == row_ids
         await db.run("DELETE FROM t")
     for entry in db.log:  # this follower has never seen the statement before

@@ -17,7 +17,11 @@ from native_sql import NativeSql, command, native_sql
 
 from raftify_ffi import Refused
 from raftify_ffi._sql.dumps import TableRows, dump_steps, literal
-from raftify_ffi._sql.format import OLD_SHARED, SHARED, joined, read_answers, write_statement
+from raftify_ffi._sql.flags import (
+    BATCH_FLAG,
+    OLD_BATCH_FLAG,
+)
+from raftify_ffi._sql.format import join_commands, read_answers, write_statement
 from raftify_ffi._sql.legacy.regexp import regexp
 from raftify_ffi._sql.node.pages.native import NeedsThread
 
@@ -194,8 +198,8 @@ def test_older_clients_and_batches_of_callers_get_their_answers(db: NativeSql) -
     db.write("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
     insert = write_statement("INSERT INTO t (v) VALUES (1)", ())
     upsert = write_statement("INSERT INTO t VALUES (1, 1) ON CONFLICT DO UPDATE SET v = 2", ())
-    old = joined([(insert, 1)], msgpack.encode([OLD_SHARED, []]))
-    shared = joined([(insert, 1), (upsert, 1)], msgpack.encode([SHARED, []]))
+    old = join_commands([(insert, 1)], msgpack.encode([OLD_BATCH_FLAG, []]))
+    shared = join_commands([(insert, 1), (upsert, 1)], msgpack.encode([BATCH_FLAG, []]))
     assert msgpack.decode(db.apply(db.writer.write(insert))) == [[[], [], 1]]
     assert msgpack.decode(db.apply(db.writer.write(old))) == [[[], [], 0], [[], [], 1]]
     assert [rows.lastrowid for rows in read_answers(db.apply(db.writer.write(shared)), 1)] == [3, None]

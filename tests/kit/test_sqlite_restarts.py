@@ -13,7 +13,7 @@ from msgspec import msgpack
 from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import Refused
-from raftify_ffi._sql.format import joined, read_answers, with_header, write_command, write_statement
+from raftify_ffi._sql.format import join_commands, read_answers, with_single_caller_flag, write_command, write_statement
 from raftify_ffi._sql.legacy.statements import Statements
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
@@ -38,7 +38,7 @@ def shared(sql: str, rows: list[Any], *, by_old_client: bool = False) -> bytes:
     """Encodes the writes of several callers as one command."""
     if by_old_client:
         return msgpack.encode([[OLD_GUARD, []], *([sql, row] for row in rows)])
-    return joined([(write_statement(sql, row), 1) for row in rows])
+    return join_commands([(write_statement(sql, row), 1) for row in rows])
 
 
 class Generator:
@@ -243,11 +243,13 @@ async def test_the_shortcut_for_single_writes_agrees_with_a_first_run(
         results = await db.propose(schema)
         for sql, expected in writes.items():
             for number in range(5):
-                results += await db.propose(with_header(write_statement(sql, [number]), 1))
+                results += await db.propose(with_single_caller_flag(write_statement(sql, [number]), 1))
             _, rows = read_answers(results[-1])
             assert (rows.rowcount, rows.lastrowid) == expected, sql
         assert taken == {sql for sql in writes if "DO UPDATE" not in sql}
-        (last,) = await db.propose(with_header(write_statement("INSERT INTO t VALUES (?, NULL)", [LAST]), 1))
+        (last,) = await db.propose(
+            with_single_caller_flag(write_statement("INSERT INTO t VALUES (?, NULL)", [LAST]), 1)
+        )
         assert isinstance(last, Refused) and "last row id" in str(last)
         for is_cold in (False, True):
             async with opened(tmp_path / f"{is_cold}.db") as follower:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from raftify_ffi._sql.format import read_answers, read_rows, with_header, write_command
+from raftify_ffi._sql.format import read_answers, read_rows, with_single_caller_flag, write_command
 from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi._sql.node.pages import native
 from raftify_ffi.kit import Rows
@@ -26,7 +26,7 @@ Statement = str | tuple[Any, ...]
 def command(*statements: Statement) -> bytes:
     """Encodes statements, each of which is SQL, or SQL and its rows of parameters."""
     rows = [(one, [()]) if isinstance(one, str) else (one[0], one[1:]) for one in statements]
-    return with_header(write_command(rows), len(rows))
+    return with_single_caller_flag(write_command(rows), len(rows))
 
 
 class NativeSql:

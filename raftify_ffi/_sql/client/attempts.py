@@ -27,8 +27,16 @@ from ..._client.client import RaftServiceClient
 from ..._errors import Closed, RaftError, RaftTimeout, Refused, ResultLost, plain_copy
 from ..._model.background import spawn
 from ..._util.cancel_scope import CancelScope, shielded, within_seconds
-from ..format import CANCEL_PREFIX, ID_BYTES, NO_RESULTS, Action, Begin, split_token, write_request
-from ..node.limits import HEARTBEAT_INTERVAL_S
+from ..format import (
+    CANCEL_PREFIX,
+    HEARTBEAT_INTERVAL_S,
+    ID_BYTES,
+    NO_RESULTS,
+    Action,
+    Begin,
+    split_token,
+    write_request,
+)
 from .write_gate import WriteGate, remaining
 
 #: How long to try to tell the leader about a rollback. Otherwise the missing heartbeats end the transaction.

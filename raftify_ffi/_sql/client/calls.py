@@ -4,7 +4,7 @@ cost of a small command is the round trip.
 Batching does not change the outcome of any command:
 - A batch is atomic. If one of its commands fails, nothing is applied, and each is retried on its own.
 - Commands that return rows, or read what the connection did before, are never batched.
-- `SHARED`, the first statement of a batch, fails if the schema would let one command observe another.
+- `BATCH_FLAG`, the first statement of a batch, fails if the schema would let one command observe another.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from ..._client.batcher import ByName
 from ..._client.caller import Caller
 from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout, milliseconds
-from ..format import NOT_PREPARED, Begin, Rows, joined, read_answers, read_command, with_header
+from ..format import NOT_PREPARED, Begin, Rows, join_commands, read_answers, read_command, with_single_caller_flag
 from ..syntax import is_leader_only
 from .attempts import Attempt, mark_retryable
 from .transactions import SqlTransaction
@@ -66,7 +66,7 @@ class SqlCalls:
         self, caller: Caller, texts: Sequence[str], command: bytes, timeout: Timeout
     ) -> Coroutine[Any, Any, Sequence[Rows]]:
         """Runs a command whose statements have these SQL texts, and returns the result of each."""
-        if self._unbatched or not texts or not all(map(_may_share, texts)):
+        if self._unbatched or not texts or not all(map(_may_batch, texts)):
             self._unbatched = max(0, self._unbatched - 1)
             return self._run_alone(caller, command, len(texts), timeout)
         together = self._shared.of(milliseconds(timeout))
@@ -78,7 +78,7 @@ class SqlCalls:
             return [await self._run_alone(caller, commands[0].data, commands[0].count, timeout)]
         begun = time.monotonic()
         try:
-            answer = await self._propose(caller, joined([(one.data, one.count) for one in commands]), timeout)
+            answer = await self._propose(caller, join_commands([(one.data, one.count) for one in commands]), timeout)
         except Refused as error:
             if error.retryable:  # every caller gets it
                 raise
@@ -98,11 +98,11 @@ class SqlCalls:
     async def _run_alone(self, caller: Caller, command: bytes, count: int, timeout: Timeout) -> list[Rows]:
         begun = time.monotonic()
         try:
-            return read_answers(await self._propose(caller, with_header(command, count), timeout), 1)
+            return read_answers(await self._propose(caller, with_single_caller_flag(command, count), timeout), 1)
         except Refused as error:
             needs_leader = False
             if isinstance(error.data, dict) and "statement" in error.data:
-                error.data["statement"] -= 1  # the header
+                error.data["statement"] -= 1  # the flag
                 if error.code == "sqlite3.NotSupportedError" and 0 <= error.data["statement"] < count:
                     needs_leader = is_leader_only(read_command(command)[error.data["statement"]][0])
             if error.code != NOT_PREPARED and not needs_leader:
@@ -154,6 +154,6 @@ def calls_of(caller: Caller) -> SqlCalls:
 
 
 @lru_cache(maxsize=1024)
-def _may_share(sql: str) -> bool:
+def _may_batch(sql: str) -> bool:
     """Returns whether a statement behaves the same regardless of other callers' statements before it."""
     return _CHANGES.match(sql) is not None and _NOTICES.search(sql) is None

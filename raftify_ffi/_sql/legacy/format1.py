@@ -16,7 +16,8 @@ from msgspec import msgpack
 from ..._apply.faults import has_memory, is_of_this_node
 from ..._errors import Refused
 from ..._model.store import Applied
-from ..format import MAX_ROW_ID, OLD_NOTICING, OLD_SHARED, PLACE, EncodedRows, read_command, refusal_of
+from ..flags import OLD_BATCH_FLAG, OLD_PREVENTS_BATCHING
+from ..format import MAX_ROW_ID, PLACE, EncodedRows, read_command, refusal_of
 from .file import DatabaseFile, is_local_damage, says_damaged
 from .functions import Format1Functions
 from .rules import (
@@ -70,9 +71,9 @@ class Format1:
         #: The (table, updated column, whether in a trigger) that each statement of the command writes.
         self._writes: dict[str, set[tuple[str, str | None, bool]]] = {}
         self._step_units = 0
-        #: Whether `OLD_SHARED` is skipped. This misses a new index until the next start, restore or table definition,
+        #: Whether `OLD_BATCH_FLAG` is skipped. This misses a new index until the next start, restore or table definition,
         #: because nodes of older releases do, and have acknowledged writes on that basis.
-        self._skips_shared = False
+        self._skips_batch_flag = False
         self._defined = True
         self._db.set_authorizer(self._authorize)
         self._db.set_progress_handler(self._count_steps, _STEPS_PER_UNIT)
@@ -84,14 +85,14 @@ class Format1:
         """Returns the outcome of a command. Raises a local fault."""
         self._file.begin()
         if self._defined:
-            noticing = self._db.execute(f"SELECT 1 FROM sqlite_master WHERE {OLD_NOTICING}").fetchall()
-            self._skips_shared, self._defined = not noticing, False
+            obstacles = self._db.execute(f"SELECT 1 FROM sqlite_master WHERE {OLD_PREVENTS_BATCHING}").fetchall()
+            self._skips_batch_flag, self._defined = not obstacles, False
         self._refused, self._step_units, self._writes = "", 0, {}
         self._functions.begin_command(command, applied)
         try:
             statements = read_command(command)
             answers: list[Any] = []
-            if self._skips_shared and statements[:1] == [[OLD_SHARED, []]]:
+            if self._skips_batch_flag and statements[:1] == [[OLD_BATCH_FLAG, []]]:
                 del statements[0]
                 answers.append((["alone"], [], 0))
             self._file.place(applied.index, applied.version)

@@ -19,7 +19,8 @@ from msgspec import msgpack
 
 from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
-from ..format import HEADER, MAX_ROW_ID, NOTICING, OLD_SHARED, PLACE, SHARED, EncodedRows
+from ..flags import BATCH_FLAG, OLD_BATCH_FLAG, PREVENTS_BATCHING, SINGLE_CALLER_FLAG
+from ..format import MAX_ROW_ID, PLACE, EncodedRows
 from ..syntax import (
     VIRTUAL_TABLE_IN_DUMP,
     Kind,
@@ -123,7 +124,7 @@ class Statements:
         self._virtual = tuple(name for name, sql in self._definitions.items() if sql.startswith("create virtual"))
         #: Whether `COMMIT` can fail or has work to do.
         self.defers = bool(self._virtual) or any("deferred" in sql for sql in texts)
-        self._may_share = not self._db.execute(f"SELECT 1 FROM sqlite_master WHERE {NOTICING}").fetchall()
+        self._may_batch = not self._db.execute(f"SELECT 1 FROM sqlite_master WHERE {PREVENTS_BATCHING}").fetchall()
         self._schema_is_stale = False
 
     @property
@@ -133,7 +134,7 @@ class Statements:
     @property
     def schema_reads_changes(self) -> bool:
         """Whether a trigger, view or default may call `changes()`."""
-        return not self._may_share and any("changes" in sql for sql in self._definitions.values())
+        return not self._may_batch and any("changes" in sql for sql in self._definitions.values())
 
     def changes(self) -> int:
         """Returns the value of `changes()`."""
@@ -149,7 +150,7 @@ class Statements:
         for text in set(map(_TEXT_OF, statements)):
             known = self._known.get(text)
             if known is None:
-                if text != HEADER and not (self._may_share and text in (SHARED, OLD_SHARED)):
+                if text != SINGLE_CALLER_FLAG and not (self._may_batch and text in (BATCH_FLAG, OLD_BATCH_FLAG)):
                     return False
             elif not known.effects.is_quick:
                 return False
@@ -176,7 +177,7 @@ class Statements:
         self.functions.begin(time, seed)
         self.rules.refused, self.rules.is_unlogged = "", not logged
         first = statements[0][0] if statements else None
-        is_shared = first in (SHARED, OLD_SHARED)
+        is_batch = first in (BATCH_FLAG, OLD_BATCH_FLAG)
         answers: list[Answer] = []
         changes = self._db.total_changes
         try:
@@ -184,17 +185,17 @@ class Statements:
                 self.position = len(answers)
                 if self.position in zeroed:
                     self._file.set_changes(0)
-                if not answers and (text == HEADER or (is_shared and self._may_share)):
+                if not answers and (text == SINGLE_CALLER_FLAG or (is_batch and self._may_batch)):
                     answers += [_NO_ANSWER for _ in same]
                 else:
-                    self._run_group(text, list(same), answers, is_shared)
+                    self._run_group(text, list(same), answers, is_batch)
         finally:
             self.rules.effects = None
             if logged and self._db.in_transaction:
                 self._end_call()
             elif not logged and self._db.total_changes != changes:
                 raise LeftChanges("the statement looks like a read, but it writes", code="sqlite3.NotSupportedError")
-        if not self._is_interactive and first not in (HEADER, SHARED):  # an older client
+        if not self._is_interactive and first not in (SINGLE_CALLER_FLAG, BATCH_FLAG):  # an older client
             result = msgpack.encode([answer[:3] for answer in answers])
         else:
             result = msgpack.encode(answers)
@@ -222,7 +223,7 @@ class Statements:
         The statements must be quick, so they call no function that needs a time, a seed or a reset connection. After
         an error, the transaction must be rolled back.
         """
-        if len(statements) != 2 or statements[0][0] != HEADER or len(statements[1]) != 2:
+        if len(statements) != 2 or statements[0][0] != SINGLE_CALLER_FLAG or len(statements[1]) != 2:
             return None
         text, parameters = statements[1]
         known = self._known.get(text)
@@ -277,7 +278,7 @@ class Statements:
             self._known.popitem(last=False)
         return known, False
 
-    def _run_group(self, text: str, group: list[list[Any]], answers: list[Answer], is_shared: bool) -> None:
+    def _run_group(self, text: str, group: list[list[Any]], answers: list[Answer], is_batch: bool) -> None:
         """Runs consecutive statements that have the same text."""
         known, has_run = self._lookup(text)
         kind, effects = known.syntax.kind, known.effects
@@ -294,10 +295,10 @@ class Statements:
                 if kind is Kind.RAW_SCHEMA:
                     answers.append(self._write_schema(text))
                     continue
-                if is_shared and known.updates and known.syntax.verb != "UPDATE":
+                if is_batch and known.updates and known.syntax.verb != "UPDATE":
                     self._set_last_row_id(0)  # hide the previous caller's row id
                 answers.append(self._run_one(known, statement))
-                if is_shared and not number and len(group) > 1 and self._run_inserts(known, group[1:], answers):
+                if is_batch and not number and len(group) > 1 and self._run_inserts(known, group[1:], answers):
                     break
             is_complete = True
         finally:

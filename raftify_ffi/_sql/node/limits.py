@@ -18,9 +18,8 @@ from typing import Final, Protocol
 
 from ..._errors import InvalidConfig, Refused
 from ..._util.threads import start_daemon
+from ..format import HEARTBEAT_INTERVAL_S
 
-#: How often the client of an open transaction tells the leader that it is alive.
-HEARTBEAT_INTERVAL_S: Final = 1.0
 _POLL_INTERVAL_S: Final = 0.01
 #: The watchdog thread exits after this many polls with nothing to watch.
 _MAX_IDLE_POLLS: Final = 20

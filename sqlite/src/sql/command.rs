@@ -1,16 +1,8 @@
 //! The commands of `format.py`: `[[sql, parameters, parameters, …], …]`. Any client can send arbitrary bytes.
 
 use super::error::{Error, Result};
+use super::flags::{BATCH_FLAG_START, NEW_BATCH_CONDITION, SINGLE_CALLER_FLAG};
 use super::msgpack::{Decoder, Item, Value};
-
-const HEADER: &str = "--2";
-/// The common prefix of `SHARED` and `OLD_SHARED`, and the text that follows it in `SHARED`.
-const SHARED_START: &str = "SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE ";
-const NEW_SHARED_CONDITION: &str = "type != 'index' AND (";
-
-/// Finds a part of the schema that lets one caller's statement observe another's in the same transaction.
-pub const NOTICING_QUERY: &str = "SELECT 1 FROM sqlite_master WHERE type != 'index' AND (sql LIKE '%deferred%' \
-    OR sql LIKE '%last_insert_rowid%' OR sql LIKE CASE type WHEN 'table' THEN '%(%changes%(%' ELSE '%changes%(%' END)";
 
 /// A command that has been validated.
 pub struct Command<'a> {
@@ -18,7 +10,7 @@ pub struct Command<'a> {
     /// Its statements, one after the other.
     pub statements: Decoder<'a>,
     /// Whether it batches several callers.
-    pub is_shared: bool,
+    pub is_batch: bool,
     /// Whether its client expects answers without `lastrowid`.
     pub is_from_old_client: bool,
     /// The position and text of its statement, if it has exactly one that runs, and runs once without parameters.
@@ -54,10 +46,10 @@ impl<'a> Command<'a> {
         if !decoder.0.is_empty() {
             return Err(malformed("it has trailing bytes"));
         }
-        let shared = first.strip_prefix(SHARED_START);
-        let is_new = first == HEADER || shared.is_some_and(|rest| rest.starts_with(NEW_SHARED_CONDITION));
+        let batch = first.strip_prefix(BATCH_FLAG_START);
+        let is_new = first == SINGLE_CALLER_FLAG || batch.is_some_and(|rest| rest.starts_with(NEW_BATCH_CONDITION));
         let only = only.filter(|_| runs == 1);
-        Ok(Command { count, statements, is_shared: shared.is_some(), is_from_old_client: !is_new, only })
+        Ok(Command { count, statements, is_batch: batch.is_some(), is_from_old_client: !is_new, only })
     }
 }
 

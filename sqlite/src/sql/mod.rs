@@ -8,6 +8,7 @@ mod call;
 mod command;
 mod connection;
 mod error;
+mod flags;
 mod functions;
 mod handles;
 mod limit_clause;

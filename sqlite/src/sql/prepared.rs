@@ -5,6 +5,7 @@ use std::ffi::c_int;
 
 use super::call::{Call, QUICK_MAX_BYTES};
 use super::error::{Error, Result};
+use super::flags::DECLARED_TYPES_FLAG;
 use super::limit_clause;
 use super::msgpack::{Decoder, Encode, Item, Value};
 use super::raw::{Db, Statement};
@@ -13,8 +14,6 @@ use super::syntax::Kind;
 
 /// The length at which `sqlite3` cuts the message about invalid text.
 const MAX_DECODE_MESSAGE_BYTES: usize = 198;
-/// If a statement starts with this comment, a NUL and the declared type follow the name of each result column.
-const WITH_TYPES: &str = "/*decltypes*/";
 
 pub struct Prepared {
     pub statement: Statement,
@@ -44,7 +43,7 @@ impl Prepared {
         let inserts_row_id = matches!(kind, Kind::Insert | Kind::Upsert)
             && effects.inserts_into.as_ref().is_some_and(|table| db.has_row_ids(table));
         call.check()?; // the lookup may have failed for lack of memory
-        let with_types = sql.starts_with(WITH_TYPES);
+        let with_types = sql.starts_with(DECLARED_TYPES_FLAG);
         Ok(Prepared { statement, kind, effects, inserts_row_id, is_quick, with_types, names: None })
     }
 

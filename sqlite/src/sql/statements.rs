@@ -1,9 +1,10 @@
 //! Runs the statements of a command in the open transaction of the write connection, and encodes their answers.
 
 use super::call::Call;
-use super::command::{skip_parameters, Command, NOTICING_QUERY};
+use super::command::{skip_parameters, Command};
 use super::connection::Connection;
 use super::error::{Error, Result, Stop};
+use super::flags::PREVENTS_BATCHING;
 use super::msgpack::{Decoder, Encode, Value};
 use super::prepared::Rows;
 use super::raw::Db;
@@ -41,7 +42,7 @@ pub struct Statements<'a> {
     /// What the transaction has changed so far.
     pub effects: &'a mut Effects,
     /// Whether the schema lets callers share a transaction, once that is known.
-    pub may_share: &'a mut Option<bool>,
+    pub may_batch: &'a mut Option<bool>,
     /// The position of the running statement.
     pub position: &'a mut Option<usize>,
 }
@@ -53,13 +54,13 @@ impl Statements<'_> {
         for position in 0..command.count {
             *self.position = Some(position);
             let (runs, sql) = (decoder.array()?.saturating_sub(1), decoder.text()?);
-            // `SHARED` is an invalid statement, so running it tells the client to send the statements separately.
-            let answer = if runs == 0 || (position == 0 && command.is_shared && self.may_share()?) {
+            // `BATCH_FLAG` is an invalid statement, so running it tells the client to send the statements separately.
+            let answer = if runs == 0 || (position == 0 && command.is_batch && self.may_batch()?) {
                 skip(&mut decoder, runs)
             } else if let Some(statement) = DumpStatement::of(sql) {
                 self.run_from_dump(statement).and_then(|()| skip(&mut decoder, runs))
             } else {
-                self.run_one(sql, &mut decoder, runs, command.is_shared)
+                self.run_one(sql, &mut decoder, runs, command.is_batch)
             };
             let effects = self.call.effects.take();
             self.effects.add(&effects);
@@ -76,24 +77,24 @@ impl Statements<'_> {
         Ok(out)
     }
 
-    fn may_share(&mut self) -> Result<bool> {
-        let known = self.may_share.filter(|_| !self.effects.changes_schema);
-        let may_share = match known {
+    fn may_batch(&mut self) -> Result<bool> {
+        let known = self.may_batch.filter(|_| !self.effects.changes_schema);
+        let may_batch = match known {
             Some(known) => known,
-            None => !self.connection.db.execute(NOTICING_QUERY, &[])?,
+            None => !self.connection.db.execute(PREVENTS_BATCHING, &[])?,
         };
-        Ok(*self.may_share.insert(may_share))
+        Ok(*self.may_batch.insert(may_batch))
     }
 
     /// Runs a statement for each row of its parameters.
-    fn run_one(&mut self, sql: &str, parameters: &mut Decoder<'_>, runs: usize, is_shared: bool) -> Result<Answer> {
+    fn run_one(&mut self, sql: &str, parameters: &mut Decoder<'_>, runs: usize, is_batch: bool) -> Result<Answer> {
         let call = self.call;
         self.connection.with_statement(call, sql, |db, prepared| {
             let (mut answer, kind) = (Answer::empty(), prepared.kind);
             if kind == Kind::Vacuum {
                 return Err(Error::not_supported(NO_VACUUM));
             }
-            if is_shared && kind == Kind::Upsert {
+            if is_batch && kind == Kind::Upsert {
                 db.set_last_row_id(0); // hide the previous caller's row id
             }
             for _ in 0..runs {

@@ -51,7 +51,7 @@ pub struct Writer {
     overlay: Overlay,
     transaction: Transaction,
     committed: Option<Committed>,
-    may_share: Option<bool>,
+    may_batch: Option<bool>,
     /// Whether the overlay may have a schema that the file will never get.
     has_own_schema: bool,
     has_own_settings: bool,
@@ -76,7 +76,7 @@ impl Writer {
             overlay,
             transaction: Transaction::default(),
             committed: None,
-            may_share: None,
+            may_batch: None,
             has_own_schema: false,
             has_own_settings: false,
         })
@@ -217,7 +217,7 @@ impl Writer {
     fn start(&mut self, call: &Call<'_>, foreign_keys: bool) -> Result<()> {
         let db = self.connection.db.clone();
         if self.connection.refresh()? {
-            self.may_share = None;
+            self.may_batch = None;
         }
         self.overlay.begin(db.connection(), self.connection.database.limits.write_bytes)?;
         if self.has_own_settings {
@@ -253,8 +253,8 @@ impl Writer {
     }
 
     fn statements(&mut self, call: &Call<'_>, command: &Command<'_>, has_row_ids: bool) -> Result<Vec<u8>> {
-        let Writer { connection, may_share, transaction: Transaction { effects, position, .. }, .. } = self;
-        Statements { connection, call, effects, may_share, position }.run(command, has_row_ids)
+        let Writer { connection, may_batch, transaction: Transaction { effects, position, .. }, .. } = self;
+        Statements { connection, call, effects, may_batch, position }.run(command, has_row_ids)
     }
 
     /// `VACUUM` attaches a temporary database, so it runs without the rules.
