@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from .format import PLACE
-from .syntax import tokens_of
+from .tokens import quoted, tokens_of
 
 Query = Callable[[str], Sequence[tuple[Any, ...]]]
 
@@ -35,10 +35,6 @@ class TableRows(NamedTuple):
     has_hidden_key: bool
     #: For a table without rowids, the collations under which the key is unique. They may differ from the columns' own.
     collations: Sequence[str] = ()
-
-
-def quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
 
 
 def bytes_of(text: str) -> bytes:

@@ -14,19 +14,12 @@ from typing import Final, NamedTuple
 
 from .._errors import Refused
 from .format import refusal_of
+from .tokens import QUOTES, TOKEN, tokens_of, words_of
 
-#: Strings, quoted names, comments, parameters, words and other characters. One that is not closed extends to the end.
-_TOKENS: Final = re.compile(
-    r"""(?:'[^']*'?)+|(?:"[^"]*"?)+|`[^`]*`?|\[[^]]*]?|--[^\n]*|/\*.*?(?:\*/|\Z)|\ufeff"""
-    r"|\?\d*|[:@]?[\w$\x80-\U0010ffff]+|\S",
-    re.DOTALL,
-)
-_BLANK: Final = ("--", "/*", "\ufeff", ";")
-_QUOTES: Final = "'\"`[]"
 _NAMED_PARAMETER: Final = re.compile(r"[:@$]\w")
 #: Longer statements contain their data, and rarely repeat.
 _MAX_CACHED_SQL_LENGTH: Final = 4096
-_CHANGES_OR_TOKEN: Final = re.compile(rf"(changes\s*\(\s*\))|{_TOKENS.pattern}", re.DOTALL | re.IGNORECASE)
+_CHANGES_OR_TOKEN: Final = re.compile(rf"(changes\s*\(\s*\))|{TOKEN.pattern}", re.DOTALL | re.IGNORECASE)
 _PINNED_CHANGES: Final = re.compile(r"coalesce\(\d+, (changes\s*\(\s*\))\)", re.IGNORECASE)
 
 _DML: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE")
@@ -87,16 +80,6 @@ class Control(NamedTuple):
     is_immediate: bool = False
 
 
-def tokens_of(sql: str) -> Iterator[re.Match[str]]:
-    """Yields the tokens of a statement, without comments and semicolons."""
-    return (token for token in _TOKENS.finditer(sql) if not token[0].startswith(_BLANK))
-
-
-def words_of(sql: str) -> Iterator[str]:
-    """Yields the text of those tokens in upper case."""
-    return (token[0].upper() for token in tokens_of(sql))
-
-
 def _parse_control(sql: str) -> Control:
     found: list[Control] = []
 
@@ -152,7 +135,7 @@ def classify_by_keywords(sql: str) -> Syntax:
         return Syntax(Kind.READ, verb)
     rest = list(islice(words, 7))
     if verb == "PRAGMA":
-        return _pragma([word.strip(_QUOTES).lower() for word in rest])
+        return _pragma([word.strip(QUOTES).lower() for word in rest])
     if verb in ("SAVEPOINT", "RELEASE") or (verb == "ROLLBACK" and "TO" in rest):
         return Syntax(Kind.SAVEPOINT, verb)
     kinds = {"BEGIN": Kind.BEGIN, "COMMIT": Kind.COMMIT, "END": Kind.COMMIT, "ROLLBACK": Kind.ROLLBACK}
@@ -225,7 +208,7 @@ def is_leader_only(sql: str) -> bool:
     verb = classify(sql).verb
     words = list(islice(words_of(sql), 5)) if verb in ("EXPLAIN", "PRAGMA") else []
     if verb == "PRAGMA":
-        return len(words) in (2, 4) and words[-1].strip(_QUOTES) in ("PAGE_SIZE", "DATA_VERSION")
+        return len(words) in (2, 4) and words[-1].strip(QUOTES) in ("PAGE_SIZE", "DATA_VERSION")
     return verb == "EXPLAIN" and ("QUERY" not in words[1:2] or "PRAGMA" in words[:4])
 
 
@@ -233,7 +216,7 @@ def selects_from(sql: str, table: str) -> bool:
     """Returns whether the table directly follows a `FROM`."""
     if table not in sql.lower():
         return False
-    names = [word.strip(_QUOTES).lower() for word in words_of(sql) if word not in ("(", ".")]
+    names = [word.strip(QUOTES).lower() for word in words_of(sql) if word not in ("(", ".")]
     names = [name for name in names if name != "main"]
     return ("from", table) in pairwise(names)
 
@@ -268,4 +251,4 @@ def with_numbered_parameters(sql: str) -> str:
             return f"?{numbers[text]}"
         return text
 
-    return _TOKENS.sub(replace, sql)
+    return TOKEN.sub(replace, sql)

@@ -16,7 +16,8 @@ from .._sql.client.blocking_sessions import BlockingSession
 from .._sql.client.scripts import statements_of
 from .._sql.client.sessions import Session
 from .._sql.format import Parameters, Rows
-from .._sql.syntax import Kind, classify, tokens_of
+from .._sql.syntax import Kind, classify
+from .._sql.tokens import quoted, tokens_of
 from ._converters import converted, requesting_types
 from ._unsupported import rejecting_unsupported
 from ._url import parse_url
@@ -439,4 +440,4 @@ def _adapted(sql: str, rows: Iterable[Any]) -> list[Parameters]:
 def _sqlite_cursor(columns: tuple[str, ...]) -> sqlite3.Cursor:
     """Returns a cursor with these columns, because `sqlite3.Row` takes its names only from a real one."""
     with contextlib.closing(sqlite3.connect(":memory:")) as db:
-        return db.execute("SELECT " + ", ".join('0 AS "{}"'.format(name.replace('"', '""')) for name in columns))
+        return db.execute("SELECT " + ", ".join(f"0 AS {quoted(name)}" for name in columns))

@@ -11,7 +11,7 @@ from typing import Final
 
 from ..._errors import Refused
 from ..dumps import literal
-from ..syntax import tokens_of
+from ..tokens import tokens_of
 
 #: The operators that bind more tightly than `LIKE`. Each character of an operator is a token.
 _TIGHTER: Final = frozenset("|-+*/%&<>~.")

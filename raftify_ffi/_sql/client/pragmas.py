@@ -12,7 +12,8 @@ from typing import Final
 
 from ..._errors import Refused
 from ..format import Parameters, Rows, refusal_of
-from ..syntax import SETTING_PRAGMAS, words_of
+from ..syntax import SETTING_PRAGMAS
+from ..tokens import words_of
 
 #: The pragmas that a session honours.
 _HONOURED: Final = ("busy_timeout", "case_sensitive_like", "foreign_keys", "query_only", *SETTING_PRAGMAS)

@@ -9,32 +9,28 @@ from collections.abc import Iterator
 from typing import Final
 
 from ..._errors import InvalidArgument, Refused
+from ..tokens import QUOTES, scanner_for, skip_blanks
 
-#: Strings, quoted names and comments, which may contain semicolons, and then words and other characters. As in SQLite,
-#: one that is not closed extends to the end of the script, so no text is scanned twice.
-_TOKENS: Final = re.compile(
-    r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?|--[^\n]*|/\*.*?(?:\*/|\Z)|\ufeff|[^\s;'"`[/-]+|\S""", re.DOTALL
-)
-#: The start of tokens that count as whitespace: comments and the byte order mark.
-_BLANK: Final = ("--", "/*", "\ufeff")
+_SEMICOLONS: Final = scanner_for(";")
+_LINE_END: Final = re.compile(r"[\r\n]")
+_LINE_ENDS: Final = scanner_for(_LINE_END.pattern)
 #: Characters that `sqlite3` cannot pass to SQLite. Surrogates stand for bytes that could not be decoded.
 _INVALID: Final = re.compile(r"[\0\ud800-\udfff]")
 #: A carriage return that is followed by more text on the same line.
 _CR_IN_LINE: Final = re.compile(r"\r[^\S\r\n]*\S")
-#: Captures a line ending, unless it is in a string or a quoted name.
-_LINE_END: Final = re.compile(
-    r"""'[^']*'?|"[^"]*"?|`[^`]*`?|\[[^]]*]?|--[^\r\n]*|/\*[^\r\n]*?(?:\*/|(?=[\r\n])|\Z)|(\r\n|\r|\n)"""
-)
 
 
 def line_ending(script: str) -> str | None:
     """Returns the first line ending of a script that is not part of a string or a quoted name."""
-    return next((found[1] for found in _LINE_END.finditer(script) if found[1]), None)
+    for token in _LINE_ENDS.finditer(script):
+        if token[0][0] not in QUOTES and (found := _LINE_END.search(script, token.start(), token.end())):
+            return "\r\n" if script.startswith("\r\n", found.start()) else found[0]
+    return None
 
 
 def check_comments(script: str) -> None:
     """Raises `InvalidArgument` if a `--` comment hides what an editor shows as the next line."""
-    for token in _TOKENS.finditer(script) if _CR_IN_LINE.search(script) else ():
+    for token in _SEMICOLONS.finditer(script) if _CR_IN_LINE.search(script) else ():
         if token[0].startswith("--") and _CR_IN_LINE.search(token[0]):
             line = script.count("\n", 0, token.start()) + 1
             raise InvalidArgument(
@@ -68,27 +64,28 @@ def located_statements(script: str) -> list[tuple[int, str]]:
         raise InvalidArgument(f"a script must be a string, not {script!r}")
     statements: list[tuple[int, str]] = []
     line, counted = 1, 0
-    begin: int | None = None
-    in_trigger = False
-    last_two = "", ""
-    for token in _TOKENS.finditer(script):
-        if token[0].startswith(_BLANK):
-            continue
-        if token[0] != ";":
-            if begin is None:
-                begin = token.start()
-                line, counted = line + script.count("\n", counted, begin), begin
-        elif begin is not None and (not in_trigger or last_two == (";", "END")):
-            statement = _checked(script, begin, token.end())
-            # Only the body of a trigger contains semicolons, and it ends with `; END;`.
-            in_trigger = not in_trigger and not sqlite3.complete_statement(statement)
-            if not in_trigger:
-                statements.append((line, statement))
-                begin = None
-        last_two = last_two[1], token[0].upper()
-    if begin is not None:
-        statements.append((line, _checked(script, begin, len(script)).rstrip()))
+    for begin, statement in _split(script):
+        line, counted = line + script.count("\n", counted, begin), begin
+        statements.append((line, statement))
     return statements
+
+
+def _split(script: str) -> Iterator[tuple[int, str]]:
+    """Yields the statements of a script, each with its offset."""
+    begin = part = skip_blanks(script, 0)  # the starts of the statement, and of its text after the latest semicolon
+    for end in (token.end() for token in _SEMICOLONS.finditer(script) if token[0] == ";"):
+        # Only the body of a trigger contains semicolons, and it ends with `; END;`.
+        is_first = part == begin
+        may_end = is_first or (script[part : part + 3].upper() == "END" and skip_blanks(script, part + 3) == end - 1)
+        part = skip_blanks(script, end)
+        if may_end:
+            statement = _checked(script, begin, end)
+            if not is_first or sqlite3.complete_statement(statement):
+                if statement != ";":
+                    yield begin, statement
+                begin = part
+    if begin < len(script):
+        yield begin, _checked(script, begin, len(script)).rstrip()
 
 
 def _checked(script: str, begin: int, end: int) -> str:

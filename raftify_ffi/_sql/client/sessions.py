@@ -26,7 +26,6 @@ from ..._errors import Closed, RaftError, Refused
 from ..._model.tls import TlsConfig
 from ..._util.cancel_scope import CancelScope
 from ..controls import Savepoints
-from ..dumps import quoted
 from ..format import (
     ID_BYTES,
     NO_QUERY,
@@ -42,7 +41,8 @@ from ..format import (
     write_session_query,
     write_statement,
 )
-from ..syntax import CONTROL_VERBS, SETTING_PRAGMAS, Kind, classify, parse_control, pin_changes, unpin_changes, words_of
+from ..syntax import CONTROL_VERBS, SETTING_PRAGMAS, Kind, classify, parse_control, pin_changes, unpin_changes
+from ..tokens import quoted, words_of
 from .attempts import cancel_sql, mark_retryable, was_lost
 from .batches import execute_in_batches
 from .calls import calls_of

@@ -17,6 +17,7 @@ from msgspec import msgpack
 
 from ..._apply.digest_slice import DigestSlice, short_hash
 from ..format import PLACE
+from ..tokens import quoted
 
 #: A slice ends after this many bytes, with a fixed cost added for each row. That limits it to 2,000 rows.
 _SLICE_BYTES: Final = 2_048_000
@@ -55,10 +56,6 @@ class _KeyColumn(NamedTuple):
     descending: bool = False
 
 
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
-
-
 def _placeholder(value: Any) -> str:
     # Text is read as Latin-1 and bound as bytes, because it need not be valid UTF-8. `+` removes the affinity.
     return "+CAST(? AS TEXT)" if isinstance(value, str) else "?"
@@ -91,13 +88,13 @@ class _Table:
             self._filter = f"tbl_name != '{PLACE}' AND name NOT GLOB 'sqlite_stat[2-9]'"
             return
         db.text_factory = str
-        columns = db.execute(f"PRAGMA table_xinfo({_quoted(name)})").fetchall()
+        columns = db.execute(f"PRAGMA table_xinfo({quoted(name)})").fetchall()
         self._columns = [column[1] for column in columns if column[6] != _VIRTUAL_COLUMN]
         # If columns hide every name of the rowid, there is no key, and rows are counted instead.
         taken = {column[1].lower() for column in columns}
         self.key = [_KeyColumn(alias) for alias in _ROWID_NAMES if alias not in taken][:1]
-        for _, index, _, origin, *_ in db.execute(f"PRAGMA index_list({_quoted(name)})").fetchall():
-            indexed = db.execute(f"PRAGMA index_xinfo({_quoted(index)})").fetchall() if origin == "pk" else []
+        for _, index, _, origin, *_ in db.execute(f"PRAGMA index_list({quoted(name)})").fetchall():
+            indexed = db.execute(f"PRAGMA index_xinfo({quoted(index)})").fetchall() if origin == "pk" else []
             if indexed and all(column[1] >= 0 for column in indexed):  # WITHOUT ROWID
                 self.key = [_KeyColumn(column[2], column[4], bool(column[3])) for column in indexed if column[5]]
 
@@ -106,14 +103,14 @@ class _Table:
 
     def _select(self, columns: Sequence[str], prefix: Key = (), backwards: bool = False) -> sqlite3.Cursor:
         """Selects the rows whose key equals `prefix` up to its last value, and comes after that value."""
-        terms = [f"{_quoted(column.name)} COLLATE {_quoted(column.collation)}" for column in self.key]
+        terms = [f"{quoted(column.name)} COLLATE {quoted(column.collation)}" for column in self.key]
         conditions = [self._filter]
         for number, value in enumerate(prefix):
             operator = "=" if number < len(prefix) - 1 else "<" if self.key[number].descending else ">"
             conditions.append(f"{terms[number]} {operator} {_placeholder(value)}")
         order = [f"{term} {'ASC' if one.descending == backwards else 'DESC'}" for term, one in zip(terms, self.key)]
-        selected = ", ".join(map(_quoted, [*(column.name for column in self.key), *columns]))
-        sql = f"SELECT {selected} FROM {_quoted(self._name)} NOT INDEXED"
+        selected = ", ".join(map(quoted, [*(column.name for column in self.key), *columns]))
+        sql = f"SELECT {selected} FROM {quoted(self._name)} NOT INDEXED"
         if order:
             order = order[max(len(prefix) - 1, 0) :]
             sql += f" WHERE {' AND '.join(conditions)} ORDER BY {', '.join(order)}"
@@ -134,7 +131,7 @@ class _Table:
 
     def is_after(self, key: Key, other: Key) -> bool:
         for column, one, two in zip(self.key, key, other):
-            left, right = f"{_placeholder(one)} COLLATE {_quoted(column.collation)}", _placeholder(two)
+            left, right = f"{_placeholder(one)} COLLATE {quoted(column.collation)}", _placeholder(two)
             sql = f"SELECT {left} = {right}, {left} > {right}"
             is_equal, is_greater = self._db.execute(sql, _bound([one, two, one, two])).fetchone()
             if not is_equal:

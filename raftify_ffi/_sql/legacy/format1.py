@@ -18,6 +18,7 @@ from ..._errors import Refused
 from ..._model.store import Applied
 from ..flags import OLD_BATCH_FLAG, OLD_PREVENTS_BATCHING
 from ..format import MAX_ROW_ID, PLACE, EncodedRows, read_command, refusal_of
+from ..tokens import quoted
 from .file import DatabaseFile, is_local_damage, says_damaged
 from .functions import Format1Functions
 from .rules import (
@@ -133,12 +134,9 @@ class Format1:
         for table, column, _ in writes:
             keys = dict(self._db.execute("SELECT lower(name), pk FROM pragma_table_info(?)", (table,)))
             if column is None or column.lower() in _ROW_ID_NAMES or keys.get(column.lower()):
-                name, quoted = (
-                    next((name for name in _ROW_ID_NAMES if name not in keys), None),
-                    table.replace('"', '""'),
-                )
+                name = next((name for name in _ROW_ID_NAMES if name not in keys), None)
                 with suppress(sqlite3.OperationalError):  # a view, or a table without row ids
-                    if self._db.execute(f'SELECT 1 FROM main."{quoted}" WHERE {name} = {MAX_ROW_ID}').fetchall():
+                    if self._db.execute(f"SELECT 1 FROM main.{quoted(table)} WHERE {name} = {MAX_ROW_ID}").fetchall():
                         return True
         return False
 

@@ -30,8 +30,8 @@ from ..syntax import (
     is_leader_only,
     selects_from,
     with_numbered_parameters,
-    words_of,
 )
+from ..tokens import quoted, words_of
 from .commit_check import CHECK_SCHEMA
 from .file import DatabaseFile
 from .functions import Functions
@@ -431,9 +431,9 @@ class Statements:
             for real in (name for (name,) in found if name.lower() == table):
                 taken = {name.lower() for (name,) in db.execute("SELECT name FROM pragma_table_xinfo(?)", (real,))}
                 keys = db.execute("SELECT name FROM pragma_table_info(?) WHERE pk AND type LIKE 'integer'", (real,))
-                names = [*(name for name in _ROW_ID_NAMES if name not in taken), *(_quoted(name) for (name,) in keys)]
+                names = [*(name for name in _ROW_ID_NAMES if name not in taken), *(quoted(name) for (name,) in keys)]
                 try:
-                    text = f"SELECT max({names[0]}) FROM main.{_quoted(real)}"
+                    text = f"SELECT max({names[0]}) FROM main.{quoted(real)}"
                     text += f" WHERE {names[0]} = {MAX_ROW_ID}" if table in self._virtual else ""
                     db.execute(text).fetchall()
                     query = text
@@ -442,7 +442,3 @@ class Statements:
                         raise
             self._max_row_id_queries[table] = query
         return self._max_row_id_queries[table]
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'

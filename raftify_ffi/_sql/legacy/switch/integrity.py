@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from ...._apply.faults import is_of_this_node
-from ...dumps import quoted
 from ...node.pages.reindex import COMPUTED_INDEXES
+from ...tokens import quoted
 from ..file import page_damage, says_damaged
 
 #: SQLite's other findings concern values, such as a NULL in a NOT NULL column. All members have the same ones.

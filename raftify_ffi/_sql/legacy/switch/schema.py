@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from ...._errors import Refused, StorageError
-from ...dumps import quoted, schema_of
+from ...dumps import schema_of
 from ...format import PLACE
 from ...node.limits import WriteLimits
 from ...node.pages.database import OnConnect
 from ...node.pages.native import Damaged, Database, Writer
-from ...syntax import words_of
+from ...tokens import quoted, words_of
 from ..regexp import regexp
 
 #: The type, name, table and SQL of each object.

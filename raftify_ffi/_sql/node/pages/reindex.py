@@ -14,8 +14,8 @@ from typing import Final
 
 from ...._errors import Refused, StorageError
 from ...._util.escape import escape
-from ...dumps import quoted
 from ...format import write_statement
+from ...tokens import quoted
 from .file import PageFile
 from .native import Stopped, Writer
 
