@@ -11,14 +11,15 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from .._errors import Refused
+from .errors import sql_error
 from .flags import SINGLE_CALLER_FLAG
 from .syntax import CONTROL_VERBS, Kind, Syntax, classify, parse_control
 
 NO_TRANSACTION: Final = "each call is one transaction; use begin() for a transaction that spans several calls"
 
-_WORK: Final = (Kind.READ, Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA)
-_CHANGES: Final = (Kind.WRITE, Kind.SCHEMA)
-_FOREIGN_KEYS: Final = (
+_KINDS_THAT_RUN: Final = (Kind.READ, Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA)
+_KINDS_THAT_WRITE: Final = (Kind.WRITE, Kind.SCHEMA)
+_FOREIGN_KEYS_ADVICE: Final = (
     "PRAGMA foreign_keys applies to one whole transaction; put it at the start of the script that needs it, or use "
     "begin(foreign_keys=…)"
 )
@@ -41,7 +42,7 @@ class Savepoints:
         for position in reversed(range(len(self.names))):
             if self.names[position].encode().lower() == key:
                 return position
-        raise Refused(f"no such savepoint: {name}", code="sqlite3.OperationalError", committed=False)
+        raise sql_error(f"no such savepoint: {name}")
 
     def apply(self, verb: str, name: str) -> None:
         """Records a `SAVEPOINT`, `RELEASE` or `ROLLBACK TO`."""
@@ -52,7 +53,7 @@ class Savepoints:
 
 
 @contextlib.contextmanager
-def _naming(position: int) -> Iterator[None]:
+def _naming_statement(position: int) -> Iterator[None]:
     """Adds the position of the statement to a refusal."""
     try:
         yield
@@ -65,7 +66,7 @@ def _classified(sql: str, position: int) -> Syntax:
     """Classifies a statement. Raises SQLite's syntax error if it is an invalid `BEGIN`, `COMMIT` or `ROLLBACK`."""
     syntax = classify(sql)
     if syntax.kind is Kind.SCHEMA and syntax.verb in CONTROL_VERBS:
-        with _naming(position):
+        with _naming_statement(position):
             parse_control(sql)
     return syntax
 
@@ -82,12 +83,12 @@ def check_command(statements: list[list[Any]]) -> bool:
     for position, (sql, *_) in enumerate(statements):
         kind, verb, enabled = _classified(sql, position)
         if kind is Kind.SAVEPOINT and savepoints is not None:
-            with _naming(position):
+            with _naming_statement(position):
                 savepoints.apply(verb, parse_control(sql).savepoint)
         if kind is Kind.FOREIGN_KEYS:
             wanted = enabled
             enforced = enforced if has_changes else enabled
-            idle = idle if enabled else (position, _FOREIGN_KEYS)
+            idle = idle if enabled else (position, _FOREIGN_KEYS_ADVICE)
         elif kind is Kind.BEGIN and begin is None:
             begin = position
         elif kind is Kind.COMMIT and begin is not None:
@@ -96,10 +97,10 @@ def check_command(statements: list[list[Any]]) -> bool:
             raise _rejected(NO_TRANSACTION, position)
         elif kind in (Kind.SAVEPOINT, Kind.SETTING):
             idle = position, f"this statement would have no effect, because {NO_TRANSACTION}"
-        elif kind in _WORK and sql != SINGLE_CALLER_FLAG:
-            if kind in _CHANGES and wanted != enforced:
-                raise _rejected(_FOREIGN_KEYS, position)
-            has_work, has_changes = True, has_changes or kind in _CHANGES
+        elif kind in _KINDS_THAT_RUN and sql != SINGLE_CALLER_FLAG:
+            if kind in _KINDS_THAT_WRITE and wanted != enforced:
+                raise _rejected(_FOREIGN_KEYS_ADVICE, position)
+            has_work, has_changes = True, has_changes or kind in _KINDS_THAT_WRITE
     if begin is not None:
         raise _rejected(f"BEGIN has no COMMIT: {NO_TRANSACTION}", begin)
     if idle is not None and not has_work:
@@ -114,7 +115,7 @@ def check_in_transaction(statements: list[list[Any]], foreign_keys: bool) -> Non
         if kind in (Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK):
             raise _rejected(f"{verb} is not allowed in a transaction; call commit() or rollback()", position)
         if kind is Kind.FOREIGN_KEYS and enabled != foreign_keys:
-            raise _rejected(_FOREIGN_KEYS, position)
+            raise _rejected(_FOREIGN_KEYS_ADVICE, position)
 
 
 def frees_space(statements: list[list[Any]]) -> bool:

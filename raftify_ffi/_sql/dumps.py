@@ -11,7 +11,8 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from .format import PLACE
+from .format import OWN_TABLE
+from .syntax import ROW_ID_NAMES
 from .tokens import quoted, tokens_of
 
 Query = Callable[[str], Sequence[tuple[Any, ...]]]
@@ -20,7 +21,6 @@ Query = Callable[[str], Sequence[tuple[Any, ...]]]
 _CONTROL_CHARACTERS: Final = re.compile(r"[\0-\x08\x0b-\x1f\x7f-\x9f\udc80-\udcff]")
 #: SQLite's text can have bytes that are not UTF-8. Surrogates stand for them, as with `errors="surrogateescape"`.
 _INVALID_BYTES: Final = re.compile(r"[\udc80-\udcff]")
-_ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
 
 
 class TableRows(NamedTuple):
@@ -83,7 +83,7 @@ def literal(value: object) -> str:
 def schema_of(query: Query) -> list[tuple[str, str, str, str]]:
     """Returns the type, name, table and SQL of each object, in the order of creation."""
     found = query("SELECT type, name, tbl_name, sql FROM sqlite_master WHERE sql NOT NULL ORDER BY rowid")
-    return [(kind, name, table, sql) for kind, name, table, sql in found if table != PLACE]
+    return [(kind, name, table, sql) for kind, name, table, sql in found if table != OWN_TABLE]
 
 
 def terminated(sql: str) -> str:
@@ -132,5 +132,5 @@ def _rows_of(query: Query, table: str) -> TableRows:
     if indexed and all(row[1] != -1 for row in indexed):  # WITHOUT ROWID
         parts = [(quoted(name), quoted(collation)) for _, _, name, _, collation, is_key in indexed if is_key]
         return TableRows(quoted(table), columns, [name for name, _ in parts], False, [one for _, one in parts])
-    key = [name for name in _ROW_ID_NAMES if all(name != row[1].lower() for row in described)][:1]
+    key = [name for name in ROW_ID_NAMES if all(name != row[1].lower() for row in described)][:1]
     return TableRows(quoted(table), columns, key, bool(key))

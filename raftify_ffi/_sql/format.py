@@ -19,7 +19,6 @@ MessagePack never uses.
 from __future__ import annotations
 
 import enum
-import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Annotated, Any, Final
@@ -29,13 +28,14 @@ from msgspec import msgpack
 
 from .._errors import InvalidArgument, Refused
 from .._model.wrong_cluster import unreadable_result
+from .errors import NO_QUERY
 from .flags import BATCH_FLAG, SINGLE_CALLER_FLAG
 
 #: The types that SQLite supports.
 Value = None | int | float | str | bytes
 Parameters = Sequence[Value] | Mapping[str, Value]
 
-_TYPES: Final = frozenset((type(None), int, float, str, bytes))
+VALUE_TYPES: Final = frozenset((type(None), int, float, str, bytes))
 _MIN_INTEGER: Final = -(1 << 63)
 MAX_ROW_ID: Final = (1 << 63) - 1
 
@@ -53,14 +53,8 @@ TOKEN_BYTES: Final = 8
 #: How often the client of an open transaction tells the leader that it is alive.
 HEARTBEAT_INTERVAL_S: Final = 1.0
 
-#: The error code for a command that an older leader logged after format 2 was activated. It is safe to retry.
-NOT_PREPARED: Final = "raftify.sql_not_prepared"
-#: The error code for a query that tries to write.
-CHANGES: Final = "raftify.sql_changes"
-#: The library's own table in a database that replicates statements.
-PLACE: Final = "_raftify"
-#: How the refusal of a malformed query begins, in older releases too.
-NO_QUERY: Final = "that is no query for an SqliteStore"
+#: The library's own table, which holds the applied index in a database that replicates statements.
+OWN_TABLE: Final = "_raftify"
 
 _COMMAND: Final = msgpack.Decoder(list[list[Any]])
 _QUERY: Final = msgpack.Decoder(tuple[str, list[Any] | dict[str, Any], float | None])
@@ -101,7 +95,8 @@ class Entry(msgspec.Struct, array_like=True):
 
 
 class Action(enum.IntEnum):
-    #: It may have a command. The answer is `NO_RESULTS` if that has not run, as always in release 0.2.0.
+    #: Takes the write lock, and may carry the first command. The answer is `NO_RESULTS` if the leader has not run that
+    #: command. A leader of release 0.2.0 never runs it.
     BEGIN = 1
     RUN = 2
     COMMIT = 3
@@ -207,11 +202,11 @@ class Rows(list[tuple[Any, ...]]):
         return Rows, (list(self), self.columns, self.rowcount, self.lastrowid)
 
 
-# ---- written by callers ----------------------------------------------------------------------------------------------
+# ---- used by clients -------------------------------------------------------------------------------------------------
 
 
 def _value(value: Any, name: object) -> Value:
-    if type(value) in _TYPES:
+    if type(value) in VALUE_TYPES:
         if type(value) is int and not _MIN_INTEGER <= value <= MAX_ROW_ID:
             raise InvalidArgument(f"parameter {name}: {value} does not fit in a 64-bit SQLite integer")
         return value  # type: ignore[no-any-return]
@@ -233,7 +228,7 @@ def _value(value: Any, name: object) -> Value:
 def _parameters(given: Any) -> Sequence[Value] | dict[str, Value]:
     if type(given) in (list, tuple):
         kinds = set(map(type, given))
-        if kinds <= _TYPES and (
+        if kinds <= VALUE_TYPES and (
             int not in kinds or all(type(one) is not int or _MIN_INTEGER <= one <= MAX_ROW_ID for one in given)
         ):
             return given  # type: ignore[no-any-return]
@@ -337,7 +332,7 @@ def read_indexed_rows(answer: bytes) -> tuple[Rows, int]:
     return Rows(map(tuple, rows), columns), index
 
 
-# ---- read by nodes ---------------------------------------------------------------------------------------------------
+# ---- used by nodes ---------------------------------------------------------------------------------------------------
 
 
 def read_request(command: bytes) -> Request | None:
@@ -346,6 +341,10 @@ def read_request(command: bytes) -> Request | None:
         return _REQUEST.decode(memoryview(command)[2:]) if command.startswith(_REQUEST_PREFIX) else None
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return None
+
+
+def write_entry(entry: Entry) -> bytes:
+    return _ENTRY_PREFIX + msgpack.encode(entry)
 
 
 def read_entry(data: bytes) -> Entry | None:
@@ -362,12 +361,12 @@ def read_command(command: bytes) -> list[list[Any]]:
     try:
         statements = _COMMAND.decode(command)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise _no_command(error) from None
-    if len(statements) > 2 and _are_usual(statements):
+        raise _malformed_command(error) from None
+    if len(statements) > 2 and _are_simple_and_valid(statements):
         return statements
     for statement in statements:
         if not statement or type(statement[0]) is not str:
-            raise _no_command("a statement begins with its SQL")
+            raise _malformed_command("a statement begins with its SQL")
         for row in statement[1:]:
             check_parameters(row)
     return statements
@@ -378,10 +377,10 @@ def read_texts(command: bytes) -> list[list[Any]]:
     try:
         return [[statement.sql] for statement in _TEXTS.decode(command)]
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise _no_command(error) from None
+        raise _malformed_command(error) from None
 
 
-def _are_usual(statements: list[list[Any]]) -> bool:
+def _are_simple_and_valid(statements: list[list[Any]]) -> bool:
     """Returns whether every statement is SQL with one list of supported parameters. This is four times faster than
     checking them one by one."""
     try:
@@ -391,11 +390,11 @@ def _are_usual(statements: list[list[Any]]) -> bool:
     return (
         {str}.issuperset(map(type, texts))
         and {list}.issuperset(map(type, rows))
-        and _TYPES.issuperset(map(type, chain.from_iterable(rows)))
+        and VALUE_TYPES.issuperset(map(type, chain.from_iterable(rows)))
     )
 
 
-def _no_command(reason: object) -> Refused:
+def _malformed_command(reason: object) -> Refused:
     return Refused(
         f"that is no command for an SqliteStore ({reason}); use SqliteStore.on(…).execute(…), or raftify_cli sql",
         code="sqlite3.ProgrammingError",
@@ -407,7 +406,7 @@ def check_parameters(row: Any) -> None:
     which other nodes may not have."""
     kind = type(row)
     values = row if kind is list else row.values() if kind is dict else (row, ...)
-    if not _TYPES.issuperset(map(type, values)):
+    if not VALUE_TYPES.issuperset(map(type, values)):
         raise Refused(
             "parameters are numbers, text, bytes and nothing, in a list or a map", code="sqlite3.ProgrammingError"
         )
@@ -426,59 +425,3 @@ def read_query(data: bytes) -> SessionQuery:
         ) from None
     check_parameters(query.parameters)
     return query
-
-
-# ---- written by nodes ------------------------------------------------------------------------------------------------
-
-
-def write_entry(entry: Entry) -> bytes:
-    return _ENTRY_PREFIX + msgpack.encode(entry)
-
-
-class EncodedRows:
-    """The encoded rows of a result, limited to `limit` bytes."""
-
-    def __init__(self, limit: int) -> None:
-        self.rows: list[msgspec.Raw] = []
-        self._limit = self._left = limit
-
-    def take(self, cursor: sqlite3.Cursor) -> None:
-        """Fetches all rows of a statement."""
-        try:
-            for row in cursor:
-                encoded = msgpack.encode(row)
-                self._left -= len(encoded)
-                if self._left < 0:
-                    raise Refused(
-                        f"the answer has more than {self._limit >> 20} MB; ask for less at a time, with LIMIT",
-                        code="sqlite3.DataError",
-                    )
-                self.rows.append(msgspec.Raw(encoded))
-        finally:
-            cursor.close()  # an unfinished statement would lock its tables
-
-
-def database_locked() -> Refused:
-    return Refused(
-        "database is locked: another transaction held the write lock until the deadline; retry, or pass a larger timeout=",
-        code="sqlite3.OperationalError",
-        data={"sqlite_errorcode": 5, "sqlite_errorname": "SQLITE_BUSY"},
-        committed=False,
-    )
-
-
-def stale_snapshot(advice: str = "roll back and retry, or use BEGIN IMMEDIATE") -> Refused:
-    return Refused(
-        f"database is locked: another connection has written since this transaction first read; {advice}",
-        code="sqlite3.OperationalError",
-        data={"sqlite_errorcode": 517, "sqlite_errorname": "SQLITE_BUSY_SNAPSHOT"},
-        committed=False,
-    )
-
-
-def refusal_of(error: Exception) -> Refused:
-    """Converts an `sqlite3` exception to a `Refused`, whose code is the name of the exception."""
-    kind = type(error).__name__
-    if not isinstance(error, sqlite3.Error) or kind in ("InterfaceError", "Warning"):
-        kind = "ProgrammingError"  # releases of Python differ in these
-    return Refused(str(error) or type(error).__name__, code=f"sqlite3.{kind}")

@@ -1,7 +1,8 @@
 """The `Store` through which a node calls an `SqliteStore`.
 
 The log carries statements in the store's older versions, and pages in its last one (S35, switch). The file and each
-snapshot record which of the two they hold. The code for statements is loaded only if it is needed.
+snapshot record which of the two they hold. The code for statements is loaded only if it is needed. This is the only
+module that imports `legacy/`.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from .format import read_entry
 from .node.limits import WriteLimits
 from .node.open_database import OpenDatabase
 from .node.pages import native
-from .node.pages.database import OnConnect, PageDatabase, failing, try_on_connect
+from .node.pages.database import OnConnect, PageDatabase, failing_apply, try_on_connect
 from .node.pages.reindex import is_at_switch, mark_switch
 from .node.queries import Queries
 from .node.watches import Watches
@@ -227,7 +228,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
 
     def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
         if (batch.version == SQL_PAGES_VERSION) != self._has_pages:
-            return failing(self._other_mode())
+            return failing_apply(self._other_mode())
         database = self._database
         database.leader.forget_transaction()
         return database.apply(batch)

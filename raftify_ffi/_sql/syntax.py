@@ -9,25 +9,26 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import closing
 from functools import lru_cache
-from itertools import islice, pairwise
+from itertools import islice
 from typing import Final, NamedTuple
 
 from .._errors import Refused
-from .format import refusal_of
+from .errors import refusal_of
 from .tokens import QUOTES, TOKEN, tokens_of, words_of
 
-_NAMED_PARAMETER: Final = re.compile(r"[:@$]\w")
 #: Longer statements contain their data, and rarely repeat.
 _MAX_CACHED_SQL_LENGTH: Final = 4096
 _CHANGES_OR_TOKEN: Final = re.compile(rf"(changes\s*\(\s*\))|{TOKEN.pattern}", re.DOTALL | re.IGNORECASE)
 _PINNED_CHANGES: Final = re.compile(r"coalesce\(\d+, (changes\s*\(\s*\))\)", re.IGNORECASE)
 
-_DML: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE")
+DML_VERBS: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE")
 #: The first keywords of SQLite's transaction control statements.
 CONTROL_VERBS: Final = ("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE")
 #: The pragmas that are stored in the database, and the pragmas that last until the transaction ends.
 STORED_PRAGMAS: Final = ("application_id", "user_version")
 SETTING_PRAGMAS: Final = ("defer_foreign_keys", "legacy_alter_table", "recursive_triggers")
+#: The names of the rowid. A column can hide each of them.
+ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
 
 # The statements of a dump that need special treatment.
 _OWN_TABLE_IN_DUMP: Final = re.compile(
@@ -99,9 +100,7 @@ def _parse_control(sql: str) -> Control:
         try:
             db.execute(sql[next(tokens_of(sql)).start() : last.end()])
         except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
-            refusal = refusal_of(error)
-            refusal.committed = False
-            raise refusal from None
+            raise refusal_of(error, committed=False) from None
     return found[0]
 
 
@@ -129,13 +128,13 @@ def classify_by_keywords(sql: str) -> Syntax:
     verb = next(words, "")
     if verb == "WITH":
         verb = _verb_after_with(words)
-    if verb in _DML:
+    if verb in DML_VERBS:
         return Syntax(Kind.WRITE, verb)
     if verb in ("SELECT", "VALUES", "EXPLAIN", ""):
         return Syntax(Kind.READ, verb)
-    rest = list(islice(words, 7))
     if verb == "PRAGMA":
-        return _pragma([word.strip(QUOTES).lower() for word in rest])
+        return _classify_pragma(*parse_pragma(words))
+    rest = list(islice(words, 7))
     if verb in ("SAVEPOINT", "RELEASE") or (verb == "ROLLBACK" and "TO" in rest):
         return Syntax(Kind.SAVEPOINT, verb)
     kinds = {"BEGIN": Kind.BEGIN, "COMMIT": Kind.COMMIT, "END": Kind.COMMIT, "ROLLBACK": Kind.ROLLBACK}
@@ -155,8 +154,14 @@ def _verb_after_with(words: Iterator[str]) -> str:
     return ""
 
 
-def _pragma(words: list[str]) -> Syntax:
-    name, *rest = (words[2:] if words[1:2] == ["."] else words) or [""]
+def parse_pragma(words: Iterator[str]) -> tuple[str, list[str]]:
+    """Returns a pragma's name and the first words after it, in lower case, given the words after `PRAGMA`."""
+    head = [word.strip(QUOTES).lower() for word in islice(words, 7)]
+    name, *rest = (head[2:] if head[1:2] == ["."] else head) or [""]
+    return name, rest
+
+
+def _classify_pragma(name: str, rest: list[str]) -> Syntax:
     if len(rest) > 1:
         if name == "foreign_keys" and rest[2:] in ([], [")"]):
             enabled = rest[1] in ("on", "yes", "true") or (rest[1].isdecimal() and bool(rest[1].strip("0")))
@@ -193,15 +198,6 @@ def is_write(sql: str) -> bool:
     return classify(sql).kind is not Kind.READ
 
 
-def as_query_plan(sql: str) -> str:
-    """Returns the `EXPLAIN QUERY PLAN` form of an `EXPLAIN` that may reset `changes()`, or an empty string."""
-    for token in islice(tokens_of(sql), 4) if classify(sql).verb == "EXPLAIN" else ():
-        if token[0].upper() not in ("EXPLAIN", "QUERY", "PLAN"):
-            explained = sql[token.start() :]
-            return f"EXPLAIN QUERY PLAN {explained}" if classify(explained).verb in (*_DML, "DROP") else ""
-    return ""
-
-
 def is_leader_only(sql: str) -> bool:
     """Returns whether a statement is a read that a command may contain, but a log entry may not. Bytecode has memory
     addresses, an explained pragma takes effect anyway, and two pragmas describe one node's file."""
@@ -210,15 +206,6 @@ def is_leader_only(sql: str) -> bool:
     if verb == "PRAGMA":
         return len(words) in (2, 4) and words[-1].strip(QUOTES) in ("PAGE_SIZE", "DATA_VERSION")
     return verb == "EXPLAIN" and ("QUERY" not in words[1:2] or "PRAGMA" in words[:4])
-
-
-def selects_from(sql: str, table: str) -> bool:
-    """Returns whether the table directly follows a `FROM`."""
-    if table not in sql.lower():
-        return False
-    names = [word.strip(QUOTES).lower() for word in words_of(sql) if word not in ("(", ".")]
-    names = [name for name in names if name != "main"]
-    return ("from", table) in pairwise(names)
 
 
 def pin_changes(sql: str, count: int) -> str:
@@ -231,24 +218,3 @@ def pin_changes(sql: str, count: int) -> str:
 def unpin_changes(column: str) -> str:
     """Returns the name that a result column would have had without `pin_changes`."""
     return _PINNED_CHANGES.sub(r"\1", column)
-
-
-def with_numbered_parameters(sql: str) -> str:
-    """Replaces named placeholders with numbered ones, because only some versions of Python bind a sequence to names."""
-    if not _NAMED_PARAMETER.search(sql):
-        return sql
-    numbers: dict[str, int] = {}
-    highest = 0
-
-    def replace(token: re.Match[str]) -> str:
-        nonlocal highest
-        text = token[0]
-        if text[0] == "?":
-            highest = max(highest, int(text[1:10])) if text[1:] else highest + 1
-        elif _NAMED_PARAMETER.match(text):
-            if text not in numbers:
-                highest = numbers[text] = highest + 1
-            return f"?{numbers[text]}"
-        return text
-
-    return TOKEN.sub(replace, sql)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from .._sql.client.blocking_sessions import BlockingSession
     from ..kit import Rows
 
-#: The least characters for a column of a table that has to be folded. With less, each row gets a table of its own.
+#: The minimum width of a column in a table that must wrap. If the terminal is narrower, each row gets its own table.
 _MIN_COLUMN_CHARS: Final = 12
 #: Text that a table puts in quotes, because it would look like a value of another type, or like such quoted text.
 _AMBIGUOUS_TEXT: Final = re.compile(r"[\s']*(NULL|-?Infinity|base64:\S*)[\s']*")
@@ -33,7 +33,7 @@ def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: 
     """Runs one statement, as a query if it changes nothing and otherwise on every node, or several in one
     transaction."""
     from .._sql.client.scripts import check_comments, statements_of
-    from .._sql.format import CHANGES
+    from .._sql.errors import QUERY_WRITES
     from ..kit import SqliteStore
 
     check_comments(sql)
@@ -53,7 +53,7 @@ def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: 
         try:
             return [await db.query(sql, parameters, timeout=timeout)]
         except Refused as error:
-            if error.code != CHANGES:
+            if error.code != QUERY_WRITES:
                 raise
         return [await db.execute(sql, parameters, timeout=timeout)]
 
@@ -108,7 +108,7 @@ def _show(found: list[Rows], output: str | None) -> None:
 
 
 def _plain(rows: Rows) -> Any:
-    """Returns what a statement has returned as JSON can hold it."""
+    """Converts the result of a statement to values that JSON supports."""
     return _calls.plain(rows.dicts()) if rows.columns else {"changed": rows.rowcount}
 
 

@@ -18,9 +18,9 @@ from .._errors import InvalidArgument, RaftError, Refused
 from .._sql.client.blocking_sessions import BlockingSession
 from .._sql.client.scripts import check_comments, located_statements, naming_lines
 from .._sql.dumps import Query, TableRows, bytes_of, dump_steps, is_invalid_text, literal, schema_of, with_valid_strings
+from .._sql.format import Rows
 from .._sql.syntax import Kind, classify
 from .._sql.tokens import quoted, words_of
-from ..kit import Rows
 from . import _render
 from ._exit import CliError, ExitCode, code_of, one_line
 from ._sql_database_file import open_database

@@ -13,9 +13,9 @@ from typing import Final
 from .._errors import RaftError
 from .._sql.client.blocking_sessions import BlockingSession
 from .._sql.dumps import schema_of, terminated
+from .._sql.format import Rows
 from .._sql.syntax import Kind, classify
 from .._sql.tokens import words_of
-from ..kit import Rows
 from . import _render, _sql_dumps
 from ._exit import CliError, ExitCode, code_of, one_line, outcome_hint
 

@@ -15,7 +15,7 @@ from .._ffi.durations import Duration
 from .._sql.client.blocking_sessions import BlockingSession
 from .._sql.client.scripts import statements_of
 from .._sql.client.sessions import Session
-from .._sql.format import Parameters, Rows
+from .._sql.format import VALUE_TYPES, Parameters, Rows
 from .._sql.syntax import Kind, classify
 from .._sql.tokens import quoted, tokens_of
 from ._converters import converted, requesting_types
@@ -30,7 +30,6 @@ LEGACY_TRANSACTION_CONTROL: Final = -1
 
 CLOSED: Final = "Cannot operate on a closed database."
 _ISOLATION_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
-_NATIVE_TYPES: Final = frozenset((type(None), int, float, str, bytes))
 _MISSING_FUNCTION: Final = re.compile(r"(?:no such|unknown) (?:function|collation sequence): (.*?)(?:\(\))?$")
 _GENERIC_ERROR: Final[dict[str, object]] = {"sqlite_errorcode": 1, "sqlite_errorname": "SQLITE_ERROR"}
 
@@ -409,7 +408,7 @@ def _kind(sql: object) -> Kind:
 
 def _adapted(sql: str, rows: Iterable[Any]) -> list[Parameters]:
     """Applies `sqlite3`'s adapters, such as those for dates, to each row of parameters."""
-    plain = _NATIVE_TYPES.difference(kind for kind, _ in list(sqlite3.adapters))
+    plain = VALUE_TYPES.difference(kind for kind, _ in list(sqlite3.adapters))
     names: list[str] | None = None
 
     def adapt(value: Any) -> Any:

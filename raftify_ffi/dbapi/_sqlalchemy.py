@@ -13,7 +13,7 @@ from .. import dbapi
 from .._ffi.durations import Duration
 from .._sql.client.blocking_sessions import BlockingSession
 from .._sql.client.sessions import Session
-from .._sql.format import PLACE
+from .._sql.format import OWN_TABLE
 from .._util.frameworks import requiring
 from ._connection import Connection, Cursor, sqlite_errors
 from ._url import parse_url
@@ -92,7 +92,7 @@ class RaftifyDialect(SQLiteDialect_pysqlite):
     def get_table_names(self, connection: Any, *args: Any, **kwargs: Any) -> list[str]:
         """Hides the library's own table, which Alembic and `drop_all` would try to drop."""
         names = super().get_table_names(connection, *args, **kwargs)  # type: ignore[no-untyped-call, unused-ignore]
-        return [name for name in names if name != PLACE]
+        return [name for name in names if name != OWN_TABLE]
 
 
 def _support_alembic(*_: object) -> None:

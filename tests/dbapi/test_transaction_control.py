@@ -16,7 +16,7 @@ from sqlite_store import opened
 
 from raftify_ffi import Refused, dbapi
 from raftify_ffi._sql.format import Action, write_request, write_statement
-from raftify_ffi._sql.legacy.statements import Known
+from raftify_ffi._sql.legacy.statements import KnownStatement
 from raftify_ffi._sql.syntax import Kind
 from raftify_ffi.kit import SqliteStore
 
@@ -90,7 +90,7 @@ async def test_a_node_rejects_each_spelling_in_a_transaction(
     ("sql", "kind"), [("COMMIT TRANSACTION t", Kind.SCHEMA), ("COMMIT IMMEDIATE", Kind.COMMIT), ("END;", Kind.COMMIT)]
 )
 def test_the_statement_engine_skips_what_earlier_releases_skipped(sql: str, kind: Kind) -> None:
-    assert Known(sql, "").syntax.kind is kind
+    assert KnownStatement(sql, "").syntax.kind is kind
 
 
 async def test_a_script_may_have_each_spelling_of_begin_and_commit(tmp_path: Path) -> None:

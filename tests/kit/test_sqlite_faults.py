@@ -17,15 +17,9 @@ from sqlite_store import Alone, copied, opened
 from raftify_ffi import RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._client.caller import Caller
 from raftify_ffi._model.prepare import WAIT
-from raftify_ffi._sql.format import (
-    NOT_PREPARED,
-    Action,
-    read_answers,
-    with_single_caller_flag,
-    write_request,
-    write_statement,
-)
-from raftify_ffi._sql.legacy.leader import Leader
+from raftify_ffi._sql.errors import NOT_PREPARED
+from raftify_ffi._sql.format import Action, read_answers, with_single_caller_flag, write_request, write_statement
+from raftify_ffi._sql.legacy.leader import StatementLeader
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
@@ -160,11 +154,11 @@ async def test_a_write_that_an_older_leader_logged_is_retried(tmp_path: Path, mo
         db = SqliteStore.on(raft)
         await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
 
-        def log_unchanged(_: Leader, batch: Any) -> list[bytes]:
+        def log_unchanged(_: StatementLeader, batch: Any) -> list[bytes]:
             monkeypatch.undo()
             return [proposal.command for proposal in batch.proposals]
 
-        monkeypatch.setattr(Leader, "prepare", log_unchanged)
+        monkeypatch.setattr(StatementLeader, "prepare", log_unchanged)
         assert (await db.execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)).lastrowid == 1
         assert await db.query("SELECT * FROM t", timeout=TIMEOUT_S) == [(1,)]
 
@@ -223,10 +217,10 @@ async def test_a_rejection_survives_a_snapshot_on_the_follower_that_waits_for_it
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     offered: asyncio.Queue[bytes] = asyncio.Queue()
-    prepare, is_holding = Leader.prepare, False
+    prepare, is_holding = StatementLeader.prepare, False
     wakes: list[Any] = []
 
-    def hold(self: Leader, batch: Any) -> Any:
+    def hold(self: StatementLeader, batch: Any) -> Any:
         if not is_holding:
             return prepare(self, batch)
         wakes.append(batch.wake)
@@ -234,7 +228,7 @@ async def test_a_rejection_survives_a_snapshot_on_the_follower_that_waits_for_it
             offered.put_nowait(proposal.command)
         return [WAIT] * len(batch.proposals)
 
-    monkeypatch.setattr(Leader, "prepare", hold)
+    monkeypatch.setattr(StatementLeader, "prepare", hold)
     cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
     leader, follower = cluster.leader, cluster.followers[0]
     async with RaftServiceClient.connect(follower.raft.addr) as client:

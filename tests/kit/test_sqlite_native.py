@@ -23,7 +23,7 @@ from raftify_ffi._sql.flags import (
 )
 from raftify_ffi._sql.format import join_commands, read_answers, write_statement
 from raftify_ffi._sql.legacy.regexp import regexp
-from raftify_ffi._sql.node.pages.native import NeedsThread
+from raftify_ffi._sql.node.pages.library import NeedsThread
 
 SEEDS = range(3)
 VALUES = (None, 0, 1, 2, 3, -129, 1 << 40, -(1 << 63), 1.5, -0.0, "", "a", "é\0z", "x" * 300, b"", b"\xff\0")

@@ -18,7 +18,7 @@ from native_sql import NativeSql, command, native_sql
 from processes import run_command
 
 from raftify_ffi import Refused
-from raftify_ffi._sql.node.pages.native import NeedsThread, Stopped
+from raftify_ffi._sql.node.pages.library import NeedsThread, Stopped
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
 ENDLESS = f"{NUMBERS.format(-1)} SELECT max(i) FROM n"

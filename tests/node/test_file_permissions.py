@@ -13,7 +13,7 @@ from stores import KeyValue
 
 from raftify_ffi import Raft
 from raftify_ffi._ffi.offline import rebuild
-from raftify_ffi._sql.legacy.copies import Copy
+from raftify_ffi._sql.legacy.copies import SnapshotChunks
 from raftify_ffi.kit import SqliteStore
 
 TIMEOUT_S = 60.0
@@ -57,7 +57,7 @@ async def test_the_sqlite_file_and_its_copies_are_private(tmp_path: Path) -> Non
     database = tmp_path / "sql" / "app.db"
     async with one_node(tmp_path / "logs", SqliteStore(database)) as node:
         await SqliteStore.on(node).execute("CREATE TABLE t (n INTEGER)")
-        copy = Copy(database)
+        copy = SnapshotChunks(database)
         await anext(copy)
         modes = {path.name: mode(path) for path in database.parent.iterdir()}
         await copy.aclose()

@@ -27,6 +27,7 @@ from ..._client.client import RaftServiceClient
 from ..._errors import Closed, RaftError, RaftTimeout, Refused, ResultLost, plain_copy
 from ..._model.background import spawn
 from ..._util.cancel_scope import CancelScope, shielded, within_seconds
+from ..errors import ROLLED_BACK, mark_retryable, sql_error, was_lost
 from ..format import (
     CANCEL_PREFIX,
     HEARTBEAT_INTERVAL_S,
@@ -44,41 +45,12 @@ _ROLLBACK_TIMEOUT_S: Final = 2.0
 RETRY_DELAY_S: Final = 0.02
 _LOGGED_ACTIONS: Final = (Action.COMMIT, Action.WRITE)
 
-#: How a leader of any release says that it has lost a transaction, or is about to stop.
-_LOST: Final = (
-    "the transaction was rolled back, because the leader changed;",
-    "the transaction was rolled back, because its commit did not reach the log;",
-    "the write was rolled back, because it was interrupted",
-)
-#: The refusals that the transaction's own SQL has not caused.
-_TRANSIENT: Final = (
-    *_LOST,
-    "the transaction was rolled back, because it was idle",
-    "the transaction was rolled back, because its client sent no heartbeat",
-    "database is locked",
-)
-
 #: The rollbacks and cancellations that are being sent, on any event loop.
 _cleanups: Final[set[asyncio.Task[None]]] = set()
 
 
-def _says(error: BaseException, prefixes: tuple[str, ...]) -> bool:
-    is_refusal = isinstance(error, Refused) and error.code == "sqlite3.OperationalError" and error.committed is False
-    return is_refusal and str(error).startswith(prefixes)
-
-
-def was_lost(error: BaseException) -> bool:
-    """Returns whether an error proves that a change of leader has rolled the transaction back."""
-    return _says(error, _LOST)
-
-
-def mark_retryable(error: RaftError) -> None:
-    """Sets `retryable` if running the transaction again may succeed. A leader's rejection does not carry it."""
-    error.retryable |= _says(error, _TRANSIENT) or (isinstance(error, RaftTimeout) and error.committed is False)
-
-
 def transaction_ended() -> Refused:
-    return Refused("the transaction has ended; begin a new one", code="sqlite3.OperationalError", committed=False)
+    return sql_error("the transaction has ended; begin a new one")
 
 
 def _clean_up(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -121,8 +93,7 @@ def _as_rolled_back(error: RaftError) -> RaftError:
     outcome = plain_copy(error)
     outcome.committed = False
     if error.committed is None:
-        reason = "the leader did not reply before the deadline"
-        outcome.args = (f"the transaction was rolled back, because {reason}; run it again from the start",)
+        outcome.args = (f"{ROLLED_BACK} the leader did not reply before the deadline; run it again from the start",)
         outcome.retryable = True
     return outcome
 
@@ -317,9 +288,8 @@ class Attempt:
 
 
 def _needs_format_2() -> Refused:
-    return Refused(
+    return sql_error(
         "begin() needs library format 2, which starts once every member is upgraded and connected; until then, "
         "use transaction([…])",
-        code="sqlite3.NotSupportedError",
-        committed=False,
+        "NotSupportedError",
     )

@@ -64,7 +64,7 @@ def _key(settings: Settings) -> Hashable:
     )
 
 
-class _Running:
+class _ProcessSession:
     """A session on its thread, in one process."""
 
     def __init__(self, thread: LoopThread[_SharedClient], settings: Settings) -> None:
@@ -73,7 +73,7 @@ class _Running:
         thread.subject.sessions.add(self.session)
 
 
-def _start_closing(by_pid: dict[int, _Running]) -> None:
+def _start_closing(by_pid: dict[int, _ProcessSession]) -> None:
     """Closes this process's session in the background. It takes no lock, because the garbage collector calls it."""
     if (running := by_pid.get(os.getpid())) is not None:
         tell(running.loop, running.thread.subject.start_closing, running.session)
@@ -88,23 +88,23 @@ class BlockingSession:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._threads: ProcessThreads[_SharedClient] | None = _CLIENTS.setdefault(_key(settings), self._new_client())
-        self._by_pid: dict[int, _Running] = {}
+        self._by_pid: dict[int, _ProcessSession] = {}
         self._finalizer = weakref.finalize(self, _start_closing, self._by_pid)
         self._finalizer.atexit = False
 
     def _new_client(self) -> ProcessThreads[_SharedClient]:
         return ProcessThreads(partial(_SharedClient, self._settings))
 
-    def _here(self) -> _Running:
+    def _in_this_process(self) -> _ProcessSession:
         if (running := self._by_pid.get(os.getpid())) is None:
             if self._threads is None:
                 raise closed(False)
-            running = self._by_pid.setdefault(os.getpid(), _Running(self._threads.here(), self._settings))
+            running = self._by_pid.setdefault(os.getpid(), _ProcessSession(self._threads.here(), self._settings))
         return running
 
     @property
     def session(self) -> Session:
-        return self._here().session
+        return self._in_this_process().session
 
     def replace_client(self) -> None:
         """Gives this session and later ones a new client, because the shared one belongs to a former cluster."""
@@ -115,7 +115,7 @@ class BlockingSession:
     def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Runs `work` with the session. If a signal interrupts it, the open transaction is aborted before this raises."""
         refuse_inside_store("an SQL connection")
-        running = self._here()
+        running = self._in_this_process()
         if running.thread.is_current():
             raise InvalidArgument(
                 "a finalizer cannot use an SQL connection on its client's own thread; close it instead"
@@ -131,7 +131,7 @@ class BlockingSession:
 
     async def call_async(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Like `call`, for any event loop. A pooled connection may outlive the loop that opened it."""
-        running = self._here()
+        running = self._in_this_process()
 
         async def run() -> T:
             if (task := asyncio.current_task()) is not None:  # asyncio would log an error that follows a cancellation

@@ -24,22 +24,23 @@ from ..._client.batcher import ByName
 from ..._client.caller import Caller
 from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout, milliseconds
-from ..format import NOT_PREPARED, Begin, Rows, join_commands, read_answers, read_command, with_single_caller_flag
+from ..errors import NOT_PREPARED, failed_statement, mark_retryable
+from ..format import Begin, Rows, join_commands, read_answers, read_command, with_single_caller_flag
 from ..syntax import is_leader_only
-from .attempts import Attempt, mark_retryable
+from .attempts import Attempt
 from .transactions import SqlTransaction
 from .write_gate import WriteGate, remaining
 
-_CHANGES: Final = re.compile(r"\s*(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
+_DML_START: Final = re.compile(r"\s*(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
 #: Matches SQL that may return rows, or read the last row id or the number of changes. A comment could hide either.
-_NOTICES: Final = re.compile(r"\bRETURNING\b|(?:last_insert_rowid|changes)[^\w(]*\(\W*\)|--|/\*", re.IGNORECASE)
+_OBSERVES_OTHERS: Final = re.compile(r"\bRETURNING\b|(?:last_insert_rowid|changes)[^\w(]*\(\W*\)|--|/\*", re.IGNORECASE)
 
 #: The minimum and maximum number of commands that are sent unbatched after a batch fails.
 _MIN_UNBATCHED: Final = 64
 _MAX_UNBATCHED: Final = 8192
 
 
-class _Sent(msgspec.Struct):
+class _PendingCommand(msgspec.Struct):
     """A command of one caller."""
 
     caller: Any
@@ -55,7 +56,7 @@ class SqlCalls:
 
     def __init__(self, abandoned: AbandonedBatches, gate: WriteGate) -> None:
         #: Keyed by deadline in milliseconds, because a batch has a single deadline.
-        self._shared: ByName[int, _Sent, Sequence[Rows]] = ByName(self._send, abandoned)
+        self._batches: ByName[int, _PendingCommand, Sequence[Rows]] = ByName(self._send, abandoned)
         #: How many more commands are sent unbatched, and how many will be after the next failure. When many commands
         #: fail, batching them first is wasted work.
         self._unbatched = 0
@@ -69,10 +70,10 @@ class SqlCalls:
         if self._unbatched or not texts or not all(map(_may_batch, texts)):
             self._unbatched = max(0, self._unbatched - 1)
             return self._run_alone(caller, command, len(texts), timeout)
-        together = self._shared.of(milliseconds(timeout))
-        return together.ask(_Sent(caller, command, len(texts), timeout), len(command))
+        together = self._batches.of(milliseconds(timeout))
+        return together.ask(_PendingCommand(caller, command, len(texts), timeout), len(command))
 
-    async def _send(self, _: int, commands: list[_Sent]) -> Sequence[Sequence[Rows]]:
+    async def _send(self, _: int, commands: list[_PendingCommand]) -> Sequence[Sequence[Rows]]:
         caller, timeout = commands[0].caller, commands[0].timeout
         if len(commands) == 1:
             return [await self._run_alone(caller, commands[0].data, commands[0].count, timeout)]
@@ -101,7 +102,7 @@ class SqlCalls:
             return read_answers(await self._propose(caller, with_single_caller_flag(command, count), timeout), 1)
         except Refused as error:
             needs_leader = False
-            if isinstance(error.data, dict) and "statement" in error.data:
+            if failed_statement(error) is not None:
                 error.data["statement"] -= 1  # the flag
                 if error.code == "sqlite3.NotSupportedError" and 0 <= error.data["statement"] < count:
                     needs_leader = is_leader_only(read_command(command)[error.data["statement"]][0])
@@ -121,7 +122,7 @@ class SqlCalls:
                 try:
                     results.append(await tx.executemany(sql, rows, timeout=remaining(limit, begun)))
                 except Refused as error:
-                    if isinstance(error.data, dict) and "statement" in error.data:
+                    if failed_statement(error) is not None:
                         error.data["statement"] = len(results)
                     raise
             await tx.commit(timeout=remaining(limit, begun))
@@ -156,4 +157,4 @@ def calls_of(caller: Caller) -> SqlCalls:
 @lru_cache(maxsize=1024)
 def _may_batch(sql: str) -> bool:
     """Returns whether a statement behaves the same regardless of other callers' statements before it."""
-    return _CHANGES.match(sql) is not None and _NOTICES.search(sql) is None
+    return _DML_START.match(sql) is not None and _OBSERVES_OTHERS.search(sql) is None

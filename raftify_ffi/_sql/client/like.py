@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from ..._errors import Refused
 from ..dumps import literal
+from ..errors import sql_error
 from ..tokens import tokens_of
 
 #: The operators that bind more tightly than `LIKE`. Each character of an operator is a token.
@@ -140,11 +140,10 @@ def _converted(pattern: str, escape: str | None = None) -> str:
     if escape is None:
         return pattern
     if not re.fullmatch(r"'(?:[^][*?%_']|'')'", escape):
-        raise Refused(
+        raise sql_error(
             f"ESCAPE {escape} is not supported while PRAGMA case_sensitive_like is on; write the escape character as a "
             "literal, and use none of [ ] * ? % _",
-            code="sqlite3.NotSupportedError",
-            committed=False,
+            "NotSupportedError",
         )
     # No converted pattern contains the two markers. One stands for an escaped escape character, and the other ends the
     # pattern. A pattern that ends with an escape character matches nothing, like one with an unclosed bracket.

@@ -10,9 +10,9 @@ from contextlib import closing
 from itertools import islice
 from typing import Final
 
-from ..._errors import Refused
-from ..format import Parameters, Rows, refusal_of
-from ..syntax import SETTING_PRAGMAS
+from ..errors import refusal_of, sql_error
+from ..format import Parameters, Rows
+from ..syntax import SETTING_PRAGMAS, parse_pragma
 from ..tokens import words_of
 
 #: The pragmas that a session honours.
@@ -44,8 +44,7 @@ _NAMES: Final = frozenset((*_HONOURED, *_TUNING, *_DEFAULT_ONLY, *_FIXED, *_IGNO
 
 def connection_pragma(sql: str) -> str:
     """Returns the name of a `PRAGMA` statement if the client answers it, and otherwise an empty string."""
-    words = [word.strip("'\"`[]").lower() for word in islice(words_of(sql), 1, 5)]
-    name, *rest = (words[2:] if words[1:2] == ["."] else words) or [""]
+    name, rest = parse_pragma(islice(words_of(sql), 1, None))
     return name if name in _NAMES or (name in _FOR_NEW_FILES and rest) else ""
 
 
@@ -60,17 +59,14 @@ def run_pragma(name: str, value: int | None, sql: str, parameters: Parameters) -
             cursor = db.execute(sql, parameters)
             rows = Rows(cursor.fetchall(), [column for column, *_ in cursor.description or ()])
         except (sqlite3.Error, sqlite3.Warning) as error:
-            refusal = refusal_of(error)
-            refusal.committed = False
-            raise refusal from None
+            raise refusal_of(error, committed=False) from None
         if name in _IGNORED or name in _FOR_NEW_FILES:
             return rows, None
         ((value,),) = db.execute("SELECT 'a' NOT LIKE 'A'" if name == "case_sensitive_like" else f"PRAGMA {name}")
     if _DEFAULT_ONLY.get(name, value) != value:
-        raise Refused(
+        raise sql_error(
             f"PRAGMA {name} cannot be changed, because SQL runs on connections that the nodes share; leave it at "
             f"{_DEFAULT_ONLY[name]}",
-            code="sqlite3.NotSupportedError",
-            committed=False,
+            "NotSupportedError",
         )
     return rows, value

@@ -11,8 +11,9 @@ import time
 from typing import Final
 
 from ..._errors import Refused
+from ..errors import ROLLED_BACK, failed_statement, sql_error, was_lost
 from ..format import Action, Begin
-from .attempts import Attempt, was_lost
+from .attempts import Attempt
 from .write_gate import remaining
 
 #: The most that a client keeps for one transaction. It is above the default `max_transaction_size`.
@@ -23,19 +24,13 @@ _STEP_BYTES: Final = 160
 
 def _digest(outcome: bytes | Refused) -> bytes:
     if isinstance(outcome, Refused):
-        position = outcome.data.get("statement") if isinstance(outcome.data, dict) else None
-        return b"error" + _digest(ascii((outcome.code, str(outcome), position)).encode())
+        return b"error" + _digest(ascii((outcome.code, str(outcome), failed_statement(outcome))).encode())
     return hashlib.sha256(outcome).digest()
 
 
 def _not_replayed(reason: str) -> Refused:
-    return Refused(
-        "the transaction was rolled back, because the leader changed; run it again from the start (it could not be "
-        f"replayed, because {reason})",
-        code="sqlite3.OperationalError",
-        committed=False,
-        retryable=True,
-    )
+    advice = f"run it again from the start (it could not be replayed, because {reason})"
+    return sql_error(f"{ROLLED_BACK} the leader changed; {advice}", retryable=True)
 
 
 class Journal:

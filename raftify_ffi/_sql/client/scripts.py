@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ..._errors import InvalidArgument, Refused
+from ..errors import failed_statement
 from ..tokens import QUOTES, scanner_for, skip_blanks
 
 _SEMICOLONS: Final = scanner_for(";")
@@ -50,7 +51,7 @@ def naming_lines(statements: list[tuple[int, str]]) -> Iterator[None]:
     try:
         yield
     except Refused as error:
-        position = error.data.get("statement") if isinstance(error.data, dict) else None
+        position = failed_statement(error)
         if position is not None and 0 <= position < len(statements):
             line = error.data["line"] = statements[position][0]
             error.text = f"{error} (line {line})"

@@ -26,9 +26,9 @@ from ..._errors import Closed, RaftError, Refused
 from ..._model.tls import TlsConfig
 from ..._util.cancel_scope import CancelScope
 from ..controls import Savepoints
+from ..errors import NO_QUERY, mark_retryable, sql_error, was_lost
 from ..format import (
     ID_BYTES,
-    NO_QUERY,
     Action,
     Begin,
     Parameters,
@@ -43,7 +43,7 @@ from ..format import (
 )
 from ..syntax import CONTROL_VERBS, SETTING_PRAGMAS, Kind, classify, parse_control, pin_changes, unpin_changes
 from ..tokens import quoted, words_of
-from .attempts import cancel_sql, mark_retryable, was_lost
+from .attempts import cancel_sql
 from .batches import execute_in_batches
 from .calls import calls_of
 from .database import Database
@@ -74,14 +74,9 @@ class Settings:
     is_stale: bool = False
 
 
-def _error(message: str, kind: str = "OperationalError") -> Refused:
-    return Refused(message, code=f"sqlite3.{kind}", committed=False)
-
-
 def _read_only() -> Refused:
-    error = _error("attempt to write a readonly database")
-    error.data = {"sqlite_errorcode": 8, "sqlite_errorname": "SQLITE_READONLY"}
-    return error
+    data = {"sqlite_errorcode": 8, "sqlite_errorname": "SQLITE_READONLY"}
+    return sql_error("attempt to write a readonly database", data=data)
 
 
 def _first_command(sql: str, rows: Sequence[Parameters]) -> bytes:
@@ -126,7 +121,7 @@ class Session:
         return self._tx is not None and not self._tx.active
 
     @contextlib.asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
+    async def _exclusive_call(self) -> AsyncIterator[None]:
         """Runs one call at a time."""
         async with self._one_at_a_time:
             if self._is_closed:
@@ -150,7 +145,7 @@ class Session:
         rejects.
         """
         kind, verb, _ = classify(sql)
-        async with self._turn():
+        async with self._exclusive_call():
             if verb in CONTROL_VERBS:
                 await self._control(sql, verb)
                 return Rows()
@@ -170,16 +165,16 @@ class Session:
             await self._savepoint(sql, verb, savepoint)
         elif kind is Kind.BEGIN:
             if self.is_aborted:
-                raise _error("the previous transaction was ended by an error; roll back before you begin a new one")
+                raise sql_error("the previous transaction was ended by an error; roll back before you begin a new one")
             if self.in_transaction:
-                raise _error("cannot start a transaction within a transaction")
+                raise sql_error("cannot start a transaction within a transaction")
             if is_immediate:
                 if self.settings.pragmas.get("query_only"):
                     raise _read_only()
                 await self._lock()
             self.in_transaction = True
         elif not self.in_transaction:
-            raise _error(f"cannot {kind.name.lower()} - no transaction is active")
+            raise sql_error(f"cannot {kind.name.lower()} - no transaction is active")
         else:
             await (self._commit() if kind is Kind.COMMIT else self._rollback())
 
@@ -237,7 +232,7 @@ class Session:
         """Tries to run and commit a quick write with one request. Returns None if the leader has not run it."""
         if not (command := _first_command(sql, rows)) or self._pending_statements():
             return None
-        request = write_request(b"", 1, Action.COMMIT, command, self._options())
+        request = write_request(b"", 1, Action.COMMIT, command, self._begin_options())
         try:
             reply = await self._caller.propose(request, self.settings.statement_timeout, after_abandoned=False)
         except RaftError as error:
@@ -261,17 +256,17 @@ class Session:
 
     async def commit(self) -> None:
         """Commits the open transaction, if there is one."""
-        async with self._turn():
+        async with self._exclusive_call():
             await self._commit()
 
     async def rollback(self) -> None:
         """Rolls back the open transaction, if there is one."""
-        async with self._turn():
+        async with self._exclusive_call():
             await self._rollback()
 
     async def abort(self) -> None:
         """Aborts the open transaction if it has the write lock, once the running call has ended."""
-        async with self._turn():
+        async with self._exclusive_call():
             if self._tx is not None:
                 await abort(self._tx)
 
@@ -317,7 +312,7 @@ class Session:
         if snapshot is not None:
             await cancel_sql(self._caller, snapshot[0])
 
-    def _options(self) -> Begin:
+    def _begin_options(self) -> Begin:
         foreign_keys = bool(self.settings.pragmas.get("foreign_keys"))
         return Begin(foreign_keys, self.last_row_id, self._snapshot and self._snapshot[1])
 
@@ -329,7 +324,7 @@ class Session:
     async def _lock(self, first: bytes = b"") -> tuple[SqlTransaction, Rows | None]:
         """Takes the write lock. Also returns the result of the command `first`, if that has run with `BEGIN`."""
         pending, timeout = self._pending_statements(), max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
-        tx = SqlTransaction(self._caller, calls_of(self._caller).gate, self._options(), timeout)
+        tx = SqlTransaction(self._caller, calls_of(self._caller).gate, self._begin_options(), timeout)
         result = await tx._begin(b"" if pending else first)
         self._tx, self.in_transaction = tx, True
         if pending:

@@ -18,6 +18,7 @@ from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, RaftError, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from ..controls import check_in_transaction
+from ..errors import was_lost
 from ..format import (
     NO_RESULTS,
     Action,
@@ -29,7 +30,7 @@ from ..format import (
     write_command,
     write_statement,
 )
-from .attempts import RETRY_DELAY_S, Attempt, transaction_ended, was_lost
+from .attempts import RETRY_DELAY_S, Attempt, transaction_ended
 from .replay import Journal
 from .scripts import located_statements, naming_lines
 from .write_gate import WriteGate, remaining

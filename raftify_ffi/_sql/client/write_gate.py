@@ -19,7 +19,7 @@ import time
 from typing import Final
 
 from ..._util.latch import Latch
-from ..format import database_locked
+from ..errors import database_locked
 
 #: Further writes wait in the client. Locking writers run one by one, while the leader batches plain writes.
 _MAX_LOCKING_WRITERS: Final = 16

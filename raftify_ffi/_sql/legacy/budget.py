@@ -1,4 +1,4 @@
-"""Measures the memory and disk space that SQL uses, which `sqlite3` does not report."""
+"""Measures and limits the memory and disk space that SQL uses, which `sqlite3` does not report."""
 
 from __future__ import annotations
 
@@ -12,10 +12,16 @@ import sqlite3
 import sys
 import threading
 import time
+from collections.abc import Iterator
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Final
 
-from ..node.limits import DEADLINE_PASSED, WriteLimits
+import msgspec
+from msgspec import msgpack
+
+from ..._errors import Refused
+from ..node.limits import DEADLINE_PASSED, RunningSql, WriteLimits
 
 _SQLITE_LIMIT_LENGTH: Final = 0
 
@@ -84,3 +90,45 @@ class Budget:
         if resident_bytes() - self._memory_before > limits.max_write_memory:
             return limits.exceeded("max_write_memory")
         return ""
+
+
+class EncodedRows:
+    """The encoded rows of a result, limited to `limit` bytes."""
+
+    def __init__(self, limit: int) -> None:
+        self.rows: list[msgspec.Raw] = []
+        self._limit = self._left = limit
+
+    def take(self, cursor: sqlite3.Cursor) -> None:
+        """Fetches all rows of a statement."""
+        try:
+            for row in cursor:
+                encoded = msgpack.encode(row)
+                self._left -= len(encoded)
+                if self._left < 0:
+                    raise Refused(
+                        f"the answer has more than {self._limit >> 20} MB; ask for less at a time, with LIMIT",
+                        code="sqlite3.DataError",
+                    )
+                self.rows.append(msgspec.Raw(encoded))
+        finally:
+            cursor.close()  # an unfinished statement would lock its tables
+
+
+_stopped_by: Final[ContextVar[RunningSql | None]] = ContextVar("stopped_by", default=None)
+
+
+@contextlib.contextmanager
+def stopping_functions(watch: RunningSql) -> Iterator[None]:
+    """Enables `raise_if_interrupted` in a block. Not for replaying entries, where a failed statement can be expected."""
+    token = _stopped_by.set(watch)
+    try:
+        yield
+    finally:
+        _stopped_by.reset(token)
+
+
+def raise_if_interrupted() -> None:
+    """Called by slow SQL functions. SQLite notices an interruption only between rows, and one row can make many calls."""
+    if (watch := _stopped_by.get()) is not None and watch.reason:
+        raise sqlite3.OperationalError("interrupted")

@@ -12,6 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from ..._apply.faults import LocalFault
+from ..format import OWN_TABLE
+from ..node.files import closing_on_error
 from .file import BUSY_TIMEOUT_PRAGMA, connect, create_private, remove
 
 CHECK_SCHEMA: Final = "raftify_commit_check"
@@ -31,13 +33,9 @@ class CommitCheck:
         if self._blocker is None:
             remove(self._path)
             create_private(self._path)
-            blocker = connect(self._path)
-            try:
+            with closing_on_error(connect(self._path)) as blocker:
                 blocker.executescript("PRAGMA synchronous = OFF; PRAGMA user_version = 1")
                 db.execute(f"ATTACH ? AS {CHECK_SCHEMA}", (str(self._path),))
-            except BaseException:
-                blocker.close()
-                raise
             self._blocker = blocker
         if not self._blocker.in_transaction:
             self._blocker.execute("BEGIN")
@@ -50,7 +48,7 @@ class CommitCheck:
             if str(error) != "database is locked":
                 raise
         else:
-            db.execute("DELETE FROM _raftify")  # the next start rebuilds the file
+            db.execute(f"DELETE FROM {OWN_TABLE}")  # the next start rebuilds the file
             raise LocalFault("SQLite committed a write that is not in the log; restart the node to rebuild its file")
         finally:
             db.execute(BUSY_TIMEOUT_PRAGMA)

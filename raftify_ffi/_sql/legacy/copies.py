@@ -18,7 +18,8 @@ from typing import IO, Final
 
 from ..._errors import StorageError
 from ..._util.threads import in_thread
-from ..format import PLACE
+from ..format import OWN_TABLE
+from ..node.files import closing_on_error, sync_directory
 from .file import PAGE_BYTES, DatabaseFile, connect, create_private, page_damage, remove
 from .syncs import OpenFile, synced_meanwhile
 
@@ -42,7 +43,7 @@ class SnapshotCancelled(Exception):
     """The snapshot was cancelled."""
 
 
-class Copy(AsyncIterator[bytes]):
+class SnapshotChunks(AsyncIterator[bytes]):
     """Yields the chunks of a snapshot of the state at the time this object was created."""
 
     def __init__(self, path: Path) -> None:
@@ -52,16 +53,10 @@ class Copy(AsyncIterator[bytes]):
         self._in_use = threading.Lock()
         self._cancelled = False
         self._source = connect(path)
-        try:
+        with closing_on_error(self._source):
             self._source.execute("BEGIN")
             # The first read pins the transaction's view, so later writes are invisible to it.
-            self._source.execute(f"SELECT * FROM {PLACE}").fetchall()
-        except BaseException:
-            self._source.close()
-            raise
-
-    def __aiter__(self) -> Copy:
-        return self
+            self._source.execute(f"SELECT * FROM {OWN_TABLE}").fetchall()
 
     async def __anext__(self) -> bytes:
         piece = await in_thread(self._next)
@@ -147,7 +142,7 @@ def restore(file: DatabaseFile, pieces: Iterable[bytes]) -> None:
             file.db.execute("PRAGMA journal_mode = WAL").fetchone()
             with synced_meanwhile(file.path):
                 file.db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-        file.read_place()
+        file.read_applied_index()
     finally:
         remove(copy)
 
@@ -159,7 +154,7 @@ def save_and_reset(path: Path, backup: Path) -> None:
         with contextlib.closing(connect(path)) as db:
             if not backup.exists():
                 _save(db, backup)
-            db.execute(f"DELETE FROM {PLACE}")
+            db.execute(f"DELETE FROM {OWN_TABLE}")
     except (OSError, sqlite3.Error) as error:
         raise StorageError(
             f"{path} has diverged, and could not be saved as {backup} before it is rebuilt: {error}; free some disk "
@@ -180,11 +175,7 @@ def _save(db: sqlite3.Connection, backup: Path) -> None:
     finally:
         remove(partial)
     for directory in backup.parents[:2]:
-        descriptor = os.open(directory, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        sync_directory(directory)
 
 
 def clear_file(path: Path) -> None:

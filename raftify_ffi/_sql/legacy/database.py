@@ -14,10 +14,10 @@ from ..node.limits import WriteLimits
 from ..node.open_database import OpenDatabase
 from ..node.queries import Queries
 from ..node.watches import Watches
-from .copies import Copy, remove_copies, restore
+from .copies import SnapshotChunks, remove_copies, restore
 from .digests import SqlDigests
 from .file import DatabaseFile
-from .leader import Leader
+from .leader import StatementLeader
 from .reader import StatementReader
 from .writer import Writer
 
@@ -32,7 +32,7 @@ class StatementDatabase(OpenDatabase):
         self.writer = writer = Writer(
             file, limits.max_wal_bytes, self._committed, lambda: self.queries.end_old_reads(), fail
         )
-        self.leader = Leader(writer, limits, host)
+        self.leader = StatementLeader(writer, limits, host)
         connect = partial(StatementReader, file.path, limits, writer.watchdog)
         super().__init__(Queries(connect, lambda: file.changed_at, limits, writer.watchdog, writer.workers), watches)
 
@@ -68,8 +68,8 @@ class StatementDatabase(OpenDatabase):
     def reached(self, index: int) -> None:
         self.writer.reached(index)
 
-    def snapshot(self) -> Copy:
-        return Copy(self.file.path)
+    def snapshot(self) -> SnapshotChunks:
+        return SnapshotChunks(self.file.path)
 
     async def digest(self, cursor: bytes) -> StateDigest:
         return await self.digests.digest(cursor)

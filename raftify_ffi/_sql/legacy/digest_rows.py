@@ -1,8 +1,8 @@
 """Reads one slice of a database for its digest: the schema, then the rows of each table in key order.
 
 Only content counts, not the page layout. Indexes, virtual tables, virtual columns and the index segments of full-text
-tables are derived from that content, and are left out. Changing what is hashed requires a new `DIGEST_VERSION` in
-`digests.py`.
+tables are derived from that content, and are left out. Changing what is hashed requires a new `_DIGEST_VERSION` in
+`node_store.py`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from typing import Any, Final, NamedTuple
 from msgspec import msgpack
 
 from ..._apply.digest_slice import DigestSlice, short_hash
-from ..format import PLACE
+from ..format import OWN_TABLE
+from ..syntax import ROW_ID_NAMES
 from ..tokens import quoted
 
 #: A slice ends after this many bytes, with a fixed cost added for each row. That limits it to 2,000 rows.
@@ -31,7 +32,6 @@ _FULL_TEXT_MODULE: Final = re.compile(r"\busing\W+fts([345])\b", re.IGNORECASE)
 #: The shadow tables whose content depends on when SQLite flushed a full-text index.
 _FTS5_INDEX_SUFFIXES: Final = ("_data", "_idx")
 _FTS4_INDEX_SUFFIXES: Final = ("_segments", "_segdir", "_stat")
-_ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 #: The value of `hidden` in `PRAGMA table_xinfo` for a generated column that is not stored.
 _VIRTUAL_COLUMN: Final = 2
 
@@ -85,14 +85,14 @@ class _Table:
         if name == "sqlite_master":
             self.label, self.key = "schema", [_KeyColumn("type"), _KeyColumn("name")]
             self._columns = ["tbl_name", "sql"]
-            self._filter = f"tbl_name != '{PLACE}' AND name NOT GLOB 'sqlite_stat[2-9]'"
+            self._filter = f"tbl_name != '{OWN_TABLE}' AND name NOT GLOB 'sqlite_stat[2-9]'"
             return
         db.text_factory = str
         columns = db.execute(f"PRAGMA table_xinfo({quoted(name)})").fetchall()
         self._columns = [column[1] for column in columns if column[6] != _VIRTUAL_COLUMN]
         # If columns hide every name of the rowid, there is no key, and rows are counted instead.
         taken = {column[1].lower() for column in columns}
-        self.key = [_KeyColumn(alias) for alias in _ROWID_NAMES if alias not in taken][:1]
+        self.key = [_KeyColumn(alias) for alias in ROW_ID_NAMES if alias not in taken][:1]
         for _, index, _, origin, *_ in db.execute(f"PRAGMA index_list({quoted(name)})").fetchall():
             indexed = db.execute(f"PRAGMA index_xinfo({quoted(index)})").fetchall() if origin == "pk" else []
             if indexed and all(column[1] >= 0 for column in indexed):  # WITHOUT ROWID
@@ -143,7 +143,7 @@ def _table_names(db: sqlite3.Connection) -> list[tuple[bytes, str]]:
     """Returns the tables to compare in order, each with the hash of its name."""
     tables = db.execute("SELECT name, rootpage, sql FROM sqlite_master WHERE type = 'table'").fetchall()
     # The other statistics tables depend on how SQLite was compiled.
-    skipped = {PLACE, "sqlite_stat2", "sqlite_stat3", "sqlite_stat4"}
+    skipped = {OWN_TABLE, "sqlite_stat2", "sqlite_stat3", "sqlite_stat4"}
     for name, root_page, sql in tables:
         if not root_page:
             skipped.add(name)

@@ -20,6 +20,7 @@ from ..._apply.digest_slice import FINER_PREFIX, DigestSlice
 from ..._model.digests import StateDigest
 from ..._util.cancel_scope import shielded
 from ..._util.threads import in_thread, tell
+from ..node.files import closing_on_error
 from .digest_rows import Position, read_slice
 from .file import connect
 
@@ -78,14 +79,10 @@ class SqlDigests:
 
     def _pinned_connection(self) -> sqlite3.Connection:
         """Opens a connection that keeps seeing the current content."""
-        db = connect(self._path)
-        try:
+        with closing_on_error(connect(self._path)) as db:
             db.execute("PRAGMA query_only = ON")
             db.execute("BEGIN")
             db.execute("PRAGMA schema_version").fetchall()
-        except BaseException:
-            db.close()
-            raise
         return db
 
     async def abandon_slice(self) -> None:

@@ -20,7 +20,8 @@ from typing import Final
 
 from ..._apply.faults import is_of_this_node
 from ..._errors import DirectoryInUse, StorageError, WrongDirectory
-from ..format import PLACE
+from ..format import OWN_TABLE
+from ..node.files import closing_on_error
 
 #: How many seconds to wait for a locked file at startup, when a killed process may not have exited yet.
 _OPEN_TIMEOUT_S: Final = 10.0
@@ -42,7 +43,10 @@ PAGE_BYTES: Final = 4096
 #: SQLite's result codes for a corrupt file, and for an inconsistent virtual table.
 _CORRUPT, _CORRUPT_VTAB = 11, 267
 
-_RECORD_INDEX: Final = f"REPLACE INTO {PLACE} VALUES (0, ?, ?, ?)"
+_CREATE_TABLE: Final = (
+    f"CREATE TABLE {OWN_TABLE} (id INTEGER PRIMARY KEY, applied INTEGER, version INTEGER, sqlite TEXT)"
+)
+_RECORD_INDEX: Final = f"REPLACE INTO {OWN_TABLE} VALUES (0, ?, ?, ?)"
 
 
 def connect(path: Path, timeout: float = _OPEN_TIMEOUT_S) -> sqlite3.Connection:
@@ -116,11 +120,8 @@ class DatabaseFile:
             self.db = connect(path)
         except (OSError, sqlite3.Error) as error:
             raise StorageError(f"{path}: {error}; choose a file in a writable directory", path=str(path)) from None
-        try:
+        with closing_on_error(self.db):
             self._open(sqlite)
-        except BaseException:
-            self.db.close()
-            raise
 
     def _open(self, sqlite: str) -> None:
         db, path = self.db, self.path
@@ -131,7 +132,7 @@ class DatabaseFile:
             for setting in _SETTINGS:
                 db.execute(setting).fetchall()
             db.execute("BEGIN IMMEDIATE")
-            self._find_place(sqlite)
+            self._read_or_create_own_table(sqlite)
             db.execute("COMMIT")
             db.execute(BUSY_TIMEOUT_PRAGMA)
             self._data_version = self._read_data_version()
@@ -153,20 +154,20 @@ class DatabaseFile:
                 path=str(path),
             )
 
-    def _find_place(self, sqlite: str) -> None:
+    def _read_or_create_own_table(self, sqlite: str) -> None:
         """Reads the file's applied index, or initializes a new file."""
         db = self.db
         tables = [name for (name,) in db.execute("SELECT name FROM sqlite_master")]
-        if PLACE not in tables:
+        if OWN_TABLE not in tables:
             if tables:
                 raise WrongDirectory(
                     f"{self.path} already has tables ({tables[0]}) that the other nodes would not have; start with a "
                     "new file, and import this one",
                     path=str(self.path),
                 )
-            db.execute(f"CREATE TABLE {PLACE} (id INTEGER PRIMARY KEY, applied INTEGER, version INTEGER, sqlite TEXT)")
+            db.execute(_CREATE_TABLE)
             return
-        row = db.execute(f"SELECT applied, version, sqlite FROM {PLACE}").fetchone()
+        row = db.execute(f"SELECT applied, version, sqlite FROM {OWN_TABLE}").fetchone()
         if row is None:
             if len(tables) > 1:
                 self._empty()
@@ -188,37 +189,33 @@ class DatabaseFile:
         db.execute("ROLLBACK")
         with contextlib.closing(sqlite3.connect(":memory:", isolation_level=None)) as new:
             new.execute("PRAGMA page_size = 4096")
-            new.execute(f"CREATE TABLE {PLACE} (id INTEGER PRIMARY KEY, applied INTEGER, version INTEGER, sqlite TEXT)")
+            new.execute(_CREATE_TABLE)
             new.backup(db)
         db.execute("BEGIN IMMEDIATE")
 
     def reconnect(self) -> None:
         """Replaces the connection with a new one. The open transaction must have changed nothing."""
-        with contextlib.ExitStack() as on_failure:
-            db = on_failure.enter_context(contextlib.closing(connect(self.path)))
+        with closing_on_error(connect(self.path)) as db:
             for setting in (BUSY_TIMEOUT_PRAGMA, *_SETTINGS):
                 db.execute(setting).fetchall()
             # Read while the old connection holds the write lock, so that no write by another program goes unnoticed.
             self.begin()
             (data_version,) = db.execute("PRAGMA data_version").fetchone()
             self.db.execute("ROLLBACK")  # close() keeps the lock for as long as a cursor is referenced
-            on_failure.pop_all()
         self.db.close()
         self.db, self._data_version = db, data_version
         self.begin()
 
     def set_foreign_keys(self, enforced: bool) -> None:
         """SQLite changes this only between transactions. The open one must have changed nothing."""
-        if self.db.in_transaction:
-            self.db.execute("ROLLBACK")
+        self._end_transaction()
         self.db.execute(f"PRAGMA foreign_keys = {enforced:d}")
         self.begin()
 
     def truncate_log(self) -> bool:
         """Frees the disk space of the write-ahead log. Returns False if someone is reading. Blocks on disk I/O."""
         is_busy = False
-        if self.db.in_transaction:
-            self.db.execute("ROLLBACK")
+        self._end_transaction()
         self.db.execute("PRAGMA busy_timeout = 0")
         with contextlib.suppress(sqlite3.Error):  # the next command reports a full or failing disk
             ((is_busy, _, _),) = self.db.execute("PRAGMA main.wal_checkpoint(TRUNCATE)").fetchall()
@@ -237,7 +234,7 @@ class DatabaseFile:
             return
         self.db.execute("BEGIN IMMEDIATE")
         if self._read_data_version() != self._data_version:
-            self.db.execute(f"DELETE FROM {PLACE}")
+            self.db.execute(f"DELETE FROM {OWN_TABLE}")
             self.db.execute("COMMIT")
             raise WrongDirectory(
                 f"{self.path}: another program has written to this file, so it may differ from the other nodes' files; "
@@ -245,20 +242,20 @@ class DatabaseFile:
                 path=str(self.path),
             )
 
-    def place(self, index: int, version: int) -> None:
+    def record_index(self, index: int, version: int) -> None:
         """Records the applied index in the open transaction. This also resets the connection's last row id to 0 and its
         number of changes to 1, so it runs before every command that can read them."""
         self.db.execute(_RECORD_INDEX, (index, version, self._versions[version]))
 
     def set_last_row_id(self, row_id: int) -> None:
         """Sets the connection's `last_insert_rowid()` to a value other than 0."""
-        self.db.execute(f"INSERT INTO {PLACE} (id) VALUES (?)", (row_id,))
-        self.db.execute(f"DELETE FROM {PLACE} WHERE id = ?", (row_id,))
+        self.db.execute(f"INSERT INTO {OWN_TABLE} (id) VALUES (?)", (row_id,))
+        self.db.execute(f"DELETE FROM {OWN_TABLE} WHERE id = ?", (row_id,))
 
     def set_changes(self, count: int) -> None:
-        """Sets the connection's `changes()`, by updating the row that `place` wrote that many times."""
+        """Sets the connection's `changes()`, by updating the row that `record_index` wrote that many times."""
         self.db.execute(
-            f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?) INSERT INTO {PLACE} (id) "
+            f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?) INSERT INTO {OWN_TABLE} (id) "
             "SELECT 0 FROM n WHERE 1 ON CONFLICT (id) DO UPDATE SET applied = applied",
             (count,),
         )
@@ -269,15 +266,18 @@ class DatabaseFile:
         self._commit(index, version)
 
     def _commit(self, index: int, version: int) -> None:
-        self.place(index, version)
+        self.record_index(index, version)
         self.db.execute("COMMIT")
         self.applied, self.version = index, version
         self._keep_write_lock()
 
     def roll_back(self) -> None:
+        self._end_transaction()
+        self._keep_write_lock()
+
+    def _end_transaction(self) -> None:
         if self.db.in_transaction:
             self.db.execute("ROLLBACK")
-        self._keep_write_lock()
 
     def _keep_write_lock(self) -> None:
         try:
@@ -288,16 +288,15 @@ class DatabaseFile:
     @contextlib.contextmanager
     def released(self) -> Iterator[None]:
         """Ends the open transaction, which must have no changes, while a block writes to the file by other means."""
-        if self.db.in_transaction:
-            self.db.execute("ROLLBACK")
+        self._end_transaction()
         self.changed_at = sys.maxsize
         yield
         self._data_version = self._read_data_version()
         self.begin()
 
-    def read_place(self) -> None:
+    def read_applied_index(self) -> None:
         """Reads the applied index after the file's contents were replaced. A file without any commit has none."""
-        row = self.db.execute(f"SELECT applied, version, sqlite FROM {PLACE}").fetchone()
+        row = self.db.execute(f"SELECT applied, version, sqlite FROM {OWN_TABLE}").fetchone()
         self.applied, self.version = row[:2] if row else (0, self.version)
         if row and self._can_switch:
             self._versions[self.version] = row[2]

@@ -16,9 +16,12 @@ from msgspec import msgpack
 from ..._apply.faults import has_memory, is_of_this_node
 from ..._errors import Refused
 from ..._model.store import Applied
+from ..errors import refusal_of
 from ..flags import OLD_BATCH_FLAG, OLD_PREVENTS_BATCHING
-from ..format import MAX_ROW_ID, PLACE, EncodedRows, read_command, refusal_of
+from ..format import MAX_ROW_ID, OWN_TABLE, read_command
+from ..syntax import ROW_ID_NAMES
 from ..tokens import quoted
+from .budget import EncodedRows
 from .file import DatabaseFile, is_local_damage, says_damaged
 from .functions import Format1Functions
 from .rules import (
@@ -56,7 +59,6 @@ _SQLITE_TABLES: Final = re.compile(r"sqlite_(?:sequence|stat\d)", re.IGNORECASE)
 _CHANGING_WORD: Final = re.compile(
     r"(?:\s|;|--[^\n]*\n|/\*(?:[^*]|\*(?!/))*\*/)*(?:INSERT|UPDATE|DELETE|REPLACE|WITH)\b", re.IGNORECASE
 )
-_ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
 
 
 class Format1:
@@ -96,7 +98,7 @@ class Format1:
             if self._skips_batch_flag and statements[:1] == [[OLD_BATCH_FLAG, []]]:
                 del statements[0]
                 answers.append((["alone"], [], 0))
-            self._file.place(applied.index, applied.version)
+            self._file.record_index(applied.index, applied.version)
             # A unique text makes SQLite prepare the statement again, and count its steps from zero.
             answers += [self._run(f"/* {applied.index} */ {sql}", rows) for sql, *rows in statements]
             self._sql = None
@@ -133,8 +135,8 @@ class Format1:
             return bool(count) and cursor.lastrowid == MAX_ROW_ID
         for table, column, _ in writes:
             keys = dict(self._db.execute("SELECT lower(name), pk FROM pragma_table_info(?)", (table,)))
-            if column is None or column.lower() in _ROW_ID_NAMES or keys.get(column.lower()):
-                name = next((name for name in _ROW_ID_NAMES if name not in keys), None)
+            if column is None or column.lower() in ROW_ID_NAMES or keys.get(column.lower()):
+                name = next((name for name in ROW_ID_NAMES if name not in keys), None)
                 with suppress(sqlite3.OperationalError):  # a view, or a table without row ids
                     if self._db.execute(f"SELECT 1 FROM main.{quoted(table)} WHERE {name} = {MAX_ROW_ID}").fetchall():
                         return True
@@ -180,8 +182,8 @@ class Format1:
             return "" if is_internal else f"PRAGMA {first} changes this node alone"
         if action not in _ALLOWED_ACTIONS:
             return _REJECTED_ACTIONS.get(action, f"SQLite's action {action} is not known to be the same on every node")
-        if PLACE in (first.lower(), second.lower()):
-            return f"the table {PLACE} belongs to the library"
+        if OWN_TABLE in (first.lower(), second.lower()):
+            return f"the table {OWN_TABLE} belongs to the library"
         if action == CREATE_VTABLE and second.lower() not in MODULES:
             return f"tables of {second} are not known to be the same on every node"
         if action == READ and NODE_TABLES.fullmatch(first):

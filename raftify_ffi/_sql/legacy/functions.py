@@ -46,7 +46,7 @@ _NODE_FUNCTIONS: Final = {
     "total_changes": (0,),
 }
 
-#: The maximum size of a `randomblob`, in bytes.
+#: The maximum size of a `randomblob` in library format 1.
 _FORMAT1_MAX_BLOB_BYTES: Final = 1 << 20
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)

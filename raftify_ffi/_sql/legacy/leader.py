@@ -19,30 +19,19 @@ from ..._errors import Refused
 from ..._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
 from ..._model.store_interface import Host
 from ..controls import check_command, check_in_transaction, frees_space
-from ..format import (
-    NO_RESULTS,
-    Action,
-    Begin,
-    Call,
-    Entry,
-    Request,
-    read_command,
-    refusal_of,
-    stale_snapshot,
-    write_command,
-    write_entry,
-)
-from ..node.limits import LimitExceeded, WriteLimits, stopping_functions
+from ..errors import refusal_of, stale_snapshot
+from ..format import NO_RESULTS, Action, Begin, Call, Entry, Request, read_command, write_command, write_entry
+from ..node.limits import LimitExceeded, WriteLimits
 from ..node.write_lock import BATCH_TIME_LIMIT_S, OpenTransaction, WriteLock
-from ..syntax import Kind, as_query_plan, classify, is_leader_only
-from .budget import Budget
+from ..syntax import Kind, classify, is_leader_only
+from .budget import Budget, stopping_functions
 from .file import is_local_damage, says_damaged, used_bytes
 from .plans import LOOP_TIME_LIMIT_S
+from .sql_text import as_query_plan
 from .statements import LeftChanges, Statements
-from .writer import MAX_LOOP_BATCH_BYTES, Writer
+from .writer import MAX_LOOP_BATCH_BYTES, SQL_ERRORS, Writer
 
 _CALL_OVERHEAD_BYTES: Final = 32
-_SQL_ERRORS: Final = (sqlite3.Error, sqlite3.Warning, Refused, MemoryError, ValueError, OverflowError)
 
 _seeds: Final = random.SystemRandom()
 
@@ -57,7 +46,7 @@ class StatementTransaction(OpenTransaction):
     budget: Budget | None = None
 
 
-class Leader(WriteLock[StatementTransaction]):
+class StatementLeader(WriteLock[StatementTransaction]):
     """Gives verdicts on proposed commands."""
 
     def __init__(self, writer: Writer, limits: WriteLimits, host: Host) -> None:
@@ -109,7 +98,7 @@ class Leader(WriteLock[StatementTransaction]):
         def run() -> list[Verdict]:
             if self._open is None and self._writer.is_dirty:
                 self._writer.roll_back()
-            return self._judge(batch)
+            return self._decide_verdicts(batch)
 
         return self._schedule_waiting(batch, await self._writer.on_thread(run))
 
@@ -129,8 +118,8 @@ class Leader(WriteLock[StatementTransaction]):
         return data
 
     @contextlib.contextmanager
-    def _within(self, budget: Budget, is_crowded: bool = False) -> Iterator[None]:
-        """Enforces the limits on a block. `is_crowded` stops it early, because other writes wait for its batch."""
+    def _within(self, budget: Budget, follows_other_writes: bool = False) -> Iterator[None]:
+        """Enforces the limits on a block. `follows_other_writes` stops it early, because other writes wait for its batch."""
         writer, file, tx = self._writer, self._writer.file, self._open
         size, written, started = used_bytes(file.db), budget.written, time.monotonic()
 
@@ -140,7 +129,7 @@ class Leader(WriteLock[StatementTransaction]):
             if (
                 writer.closing
                 or self.is_interrupted
-                or (is_crowded and time.monotonic() - started > BATCH_TIME_LIMIT_S)
+                or (follows_other_writes and time.monotonic() - started > BATCH_TIME_LIMIT_S)
             ):
                 return "was interrupted"
             return budget.exceeded()
@@ -148,7 +137,7 @@ class Leader(WriteLock[StatementTransaction]):
         with writer.watchdog.watching(file.db, check) as watch, stopping_functions(watch):
             try:
                 yield
-            except _SQL_ERRORS:
+            except SQL_ERRORS:
                 if not watch.reason:
                     raise
         if reason := watch.reason or budget.exceeded(written + used_bytes(file.db) - size):
@@ -196,15 +185,15 @@ class Leader(WriteLock[StatementTransaction]):
             return error, False
         if batch.full and not frees_space(command):
             return FULL, False
-        is_crowded = bool(writer.prepared)
-        if is_crowded and not is_plain:
+        follows_other_writes = bool(writer.prepared)
+        if follows_other_writes and not is_plain:
             return WAIT, True
-        statements = writer.statements if is_crowded else writer.begin(foreign_keys)
+        statements = writer.statements if follows_other_writes else writer.begin(foreign_keys)
         db, call = writer.file.db, Call(proposal.command, batch.time, _seeds.getrandbits(63))
-        if is_crowded:
+        if follows_other_writes:
             db.execute("SAVEPOINT raftify_write")
         try:
-            with self._within(Budget(self._limits, self._wal, proposal.deadline), is_crowded):
+            with self._within(Budget(self._limits, self._wal, proposal.deadline), follows_other_writes):
                 result = self._run(statements, command, call, logged=is_logged)
                 statements.position = -1
                 if is_logged and (statements.defers or not is_plain):
@@ -214,11 +203,11 @@ class Leader(WriteLock[StatementTransaction]):
                 return Reply(result), False
             entry = self._entry(statements, [call])
             entry.foreign_keys, entry.is_alone = foreign_keys, not is_plain or statements.changed_schema
-            if is_crowded and statements.may_be_random:
+            if follows_other_writes and statements.may_be_random:
                 raise LimitExceeded("it must run alone")
             self._verify(statements, entry)
-        except _SQL_ERRORS as error:
-            if not is_crowded:
+        except SQL_ERRORS as error:
+            if not follows_other_writes:
                 writer.roll_back()
                 rejection = self._rejection(statements, error)
                 if isinstance(error, LimitExceeded) or is_of_this_node(error):
@@ -230,7 +219,7 @@ class Leader(WriteLock[StatementTransaction]):
                 return self._rejection(statements, error), statements.changed_schema
             writer.roll_back()  # the earlier writes are replayed once they commit, and this one starts the next batch
             return WAIT, True
-        if is_crowded:
+        if follows_other_writes:
             db.execute("RELEASE raftify_write")
         return self._accept(entry, result), entry.is_alone
 
@@ -277,7 +266,7 @@ class Leader(WriteLock[StatementTransaction]):
             entry.is_alone = entry.is_interactive = True
             is_verifying = True
             self._verify(statements, entry)
-        except _SQL_ERRORS as error:
+        except SQL_ERRORS as error:
             is_fatal = is_verifying or isinstance(error, (LimitExceeded, LeftChanges, MemoryError, OverflowError))
             # A write with too many rows in its `RETURNING` clause has already made its changes.
             is_fatal |= call is not None and isinstance(error, Refused) and error.code == "sqlite3.DataError"
@@ -306,7 +295,7 @@ class Leader(WriteLock[StatementTransaction]):
         statements, before = tx.statements, tx.statements.changes()
         try:
             return statements.run(command, now, _seeds.getrandbits(63), logged=False)
-        except _SQL_ERRORS:
+        except SQL_ERRORS:
             command = command[: statements.position]
             raise
         finally:
@@ -317,7 +306,7 @@ class Leader(WriteLock[StatementTransaction]):
         statements, position = tx.statements, tx.statements.position
         if plans := [(plan, rows[:1]) for sql, *rows in command if rows and (plan := as_query_plan(sql))]:
             call = self._add_call(tx, write_command(plans), now)
-            with contextlib.suppress(*_SQL_ERRORS):
+            with contextlib.suppress(*SQL_ERRORS):
                 statements.run(call.statements(), call.time, call.seed)
                 statements.position = position
                 return

@@ -7,20 +7,25 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from msgspec import msgpack
 
 from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
-from ..format import CHANGES, PLACE, EncodedRows, SessionQuery, refusal_of
-from ..node.limits import Watchdog, WriteLimits, stopping_functions
-from ..node.queries import MAX_RESULT_BYTES, TOO_MUCH_MEMORY, KnownQuery, Reader, too_many_temporary_files
-from ..syntax import classify, with_numbered_parameters
-from .budget import limit_values, resident_bytes, written_bytes
+from ..errors import QUERY_WRITES, refusal_of
+from ..format import OWN_TABLE, SessionQuery
+from ..node.limits import Watchdog, WriteLimits
+from ..node.queries import TOO_MUCH_MEMORY, KnownQuery, Reader, too_many_temporary_files
+from ..syntax import classify
+from .budget import EncodedRows, limit_values, resident_bytes, stopping_functions, written_bytes
 from .file import BUSY_TIMEOUT_PRAGMA, connect
 from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
 from .rules import QueryRules
+from .sql_text import with_numbered_parameters
+
+#: The most that a node can send.
+MAX_RESULT_BYTES: Final = (64 << 20) - 4096
 
 
 class StatementReader(Reader):
@@ -40,7 +45,7 @@ class StatementReader(Reader):
 
     def begin(self) -> int:
         self._db.execute("BEGIN")
-        ((applied,),) = self._db.execute(f"SELECT ifnull(max(applied), 0) FROM {PLACE}").fetchall()
+        ((applied,),) = self._db.execute(f"SELECT ifnull(max(applied), 0) FROM {OWN_TABLE}").fetchall()
         return int(applied)
 
     def run_on_loop(self, query: SessionQuery) -> bytes | None:
@@ -106,10 +111,10 @@ def _inspect(db: sqlite3.Connection, sql: str, parameters: Any) -> KnownQuery:
 
 
 def _error_of_query(error: Exception, rules: QueryRules, interruption: str) -> Exception:
-    if refused := rules.taken():
+    if refused := rules.take_refusal():
         return refused
     if interruption:
         return Refused(interruption, code="sqlite3.OperationalError")
     if str(error) == "attempt to write a readonly database":
-        return Refused("a query cannot write; use execute(…) for this statement", code=CHANGES)
+        return Refused("a query cannot write; use execute(…) for this statement", code=QUERY_WRITES)
     return error if is_of_this_node(error) else refusal_of(error)

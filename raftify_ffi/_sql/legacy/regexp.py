@@ -15,7 +15,7 @@ from itertools import accumulate, chain
 from typing import Any, Final, NoReturn
 from unicodedata import ucd_3_2_0
 
-from ..node.limits import raise_if_interrupted
+from .budget import raise_if_interrupted
 
 _MAX_PATTERN_LENGTH: Final = 10_000
 _MAX_NESTING: Final = 40

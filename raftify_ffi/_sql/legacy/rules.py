@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from ..._errors import Refused
 from ..controls import NO_TRANSACTION
-from ..format import PLACE
+from ..format import OWN_TABLE
 from ..syntax import SETTING_PRAGMAS, STORED_PRAGMAS
 from .regexp import regexp
 
@@ -24,7 +24,7 @@ TEMPORARY_ACTIONS: Final = (3, 4, 5, 6, 12, 13, 14, 15)
 ATTACH_ACTIONS: Final = (24, 25)
 
 _NO_TEMPORARY: Final = "temporary tables, views and triggers are not replicated; use an ordinary table, or WITH"
-NO_OWN_TABLE: Final = f"the table {PLACE} belongs to the library"
+NO_OWN_TABLE: Final = f"the table {OWN_TABLE} belongs to the library"
 _REJECTED_ACTIONS: Final = {
     **dict.fromkeys(TEMPORARY_ACTIONS, _NO_TEMPORARY),
     **dict.fromkeys(ATTACH_ACTIONS, "ATTACH is not supported, because the other file would exist on one node alone"),
@@ -33,6 +33,10 @@ _REJECTED_ACTIONS: Final = {
 
 #: The modules of virtual tables that keep their state in the database.
 MODULES: Final = frozenset(("fts3", "fts4", "fts5", "fts5vocab", "rtree", "rtree_i32"))
+#: The suffixes of the tables that a virtual table creates for itself.
+SHADOW_SUFFIXES: Final = frozenset(
+    ("config", "content", "data", "docsize", "idx", "node", "parent", "rowid", "segdir", "segments", "stat")
+)
 #: The tables that expose the layout of this node's file, or the history of its connection.
 NODE_TABLES: Final = re.compile(r"dbstat|sqlite_dbpage|sqlite_stmt|bytecode|tables_used|pragma_\w+", re.IGNORECASE)
 
@@ -98,7 +102,7 @@ class WriteRules:
         if effects is None:
             return sqlite3.SQLITE_OK
         name = (first or "").lower()
-        if action == _ANALYZE and name == PLACE:
+        if action == _ANALYZE and name == OWN_TABLE:
             return sqlite3.SQLITE_IGNORE
         if self.is_unlogged:
             reason = _rejection_of_read(action, name, second)
@@ -128,7 +132,7 @@ class WriteRules:
             return f"PRAGMA {first} is not supported in a write, because it applies to this node alone"
         if self.verb == "CREATE" and action == INSERT and database not in (None, "main"):
             return _NO_TEMPORARY
-        if PLACE in (first, second):
+        if OWN_TABLE in (first, second):
             return NO_OWN_TABLE
         if action == CREATE_VTABLE and second not in MODULES:
             return f"virtual tables that use {second} are not supported; use one of {', '.join(sorted(MODULES))}"
@@ -163,7 +167,7 @@ class QueryRules:
             self._refused = Refused(str(error), code="sqlite3.NotSupportedError")
             raise
 
-    def taken(self) -> Refused | None:
+    def take_refusal(self) -> Refused | None:
         """Returns and clears the error that rejected the last statement, if any."""
         refused, self._refused = self._refused, None
         return refused

@@ -20,23 +20,16 @@ from msgspec import msgpack
 from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
 from ..flags import BATCH_FLAG, OLD_BATCH_FLAG, PREVENTS_BATCHING, SINGLE_CALLER_FLAG
-from ..format import MAX_ROW_ID, PLACE, EncodedRows
-from ..syntax import (
-    VIRTUAL_TABLE_IN_DUMP,
-    Kind,
-    Syntax,
-    classify,
-    classify_by_keywords,
-    is_leader_only,
-    selects_from,
-    with_numbered_parameters,
-)
+from ..format import MAX_ROW_ID, OWN_TABLE
+from ..syntax import ROW_ID_NAMES, VIRTUAL_TABLE_IN_DUMP, Kind, Syntax, classify, classify_by_keywords, is_leader_only
 from ..tokens import quoted, words_of
+from .budget import EncodedRows
 from .commit_check import CHECK_SCHEMA
 from .file import DatabaseFile
 from .functions import Functions
 from .plans import plan_of
-from .rules import MODULES, NO_OWN_TABLE, Effects, WriteRules
+from .rules import MODULES, NO_OWN_TABLE, SHADOW_SUFFIXES, Effects, WriteRules
+from .sql_text import selects_from, with_numbered_parameters
 
 MAX_RESULT_BYTES: Final = 16 << 20
 #: Less than the size of the statement cache, so that a statement known here is still prepared.
@@ -45,16 +38,12 @@ _MAX_KNOWN_STATEMENTS: Final = 200
 _LARGE_ROW_ID: Final = 1 << 40
 #: Makes a unique prefix that no version of `sqlite3` mistakes for the first word. A tab ends it.
 _BITS_AS_WHITESPACE: Final = str.maketrans("01", " \n")
-_SHADOW_SUFFIXES: Final = frozenset(
-    ("config", "content", "data", "docsize", "idx", "node", "parent", "rowid", "segdir", "segments", "stat")
-)
 #: Matches a single-row insert without a conflict clause, and captures its columns.
 _ONE_ROW: Final = re.compile(
     r"""INSERT\s+INTO\s+[\w"]+\s*\(([\w\s,"]*)\)\s*VALUES\s*\([^()'"`[]*\);?""", re.IGNORECASE | re.ASCII
 )
 _REPLACE: Final = re.compile(r"\breplace\b", re.IGNORECASE | re.ASCII)
 _UPDATE: Final = re.compile(r"\bupdate\b", re.IGNORECASE | re.ASCII)
-_ROW_ID_NAMES: Final = ("rowid", "_rowid_", "oid")
 _COUNTERS: Final = "SELECT changes(), last_insert_rowid()"
 _TEXT_OF: Final = itemgetter(0)
 _NO_VACUUM: Final = (
@@ -71,7 +60,7 @@ class LeftChanges(Refused):
     """A statement is rejected after it has run. Its changes are still there, so its transaction must be rolled back."""
 
 
-class Known:
+class KnownStatement:
     """A statement that has run on this connection since the schema last changed."""
 
     __slots__ = ("appends", "effects", "for_sequence", "is_counted", "replaces", "sql", "syntax", "updates")
@@ -98,7 +87,7 @@ class Statements:
         self._db = file.db
         self.rules = WriteRules(file.db)
         self.functions = Functions(file.db)
-        self._known: OrderedDict[str, Known] = OrderedDict()
+        self._known: OrderedDict[str, KnownStatement] = OrderedDict()
         self._serial = 0
         self._is_interactive = self._keeps_counters = False
         #: For each written table, the query for its largest row id. None if it has no row ids.
@@ -164,7 +153,7 @@ class Statements:
 
     def _set_last_row_id(self, row_id: int) -> None:
         """This also sets `changes()` to 1."""
-        self._file.place(self._file.applied, self._file.version)
+        self._file.record_index(self._file.applied, self._file.version)
         if row_id:
             self._file.set_last_row_id(row_id)
 
@@ -256,16 +245,16 @@ class Statements:
                 self._set_last_row_id(row_id)
                 self._file.set_changes(changes)
 
-    def _lookup(self, text: str) -> tuple[Known, bool]:
+    def _lookup(self, text: str) -> tuple[KnownStatement, bool]:
         """Returns a statement, and whether it has run before."""
         if self.rules.is_unlogged:
             if classify(text).verb == "PRAGMA" and "database_list" in text.lower():
                 text = f"SELECT * FROM pragma_database_list WHERE name != '{CHECK_SCHEMA}'"
-            return Known(text, "\t"), False
+            return KnownStatement(text, "\t"), False
         if (known := self._known.get(text)) is not None:
             self._known.move_to_end(text)
             return known, True
-        if (selects_from(text, PLACE) and classify(text).kind is not Kind.SKIPPED) or CHECK_SCHEMA in text.lower():
+        if (selects_from(text, OWN_TABLE) and classify(text).kind is not Kind.SKIPPED) or CHECK_SCHEMA in text.lower():
             raise Refused(NO_OWN_TABLE, code="sqlite3.NotSupportedError")  # a whole-table copy skips the authorizer
         if classify(text).verb == "EXPLAIN" and is_leader_only(text):
             raise Refused("EXPLAIN differs between nodes; run it with query()", code="sqlite3.NotSupportedError")
@@ -273,7 +262,7 @@ class Statements:
             raise Refused(_NO_VACUUM, code="sqlite3.NotSupportedError")
         # SQLite reports effects only when it prepares a statement, so this one must not come from `sqlite3`'s cache.
         self._serial += 1
-        known = self._known[text] = Known(text, f"{self._serial:b}".translate(_BITS_AS_WHITESPACE) + "\t")
+        known = self._known[text] = KnownStatement(text, f"{self._serial:b}".translate(_BITS_AS_WHITESPACE) + "\t")
         if len(self._known) > _MAX_KNOWN_STATEMENTS:
             self._known.popitem(last=False)
         return known, False
@@ -316,7 +305,7 @@ class Statements:
         if has_run and effects.is_quick is None:
             self._repeated[text] = group[0][1] if len(group[0]) > 1 else ()
 
-    def _run_one(self, known: Known, statement: list[Any]) -> Answer:
+    def _run_one(self, known: KnownStatement, statement: list[Any]) -> Answer:
         """Runs a statement for each row of its parameters."""
         db, rules, effects = self._db, self.rules, known.effects
         is_write = known.syntax.kind is Kind.WRITE
@@ -348,11 +337,11 @@ class Statements:
             row_id = None
         return columns, rows.rows if rows is not None else [], count, row_id
 
-    def _inserts_row_id(self, known: Known) -> bool:
+    def _inserts_row_id(self, known: KnownStatement) -> bool:
         table = known.effects.inserts_into
         return table is not None and self._max_row_id_query(table) is not None
 
-    def _run_inserts(self, known: Known, others: list[list[Any]], answers: list[Answer]) -> bool:
+    def _run_inserts(self, known: KnownStatement, others: list[list[Any]], answers: list[Answer]) -> bool:
         """Runs other callers' copies of a plain insert in a tight loop. Returns False if that is not possible."""
         if answers[-1][3] is None or answers[-1][0] or known.updates or set(map(len, others)) != {2}:
             return False
@@ -370,7 +359,7 @@ class Statements:
         answers += [(empty, empty, (count := one.rowcount), one.lastrowid if count else None) for one in cursors]
         return True
 
-    def _appends_one_row(self, known: Known) -> bool:
+    def _appends_one_row(self, known: KnownStatement) -> bool:
         """Returns whether each run of an insert either fails or adds one row with the next row id."""
         found, table = _ONE_ROW.fullmatch(known.sql.strip()), known.effects.inserts_into or ""
         if found is None or table in self._virtual or "conflict" in self._definitions.get(table, "conflict"):
@@ -378,7 +367,7 @@ class Statements:
         others = "SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE"
         keys = self._db.execute("SELECT lower(name) FROM pragma_table_info(?) WHERE pk", (table,)).fetchall()
         columns = {name.strip(' \t\r\n"') for name in found[1].lower().split(",")}
-        is_automatic = columns.isdisjoint((*_ROW_ID_NAMES, *(name for (name,) in keys)))
+        is_automatic = columns.isdisjoint((*ROW_ID_NAMES, *(name for (name,) in keys)))
         return is_automatic and not self._db.execute(others, (table,)).fetchall()
 
     def _write_schema(self, sql: str) -> Answer:
@@ -403,13 +392,13 @@ class Statements:
 
     # ---- row ids -----------------------------------------------------------------------------------------------------
 
-    def _check_row_ids(self, known: Known, changes: int) -> None:
+    def _check_row_ids(self, known: KnownStatement, changes: int) -> None:
         """Rejects the largest row id, after which SQLite chooses new ones at random."""
         effects = known.effects
         for table in sorted(effects.row_id_tables) if changes else ():
             # A virtual table prepares its own statements once per connection, so nodes see different ones here.
             owner, _, suffix = table.rpartition("_")
-            is_shadow = owner in self._virtual and suffix in _SHADOW_SUFFIXES
+            is_shadow = owner in self._virtual and suffix in SHADOW_SUFFIXES
             if is_shadow or (query := self._max_row_id_query(table)) is None:
                 continue
             ((largest,),) = self._db.execute(query).fetchall()
@@ -431,7 +420,7 @@ class Statements:
             for real in (name for (name,) in found if name.lower() == table):
                 taken = {name.lower() for (name,) in db.execute("SELECT name FROM pragma_table_xinfo(?)", (real,))}
                 keys = db.execute("SELECT name FROM pragma_table_info(?) WHERE pk AND type LIKE 'integer'", (real,))
-                names = [*(name for name in _ROW_ID_NAMES if name not in taken), *(quoted(name) for (name,) in keys)]
+                names = [*(name for name in ROW_ID_NAMES if name not in taken), *(quoted(name) for (name,) in keys)]
                 try:
                     text = f"SELECT max({names[0]}) FROM main.{quoted(real)}"
                     text += f" WHERE {names[0]} = {MAX_ROW_ID}" if table in self._virtual else ""

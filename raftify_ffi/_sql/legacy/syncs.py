@@ -17,7 +17,7 @@ from typing import Final
 from ..._util.threads import start_daemon
 
 #: The seconds between two syncs of `synced_meanwhile`.
-_PAUSE: Final = 0.02
+_SYNC_INTERVAL_S: Final = 0.02
 
 
 class OpenFile:
@@ -70,7 +70,7 @@ def synced_meanwhile(path: Path) -> Iterator[None]:
     syncing = threading.Lock()
 
     def sync() -> None:
-        while not ended.wait(_PAUSE):
+        while not ended.wait(_SYNC_INTERVAL_S):
             with syncing:
                 try:
                     file.sync()

@@ -25,7 +25,8 @@ from ..._apply.faults import LocalFault, is_of_this_node
 from ..._errors import Closed, Refused, WrongDirectory
 from ..._model.store import Applied
 from ..._replicated.formats import PREPARED_SQL_FORMAT
-from ..format import NO_RESULTS, NOT_PREPARED, Entry, read_entry
+from ..errors import NOT_PREPARED
+from ..format import NO_RESULTS, Entry, read_entry
 from ..node.limits import MAX_VALUE_BYTES, Watchdog
 from ..node.workers import Workers
 from .budget import limit_values
@@ -46,7 +47,9 @@ Outcomes = Callable[[bytes], bytes]
 #: Larger batches go to a thread.
 MAX_LOOP_BATCH_BYTES: Final = 256 << 10
 _MEASURE_INTERVAL_S: Final = 0.5
+#: The errors that a logged statement can have on every node, and all errors that reject a write on the leader.
 _STATEMENT_ERRORS: Final = (sqlite3.Error, sqlite3.Warning, Refused, ValueError)
+SQL_ERRORS: Final = (*_STATEMENT_ERRORS, MemoryError, OverflowError)
 _DATA_OF: Final = itemgetter(0)
 _RESULT_OF: Final = itemgetter(1)
 
@@ -122,7 +125,7 @@ class Writer:
             self.file.begin()
             self.is_dirty = self._is_small = True
             result = work(statements)
-        except (sqlite3.Error, sqlite3.Warning, Refused, MemoryError, ValueError, OverflowError):
+        except SQL_ERRORS:
             result = None
         finally:
             self.file.db.set_progress_handler(None, 0)

@@ -1,1 +1,5 @@
-"""The node's side of SQL: the write lock, queries and page replication."""
+"""The node's side of SQL. `pages/` replicates pages, and `legacy/` also builds on the other modules.
+
+- `open_database.py` is the interface of both. `write_lock.py` orders the leader's writers, and `limits.py` limits them.
+- `queries.py` schedules queries, `watches.py` finds the watched ones that a write affects, and `workers.py` has threads.
+"""

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import contextlib
 import math
-import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, Protocol
@@ -86,25 +84,6 @@ class RunningSql:
         self.check = check
         #: Why it was interrupted, or an empty string.
         self.reason = ""
-
-
-_stopped_by: Final[ContextVar[RunningSql | None]] = ContextVar("stopped_by", default=None)
-
-
-@contextlib.contextmanager
-def stopping_functions(watch: RunningSql) -> Iterator[None]:
-    """Enables `raise_if_interrupted` in a block. Not for replaying entries, where a failed statement can be expected."""
-    token = _stopped_by.set(watch)
-    try:
-        yield
-    finally:
-        _stopped_by.reset(token)
-
-
-def raise_if_interrupted() -> None:
-    """Called by slow SQL functions. SQLite notices an interruption only between rows, and one row can make many calls."""
-    if (watch := _stopped_by.get()) is not None and watch.reason:
-        raise sqlite3.OperationalError("interrupted")
 
 
 class Watchdog:

@@ -23,12 +23,11 @@ from typing import Final, NamedTuple
 
 from ..._errors import Refused
 from ..._util.threads import tell
-from ..format import CANCEL_PREFIX, ID_BYTES, SessionQuery, read_query, stale_snapshot
+from ..errors import stale_snapshot
+from ..format import CANCEL_PREFIX, ID_BYTES, SessionQuery, read_query
 from .limits import Watchdog, WriteLimits
 from .workers import Workers
 
-#: The most that a node can send.
-MAX_RESULT_BYTES: Final = (64 << 20) - 4096
 TOO_MUCH_MEMORY: Final = "the query needs too much memory; ask for less"
 #: The number of threads for new queries, and again for slow ones.
 _MAX_THREADS: Final = 8

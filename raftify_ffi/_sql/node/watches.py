@@ -9,7 +9,7 @@ from ..._errors import Refused
 from ..format import read_query
 from .queries import Queries
 
-#: It exceeds a node's limit on concurrent watches.
+#: The index is cleared at this size, which is above a node's limit on concurrent watches.
 _MAX_WATCHES: Final = 20_000
 
 
@@ -30,7 +30,7 @@ class Watches:
         try:
             same = self._tokens.setdefault(read_query(data).sql, {})
         except Refused:
-            return  # it can only fail
+            return  # a malformed query fails whatever the data is
         self._count += data not in same
         same[data] = token
 

@@ -26,7 +26,8 @@ from ..._errors import Refused
 from ..._model.prepare import WAIT, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
 from ..._model.store_interface import Host
 from ..._util.escape import escape
-from ..format import NO_RESULTS, TOKEN_BYTES, TOKEN_PREFIX, Action, Begin, Request, database_locked, read_request
+from ..errors import ROLLED_BACK, database_locked
+from ..format import NO_RESULTS, TOKEN_BYTES, TOKEN_PREFIX, Action, Begin, Request, read_request
 from .limits import LimitExceeded, WriteLimits
 
 #: A batch takes no more writes after this long, so that the earlier ones are not delayed.
@@ -131,7 +132,7 @@ class WriteLock(ABC, Generic[T]):
             self._host.set_notice("")
 
     def _update_notice(self) -> None:
-        """Reports a transaction that holds the lock for long. It repeats while the lock cannot be taken."""
+        """Reports a transaction that has held the lock for a long time. It repeats until the lock can be taken."""
         tx, now, notice = self._open, time.monotonic(), ""
         self._notice_timer = None
         if tx is not None and now < min(tx.idle_deadline, tx.heartbeat_deadline):
@@ -151,7 +152,7 @@ class WriteLock(ABC, Generic[T]):
 
     # ---- batches -----------------------------------------------------------------------------------------------------
 
-    def _judge(self, batch: PrepareBatch, first: Sequence[Verdict] = ()) -> list[Verdict]:
+    def _decide_verdicts(self, batch: PrepareBatch, first: Sequence[Verdict] = ()) -> list[Verdict]:
         """Returns the verdicts for a batch, given those for its `first` commands. Blocks while its SQL runs."""
         started = time.monotonic()
         requests = [read_request(proposal.command) for proposal in batch.proposals]
@@ -204,7 +205,7 @@ class WriteLock(ABC, Generic[T]):
         return verdicts
 
     def _schedule_waiting(self, batch: PrepareBatch, verdicts: list[Verdict]) -> list[Verdict]:
-        """Has the waiting writers offered again once the lock may be free, and returns the verdicts."""
+        """Asks the engine to offer the waiting writers again once the lock may be free. Returns `verdicts`."""
         waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
         if self._open is not None and self._notice_timer is None:
             self._update_notice()
@@ -292,4 +293,4 @@ class WriteLock(ABC, Generic[T]):
                 is_confirmed = request.token and request.action is Action.RUN and self._open is tx
                 return Immediate(verdict) if is_confirmed and isinstance(verdict, (Reply, Refused)) else verdict
         reason = self._ended.get(request.id, _LEADER_CHANGED)
-        return LimitExceeded(f"the transaction was rolled back, because {reason}; run it again from the start")
+        return LimitExceeded(f"{ROLLED_BACK} {reason}; run it again from the start")

@@ -16,20 +16,18 @@ from typing import Final, NamedTuple
 
 from ...._errors import Refused, StorageError
 from ...dumps import schema_of
-from ...format import PLACE
+from ...format import OWN_TABLE
 from ...node.limits import WriteLimits
 from ...node.pages.database import OnConnect
-from ...node.pages.native import Damaged, Database, Writer
+from ...node.pages.library import Damaged
+from ...node.pages.native import Database, Writer
 from ...tokens import quoted, words_of
 from ..regexp import regexp
+from ..rules import SHADOW_SUFFIXES
 
 #: The type, name, table and SQL of each object.
 Schema = list[tuple[str, str, str, str]]
 
-#: The suffixes of the tables that a virtual table creates for itself.
-_SHADOW_SUFFIXES: Final = (
-    *("config", "content", "data", "docsize", "idx", "node", "parent", "rowid", "segdir", "segments", "stat"),
-)
 #: The date functions, each with the number of arguments that come before the time.
 _DATE_FUNCTIONS: Final = {
     **dict.fromkeys(("DATE", "DATETIME", "JULIANDAY", "TIME", "TIMEDIFF", "UNIXEPOCH"), 0),
@@ -81,13 +79,13 @@ def check_schema(
 def _copy_schema(schema: Schema, path: Path) -> list[_Use]:
     """Creates a statement-based file without rows. Returns the uses that Python's SQLite accepts."""
     virtual = {name for _, name, _, sql in schema if list(islice(words_of(sql), 2)) == ["CREATE", "VIRTUAL"]}
-    shadows = {f"{name}_{suffix}" for name in virtual for suffix in _SHADOW_SUFFIXES}
+    shadows = {f"{name}_{suffix}" for name in virtual for suffix in SHADOW_SUFFIXES}
     # A virtual table may read another table's columns. A table that only looks like a shadow table is created last.
     ordered = sorted(schema, key=lambda one: (one[0] in ("index", "trigger"), one[1] in shadows, one[1] in virtual))
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
         db.create_function("regexp", 2, regexp)
         db.executescript("PRAGMA page_size = 4096; PRAGMA synchronous = OFF; PRAGMA foreign_keys = ON; BEGIN")
-        db.execute(f"CREATE TABLE {PLACE} (applied)")
+        db.execute(f"CREATE TABLE {OWN_TABLE} (applied)")
         for *_, sql in ordered:
             _runs(db, sql)  # this fails for shadow tables and SQLite's internal tables
         db.execute("COMMIT")

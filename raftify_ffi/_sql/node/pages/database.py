@@ -19,7 +19,8 @@ from ...._model.store_interface import Apply, Batch, Host
 from ...._model.store_requests import ENTRY
 from ...._replicated.formats import PREPARED_SQL_FORMAT
 from ...._util.threads import in_thread, tell
-from ...format import NOT_PREPARED
+from ...errors import NOT_PREPARED
+from ..files import closing_on_error
 from ..limits import Watchdog, WriteLimits
 from ..open_database import OpenDatabase
 from ..queries import Queries
@@ -27,13 +28,14 @@ from ..watches import Watches
 from .file import PageFile
 from .functions import UserFunctions
 from .leader import PageLeader
-from .native import Applied, Connection, Damaged, Database, NeedsThread, Snapshot
+from .library import Damaged, NeedsThread
+from .native import Applied, Connection, Database, Snapshot
 from .reader import PageReader
 from .reindex import rebuild_computed_indexes
 
 C = TypeVar("C", bound=Connection)
 
-#: Prepares each new connection.
+#: The application's function that defines SQL functions on each new connection.
 OnConnect = Callable[[UserFunctions], object]
 
 #: The first bytes of an entry.
@@ -57,11 +59,11 @@ class PageDatabase(OpenDatabase):
         self.watchdog = Watchdog()
         self._on_connect = on_connect
         self._on_damage = partial(tell, asyncio.get_running_loop(), host.fail)
-        self._writer = self._prepared(file.database.writer())
+        self._writer = self._with_user_functions(file.database.writer())
         self.leader = PageLeader(file, self._writer, limits, self.watchdog, host)
 
         def connect() -> PageReader:
-            return PageReader(self._prepared(file.database.reader()), limits, self.watchdog, self._on_damage)
+            return PageReader(self._with_user_functions(file.database.reader()), limits, self.watchdog, self._on_damage)
 
         super().__init__(Queries(connect, lambda: file.changed_at, limits, self.watchdog, file.workers), watches)
         self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
@@ -89,28 +91,22 @@ class PageDatabase(OpenDatabase):
         max_entry_bytes = host.max_proposal_size
         fragment_bytes = min(_FRAGMENT_BYTES, max_entry_bytes // 2)
         database = await in_thread(partial(Database, path, limits, fragment_bytes, max_entry_bytes))
-        try:
+        with closing_on_error(database):
             if database.backup is not None:
                 host.warn(f"{path} was damaged, so the node rebuilds it; the old file is {database.backup}")
             if convert is not None:
                 await in_thread(partial(convert, database))
             return cls(PageFile(database), limits, watches, on_connect, host)
-        except BaseException:
-            database.close()
-            raise
 
     async def reindex(self) -> list[str]:
         """Completes the conversion of a statement-based file, and returns warnings."""
         with self.watchdog.watching(self._writer, lambda: "stopping" if self.leader.is_interrupted else ""):
             return await self.file.on_thread(partial(rebuild_computed_indexes, self.file, self._writer))
 
-    def _prepared(self, connection: C) -> C:
-        try:
+    def _with_user_functions(self, connection: C) -> C:
+        with closing_on_error(connection):
             if self._on_connect is not None:
                 self._on_connect(connection)
-        except BaseException:
-            connection.close()
-            raise
         return connection
 
     @property
@@ -131,7 +127,7 @@ class PageDatabase(OpenDatabase):
         except NeedsThread:
             return self._apply_later(entries)
         except Exception as error:
-            return failing(error)
+            return failing_apply(error)
 
     async def _apply_later(self, entries: Sequence[tuple[int, bytes]]) -> Apply:
         def apply() -> Applied:
@@ -142,7 +138,7 @@ class PageDatabase(OpenDatabase):
         try:
             return self._results(await self.file.on_thread(apply))
         except Exception as error:
-            return failing(error)
+            return failing_apply(error)
 
     def _results(self, applied: Applied) -> Apply:
         self._committed(None if applied.tables is None else set(applied.tables))
@@ -156,8 +152,8 @@ class PageDatabase(OpenDatabase):
             self._on_damage(error)
             raise
 
-    def snapshot(self) -> Chunks:
-        return Chunks(self.file.database.snapshot(), self._on_damage)
+    def snapshot(self) -> SnapshotChunks:
+        return SnapshotChunks(self.file.database.snapshot(), self._on_damage)
 
     async def digest(self, cursor: bytes) -> StateDigest:
         if cursor and not cursor.startswith(_CURSOR_PREFIX):
@@ -194,7 +190,7 @@ def try_on_connect(on_connect: OnConnect, limits: WriteLimits) -> None:
         on_connect(reader)
 
 
-def failing(error: Exception) -> Apply:
+def failing_apply(error: Exception) -> Apply:
     """Returns the function for a batch that was not applied. It stops the node at the first command."""
 
     def fail(_command: bytes) -> bytes:
@@ -207,7 +203,7 @@ def _reject_unprepared(_command: bytes) -> bytes:
     raise Refused("the write had no effect, because the cluster was still starting; retry it", code=NOT_PREPARED)
 
 
-class Chunks(AsyncIterator[bytes]):
+class SnapshotChunks(AsyncIterator[bytes]):
     """Yields a snapshot. It is checked against its checksum as it is read."""
 
     def __init__(self, snapshot: Snapshot, on_damage: Callable[[Exception], object]) -> None:

@@ -10,17 +10,19 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from ...._errors import QuotaExceeded, Refused, StorageError
+from ...._errors import QuotaExceeded, Refused
 from ...._model.prepare import FULL, WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
 from ...._model.quota import format_size
 from ...._model.store_interface import Host
 from ...controls import check_command, check_in_transaction, frees_space
-from ...format import NO_RESULTS, Action, Begin, Request, read_request, read_texts, stale_snapshot
+from ...errors import stale_snapshot
+from ...format import NO_RESULTS, Action, Begin, Request, read_request, read_texts
 from ...syntax import Kind, classify
 from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
 from ..write_lock import BATCH_TIME_LIMIT_S, OpenTransaction, WriteLock
 from .file import PageFile
-from .native import Commit, NeedsThread, Stopped, Writer
+from .library import WRITE_FAILURES, NeedsThread, Stopped
+from .native import Commit, Writer
 
 T = TypeVar("T")
 
@@ -32,7 +34,6 @@ _MAX_AUTOCOMMIT_ANSWER_BYTES: Final = 64 << 10
 #: How far a transaction may take the database beyond its quota. Small writes can therefore reach the quota, which makes
 #: the cluster report it, and they need not look it up.
 _QUOTA_MARGIN_BYTES: Final = 256 << 10
-_FAILURES: Final = (Refused, Stopped, StorageError)
 
 
 class PageLeader(WriteLock[OpenTransaction]):
@@ -57,7 +58,7 @@ class PageLeader(WriteLock[OpenTransaction]):
                 verdicts = self._prepare_on_loop(batch)
         if len(verdicts) == len(batch.proposals):
             return verdicts
-        return self._prepare_later(batch, partial(self._judge, batch, verdicts))
+        return self._prepare_later(batch, partial(self._decide_verdicts, batch, verdicts))
 
     def _prepare_on_loop(self, batch: PrepareBatch) -> list[Verdict]:
         """Returns the verdicts for the quick writes at the start of a batch."""
@@ -71,7 +72,7 @@ class PageLeader(WriteLock[OpenTransaction]):
                 verdicts.append(self._run_command(command, read_texts(command), batch, write))
             except (NeedsThread, Stopped):
                 break
-            except _FAILURES as error:
+            except WRITE_FAILURES as error:
                 verdicts.append(self._rejection(error))
             if self._has_fragments or time.monotonic() > ends:
                 break
@@ -108,7 +109,7 @@ class PageLeader(WriteLock[OpenTransaction]):
         self._has_fragments = False
         try:
             return self._accept(self._writer.next_entry())
-        except _FAILURES as error:
+        except WRITE_FAILURES as error:
             return self._rejection(error)
 
     def _watched(self, run: Callable[..., T], *arguments: object, deadline: float | None) -> T:
@@ -160,15 +161,15 @@ class PageLeader(WriteLock[OpenTransaction]):
         return self._accept(write(command, foreign_keys))
 
     def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
-        deadline, is_crowded = proposal.deadline, self._has_logged
-        if is_crowded:  # a slow write starts the next batch, so that it does not delay the earlier ones
+        deadline, follows_other_writes = proposal.deadline, self._has_logged
+        if follows_other_writes:  # a slow write starts the next batch, so that it does not delay the earlier ones
             deadline = time.monotonic() + BATCH_TIME_LIMIT_S
         try:
             statements = read_texts(proposal.command)
             write = partial(self._watched, self._within_quota(self._writer.write, statements), deadline=deadline)
             return self._run_command(proposal.command, statements, batch, write), False
-        except _FAILURES as error:
-            if is_crowded and isinstance(error, Stopped) and error.reason == "deadline":
+        except WRITE_FAILURES as error:
+            if follows_other_writes and isinstance(error, Stopped) and error.reason == "deadline":
                 return WAIT, True
             return self._write_rejection(error), False
 
@@ -182,7 +183,7 @@ class PageLeader(WriteLock[OpenTransaction]):
                 answers = self._watched(run, request.command, deadline=time.monotonic() + BATCH_TIME_LIMIT_S)
                 if len(answers) <= _MAX_AUTOCOMMIT_ANSWER_BYTES:
                     return self._accept(self._watched(writer.commit, answers, deadline=None))
-        except _FAILURES:
+        except WRITE_FAILURES:
             pass  # the interactive transaction reports it, and keeps what `OR FAIL` keeps
         writer.rollback()
         return super()._autocommit(request, batch)
@@ -194,7 +195,7 @@ class PageLeader(WriteLock[OpenTransaction]):
             return stale_snapshot()
         try:
             self._writer.begin(options.foreign_keys, options.last_row_id)
-        except _FAILURES as error:
+        except WRITE_FAILURES as error:
             return self._rejection(error)
         return OpenTransaction(id, options)
 
@@ -213,7 +214,7 @@ class PageLeader(WriteLock[OpenTransaction]):
                 run = self._within_quota(writer.run, statements)
                 return Reply(self._watched(run, request.command, deadline=proposal.deadline))
             commit = self._watched(writer.commit, NO_RESULTS, deadline=proposal.deadline)
-        except _FAILURES as error:
+        except WRITE_FAILURES as error:
             rejection = self._write_rejection(error)
             if not writer.in_transaction:
                 self._abort("a statement failed")

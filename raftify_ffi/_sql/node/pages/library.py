@@ -9,6 +9,7 @@ from msgspec import msgpack
 from ...._apply.faults import LocalFault
 from ...._errors import Closed, DirectoryInUse, Refused, StorageError, WrongDirectory
 from ...._ffi.library import ffi, lib
+from ...errors import ROLLED_BACK, sql_error
 
 
 class NeedsThread(Exception):
@@ -33,6 +34,8 @@ class Damaged(LocalFault):
     """The pages of a file, an entry or a snapshot do not match their checksum."""
 
 
+#: The failures that reject a write. Any other stops the node.
+WRITE_FAILURES: Final = (Refused, Stopped, StorageError)
 _ERRORS: Final[dict[str, type[Exception]]] = {
     "closed": Closed,
     "damaged": Damaged,
@@ -65,8 +68,7 @@ def _error(kind: str, message: str, data: dict[str, Any]) -> Exception:
     if kind == "stopped":
         return Stopped(message, data.get("statement"))
     if kind == "discarded":
-        message = "the transaction was rolled back, because the leader changed; run it again from the start"
-        return Refused(message, code="sqlite3.OperationalError", data=data, committed=False)
+        return sql_error(f"{ROLLED_BACK} the leader changed; run it again from the start", data=data)
     if kind in _ERRORS:
         return _ERRORS[kind](message)
     return Refused(message, code=kind, data=data or None, committed=False)

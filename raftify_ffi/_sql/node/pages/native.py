@@ -22,9 +22,6 @@ from ...._util.threads import start_daemon
 from ...format import Parameters, Rows, read_answers, read_rows, write_statement
 from ..limits import WriteLimits
 from .functions import UserFunctions
-from .library import Damaged as Damaged
-from .library import NeedsThread as NeedsThread
-from .library import Stopped as Stopped
 from .library import call
 
 Mode = Literal["empty", "statements", "pages"]
@@ -113,7 +110,7 @@ class Database:
         self.backup = None if backup is None else Path(os.fsdecode(backup))
 
     def status(self) -> Status:
-        """Never blocks."""
+        """Returns the committed state. Never blocks."""
         return Status(*call("status", self._id))
 
     def apply(self, entries: Sequence[tuple[int, bytes]], *, quick: bool = False) -> Applied:
@@ -248,9 +245,9 @@ class Writer(Connection):
         """Runs a command as its own transaction. The entry carries its answers. A failure has no effect."""
         return Commit(*self._run("write", command, foreign_keys, max_size, seconds=seconds, quick=quick))
 
-    def begin(self, foreign_keys: bool = True, last_row_id: int = 0, *, quick: bool = False) -> None:
+    def begin(self, foreign_keys: bool = True, last_row_id: int = 0) -> None:
         """Begins an interactive transaction, in which `changes()` starts at 0."""
-        self._run("begin", foreign_keys, last_row_id, quick=quick)
+        self._run("begin", foreign_keys, last_row_id)
 
     def run(self, command: bytes, seconds: float | None = None, *, max_size: int | None = None) -> bytes:
         """Runs a command in the open transaction, and returns its answers. A failure that leaves the transaction open
@@ -295,10 +292,10 @@ class Reader(Connection):
         answer: bytes = self._run("query", read_index, sql, parameters, seconds=seconds, quick=quick)
         return answer
 
-    def tables_read(self, sql: str, *, quick: bool = False) -> frozenset[str] | None:
+    def tables_read(self, sql: str) -> frozenset[str] | None:
         """Returns the tables that a query reads, in lower case, or None if its result depends on anything else. The
         answer holds until the schema changes."""
-        tables = self._run("tables_read", sql, quick=quick)
+        tables = self._run("tables_read", sql)
         return None if tables is None else frozenset(tables)
 
     def begin(self) -> int:

@@ -9,6 +9,7 @@ from ...format import SessionQuery
 from ..limits import Watchdog, WriteLimits
 from ..queries import TOO_MUCH_MEMORY, KnownQuery, Reader, too_many_temporary_files
 from . import native
+from .library import Damaged, NeedsThread, Stopped
 
 
 class PageReader(Reader):
@@ -33,17 +34,17 @@ class PageReader(Reader):
     def run_on_loop(self, query: SessionQuery) -> bytes | None:
         try:
             return self._connection.query(query.sql, query.parameters, quick=True)
-        except (native.NeedsThread, native.Stopped, native.Damaged):
+        except (NeedsThread, Stopped, Damaged):
             return None
 
     def run(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
         with self._watchdog.watching(self._connection, must_stop) as watch:
             try:
                 return self._connection.query(query.sql, query.parameters, None, self.read_index)
-            except native.Damaged as error:
+            except Damaged as error:
                 self._on_damage(error)
                 raise
-            except native.Stopped as stopped:
+            except Stopped as stopped:
                 reasons = {
                     "max_write_memory": TOO_MUCH_MEMORY,
                     "max_write_bytes": too_many_temporary_files(self._limits),

@@ -7,17 +7,17 @@ node changes only its own file here, before the leader's is copied to the others
 from __future__ import annotations
 
 import glob
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from ...._errors import Refused, StorageError
 from ...._util.escape import escape
 from ...format import write_statement
 from ...tokens import quoted
+from ..files import sync_directory
 from .file import PageFile
-from .native import Stopped, Writer
+from .library import WRITE_FAILURES
+from .native import Writer
 
 #: Finds the indexes with an expression, a virtual column or a `WHERE` clause.
 COMPUTED_INDEXES: Final = """
@@ -27,17 +27,12 @@ COMPUTED_INDEXES: Final = """
 """
 #: An empty file beside the database has this suffix, followed by the log index of the switch.
 _MARKER: Final = "-switch-"
-_FAILURES: Final = (Refused, Stopped, StorageError)
 
 
 def mark_switch(path: Path, index: int) -> None:
     """Records on disk that the file at `path` is converted at this log index."""
     Path(f"{path}{_MARKER}{index}").touch(0o600)
-    directory = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    sync_directory(path.parent)
 
 
 def is_at_switch(path: Path, applied: int) -> bool:
@@ -55,7 +50,7 @@ def rebuild_computed_indexes(file: PageFile, writer: Writer) -> list[str]:
     """Returns warnings for what the write connection could not do. An exception would stop every node."""
     try:
         names = writer.execute(COMPUTED_INDEXES).fetchall()
-    except _FAILURES as error:
+    except WRITE_FAILURES as error:
         return [_warning("REINDEX", error)]
     applied = file.database.status().applied
     warnings: list[str] = []
@@ -72,7 +67,7 @@ def _entries(writer: Writer, sql: str, warnings: list[str]) -> Iterator[bytes]:
         while commit.is_fragment:
             commit = writer.next_entry()
             yield commit.entry
-    except _FAILURES as error:
+    except WRITE_FAILURES as error:
         warnings.append(_warning(sql, error))
         yield b""  # drops the staged fragments
 
