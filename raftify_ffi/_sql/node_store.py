@@ -27,10 +27,9 @@ from .._model.store_kind import SQL_PAGES_NAME, SQL_PAGES_VERSION, SQL_STORE, sq
 from .._replicated.formats import NEWEST_FORMAT, PREPARED_SQL_FORMAT, SQL_FORMAT
 from .._util.threads import in_thread
 from .format import read_entry
-from .node.limits import WriteLimits
-from .node.open_database import OpenDatabase
+from .node.open_database import OpenDatabase, StoreSettings
 from .node.pages import native
-from .node.pages.database import OnConnect, PageDatabase, failing_apply, try_on_connect
+from .node.pages.database import PageDatabase, failing_apply, try_on_connect
 from .node.pages.reindex import is_at_switch, mark_switch
 from .node.queries import Queries
 from .node.watches import Watches
@@ -53,19 +52,13 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
 
     def __init__(
         self,
-        path: Path,
-        sqlite: str,
-        versions: dict[int, str],
-        limits: WriteLimits,
+        settings: StoreSettings,
         query: Callable[[bytes], Answer],
         on_opened: Callable[[SqlNodeStore | None], None],
-        on_connect: OnConnect | None = None,
-        skip_schema_check: bool = False,
     ) -> None:
         """`on_opened` gets this store when it is opened, and None when it is closed."""
-        self._path, self._sqlite, self._versions, self._limits = path, sqlite, versions, limits
-        self._query, self._on_opened, self._on_connect = query, on_opened, on_connect
-        self._skip_schema_check = skip_schema_check
+        self._settings, self._path, versions = settings, settings.path, settings.versions
+        self._query, self._on_opened = query, on_opened
         #: Exists while the file is statement-based, and no snapshot is being restored.
         self._switch_checks: SwitchChecks | None = None
         self._is_open = False
@@ -97,8 +90,8 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
     async def open(self) -> int:
         """An empty file starts with pages, until the bootstrap entry or a snapshot says otherwise."""
         has_pages = bool(self.switch_version) and await in_thread(lambda: native.file_mode(self._path)) != "statements"
-        if self._on_connect is not None and not has_pages:
-            await in_thread(partial(try_on_connect, self._on_connect, self._limits))
+        if self._settings.on_connect is not None and not has_pages:
+            await in_thread(partial(try_on_connect, self._settings.on_connect, self._settings.limits))
         await (self._open_pages() if has_pages else self._open_statements())
         await self._reindex_if_at_switch()
         self._is_open = True
@@ -106,9 +99,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         return self._database.applied_index
 
     async def _open_pages(self, convert: Callable[[native.Database], None] | None = None) -> None:
-        self.opened = await PageDatabase.open(
-            self._path, self._limits, self.watched, self._on_connect, self.host, convert
-        )
+        self.opened = await PageDatabase.open(self._settings, self.watched, self.host, convert)
 
     async def _reindex_if_at_switch(self) -> None:
         if isinstance(opened := self.opened, PageDatabase) and is_at_switch(self._path, opened.applied_index):
@@ -118,9 +109,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
     async def _open_statements(self) -> None:
         from .legacy.database import StatementDatabase
 
-        self.opened = await StatementDatabase.open(
-            self._path, self._sqlite, self._versions, self._limits, self.watched, self.host, bool(self.switch_version)
-        )
+        self.opened = await StatementDatabase.open(self._settings, self.watched, self.host, bool(self.switch_version))
         self._start_switch_checks()
 
     async def close(self) -> None:
@@ -150,7 +139,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         if self.switch_version and not self._has_pages:
             from .legacy.switch.checks import SwitchChecks
 
-            self._switch_checks = SwitchChecks(self._path, self._limits, self._on_connect, self._skip_schema_check)
+            self._switch_checks = SwitchChecks(self._settings)
 
     async def _stop_switch_checks(self) -> None:
         checks, self._switch_checks = self._switch_checks, None

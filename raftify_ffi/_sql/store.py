@@ -19,6 +19,7 @@ from .client.database import BlockingDatabase, Database
 from .flags import SINGLE_CALLER_FLAG
 from .format import read_command, read_entry
 from .node.limits import WriteLimits
+from .node.open_database import StoreSettings
 from .node.pages.database import PAGES_PREFIX
 from .node_store import SqlNodeStore
 
@@ -168,16 +169,10 @@ class SqliteStore:
 
     def __raftify_store__(self) -> SqlNodeStore:
         """Returns the interface through which a node calls this store."""
-        return SqlNodeStore(
-            self._path,
-            self._sqlite,
-            self._versions,
-            self._limits,
-            self.query,
-            self._set_node,
-            self._on_connect,
-            self._skip_schema_check,
+        settings = StoreSettings(
+            self._path, self._limits, self._on_connect, self._sqlite, self._versions, self._skip_schema_check
         )
+        return SqlNodeStore(settings, self.query, self._set_node)
 
     def _set_node(self, node: SqlNodeStore | None) -> None:
         self._node = node

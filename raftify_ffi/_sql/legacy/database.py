@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterable
 from functools import partial
-from pathlib import Path
 
 from ..._model.digests import StateDigest
 from ..._model.store_interface import Apply, Batch, Host
 from ..._util.threads import in_thread, tell
 from ..node.limits import WriteLimits
-from ..node.open_database import OpenDatabase
+from ..node.open_database import OpenDatabase, StoreSettings
 from ..node.queries import Queries
 from ..node.watches import Watches
 from .copies import SnapshotChunks, remove_copies, restore
@@ -37,22 +36,13 @@ class StatementDatabase(OpenDatabase):
         super().__init__(Queries(connect, lambda: file.changed_at, limits, writer.watchdog, writer.workers), watches)
 
     @classmethod
-    async def open(
-        cls,
-        path: Path,
-        sqlite: str,
-        versions: dict[int, str],
-        limits: WriteLimits,
-        watches: Watches,
-        host: Host,
-        can_switch: bool,
-    ) -> StatementDatabase:
+    async def open(cls, settings: StoreSettings, watches: Watches, host: Host, can_switch: bool) -> StatementDatabase:
         def open_file() -> DatabaseFile:
-            file = DatabaseFile(path, sqlite, versions, can_switch)
-            remove_copies(path)
+            file = DatabaseFile(settings.path, settings.sqlite, settings.versions, can_switch)
+            remove_copies(settings.path)
             return file
 
-        return cls(await in_thread(open_file), limits, watches, host)
+        return cls(await in_thread(open_file), settings.limits, watches, host)
 
     @property
     def applied_index(self) -> int:

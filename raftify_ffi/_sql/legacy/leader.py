@@ -63,7 +63,7 @@ class StatementLeader(WriteLock[StatementTransaction]):
         """Drops all uncommitted work."""
         self.stop_timer()
         self.forget_transaction()
-        if self._writer.is_dirty and not self._writer.closing:
+        if self._writer.is_dirty and not self._writer.workers.is_closed:
             await self._writer.on_thread(self._writer.roll_back)
 
     # ---- batches -----------------------------------------------------------------------------------------------------
@@ -127,7 +127,7 @@ class StatementLeader(WriteLock[StatementTransaction]):
             if tx is not None and tx.id in writer.watchdog.cancelled:
                 return "was cancelled"
             if (
-                writer.closing
+                writer.workers.is_closed
                 or self.is_interrupted
                 or (follows_other_writes and time.monotonic() - started > BATCH_TIME_LIMIT_S)
             ):

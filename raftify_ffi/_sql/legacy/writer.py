@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-import threading
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
@@ -22,7 +21,7 @@ from operator import itemgetter
 from typing import Any, Final, TypeVar
 
 from ..._apply.faults import LocalFault, is_of_this_node
-from ..._errors import Closed, Refused, WrongDirectory
+from ..._errors import Refused, WrongDirectory
 from ..._model.store import Applied
 from ..._replicated.formats import PREPARED_SQL_FORMAT
 from ..errors import NOT_PREPARED
@@ -75,7 +74,6 @@ class Writer:
         self.file = file
         self.watchdog = Watchdog()
         self.workers = Workers()
-        self.closing = False
         #: The size of the committed data. It can miss the latest small writes.
         self.size_bytes = used_bytes(file.db)
         #: Measures it on the event loop, where the write connection would call its authorizer.
@@ -85,8 +83,6 @@ class Writer:
         self._on_commit = on_commit
         self._end_old_reads = end_old_reads
         self._checkpoints = Checkpoints(file.path, max_wal_bytes, on_failure)
-        #: Held while a thread uses the connection.
-        self._in_use = threading.Lock()
         self._format1: Format1 | None = None
         self._statements: Statements | None = None
         self._commit_check = CommitCheck(file.db, file.path)
@@ -101,17 +97,10 @@ class Writer:
 
     # ---- the connection ----------------------------------------------------------------------------------------------
 
-    async def on_thread(self, work: Callable[[], T]) -> T:
+    def on_thread(self, work: Callable[[], T]) -> Awaitable[T]:
         """Runs work that uses the connection on a thread."""
-
-        def run() -> T:
-            with self._in_use:
-                if self.closing:
-                    raise Closed("the node is stopping")
-                self._is_small = False
-                return work()
-
-        return await self.workers.run(run)
+        self._is_small = False
+        return self.workers.write(work)
 
     def on_loop(self, commands: Sequence[list[list[Any]]], work: Callable[[Statements], T]) -> T | None:
         """Runs work for these commands immediately, if they are quick and succeed. Otherwise returns None."""
@@ -224,10 +213,9 @@ class Writer:
 
     def close(self) -> None:
         """Interrupts any running SQL, and closes the file. Blocks on disk I/O."""
-        self.closing = True
         self.workers.close()
         self._checkpoints.close()
-        with self._in_use:
+        with self.workers.writing:
             self.file.close()
             self._close_helpers()
 
@@ -315,7 +303,7 @@ class Writer:
         return fault
 
     def _interruptible(self) -> contextlib.AbstractContextManager[object]:
-        return self.watchdog.watching(self.file.db, lambda: "closing" if self.closing else "")
+        return self.watchdog.watching(self.file.db, lambda: "closing" if self.workers.is_closed else "")
 
     def _apply_format1(self, commands: Sequence[Command], outcomes: list[Outcome]) -> None:
         self._written = None

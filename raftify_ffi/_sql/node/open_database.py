@@ -3,14 +3,29 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Awaitable, Iterable
-from typing import Any
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from pathlib import Path
+from typing import Any, NamedTuple
 
 from ..._model.digests import StateDigest
 from ..._model.store_interface import Apply, Batch
+from .limits import WriteLimits
 from .queries import Queries
 from .watches import Watches
 from .write_lock import WriteLock
+
+
+class StoreSettings(NamedTuple):
+    """The arguments of an `SqliteStore`, after it has checked them."""
+
+    path: Path
+    limits: WriteLimits
+    #: The application's function that defines SQL functions on each new connection.
+    on_connect: Callable[[Any], object] | None
+    #: The version of Python's SQLite, and the SQLite version of each store version that replicates statements.
+    sqlite: str
+    versions: dict[int, str]
+    skip_schema_check: bool
 
 
 class OpenDatabase(ABC):

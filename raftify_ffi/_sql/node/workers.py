@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import queue
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
+from ..._errors import Closed
 from ..._util.threads import start_daemon, tell
 
 T = TypeVar("T")
@@ -24,7 +25,9 @@ class Workers:
         self._lock = threading.Lock()
         #: The number of waiting threads that no queued job is meant for.
         self._idle = 0
-        self._closed = False
+        self.is_closed = False
+        #: Held while a thread uses the write connection, or writes to the file.
+        self.writing = threading.Lock()
 
     async def run(self, work: Callable[[], T]) -> T:
         """Runs `work()` on a thread. If the caller is cancelled, it still runs to completion."""
@@ -37,10 +40,21 @@ class Workers:
             self._jobs.put((work, future))
         return await future
 
+    def write(self, work: Callable[[], T]) -> Awaitable[T]:
+        """Like `run`, but holds `writing`. It raises `Closed` after `close`."""
+
+        def run() -> T:
+            with self.writing:
+                if self.is_closed:
+                    raise Closed("the node is stopping")
+                return work()
+
+        return self.run(run)
+
     def close(self) -> None:
         """Ends each thread once it is idle."""
         with self._lock:
-            self._closed = True
+            self.is_closed = True
             for _ in range(self._idle):
                 self._jobs.put(None)
             self._idle = 0
@@ -67,7 +81,7 @@ class Workers:
         except BaseException as error:
             outcome = future.set_exception, error
         with self._lock:
-            stays = not self._closed
+            stays = not self.is_closed
             self._idle += stays
         tell(future.get_loop(), _resolve, future, *outcome)
         return stays

@@ -7,14 +7,12 @@ import sqlite3
 import threading
 import time
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from ...._model.store_interface import SwitchRequest
 from ...._util.escape import escape
 from ...._util.threads import in_thread
-from ...node.limits import WriteLimits
-from ...node.pages.database import OnConnect
+from ...node.open_database import StoreSettings
 from .disk import check_disk
 from .integrity import check_integrity
 from .schema import check_schema
@@ -29,9 +27,8 @@ _MAX_PROBLEM_CHARS: Final = 1000
 class SwitchChecks:
     """The checks of a statement-based file, until it is closed or its content is replaced."""
 
-    def __init__(self, path: Path, limits: WriteLimits, on_connect: OnConnect | None, skip_schema_check: bool) -> None:
-        self._path, self._limits = path, limits
-        self._on_connect, self._skip_schema_check = on_connect, skip_schema_check
+    def __init__(self, settings: StoreSettings) -> None:
+        self._settings, self._path = settings, settings.path
         self._in_use = threading.Lock()
         self._is_stopped = False
         #: The request for which the file was last read, the result, and when to read a damaged file again.
@@ -85,8 +82,6 @@ class SwitchChecks:
     def _check_schema(self, db: sqlite3.Connection) -> str:
         ((version,),) = db.execute("PRAGMA schema_version")
         if version != self._schema_version:
-            self._schema_problem = check_schema(
-                db, self._path, self._limits, self._on_connect, only_load=self._skip_schema_check
-            )
+            self._schema_problem = check_schema(db, self._settings)
             self._schema_version = version
         return self._schema_problem

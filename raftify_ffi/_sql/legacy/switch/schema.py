@@ -17,8 +17,7 @@ from typing import Final, NamedTuple
 from ...._errors import Refused, StorageError
 from ...dumps import schema_of
 from ...format import OWN_TABLE
-from ...node.limits import WriteLimits
-from ...node.pages.database import OnConnect
+from ...node.open_database import StoreSettings
 from ...node.pages.library import Damaged
 from ...node.pages.native import Database, Writer
 from ...tokens import quoted, words_of
@@ -43,18 +42,16 @@ class _Use(NamedTuple):
     sql: str
 
 
-def check_schema(
-    db: sqlite3.Connection, path: Path, limits: WriteLimits, on_connect: OnConnect | None, *, only_load: bool
-) -> str:
-    """Returns what to fix, or an empty string. With `only_load`, the schema only has to be readable."""
+def check_schema(db: sqlite3.Connection, settings: StoreSettings) -> str:
+    """Returns what to fix, or an empty string. With `skip_schema_check`, the schema only has to be readable."""
     schema = schema_of(lambda sql: db.execute(sql).fetchall())
-    directory = path.with_name(f"{path.name}-schema")
+    directory = Path(f"{settings.path}-schema")
     with contextlib.ExitStack() as stack:
         shutil.rmtree(directory, ignore_errors=True)  # a killed process may have left it
         directory.mkdir(0o700)
         stack.callback(shutil.rmtree, directory, ignore_errors=True)
         uses = _copy_schema(schema, copy := directory / "copy.db")
-        database = stack.enter_context(contextlib.closing(Database(copy, limits)))
+        database = stack.enter_context(contextlib.closing(Database(copy, settings.limits)))
         database.adopt(0)
         try:
             writer = stack.enter_context(contextlib.closing(database.writer()))
@@ -62,10 +59,10 @@ def check_schema(
         except (Refused, Damaged, StorageError) as error:
             # After the switch, not even a DROP would run.
             return f"the bundled SQLite cannot read the schema ({error}); drop that object, or create it again in another form"
-        if only_load:
+        if settings.skip_schema_check:
             return ""
-        if on_connect is not None:
-            on_connect(writer)
+        if settings.on_connect is not None:
+            settings.on_connect(writer)
         problems = list(dict.fromkeys([*_checks_on_current_time(schema), *_rejections(writer, uses)]))
     if not problems:
         return ""

@@ -22,11 +22,10 @@ from ...._util.threads import in_thread, tell
 from ...errors import NOT_PREPARED
 from ..files import closing_on_error
 from ..limits import Watchdog, WriteLimits
-from ..open_database import OpenDatabase
+from ..open_database import OpenDatabase, StoreSettings
 from ..queries import Queries
 from ..watches import Watches
 from .file import PageFile
-from .functions import UserFunctions
 from .leader import PageLeader
 from .library import Damaged, NeedsThread
 from .native import Applied, Connection, Database, Snapshot
@@ -34,9 +33,6 @@ from .reader import PageReader
 from .reindex import rebuild_computed_indexes
 
 C = TypeVar("C", bound=Connection)
-
-#: The application's function that defines SQL functions on each new connection.
-OnConnect = Callable[[UserFunctions], object]
 
 #: The first bytes of an entry.
 PAGES_PREFIX: Final = b"\xc1P"
@@ -52,12 +48,10 @@ _CURSOR_PREFIX: Final = b"P"
 class PageDatabase(OpenDatabase):
     """Copies the pages of every entry into this node's file."""
 
-    def __init__(
-        self, file: PageFile, limits: WriteLimits, watches: Watches, on_connect: OnConnect | None, host: Host
-    ) -> None:
+    def __init__(self, file: PageFile, settings: StoreSettings, watches: Watches, host: Host) -> None:
         self.file = file
         self.watchdog = Watchdog()
-        self._on_connect = on_connect
+        self._on_connect, limits = settings.on_connect, settings.limits
         self._on_damage = partial(tell, asyncio.get_running_loop(), host.fail)
         self._writer = self._with_user_functions(file.database.writer())
         self.leader = PageLeader(file, self._writer, limits, self.watchdog, host)
@@ -79,29 +73,23 @@ class PageDatabase(OpenDatabase):
 
     @classmethod
     async def open(
-        cls,
-        path: Path,
-        limits: WriteLimits,
-        watches: Watches,
-        on_connect: OnConnect | None,
-        host: Host,
-        convert: Callable[[Database], None] | None = None,
+        cls, settings: StoreSettings, watches: Watches, host: Host, convert: Callable[[Database], None] | None
     ) -> PageDatabase:
         """`convert` turns a statement-based file into pages, on a thread."""
-        max_entry_bytes = host.max_proposal_size
+        path, max_entry_bytes = settings.path, host.max_proposal_size
         fragment_bytes = min(_FRAGMENT_BYTES, max_entry_bytes // 2)
-        database = await in_thread(partial(Database, path, limits, fragment_bytes, max_entry_bytes))
+        database = await in_thread(partial(Database, path, settings.limits, fragment_bytes, max_entry_bytes))
         with closing_on_error(database):
             if database.backup is not None:
                 host.warn(f"{path} was damaged, so the node rebuilds it; the old file is {database.backup}")
             if convert is not None:
                 await in_thread(partial(convert, database))
-            return cls(PageFile(database), limits, watches, on_connect, host)
+            return cls(PageFile(database), settings, watches, host)
 
     async def reindex(self) -> list[str]:
         """Completes the conversion of a statement-based file, and returns warnings."""
         with self.watchdog.watching(self._writer, lambda: "stopping" if self.leader.is_interrupted else ""):
-            return await self.file.on_thread(partial(rebuild_computed_indexes, self.file, self._writer))
+            return await self.file.workers.write(partial(rebuild_computed_indexes, self.file, self._writer))
 
     def _with_user_functions(self, connection: C) -> C:
         with closing_on_error(connection):
@@ -136,7 +124,7 @@ class PageDatabase(OpenDatabase):
             return self.file.apply(entries)
 
         try:
-            return self._results(await self.file.on_thread(apply))
+            return self._results(await self.file.workers.write(apply))
         except Exception as error:
             return failing_apply(error)
 
@@ -158,7 +146,7 @@ class PageDatabase(OpenDatabase):
     async def digest(self, cursor: bytes) -> StateDigest:
         if cursor and not cursor.startswith(_CURSOR_PREFIX):
             return StateDigest(None)  # the pass began while the log carried statements
-        return await self.file.on_thread(partial(self._hash_slice, int(cursor[1:] or 1)))
+        return await self.file.workers.write(partial(self._hash_slice, int(cursor[1:] or 1)))
 
     def _hash_slice(self, first: int) -> StateDigest:
         started = time.thread_time()
@@ -173,14 +161,14 @@ class PageDatabase(OpenDatabase):
 
     async def _replace_content(self, chunks: Iterable[bytes]) -> None:
         await self.leader.discard()
-        await self.file.on_thread(partial(self.file.restore, chunks))
+        await self.file.workers.write(partial(self.file.restore, chunks))
 
     async def _close_file(self) -> None:
         self._next_check.cancel()
         await in_thread(partial(self.file.close, self._writer.close))
 
 
-def try_on_connect(on_connect: OnConnect, limits: WriteLimits) -> None:
+def try_on_connect(on_connect: Callable[[Connection], object], limits: WriteLimits) -> None:
     """Calls the function on an empty database. If it first failed at the switch, all nodes would stop together."""
     with (
         tempfile.TemporaryDirectory() as directory,

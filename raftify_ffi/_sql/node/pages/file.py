@@ -3,40 +3,22 @@
 from __future__ import annotations
 
 import sys
-import threading
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
 
-from ...._errors import Closed
 from ..workers import Workers
 from .native import Applied, Database
 
-T = TypeVar("T")
-
 
 class PageFile:
-    """The open file. Apart from `on_thread`, its methods block on disk I/O."""
+    """The open file. Its methods block on disk I/O."""
 
     def __init__(self, database: Database) -> None:
         self.database = database
         self.workers = Workers()
-        self.is_closing = False
-        self._in_use = threading.Lock()
         status = self.database.status()
         self.size_bytes = status.used_bytes
         #: The data has not changed since this index. It is never too low while readers can see a change.
         self.changed_at = status.applied
-
-    async def on_thread(self, work: Callable[[], T]) -> T:
-        """Runs work that writes to the file or the overlay. `close` waits for it."""
-
-        def run() -> T:
-            with self._in_use:
-                if self.is_closing:
-                    raise Closed("the node is stopping")
-                return work()
-
-        return await self.workers.run(run)
 
     def apply(self, entries: Sequence[tuple[int, bytes]], *, quick: bool = False) -> Applied:
         before, self.changed_at = self.changed_at, entries[-1][0]
@@ -55,8 +37,7 @@ class PageFile:
         self.changed_at, self.size_bytes = status.applied, status.used_bytes
 
     def close(self, close_writer: Callable[[], None]) -> None:
-        self.is_closing = True
         self.workers.close()
-        with self._in_use:
+        with self.workers.writing:
             close_writer()
             self.database.close()

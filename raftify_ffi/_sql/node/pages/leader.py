@@ -79,10 +79,10 @@ class PageLeader(WriteLock[OpenTransaction]):
         return verdicts
 
     async def _prepare_later(self, batch: PrepareBatch, judge: Callable[[], list[Verdict]]) -> list[Verdict]:
-        return self._schedule_waiting(batch, await self._file.on_thread(judge))
+        return self._schedule_waiting(batch, await self._file.workers.write(judge))
 
     async def _continue_fragments(self, batch: PrepareBatch) -> list[Verdict]:
-        verdict = await self._file.on_thread(self._next_entry)
+        verdict = await self._file.workers.write(self._next_entry)
         if not self._has_fragments:
             batch.wake()  # this batch does not count the waiting commands
         return [verdict]
@@ -96,8 +96,8 @@ class PageLeader(WriteLock[OpenTransaction]):
         self.stop_timer()
         super().forget_transaction()
         self._has_fragments = False
-        if not self._file.is_closing:
-            await self._file.on_thread(self._writer.discard)
+        if not self._file.workers.is_closed:
+            await self._file.workers.write(self._writer.discard)
 
     # ---- running SQL -------------------------------------------------------------------------------------------------
 
@@ -125,7 +125,7 @@ class PageLeader(WriteLock[OpenTransaction]):
     def _interruption(self) -> str:
         if (tx := self._open) is not None and tx.id in self._watchdog.cancelled:
             return "was cancelled"
-        return "was interrupted" if self.is_interrupted or self._file.is_closing else ""
+        return "was interrupted" if self.is_interrupted or self._file.workers.is_closed else ""
 
     def _write_rejection(self, error: Exception) -> Refused | QuotaExceeded:
         if isinstance(error, Stopped) and error.reason == "quota":
