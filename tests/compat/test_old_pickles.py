@@ -24,9 +24,10 @@ def test_a_pickle_loads_as_the_current_class(name):
 
 @pytest.mark.parametrize("name", ["Rows", "Entry"])
 def test_a_pickle_loads_before_the_package_is_imported(name, tmp_path):
-    program = f"import pickle; print(repr(pickle.loads(bytes.fromhex({PICKLES[name]!r}))))"
-    loaded = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)
-    assert name in loaded.stdout
+    # The module of `Rows` in release 0.3.0 belongs to a package that no longer exists.
+    for data in filter(None, (bytes.fromhex(PICKLES[name]), recorded("57dec56").get(f"raftify_ffi.kit.{name}"))):
+        command = [sys.executable, "-c", f"import pickle; value = pickle.loads({data!r}); print(value, type(value))"]
+        assert name in subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True).stdout
 
 
 def recorded(commit):

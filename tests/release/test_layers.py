@@ -31,7 +31,7 @@ LAYERS = [
     ["cli", "compat", "demo"],
 ]
 HEIGHT = {name: height for height, names in enumerate(LAYERS) for name in names}
-#: The same for the inside of the kit, except that names in one row must not import each other.
+#: The same for the inside of the kit and of SQL, except that names in one row must not import each other.
 KIT_LAYERS = [
     ["_common"],
     ["_channels", "_counters", "_dicts", "_leases", "_limiters", "_prefixes", "_queues", "_sets"],
@@ -41,7 +41,20 @@ KIT_LAYERS = [
     ["_on"],
     ["__init__"],
 ]
-KIT_HEIGHT = {name: height for height, names in enumerate(KIT_LAYERS) for name in names}
+SQL_LAYERS = [
+    ["__init__", "errors", "flags", "tokens"],
+    ["format"],
+    ["syntax"],
+    ["controls", "dumps"],
+    ["client", "node"],
+    ["legacy"],
+    ["node_store"],
+    ["store"],
+]
+INNER_HEIGHTS = {
+    package: {name: height for height, names in enumerate(layers) for name in names}
+    for package, layers in (("kit", KIT_LAYERS), ("_sql", SQL_LAYERS))
+}
 
 
 def files_of(path):
@@ -79,19 +92,34 @@ def test_a_layer_imports_only_from_below(layer):
     assert upward == []
 
 
-def test_every_module_of_the_kit_has_a_layer():
-    found = {file.relative_to(PACKAGE).parts[1].removesuffix(".py") for file in files_of("kit")}
-    assert found == set(KIT_HEIGHT)
+@pytest.mark.parametrize("package", INNER_HEIGHTS)
+def test_every_module_of_a_package_has_a_layer(package):
+    found = {file.relative_to(PACKAGE).parts[1].removesuffix(".py") for file in files_of(package)}
+    assert found == set(INNER_HEIGHTS[package])
 
 
-@pytest.mark.parametrize("layer", sorted(KIT_HEIGHT))
-def test_a_layer_of_the_kit_imports_only_from_below(layer):
+@pytest.mark.parametrize("package", INNER_HEIGHTS)
+def test_a_layer_of_a_package_imports_only_from_below(package):
+    heights = INNER_HEIGHTS[package]
     not_below = [
         f"{file.relative_to(PACKAGE)} imports {'.'.join(target)}"
-        for file in files_of(f"kit/{layer}")
+        for layer in heights
+        for file in files_of(f"{package}/{layer}")
         for target in imports_of(file)
-        if target[0] == "kit"
-        and (name := target[1] if target[1:] and target[1] in KIT_HEIGHT else "__init__") != layer
-        and KIT_HEIGHT[name] >= KIT_HEIGHT[layer]
+        if target[0] == package
+        and (name := target[1] if target[1:] and target[1] in heights else "__init__") != layer
+        and heights[name] >= heights[layer]
     ]
     assert not_below == []
+
+
+def test_the_statement_engine_has_one_entry_point_and_needs_no_client():
+    users = [
+        file.relative_to(PACKAGE).as_posix()
+        for file in PACKAGE.rglob("*.py")
+        if b"legacy" in file.read_bytes()
+        and not file.is_relative_to(PACKAGE / "_sql/legacy")
+        and any(target[:2] == ["_sql", "legacy"] for target in imports_of(file))
+    ]
+    assert users == ["_sql/node_store.py"]
+    assert not any(target[:2] == ["_sql", "client"] for file in files_of("_sql/legacy") for target in imports_of(file))

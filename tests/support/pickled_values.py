@@ -60,6 +60,8 @@ def value_of(cls: type[Any]) -> Any:
     """Returns None for a class that is not a value, such as a handle or a node."""
     if issubclass(cls, enum.Enum):
         return next(iter(cls))
+    if cls.__name__ == "BlockingDatabase":
+        return cls(raftify_ffi.BlockingClient(ADDR))
     if cls.__name__ in ARGUMENTS:
         return cls(*ARGUMENTS[cls.__name__])
     if not (issubclass(cls, (tuple, BaseException)) or hasattr(cls, "__dataclass_fields__")):

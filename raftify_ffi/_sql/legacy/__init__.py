@@ -7,5 +7,6 @@
   decides whether they need a thread. `reader.py` runs queries. `budget.py` measures what SQL uses.
 - `file.py`: the file. `checkpoints.py` and `syncs.py`: its write-ahead log and syncs. `copies.py`: snapshots.
   `digests.py` and `digest_rows.py`: digests.
-- `sql_text.py` rewrites statements, and `regexp.py` implements `REGEXP`. `switch/` checks that a node can switch to pages.
+- `sql_text.py` rewrites statements, and `regexp.py` implements `REGEXP`.
+- `switch/` checks that a node can switch to pages.
 """

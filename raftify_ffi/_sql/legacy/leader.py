@@ -119,7 +119,7 @@ class StatementLeader(WriteLock[StatementTransaction]):
 
     @contextlib.contextmanager
     def _within(self, budget: Budget, follows_other_writes: bool = False) -> Iterator[None]:
-        """Enforces the limits on a block. `follows_other_writes` stops it early, because other writes wait for its batch."""
+        """Enforces the limits on a block. With `follows_other_writes` it stops early, because those wait for it."""
         writer, file, tx = self._writer, self._writer.file, self._open
         size, written, started = used_bytes(file.db), budget.written, time.monotonic()
 
