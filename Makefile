@@ -30,10 +30,19 @@ SOURCES := $(shell find engine capi interop sqlite include raftify_ffi -type f \
 
 .PHONY: help setup tools lock install demo check test test-deep bench bench-stress bench-scale bench-kit bench-parts plots clean rust-fmt rust-lint rust-unit rust-test sim known-bugs soak fuzz memcheck header wheel symbols py-lint py-types py-test
 
-help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 20
+# A target is listed with the comment `## GROUP: what it does`.
+# $(call list,GROUP,TITLE)
+list = echo; echo "$(2)"; sed -nE 's/^([a-z-]+):.*\#\# $(1): /  \1\t/p' Makefile | expand -t 22
 
-setup: $(INSTALLED) ## create .venv, then build the package and install it with the test dependencies
+help:
+	@$(call list,start,Start here)
+	@$(call list,step,Steps of check and test)
+	@$(call list,deep,Slow tests)
+	@$(call list,bench,Benchmarks)
+	@$(call list,package,Packaging)
+	@$(call list,maintain,Maintenance)
+
+setup: $(INSTALLED) ## start: create .venv, then build the package and install it with the test dependencies
 	@echo "ready: make demo, make test, or . $(VENV)/bin/activate"
 
 PREFIX ?= /usr/local
@@ -44,14 +53,14 @@ STATIC_LIB ?= $(CARGO_TARGET_DIR)/static/libraftify_capi.a
 PROFILE ?= release
 
 .PHONY: static
-static: $(STATIC_LIB) ## build the library for static linking (takes a few minutes)
+static: $(STATIC_LIB) ## package: build the library for static linking (takes a few minutes)
 
 $(STATIC_LIB): $(TOOLS) $(SOURCES)
 	cargo rustc --package raftify-capi --locked --lib $(if $(filter release,$(PROFILE)),--release) --crate-type staticlib -- $(RUSTCFLAGS)
 	@mkdir -p $(@D)
 	packaging/own_symbols.sh $(CARGO_TARGET_DIR)/$(PROFILE)/libraftify_capi.a $@
 
-install: $(INSTALLED) $(if $(filter yes,$(STATIC)),$(STATIC_LIB)) ## install the libraries, headers and manual for other languages under PREFIX (default /usr/local)
+install: $(INSTALLED) $(if $(filter yes,$(STATIC)),$(STATIC_LIB)) ## package: install the libraries, headers and manual for other languages under PREFIX (default /usr/local)
 	packaging/lay_out.sh "$(DESTDIR)$(PREFIX)" $(SHARED_LIB) $(if $(filter yes,$(STATIC)),$(STATIC_LIB))
 	@: 'the system keeps a list of the libraries in its own directories'; \
 	if [ -z "$(DESTDIR)" ] && [ "$$(id -u)" = 0 ] && ldconfig -NXv 2>/dev/null | grep "^$(PREFIX)/lib:" >/dev/null; then ldconfig; fi
@@ -60,52 +69,52 @@ install: $(INSTALLED) $(if $(filter yes,$(STATIC)),$(STATIC_LIB)) ## install the
 DIST ?= $(foreach libc,gnu musl,$(shell uname -m)-unknown-linux-$(libc))
 
 .PHONY: dist
-dist: $(INSTALLED) ## build wheels, and archives for other languages, in dist/release; they support older systems and musl
+dist: $(INSTALLED) ## package: build wheels, and archives for other languages, in dist/release; they support older systems and musl
 	@$(BIN)/pip install --quiet --disable-pip-version-check --require-hashes --requirement packaging/requirements.txt
 	packaging/dist.sh $(BIN)/python dist/raftify_ffi-*.whl dist/release $(DIST)
 
-demo: $(INSTALLED) ## run three nodes with a web page whose buttons kill them; Ctrl-C stops it
+demo: $(INSTALLED) ## start: run three nodes with a web page whose buttons kill them; Ctrl-C stops it
 	@$(BIN)/raftify_cli demo
 
-check: ## run the linters, the type checks and the tests that need no real node
+check: ## start: run the linters, the type checks and the tests that need no real node
 	@MAKE=$(MAKE) .ci/gate check
 
-test: ## run everything CI runs, and write the passing commit to target/gate-passed
+test: ## start: run everything CI runs, and write the passing commit to target/gate-passed
 	@MAKE=$(MAKE) .ci/gate test
 
 DEEP_PARTS := deep-newest deep-oldest deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging deep-languages \
 	deep-upgrades deep-integrations
-test-deep: ## run all deep-* parts, which `test` leaves out
+test-deep: ## deep: run all deep-* parts, which `test` leaves out
 	@MAKE=$(MAKE) .ci/gate deep $(DEEP_PARTS)
 
-bench: $(INSTALLED) ## compare proposals per second with other libraries, which it builds, in alternating windows
+bench: $(INSTALLED) ## bench: compare proposals per second with other libraries, which it builds, in alternating windows
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/run.py $(BENCH)
 
-bench-stress: $(INSTALLED) ## measure latency, failover, catch-up, startup and idle cost under stress against their goals (BENCH="--full" for long runs)
+bench-stress: $(INSTALLED) ## bench: measure latency, failover, catch-up, startup and idle cost under stress against their goals (BENCH="--full" for long runs)
 	@cd benches && BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python -m stress $(BENCH)
 
-bench-scale: $(INSTALLED) ## measure speed by node count, command size and commands in flight
+bench-scale: $(INSTALLED) ## bench: measure speed by node count, command size and commands in flight
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/scale.py $(BENCH)
 
-bench-kit: $(INSTALLED) ## compare the kit's locks, queues, dicts and rows with etcd and Redis
+bench-kit: $(INSTALLED) ## bench: compare the kit's locks, queues, dicts and rows with etcd and Redis
 	@cd benches && BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python -m kit $(BENCH)
 
 .PHONY: bench-startup
-bench-startup: $(INSTALLED) ## measure the CPU time of imports and of short CLI commands
+bench-startup: $(INSTALLED) ## bench: measure the CPU time of imports and of short CLI commands
 	@$(BIN)/python benches/startup.py $(BENCH)
 
-bench-parts: $(INSTALLED) ## benchmark components alone: the core without disk or network, the log engines, and the bridge in C and Python
+bench-parts: $(INSTALLED) ## bench: benchmark components alone: the core without disk or network, the log engines, and the bridge in C and Python
 	@cargo build --quiet --release --locked --package raftify-engine --example bench_core --example bench_log
 	@mkdir -p benches/out
 	@$(RELEASE_LIB)/examples/bench_core | tee benches/out/core.jsonl
 	@$(RELEASE_LIB)/examples/bench_log --dir benches/out $(BENCH)
 	@BENCH_PYTHON="$${BENCH_PYTHON:-$(BIN)/python}" $(BIN)/python benches/bridge.py $(BENCH)
 
-plots: $(TOOLS) ## plot the results of bench-scale and bench-stress in docs/reference/plots
+plots: $(TOOLS) ## bench: plot the results of bench-scale and bench-stress in docs/reference/plots
 	@$(BIN)/pip install --quiet --disable-pip-version-check --requirement benches/requirements.txt
 	@$(BIN)/python benches/plots.py $(BENCH)
 
-clean: ## remove everything that the other targets created
+clean: ## maintain: remove everything that the other targets created
 	rm -rf $(VENV) target build dist benches/out *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find raftify_ffi tests examples benches -name __pycache__ -type d -prune -exec rm -rf {} +
 
@@ -119,7 +128,7 @@ COMPILE = $(UV) pip compile --quiet --python-version $(OLDEST_PYTHON) --no-annot
 RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits sqlalchemy testing tls toml,--extra $(extra)) pyproject.toml
 
 # The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
-lock: $(TOOLS) ## lock the dependencies of the tests and of the documentation site, with hashes (UPGRADE= keeps the current versions)
+lock: $(TOOLS) ## maintain: lock the dependencies of the tests and of the documentation site, with hashes (UPGRADE= keeps the current versions)
 	@command -v $(UV) >/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check uv
 	$(RESOLVE) tests/requirements.in $(UPGRADE) --universal --generate-hashes --output-file tests/requirements.txt
 	$(RESOLVE) --resolution lowest-direct --no-deps | $(RESOLVE) tests/requirements.in --constraints - \
@@ -157,14 +166,14 @@ $(INSTALLED): $(TOOLS) $(SOURCES)
 # $(call if_installed,COMMAND,COMPONENT) skips the rest of the recipe's line if rustup's component is missing, except in CI.
 if_installed = $(if $(filter true,$(CI)),,cargo $(1) --version >/dev/null 2>&1 || { echo "$@: skipped; it needs: rustup component add $(2)"; exit; };)
 
-rust-fmt: $(TOOLS) ## check the formatting of the Rust code
+rust-fmt: $(TOOLS) ## step: check the formatting of the Rust code
 	@$(call if_installed,fmt,rustfmt) cargo fmt --all --check
 
 # Clippy versions differ in their warnings, so warnings are errors only with this version.
 CLIPPY := 1.95.0
 DENY := $(if $(findstring $(CLIPPY),$(shell rustc --version 2>/dev/null)),-D warnings)
 
-rust-lint: $(TOOLS) ## run clippy with warnings as errors
+rust-lint: $(TOOLS) ## step: run clippy with warnings as errors
 	@$(call if_installed,clippy,clippy) cargo clippy $(RUST) --all-targets -- $(DENY)
 
 # The known bugs are compiled in but disabled by default, so one build serves all tests.
@@ -186,15 +195,15 @@ RUST_TESTS := $(addprefix --test ,abi cluster fork header signals upstream)
 SEARCHES := --skip seeds_keep_every_promise --skip every_known_bug_is_found
 
 .PHONY: rust-build
-rust-build: $(TOOLS) ## compile all Rust tests without running them
+rust-build: $(TOOLS) ## step: compile all Rust tests without running them
 	cargo test $(RUST) --no-run --lib $(RUST_TESTS) $(PLAIN)
 	cargo test $(RUST) --no-run --test sim
 
-rust-unit: $(TOOLS) ## run the unit tests, the model checker and the simulator's scenarios
+rust-unit: $(TOOLS) ## step: run the unit tests, the model checker and the simulator's scenarios
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet $(WITH_NODES:%=--skip %) --skip $(LMDB_CRASHES)
 	cargo test $(RUST) --no-fail-fast --test sim -- --quiet $(SEARCHES)
 
-rust-test: $(TOOLS) ## run the Rust tests of real nodes and of the C ABI, and check that the header is current
+rust-test: $(TOOLS) ## step: run the Rust tests of real nodes and of the C ABI, and check that the header is current
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet $(WITH_NODES)
 	cargo test $(RUST) --no-fail-fast $(RUST_TESTS) $(PLAIN) -- --quiet
 
@@ -203,18 +212,18 @@ SIM := cargo test $(RUST) --test sim -- seeds_keep_every_promise --nocapture
 SIM_SEEDS ?= 500
 LONG_SEEDS ?= 20
 
-sim: $(TOOLS) ## run the simulator from SEED: SIM_SEEDS runs of a few seconds in any cluster, LONG_SEEDS of a minute with 3 to 5 nodes
+sim: $(TOOLS) ## step: run the simulator from SEED: SIM_SEEDS runs of a few seconds in any cluster, LONG_SEEDS of a minute with 3 to 5 nodes
 	RAFTIFY_SIM_BASE=$(SEED) RAFTIFY_SIM_SEEDS=$(SIM_SEEDS) $(SIM)
 	RAFTIFY_SIM_BASE=$(SEED) RAFTIFY_SIM_SEEDS=$(LONG_SEEDS) RAFTIFY_SIM_SECONDS=60 $(SIM)
 
-known-bugs: $(TOOLS) ## reintroduce each known bug of the engine, and check that the simulator finds it
+known-bugs: $(TOOLS) ## deep: reintroduce each known bug of the engine, and check that the simulator finds it
 	cargo test $(RUST) --test sim -- every_known_bug_is_found --nocapture
 
-soak: $(TOOLS) ## run the simulator on all cores for HOURS (default 1) or until a seed fails, and save the shrunk script
+soak: $(TOOLS) ## deep: run the simulator on all cores for HOURS (default 1) or until a seed fails, and save the shrunk script
 	RAFTIFY_SIM_BASE=time RAFTIFY_SIM_HOURS=$(or $(HOURS),1) $(SIM)
 
 TARGETS ?= $(patsubst fuzz/fuzz_targets/%.rs,%,$(wildcard fuzz/fuzz_targets/*.rs))
-fuzz: $(TOOLS) ## fuzz every decoder, or only TARGETS, for MINUTES (default 1) each (see fuzz/README.md)
+fuzz: $(TOOLS) ## deep: fuzz every decoder, or only TARGETS, for MINUTES (default 1) each (see fuzz/README.md)
 	@cargo fuzz --version >/dev/null 2>&1 || { echo "cargo-fuzz is needed: cargo install cargo-fuzz --locked"; exit 1; }
 	cargo fuzz build -s none
 	@: 'logs and snapshots are written for each input: in memory, where there is a place for that'; \
@@ -231,7 +240,7 @@ fuzz: $(TOOLS) ## fuzz every decoder, or only TARGETS, for MINUTES (default 1) e
 RUNNER = CARGO_TARGET_$(shell rustc -vV | sed -n 's/^host: //p' | tr 'a-z-' 'A-Z_')_RUNNER
 
 memcheck: export RAFTIFY_TEST_TICK = 0.2
-memcheck: $(TOOLS) ## run the C ABI tests under valgrind, if it is installed
+memcheck: $(TOOLS) ## deep: run the C ABI tests under valgrind, if it is installed
 	@if command -v valgrind >/dev/null; then \
 		export $(RUNNER)=$(CURDIR)/capi/tests/memcheck.sh; \
 		cargo test $(RUST) --lib --test fork $(PLAIN); \
@@ -240,17 +249,17 @@ memcheck: $(TOOLS) ## run the C ABI tests under valgrind, if it is installed
 	else echo "memcheck: skipped, valgrind is not installed"; fi
 
 .PHONY: sanitize
-sanitize: $(INSTALLED) ## run the library, and C, C++ and Python programs that use it, under AddressSanitizer
+sanitize: $(INSTALLED) ## deep: run the library, and C, C++ and Python programs that use it, under AddressSanitizer
 	capi/tests/sanitize.sh $(BIN)/python
 
 .PHONY: test-dist
-test-dist: dist ## test the output of `make dist` as a user would use it
+test-dist: dist ## deep: test the output of `make dist` as a user would use it
 	$(BIN)/pytest tests/release/test_dist.py
 
 # The upstream crate's dependencies are compiled only for this target, in a separate target directory.
 .PHONY: test-upstream
 test-upstream: UPSTREAM := $(CARGO_TARGET_DIR)/upstream
-test-upstream: $(TOOLS) ## regenerate tests/data/upstream with the raftify 0.1.x crate, then run interop's tests on that data and alongside its nodes
+test-upstream: $(TOOLS) ## deep: regenerate tests/data/upstream with the raftify 0.1.x crate, then run interop's tests on that data and alongside its nodes
 	cargo fmt --manifest-path interop/upstream/Cargo.toml --check
 	cargo clippy --manifest-path interop/upstream/Cargo.toml --locked --target-dir $(UPSTREAM) -- $(DENY)
 	cargo build --manifest-path interop/upstream/Cargo.toml --locked --target-dir $(UPSTREAM)
@@ -271,11 +280,11 @@ $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	@touch $@
 
 .PHONY: test-older
-test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## test rolling upgrades from earlier releases, which are built from the git history
+test-older: $(INSTALLED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## deep: test rolling upgrades from earlier releases, which are built from the git history
 	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(BIN)/pytest -n 3 tests/compat/test_older_release*.py
 
 .PHONY: test-integrations
-test-integrations: $(INSTALLED) ## run the integrated frameworks' own test suites, from their source distributions, against our nodes
+test-integrations: $(INSTALLED) ## deep: run the integrated frameworks' own test suites, from their source distributions, against our nodes
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations
 	$(BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations --asyncio
 	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations kombu
@@ -284,30 +293,34 @@ test-integrations: $(INSTALLED) ## run the integrated frameworks' own test suite
 	$(BIN)/pytest -q tests/integrations/test_applications.py
 
 .PHONY: test-raftify-py
-test-raftify-py: $(INSTALLED) ## build raftify-py 0.1.67 and run its client programs against current nodes
+test-raftify-py: $(INSTALLED) ## deep: build raftify-py 0.1.67 and run its client programs against current nodes
 	BENCH_PYTHON=$(BIN)/python $(MAKE) -C benches/peers raftify-py
 	$(BIN)/pytest tests/compat/test_raftify_py_clients.py
 
-header: $(TOOLS) ## regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
+header: $(TOOLS) ## maintain: regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
 	RAFTIFY_WRITE_HEADER=1 cargo test $(RUST) --test header $(PLAIN)
 
 .PHONY: blocking
-blocking: $(TOOLS) ## regenerate the blocking methods that only forward to an async one (a test fails while they are stale)
+blocking: $(TOOLS) ## maintain: regenerate the blocking methods that only forward to an async one (a test fails while they are stale)
 	$(BIN)/python tools/generate_blocking.py
 
-wheel: $(INSTALLED) ## build and install the wheel, and import it from outside the source tree
+.PHONY: lines
+lines: ## maintain: print the product's lines of code by area, without tests, comments and blanks
+	@$(PYTHON) tools/count_lines.py
+
+wheel: $(INSTALLED) ## step: build and install the wheel, and import it from outside the source tree
 	cd / && $(BIN)/python -c 'import raftify_ffi; print("wheel: imports", raftify_ffi.__file__)'
 	$(BIN)/raftify_cli version
 
-symbols: $(INSTALLED) ## check that the library contains none of the code in Cargo.lock that must not ship
+symbols: $(INSTALLED) ## step: check that the library contains none of the code in Cargo.lock that must not ship
 	interop/check_symbols.sh "$$($(BIN)/python -I -c 'import raftify_ffi._ffi.library as it; print(it.library_path())')" \
 		$(wildcard $(RELEASE_LIB)/libraftify_capi.so)
 
-py-lint: $(TOOLS) ## ruff
+py-lint: $(TOOLS) ## step: ruff
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-py-types: $(TOOLS) ## mypy --strict on the source and the Python examples
+py-types: $(TOOLS) ## step: mypy --strict on the source and the Python examples
 	$(BIN)/mypy
 
 DOCS_ENV := $(VENV)/docs
@@ -320,7 +333,7 @@ $(DOCS_ENV)/.tools: packaging/site/requirements.txt
 
 # The CLI reference is generated from the installed package.
 .PHONY: docs
-docs: $(DOCS_ENV)/.tools $(INSTALLED) ## build the searchable documentation site in target/site; a broken link fails the build
+docs: $(DOCS_ENV)/.tools $(INSTALLED) ## start: build the searchable documentation site in target/site; a broken link fails the build
 	RAFTIFY_PYTHON=$(BIN)/python NO_MKDOCS_2_WARNING=1 $(DOCS_ENV)/bin/mkdocs build --strict
 	@echo "to read it, run: $(PYTHON) -m http.server --bind 127.0.0.1 --directory target/site"
 
@@ -351,7 +364,7 @@ $(ENVS)/%/.installed: $(ENVS)/%/.tools $(INSTALLED)
 
 # Tests with real nodes mostly wait, so six processes help even on two cores.
 # The workers and the programs that they start share their compiled bytecode.
-PYTEST = PYTHONDONTWRITEBYTECODE= RAFTIFY_TEST_PROFILE=release $(<D)/bin/pytest -q -n 6 --durations=10
+PYTEST = PYTHONDONTWRITEBYTECODE= RAFTIFY_TEST_PROFILE=release $(MEASURE) $(<D)/bin/pytest -q -n 6 --durations=10
 PYTEST_ARGS ?= -m 'not deep'
 SMOKE_ENVS := oldest newest
 SMOKE_FILES = $(shell grep -rl --include='test_*.py' mark.smoke tests)
@@ -362,27 +375,36 @@ SMOKE_FILES = $(shell grep -rl --include='test_*.py' mark.smoke tests)
 py-collect: $(INSTALLED)
 	PYTHONDONTWRITEBYTECODE= $(BIN)/pytest --collect-only --quiet | tail -n 5
 
-py-unit: $(INSTALLED) ## run the Python tests that need no real node
+py-unit: $(INSTALLED) ## step: run the Python tests that need no real node
 	$(PYTEST) -n 2 -m 'unit and not deep'
 
-py-test: $(call env_dir,$(TEST_ENV))/.installed ## run the main Python suite against the installed wheel, in TEST_ENV (default, newest, oldest, lowest)
+py-test: $(call env_dir,$(TEST_ENV))/.installed ## step: run the main Python suite against the installed wheel, in TEST_ENV (default, newest, oldest, lowest)
 	$(PYTEST) $(PYTEST_ARGS)
 
-py-smoke: ## run the smoke tests on the oldest and the newest Python
+py-smoke: ## step: run the smoke tests on the oldest and the newest Python
 	@for env in $(SMOKE_ENVS); do \
 		python=$(OLDEST_PYTHON); [ $$env = oldest ] || python=$(NEWEST_PYTHON); \
 		if [ "$(CI)" != true ] && ! .ci/python $$python >/dev/null; then echo "py-smoke: skipped Python $$python"; continue; fi; \
 		$(MAKE) --no-print-directory py-test TEST_ENV=$$env PYTEST_ARGS="-n 3 -m 'smoke and not deep' $(SMOKE_FILES)"; \
 	done
 
+# The newest Python measures coverage with the least overhead.
+.PHONY: coverage
+coverage: MEASURE = $(<D)/bin/coverage run
+coverage: $(ENVS)/newest/.installed ## maintain: run the main Python suite, and list the lines of the package that it never ran
+	rm -rf target/coverage
+	$(PYTEST) $(PYTEST_ARGS)
+	$(<D)/bin/coverage combine --quiet
+	$(<D)/bin/coverage report
+
 # ---- the parts of `make test-deep`; each can be run alone
 
 .PHONY: $(DEEP_PARTS)
 
-deep-newest: ## the main Python suite on the newest Python
+deep-newest: ## deep: the main Python suite on the newest Python
 	@$(MAKE) --no-print-directory py-test TEST_ENV=newest
 
-deep-oldest: ## the main Python suite on the oldest Python, with the lowest dependency versions
+deep-oldest: ## deep: the main Python suite on the oldest Python, with the lowest dependency versions
 	@$(MAKE) --no-print-directory py-test TEST_ENV=lowest
 
 # The deep tests in these paths belong to other parts. `deep-slow` runs all the rest.
@@ -398,7 +420,7 @@ $(DEPLOY_TOOLS):
 		docker-compose kubernetes-client
 
 deep-slow: export PATH := $(BIN):$(PATH):$(DEPLOY_TOOLS)/bin
-deep-slow: $(INSTALLED) $(DEPLOY_TOOLS) ## the tests that take too long for `make test`
+deep-slow: $(INSTALLED) $(DEPLOY_TOOLS) ## deep: the tests that take too long for `make test`
 	cargo test $(RUST) --lib $(PLAIN) -- --ignored storage::
 	cargo test $(RUST) --lib $(PLAIN) -- $(LMDB_CRASHES)
 	@: 'compile the Go benchmark nodes first, so that the build does not count towards the timeout of a test'
@@ -410,28 +432,28 @@ PY_SEEDS ?= 200
 PY_SEED_SECONDS ?= 60
 
 deep-seeds: SEED := $(shell date +%s)
-deep-seeds: $(INSTALLED) ## both simulators, the property tests and the model checker with fresh seeds (SEED=n repeats a run)
+deep-seeds: $(INSTALLED) ## deep: both simulators, the property tests and the model checker with fresh seeds (SEED=n repeats a run)
 	@echo "to repeat this run: make deep-seeds SEED=$(SEED)"
 	@$(MAKE) --no-print-directory sim SEED=$(SEED) SIM_SEEDS=1500 LONG_SEEDS=40
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet
 	TEST_SEED=$(SEED) TEST_SEEDS=$(PY_SEEDS) TEST_SEED_SECONDS=$(PY_SEED_SECONDS) $(PYTEST) -m seeded
 	KIT_SIM_BASE=$(SEED) KIT_SIM_SEEDS=340 $(PYTEST) -n 2 $(KIT_SIMULATOR) -k keeps_its_promises
 
-deep-known-bugs: known-bugs $(INSTALLED) ## check that both simulators and the model checker find their known bugs
+deep-known-bugs: known-bugs $(INSTALLED) ## deep: check that both simulators and the model checker find their known bugs
 	cargo test $(RUST),raftify-concurrency-tests/mistakes --lib $(PLAIN) found::
 	$(BIN)/pytest -q -n 2 -m deep $(KIT_SIMULATOR)
 
-deep-memory: memcheck sanitize ## the C ABI under valgrind and AddressSanitizer
+deep-memory: memcheck sanitize ## deep: the C ABI under valgrind and AddressSanitizer
 
-deep-packaging: $(INSTALLED) test-dist ## the source distribution, the wheels on every Python, `make install`, and the fuzz targets' build
+deep-packaging: $(INSTALLED) test-dist ## deep: the source distribution, the wheels on every Python, `make install`, and the fuzz targets' build
 	$(PYTEST) -m deep $(PACKAGING)
 	cd $(VENV) && $(BIN)/mypy --strict -p raftify_ffi
 	cargo check --manifest-path fuzz/Cargo.toml --locked
 
-deep-languages: $(INSTALLED) ## the examples in C, C++, Go, Java and JavaScript
+deep-languages: $(INSTALLED) ## deep: the examples in C, C++, Go, Java and JavaScript
 	$(PYTEST) $(LANGUAGES)
 
-deep-upgrades: $(INSTALLED) test-older test-upstream test-raftify-py ## rolling upgrades from every release, the SQL engine of 0.2.0, and interoperation with raftify and raftify-py
+deep-upgrades: $(INSTALLED) test-older test-upstream test-raftify-py ## deep: rolling upgrades from every release, the SQL engine of 0.2.0, and interoperation with raftify and raftify-py
 	$(PYTEST) -m statements
 
-deep-integrations: test-integrations ## the test suites of SQLAlchemy, Celery, kombu, APScheduler, Django and limits
+deep-integrations: test-integrations ## deep: the test suites of SQLAlchemy, Celery, kombu, APScheduler, Django and limits
