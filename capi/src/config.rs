@@ -8,7 +8,7 @@ use raftify_engine::{Config, Error, Result};
 use slog::FilterLevel;
 
 use crate::error::{raftify_status, ErrorObject};
-use crate::kept::Kept;
+use crate::handle_cell::Kept;
 use crate::pointer::{call, hand_out, live, text, Handle};
 
 /// Everything that a node is started with, apart from its id and addresses.

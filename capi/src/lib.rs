@@ -13,13 +13,13 @@
 //! - In a forked child, it rejects the parent's handles with `RAFTIFY_ERR_FORKED`. Freeing such a
 //!   handle leaks it ([`fork`]).
 //! - It rejects a freed handle with `RAFTIFY_ERR_CLOSED`, and a handle of the wrong type with
-//!   `RAFTIFY_ERR_INVALID_ARGUMENT` ([`kept`]).
+//!   `RAFTIFY_ERR_INVALID_ARGUMENT` ([`handle_cell`]).
 //! - Inside a callback, it rejects any operation that might wait for a callback, with
 //!   `RAFTIFY_ERR_REENTRANT` ([`panic`]).
 //! - It holds no lock while it calls a foreign function.
 //!
 //! The caller's obligations are stated once, in the preface of the header: pointers are valid for the call,
-//! and a freed handle is not used once `kept::REMEMBERED` more handles have been freed. Another thread may
+//! and a freed handle is not used once `handle_cell::REMEMBERED` more handles have been freed. Another thread may
 //! free a handle during a call, because the call keeps the object alive. Every `unsafe` block names the
 //! obligation that it relies on.
 // Every exported function states its contract in the header, for callers in C.
@@ -72,8 +72,8 @@ mod layout;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod handle_cell;
 mod json;
-mod kept;
 mod open_requests;
 mod panic;
 mod pointer;

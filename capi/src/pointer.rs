@@ -15,7 +15,7 @@ use raftify_engine::{Error, ErrorCode, Result};
 use serde_json::Value;
 
 use crate::error::{c_text, ErrorObject};
-use crate::kept::Kept;
+use crate::handle_cell::Kept;
 use crate::panic::{catch, refuse_in_callback};
 
 pub(crate) fn invalid(message: impl Into<String>) -> Error {

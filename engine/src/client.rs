@@ -16,10 +16,10 @@
 mod attempts;
 mod backup;
 mod cluster;
-mod detour;
-mod direct;
+mod fast_path;
+mod main_task;
+mod paused_nodes;
 mod repeat;
-mod running;
 mod search;
 mod session;
 mod session_window;
@@ -39,9 +39,9 @@ use tokio::time::{sleep, Instant};
 
 use attempts::{attempts, ClientCall, Progress, BACKOFF_MAX, BACKOFF_MIN};
 use cluster::Cluster;
-use direct::{FirstSending, Unfinished};
+use fast_path::{FirstSending, Unfinished};
+use main_task::Running;
 use repeat::Repeater;
-use running::Running;
 use session::Session;
 use session_window::{CommandSlot, WINDOW};
 

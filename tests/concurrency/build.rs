@@ -21,7 +21,7 @@ const SOURCES: [(&str, &str); 17] = [
     ("error", "capi/src/error.rs"),
     ("fork", "capi/src/fork.rs"),
     ("json", "capi/src/json.rs"),
-    ("kept", "capi/src/kept.rs"),
+    ("handle_cell", "capi/src/handle_cell.rs"),
     ("machine", "capi/src/machine.rs"),
     ("open_requests", "capi/src/open_requests.rs"),
     ("panic", "capi/src/panic.rs"),
@@ -40,10 +40,10 @@ const SOURCES: [(&str, &str); 17] = [
 /// The modules of `src/scenarios`. Every variant includes all of them.
 const SCENARIOS: [&str; 6] = ["answering", "ending", "machines", "node", "queueing", "writing"];
 
-/// The modules that keep the standard library's atomics and locks. `fork` and `kept` are small tables that never
+/// The modules that keep the standard library's atomics and locks. `fork` and `handle_cell` are small tables that never
 /// block a thread for long. They are also static, and would outlive one execution of the checker. `durations` holds
 /// counters that affect no decision.
-const AS_IT_IS: [&str; 3] = ["fork", "kept", "durations"];
+const AS_IT_IS: [&str; 3] = ["fork", "handle_cell", "durations"];
 
 fn main() {
     let out = PathBuf::from(env::var("OUT_DIR").expect("cargo names OUT_DIR"));

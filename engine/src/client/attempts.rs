@@ -14,7 +14,7 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::Cluster;
-use super::direct::{FirstAnswer, FirstSending};
+use super::fast_path::{FirstAnswer, FirstSending};
 use super::search::Reason;
 use super::session_window::CommandSlot;
 use super::unjoined::attempt_on_member;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::detour::Detour;
+use super::paused_nodes::Detour;
 use super::shortcut::Shortcut;
 use super::silence::Monitors;
 use super::{dialling, unreachable_node, PATIENCE};

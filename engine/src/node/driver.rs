@@ -1,14 +1,14 @@
 //! The driver: one task that owns the core, feeds it all inputs, and carries out the actions that
 //! the core returns (rule F1, one driver).
 
+mod divergence;
 mod inputs;
-mod memory;
 mod outages;
+mod output;
 mod pause;
 mod peers;
 mod program;
 mod storage;
-mod telling;
 #[cfg(test)]
 mod tests;
 
@@ -218,7 +218,7 @@ impl Driver {
         core.reply_budget = Some(shared.replies.clone());
         let local_account = shared.replies.local_account();
         let (log_dir, lock) = (directory(&options).join(LOG_DIR), opened.lock.upgrade());
-        memory::begin(log_dir, lock, opened.diverged_at, opened.outcomes.clone(), core.digest_notes()).await?;
+        divergence::begin(log_dir, lock, opened.diverged_at, opened.outcomes.clone(), core.digest_notes()).await?;
         let name = format!("raft-{}", options.node_id);
         let threads = threads::start(
             &name,
@@ -592,7 +592,7 @@ impl Driver {
         let (mut why, patience) = self.stop.take().unwrap_or((Ok(()), Duration::ZERO));
         if let (Some(events), Err(error)) = (self.held_back.take(), &mut why) {
             let log_dir = directory(&self.options).join(LOG_DIR);
-            memory::remember(error, log_dir, self.lock.upgrade(), patience).await;
+            divergence::remember(error, log_dir, self.lock.upgrade(), patience).await;
             self.status_due = true;
             self.publish();
             self.tell_all(events);

@@ -3,6 +3,7 @@
 //! Commands and answers have the encoding of `raftify_ffi/_sql/format.py`. Rows, counters and errors are those
 //! that Python's `sqlite3` would give. The only entry point is [`serve`].
 
+mod allocator;
 mod apply;
 mod call;
 mod command;
@@ -12,7 +13,6 @@ mod flags;
 mod functions;
 mod handles;
 mod limit_clause;
-mod memory;
 mod msgpack;
 mod plan;
 mod prepared;
@@ -27,7 +27,7 @@ mod syntax;
 mod temporary;
 mod writer;
 
+pub(crate) use allocator::install_allocator;
 pub(crate) use call::unlimited;
 pub use call::Callback;
-pub(crate) use memory::install_allocator;
 pub use requests::serve;

@@ -15,7 +15,7 @@ use super::handles::{self, Exclusive, Object, Slot};
 use super::msgpack::{encoded, nothing, Decoder, Encode, Value};
 use super::reader::Reader;
 use super::writer::Writer;
-use super::{memory, temporary};
+use super::{allocator, temporary};
 use crate::storage::{self, Mode};
 
 /// Runs a request, and returns its encoded result or failure. It never panics.
@@ -69,7 +69,7 @@ fn dispatch(mut request: Decoder<'_>, callback: Callback<'_>) -> Reply {
 
 fn open(request: &mut Decoder<'_>) -> Result<Vec<u8>> {
     storage::initialize();
-    memory::check_allocator()?;
+    allocator::check_allocator()?;
     temporary::install()?;
     let path = path(request)?;
     let limits = Limits {

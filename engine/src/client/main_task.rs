@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::backup::backup;
-use super::direct::{Direct, Unfinished};
+use super::fast_path::{Direct, Unfinished};
 use super::shortcut::Guide;
 use super::{command_once, see_through, timeout_of, Asking, ClientSink, Input, Pending};
 use crate::error::{Error, ErrorCode, Result};
