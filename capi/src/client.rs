@@ -17,7 +17,7 @@ use crate::pointer::{call, finish, free, hand_out, invalid, live, place, slice, 
 use crate::queue::QueueHandle;
 use crate::requests::{changes, query, row, transferee, MemberChange};
 use crate::runtime::{RuntimeHandle, JOIN};
-use crate::sink::{next_number, Ending, OutsideSink};
+use crate::sink::{next_number, ClientQueueSink, Shutdown};
 
 /// The timeout for `RAFTIFY_TIMEOUT_DEFAULT` in a client that was created without settings.
 const DEFAULT: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ pub struct ClientHandle(());
 pub(crate) struct OpenClient {
     number: u64,
     pub(crate) client: Client,
-    ending: Arc<Ending>,
+    shutdown: Arc<Shutdown>,
     /// Prevents the runtime from being freed while the client exists.
     _runtime: Arc<Runtime>,
 }
@@ -147,10 +147,10 @@ unsafe fn make(
         None => ClientOptions { tls: TlsFiles::default(), default_timeout: DEFAULT, session: false },
     };
     let (runtime, queue, number) = (Arc::clone(&*runtime), Arc::clone(&*queue), next_number());
-    let ending = Arc::new(Ending::new(Arc::clone(&queue), number, false));
-    let sink = Arc::new(OutsideSink { queue, number, ending: Arc::clone(&ending) });
+    let shutdown = Arc::new(Shutdown::new(Arc::clone(&queue), number, false));
+    let sink = Arc::new(ClientQueueSink { queue, number, shutdown: Arc::clone(&shutdown) });
     let client = Client::new(&runtime, addrs, &options, sink)?;
-    *out = hand_out(OpenClient { number, client, ending, _runtime: runtime });
+    *out = hand_out(OpenClient { number, client, shutdown, _runtime: runtime });
     Ok(())
 }
 
@@ -507,7 +507,7 @@ pub unsafe extern "C" fn raftify_client_withdraw(
 pub unsafe extern "C" fn raftify_client_free(client: *mut ClientHandle) -> raftify_status {
     let end = |handle: &OpenClient| {
         handle.client.close();
-        if handle.ending.wait(JOIN) {
+        if handle.shutdown.wait(JOIN) {
             return Ok(());
         }
         Err(left_behind("the client"))

@@ -8,7 +8,7 @@ use raftify_engine::{Config, Error, Result};
 use slog::FilterLevel;
 
 use crate::error::{raftify_status, ErrorObject};
-use crate::handle_cell::Kept;
+use crate::handle_cell::HandleCell;
 use crate::pointer::{call, hand_out, live, text, Handle};
 
 /// Everything that a node is started with, apart from its id and addresses.
@@ -295,6 +295,6 @@ pub unsafe extern "C" fn raftify_config_free(config: *mut ConfigHandle) {
     // SAFETY: NULL or settings (preface of the header).
     if unsafe { live(config) }.is_ok() {
         // SAFETY: `live` has just read the object from this cell.
-        unsafe { Kept::<Mutex<Settings>>::retire(config.cast()) };
+        unsafe { HandleCell::<Mutex<Settings>>::retire(config.cast()) };
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - An object stays alive while a call uses it, even if another thread frees the handle.
-//! - A cell is deallocated only after `REMEMBERED` more handles have been freed.
+//! - A cell is deallocated only after `MAX_FREED_HANDLES` more handles have been freed.
 //! - A forked child never waits for a lock that may have been held at the time of the fork.
 
 use std::collections::VecDeque;
@@ -14,11 +14,11 @@ use raftify_engine::{Error, ErrorCode, Result};
 use crate::fork::Owner;
 
 /// How many freed handles are still recognised. The preface of the header states this number.
-pub(crate) const REMEMBERED: usize = 10_000;
+pub(crate) const MAX_FREED_HANDLES: usize = 10_000;
 
 /// A cell. Its name comes first, so that it can be read before the type of the object is known.
 #[repr(C)]
-pub(crate) struct Kept<T> {
+pub(crate) struct HandleCell<T> {
     name: &'static str,
     owner: Owner,
     /// None once the handle has been freed.
@@ -47,14 +47,14 @@ static FREED: Mutex<VecDeque<Freed>> = Mutex::new(VecDeque::new());
 
 unsafe fn give_back<T>(cell: *mut ()) {
     // SAFETY: guaranteed by this function's caller.
-    drop(unsafe { Box::from_raw(cell.cast::<Kept<T>>()) });
+    drop(unsafe { Box::from_raw(cell.cast::<HandleCell<T>>()) });
 }
 
-impl<T: Send + Sync + 'static> Kept<T> {
+impl<T: Send + Sync + 'static> HandleCell<T> {
     /// Moves an object into a new cell. The cell's address is the handle.
     pub(crate) fn hand_out(name: &'static str, object: T) -> *mut Self {
         let object = Mutex::new(Some(Arc::new(object)));
-        Box::into_raw(Box::new(Kept { name, owner: Owner::here(), object }))
+        Box::into_raw(Box::new(HandleCell { name, owner: Owner::here(), object }))
     }
 
     /// Returns the object. Rejects a handle that has the wrong type, belongs to another process, or was
@@ -90,7 +90,7 @@ impl<T: Send + Sync + 'static> Kept<T> {
             return true;
         };
         list.push_back(freed);
-        let oldest = if list.len() > REMEMBERED { list.pop_front() } else { None };
+        let oldest = if list.len() > MAX_FREED_HANDLES { list.pop_front() } else { None };
         drop(list);
         drop(oldest);
         true
@@ -103,25 +103,25 @@ mod tests {
 
     #[test]
     fn a_freed_handle_is_recognised_and_its_object_lives_as_long_as_it_is_used() {
-        let cell = Kept::hand_out("queue", 5_u32);
+        let cell = HandleCell::hand_out("queue", 5_u32);
         // SAFETY: the cell is remembered until the end of this test.
         unsafe {
-            let used = Kept::get(cell, "queue").unwrap();
+            let used = HandleCell::get(cell, "queue").unwrap();
             assert_eq!(*used, 5);
-            assert!(Kept::get(cell, "node").unwrap_err().message.contains("node is a queue handle"));
-            assert!(Kept::retire(cell));
-            assert!(!Kept::retire(cell));
+            assert!(HandleCell::get(cell, "node").unwrap_err().message.contains("node is a queue handle"));
+            assert!(HandleCell::retire(cell));
+            assert!(!HandleCell::retire(cell));
             assert_eq!(Arc::strong_count(&used), 1);
-            assert_eq!(Kept::get(cell, "queue").unwrap_err().code, ErrorCode::Closed);
+            assert_eq!(HandleCell::get(cell, "queue").unwrap_err().code, ErrorCode::Closed);
         }
     }
 
     #[test]
     fn the_memory_of_freed_handles_is_bounded() {
-        for number in 0..REMEMBERED + 100 {
+        for number in 0..MAX_FREED_HANDLES + 100 {
             // SAFETY: each handle is freed once.
-            assert!(unsafe { Kept::retire(Kept::hand_out("client", number)) });
+            assert!(unsafe { HandleCell::retire(HandleCell::hand_out("client", number)) });
         }
-        assert!(FREED.lock().unwrap().len() <= REMEMBERED);
+        assert!(FREED.lock().unwrap().len() <= MAX_FREED_HANDLES);
     }
 }

@@ -19,7 +19,7 @@
 //! - It holds no lock while it calls a foreign function.
 //!
 //! The caller's obligations are stated once, in the preface of the header: pointers are valid for the call,
-//! and a freed handle is not used once `handle_cell::REMEMBERED` more handles have been freed. Another thread may
+//! and a freed handle is not used once `handle_cell::MAX_FREED_HANDLES` more handles have been freed. Another thread may
 //! free a handle during a call, because the call keeps the object alive. Every `unsafe` block names the
 //! obligation that it relies on.
 // Every exported function states its contract in the header, for callers in C.

@@ -21,7 +21,7 @@ use crate::pointer::{call, finish, free, hand_out, hand_out_json, invalid, live,
 use crate::queue::{Queue, QueueHandle};
 use crate::requests::RAFTIFY_TIMEOUT_DEFAULT;
 use crate::runtime::{RuntimeHandle, JOIN};
-use crate::sink::{left, next_number, Ending, NodeSink};
+use crate::sink::{left, next_number, NodeSink, Shutdown};
 
 /// The default time that raftify_node_close allows for a graceful shutdown.
 const CLOSE: Duration = Duration::from_secs(5);
@@ -182,15 +182,15 @@ fn open(
 ) -> Result<OpenNode> {
     let (runtime, queue) = (Arc::clone(runtime), Arc::clone(queue));
     let number = next_number();
-    let ending = Arc::new(Ending::new(Arc::clone(&queue), number, machine.is_some()));
+    let shutdown = Arc::new(Shutdown::new(Arc::clone(&queue), number, machine.is_some()));
     let machine = match machine {
         None => None,
         Some(machine) => {
-            let ending = Arc::clone(&ending);
-            Some(Arc::new(MachineThread::spawn(Box::new(machine), move || ending.machine_gone())?))
+            let shutdown = Arc::clone(&shutdown);
+            Some(Arc::new(MachineThread::spawn(Box::new(machine), move || shutdown.machine_gone())?))
         }
     };
-    let sink = Arc::new(NodeSink::new(queue, number, Arc::clone(&ending), machine.clone(), level));
+    let sink = Arc::new(NodeSink::new(queue, number, Arc::clone(&shutdown), machine.clone(), level));
     let started = catch(|| Node::start(&runtime, options, Arc::clone(&sink) as Arc<_>));
     match started {
         Ok(node) => {
@@ -200,7 +200,7 @@ fn open(
             Ok(OpenNode { number, node, sink, machine, _runtime: runtime })
         }
         Err(error) => {
-            ending.cancel();
+            shutdown.cancel();
             if let Some(machine) = &machine {
                 // The machine has received no requests yet, so nothing can block it. It is destroyed
                 // before this function returns.

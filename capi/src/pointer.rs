@@ -15,7 +15,7 @@ use raftify_engine::{Error, ErrorCode, Result};
 use serde_json::Value;
 
 use crate::error::{c_text, ErrorObject};
-use crate::handle_cell::Kept;
+use crate::handle_cell::HandleCell;
 use crate::panic::{catch, refuse_in_callback};
 
 pub(crate) fn invalid(message: impl Into<String>) -> Error {
@@ -27,7 +27,7 @@ pub(crate) fn null(name: &str) -> Error {
 }
 
 /// The type of an opaque pointer held by foreign code. It points to the cell that holds the object
-/// ([`Kept`]).
+/// ([`HandleCell`]).
 pub(crate) trait Handle {
     const NAME: &'static str;
     type Object: Send + Sync + 'static;
@@ -41,7 +41,7 @@ pub(crate) trait Handle {
 
 /// Creates a handle for an object.
 pub(crate) fn hand_out<H: Handle>(object: H::Object) -> *mut H {
-    Kept::hand_out(H::NAME, object).cast()
+    HandleCell::hand_out(H::NAME, object).cast()
 }
 
 /// Returns the object behind an opaque pointer. Rejects NULL, and a handle that has the wrong type, was
@@ -51,7 +51,7 @@ pub(crate) unsafe fn live<H: Handle>(handle: *const H) -> Result<Arc<H::Object>>
         return Err(null(H::NAME));
     }
     // SAFETY: not NULL, so it is a handle that this library created (module docs).
-    unsafe { Kept::get(handle.cast(), H::NAME) }
+    unsafe { HandleCell::get(handle.cast(), H::NAME) }
 }
 
 /// Runs the body of a call on a handle, and reports the result as a status and an error object. Every ABI
@@ -88,7 +88,7 @@ pub(crate) unsafe fn free<H: Handle>(handle: *mut H, end: impl FnOnce(&H::Object
         refuse_in_callback(&format!("raftify_{}_free", H::NAME))?;
         H::in_use(&object)?;
         // SAFETY: `live` has obtained the object from this cell.
-        if !unsafe { Kept::<H::Object>::retire(handle.cast()) } {
+        if !unsafe { HandleCell::<H::Object>::retire(handle.cast()) } {
             let text = format!("another thread is freeing this {}", H::NAME);
             return Err(Error::not_done(ErrorCode::Closed, text));
         }

@@ -26,38 +26,38 @@ pub(crate) fn next_number() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-enum Fate {
+enum ShutdownState {
     /// The reason that the engine stopped, once it has, and whether the state machine has been dropped.
     Open(Option<Result<()>>, bool),
     /// CLOSED is being pushed. This happens outside the lock, because it calls the queue's owner.
-    Telling,
+    Reporting,
     /// CLOSED has been pushed, or has no recipient.
-    Over,
+    Done,
 }
 
 /// Tracks the shutdown of a node or client. CLOSED is pushed once both the engine and the state machine
 /// have stopped.
-pub(crate) struct Ending {
+pub(crate) struct Shutdown {
     queue: Arc<Queue>,
     number: u64,
-    fate: Mutex<Fate>,
+    state: Mutex<ShutdownState>,
     over: Condvar,
 }
 
-impl Ending {
+impl Shutdown {
     /// `machine` says whether there is a push-form state machine to wait for.
     pub(crate) fn new(queue: Arc<Queue>, number: u64, machine: bool) -> Self {
-        Ending { queue, number, fate: Mutex::new(Fate::Open(None, !machine)), over: Condvar::new() }
+        Shutdown { queue, number, state: Mutex::new(ShutdownState::Open(None, !machine)), over: Condvar::new() }
     }
 
     fn advance(&self, step: impl FnOnce(&mut Option<Result<()>>, &mut bool)) {
-        let mut fate = self.fate.lock().unwrap_or_else(PoisonError::into_inner);
-        let Fate::Open(why, machine_gone) = &mut *fate else { return };
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let ShutdownState::Open(why, machine_gone) = &mut *state else { return };
         step(why, machine_gone);
         let (Some(why), true) = (&*why, *machine_gone) else { return };
         let record = Record::closed(self.number, why);
-        *fate = Fate::Telling;
-        drop(fate);
+        *state = ShutdownState::Reporting;
+        drop(state);
         self.queue.push(record);
         self.cancel();
         self.over.notify_all();
@@ -76,15 +76,15 @@ impl Ending {
 
     /// Ends the wait without a CLOSED, for a node that never started.
     pub(crate) fn cancel(&self) {
-        *self.fate.lock().unwrap_or_else(PoisonError::into_inner) = Fate::Over;
+        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = ShutdownState::Done;
     }
 
     /// Waits for CLOSED, and returns whether it was pushed.
     pub(crate) fn wait(&self, timeout: Duration) -> bool {
-        let fate = self.fate.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = |fate: &mut Fate| !matches!(fate, Fate::Over);
-        let (fate, _) = self.over.wait_timeout_while(fate, timeout, waiting).unwrap_or_else(PoisonError::into_inner);
-        matches!(*fate, Fate::Over)
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let waiting = |state: &mut ShutdownState| !matches!(state, ShutdownState::Done);
+        let (state, _) = self.over.wait_timeout_while(state, timeout, waiting).unwrap_or_else(PoisonError::into_inner);
+        matches!(*state, ShutdownState::Done)
     }
 }
 
@@ -92,7 +92,7 @@ impl Ending {
 pub(crate) struct NodeSink {
     queue: Arc<Queue>,
     number: u64,
-    ending: Arc<Ending>,
+    shutdown: Arc<Shutdown>,
     /// The push-form state machine. Without one, state machine requests go to the queue.
     machine: Option<Arc<MachineThread>>,
     /// The pending requests to a pull-form state machine.
@@ -104,12 +104,12 @@ impl NodeSink {
     pub(crate) fn new(
         queue: Arc<Queue>,
         number: u64,
-        ending: Arc<Ending>,
+        shutdown: Arc<Shutdown>,
         machine: Option<Arc<MachineThread>>,
         log_level: FilterLevel,
     ) -> Self {
         let log_level = AtomicUsize::new(log_level.as_usize());
-        NodeSink { queue, number, ending, machine, open: OpenRequests::default(), log_level }
+        NodeSink { queue, number, shutdown, machine, open: OpenRequests::default(), log_level }
     }
 
     pub(crate) fn set_log_level(&self, level: FilterLevel) {
@@ -179,7 +179,7 @@ impl Sink for NodeSink {
     }
 
     fn closed(&self, why: Result<()>) {
-        self.ending.engine_ended(why);
+        self.shutdown.engine_ended(why);
         if let Some(machine) = &self.machine {
             machine.stop();
         }
@@ -187,13 +187,13 @@ impl Sink for NodeSink {
 }
 
 /// The sink of one client.
-pub(crate) struct OutsideSink {
+pub(crate) struct ClientQueueSink {
     pub(crate) queue: Arc<Queue>,
     pub(crate) number: u64,
-    pub(crate) ending: Arc<Ending>,
+    pub(crate) shutdown: Arc<Shutdown>,
 }
 
-impl ClientSink for OutsideSink {
+impl ClientSink for ClientQueueSink {
     fn completions(&self, batch: Vec<Completion>) {
         let records: Vec<Record> = batch.into_iter().map(|c| Record::completion(self.number, c)).collect();
         self.queue.push_all(records);
@@ -204,7 +204,7 @@ impl ClientSink for OutsideSink {
     }
 
     fn closed(&self) {
-        self.ending.engine_ended(Ok(()));
+        self.shutdown.engine_ended(Ok(()));
     }
 }
 

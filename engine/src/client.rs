@@ -3,7 +3,7 @@
 //! as necessary and is still applied at most once.
 //!
 //! This module tracks each request from acceptance to completion, and decides what a failure means for the caller.
-//! Most requests are answered quickly, and [`direct`] tracks those together; every other request gets its own task.
+//! Most requests are answered quickly, and [`fast_path`] tracks those together; every other request gets its own task.
 //! [`cluster`], [`attempts`] and [`search`] choose which node to contact and when to retry, and [`silence`] decides
 //! when to stop waiting for a reply. The network protocol is in `transport`.
 //!
@@ -40,7 +40,7 @@ use tokio::time::{sleep, Instant};
 use attempts::{attempts, ClientCall, Progress, BACKOFF_MAX, BACKOFF_MIN};
 use cluster::Cluster;
 use fast_path::{FirstSending, Unfinished};
-use main_task::Running;
+use main_task::MainTask;
 use repeat::Repeater;
 use session::Session;
 use session_window::{CommandSlot, WINDOW};
@@ -52,12 +52,12 @@ use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::node::LogRecord;
 use crate::request::{Completion, InSession, Reply, Request, Timeout, Token};
 use crate::sys::runtime::Runtime;
-use crate::transport::connect::{connect, Patience};
+use crate::transport::connect::{connect, DialTimeouts};
 use crate::transport::host_names::HostNames;
 use crate::transport::peer::dial::jitter;
 use crate::transport::rpc::client::{ask, changes_nothing, Sent};
 use crate::transport::rpc::home_cluster::ClientLink;
-use crate::transport::tls::{Dialling, Tls};
+use crate::transport::tls::{DialConfig, Tls};
 use crate::transport::{TlsFiles, Unreachable};
 
 /// The maximum number of pending requests per client. Further requests fail with `Overloaded`.
@@ -66,7 +66,7 @@ const MAX_PENDING: usize = 100_000;
 const MAX_PENDING_BYTES: usize = 256 << 20;
 /// The maximum time reserved for a reply to reach the client when the node sends it at its deadline.
 const FOR_THE_ANSWER: Duration = Duration::from_millis(100);
-const PATIENCE: Patience = Patience { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
+const PATIENCE: DialTimeouts = DialTimeouts { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
 /// Lower bounds for the default timeouts of a membership change and of a snapshot.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(30);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -150,7 +150,7 @@ impl Client {
         }
         let (tell, answers) = mpsc::unbounded_channel();
         let cluster = Cluster::new(addrs, Tls::of_client(&options.tls)?, ClientLink::new(tell));
-        let asking = Asking {
+        let context = RequestContext {
             cluster: Arc::new(cluster),
             default_timeout: options.default_timeout,
             session: Arc::default(),
@@ -158,8 +158,8 @@ impl Client {
         };
         let (inputs, inbox) = mpsc::unbounded_channel();
         let client = Client { inputs, closing: Arc::default(), pending: Arc::default() };
-        let running = Running::new(asking, Arc::clone(&client.pending), sink);
-        runtime.spawn(running.run(inbox, answers, Arc::clone(&client.closing)))?;
+        let main_task = MainTask::new(context, Arc::clone(&client.pending), sink);
+        runtime.spawn(main_task.run(inbox, answers, Arc::clone(&client.closing)))?;
         Ok(client)
     }
 
@@ -321,7 +321,7 @@ fn was_removed(error: &Error) -> bool {
     error.code == ErrorCode::Removed && error.committed == Committed::No
 }
 
-async fn dialling(tls: Option<&Arc<Tls>>) -> Option<Dialling> {
+async fn dialling(tls: Option<&Arc<Tls>>) -> Option<DialConfig> {
     Some(tls?.dialling().await.0)
 }
 
@@ -350,7 +350,7 @@ fn for_the_node(deadline: Instant) -> Duration {
 
 /// The state that all requests of one client share.
 #[derive(Clone)]
-struct Asking {
+struct RequestContext {
     cluster: Arc<Cluster>,
     default_timeout: Duration,
     session: Arc<Session>,
@@ -381,13 +381,13 @@ fn timeout_of(request: &Request, timeout: Timeout, default: Duration) -> Option<
 
 /// Drives one request from acceptance to completion.
 async fn see_through(
-    asking: &Asking,
+    context: &RequestContext,
     mut unfinished: Unfinished,
     closing: &mut watch::Receiver<bool>,
     withdrawn: oneshot::Receiver<()>,
 ) -> Result<Reply> {
     let mut slot = unfinished.first.as_mut().and_then(|first| first.slot.take());
-    let result = outcome_of(asking, unfinished, &mut slot, closing, withdrawn).await;
+    let result = outcome_of(context, unfinished, &mut slot, closing, withdrawn).await;
     if let (Some(slot), Err(Error { committed: Committed::Unknown, .. })) = (slot, &result) {
         slot.abandon();
     }
@@ -397,7 +397,7 @@ async fn see_through(
 /// Retries a request until it gets a final reply, times out, or is cancelled. `slot` holds the sequence number of a
 /// session command.
 async fn outcome_of(
-    asking: &Asking,
+    context: &RequestContext,
     unfinished: Unfinished,
     slot: &mut Option<CommandSlot>,
     closing: &mut watch::Receiver<bool>,
@@ -417,12 +417,12 @@ async fn outcome_of(
     let answered = async {
         match request {
             Request::ProposeInSession(_, data) => {
-                in_session(asking, token, slot, data, deadline, &progress, first).await
+                in_session(context, token, slot, data, deadline, &progress, first).await
             }
             Request::ReserveId { .. } => {
-                attempts(&asking.cluster, &ClientCall::Harmless(request), deadline, &progress, first).await
+                attempts(&context.cluster, &ClientCall::Harmless(request), deadline, &progress, first).await
             }
-            _ => attempts(&asking.cluster, &ClientCall::CountsEachTime(request), deadline, &progress, first).await,
+            _ => attempts(&context.cluster, &ClientCall::CountsEachTime(request), deadline, &progress, first).await,
         }
     };
     let ended_by = tokio::select! {
@@ -443,23 +443,23 @@ async fn outcome_of(
     }
     // A healthy node replies before the deadline it was given. This one did not, so send later requests elsewhere.
     if let Some(addr) = progress.silent() {
-        asking.cluster.avoid(&addr);
+        context.cluster.avoid(&addr);
     } else if let Some(addr) = progress.connecting() {
-        asking.cluster.leave(&addr);
+        context.cluster.leave(&addr);
     }
     let after = timeout.unwrap_or_default();
     match request {
         Request::ProposeInSession(..) if !progress.has_begun() => {
-            Err(never_sent(&asking.cluster, &asking.session, after))
+            Err(never_sent(&context.cluster, &context.session, after))
         }
-        _ => Err(overdue(&asking.cluster, &progress, committed, request, after)),
+        _ => Err(overdue(&context.cluster, &progress, committed, request, after)),
     }
 }
 
 /// Retries a session command until its outcome is known. If the session has expired, the command is retried in a
 /// new one, unless it may have been applied in the old one.
 async fn in_session(
-    Asking { cluster, session, .. }: &Asking,
+    RequestContext { cluster, session, .. }: &RequestContext,
     token: Token,
     held: &mut Option<CommandSlot>,
     data: &Bytes,

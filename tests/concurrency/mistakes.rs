@@ -109,12 +109,12 @@ pub const MISTAKES: [Mistake; 25] = [
     Mistake {
         name: "closed_while_the_machine_lives",
         file: "capi/src/sink.rs",
-        changes: &[("Fate::Open(None, !machine)", "Fate::Open(None, true)")],
+        changes: &[("ShutdownState::Open(None, !machine)", "ShutdownState::Open(None, true)")],
     },
     Mistake {
         name: "over_before_closed_is_there",
         file: "capi/src/sink.rs",
-        changes: &[("*fate = Fate::Telling;", "*fate = Fate::Over;")],
+        changes: &[("*state = ShutdownState::Reporting;", "*state = ShutdownState::Done;")],
     },
     Mistake {
         name: "answered_and_still_open",
@@ -158,7 +158,7 @@ pub const MISTAKES: [Mistake; 25] = [
     Mistake {
         name: "closed_told_twice",
         file: "capi/src/sink.rs",
-        changes: &[("        *fate = Fate::Telling;\n", "")],
+        changes: &[("        *state = ShutdownState::Reporting;\n", "")],
     },
     Mistake {
         name: "machine_answers_twice",

@@ -239,7 +239,7 @@ async fn until_final(
             // The shortcut pointed to a former leader. Other requests already go to a different node.
             (ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::LeadershipLost, _) if cluster.pick() != addr => {
                 cluster.shortcut.leave(&addr);
-                lock(&cluster.detour).forget(&addr);
+                lock(&cluster.paused_nodes).forget(&addr);
                 true
             }
             (ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::LeadershipLost, Some((_, leader)))

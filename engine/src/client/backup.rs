@@ -77,6 +77,6 @@ async fn from_any(cluster: &Arc<Cluster>, path: &Path, limit: Option<Duration>) 
     }
     // Prefer an error returned by a node to a connection failure.
     let unreached = |error: &Error| error.code == ErrorCode::ConnectionFailed;
-    let telling = reasons.iter().position(|error| !unreached(error)).unwrap_or(0);
-    Err(reasons.into_iter().nth(telling).unwrap_or_else(|| Error::not_done(ErrorCode::Internal, "no address")))
+    let informative = reasons.iter().position(|error| !unreached(error)).unwrap_or(0);
+    Err(reasons.into_iter().nth(informative).unwrap_or_else(|| Error::not_done(ErrorCode::Internal, "no address")))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::paused_nodes::Detour;
+use super::paused_nodes::PausedNodes;
 use super::shortcut::Shortcut;
 use super::silence::Monitors;
 use super::{dialling, unreachable_node, PATIENCE};
@@ -16,7 +16,7 @@ use crate::address;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::Request;
 use crate::sys::locks::lock;
-use crate::transport::connect::{connect, Patience};
+use crate::transport::connect::{connect, DialTimeouts};
 use crate::transport::host_names::HostNames;
 use crate::transport::rpc::client_connection::ClientConnection;
 use crate::transport::rpc::home_cluster::ClientLink;
@@ -29,9 +29,9 @@ const AVOIDED: Duration = Duration::from_secs(2);
 
 /// Returns the timeouts of a client's connections. The failover tests turn the keepalive off, because it would
 /// eventually end a request that waits for a silent node, and so hide the mistake.
-fn patience() -> Patience {
+fn patience() -> DialTimeouts {
     match std::env::var_os("RAFTIFY_TEST_NO_KEEPALIVE") {
-        Some(_) => Patience { keepalive: Duration::from_secs(24 * 3600), ..PATIENCE },
+        Some(_) => DialTimeouts { keepalive: Duration::from_secs(24 * 3600), ..PATIENCE },
         None => PATIENCE,
     }
 }
@@ -57,7 +57,7 @@ impl Node {
         self: Arc<Self>,
         addr: String,
         names: HostNames,
-        patience: Patience,
+        patience: DialTimeouts,
         tls: Option<Arc<Tls>>,
         number: u64,
         client: ClientLink,
@@ -102,13 +102,13 @@ pub(super) struct Cluster {
     /// responds. Some may be unreachable from this client.
     learnt: Mutex<Vec<String>>,
     pub(super) shortcut: Shortcut,
-    pub(super) detour: Mutex<Detour>,
+    pub(super) paused_nodes: Mutex<PausedNodes>,
     pub(super) monitors: Monitors,
     /// The channel on which connections report to the client, and the identity of the client's cluster.
     pub(super) client: ClientLink,
     tls: Option<Arc<Tls>>,
     names: HostNames,
-    patience: Patience,
+    patience: DialTimeouts,
     /// The position in `addrs` of the node to ask while no leader is known.
     next: AtomicUsize,
     leader: Mutex<Option<String>>,
@@ -127,7 +127,7 @@ impl Cluster {
             addrs,
             learnt: Mutex::default(),
             shortcut: Shortcut::default(),
-            detour: Mutex::default(),
+            paused_nodes: Mutex::default(),
             monitors: Monitors::default(),
             client,
             tls,
@@ -169,7 +169,7 @@ impl Cluster {
     /// Switches from the unusable node at `addr` to the next in the list, unless another request already has.
     pub(super) fn leave(&self, addr: &str) {
         self.shortcut.leave(addr);
-        lock(&self.detour).forget(addr);
+        lock(&self.paused_nodes).forget(addr);
         let mut leader = lock(&self.leader);
         match &*leader {
             Some(at) if at == addr => *leader = None,

@@ -10,7 +10,7 @@ use tokio::time::{sleep_until, Instant};
 
 use super::cluster::{Cluster, Route};
 use super::session_window::CommandSlot;
-use super::{for_the_node, Asking};
+use super::{for_the_node, RequestContext};
 use crate::error::Result;
 use crate::request::{Completion, Reply, Request, Token};
 use crate::transport::rpc::call_stream::{Answered, Asked};
@@ -22,7 +22,7 @@ const LOOK: Duration = Duration::from_millis(100);
 const LEAST_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A request whose first attempt is in flight.
-struct DirectCall {
+struct FastCall {
     request: Request,
     slot: Option<CommandSlot>,
     timeout: Option<Duration>,
@@ -56,24 +56,29 @@ pub(super) struct Unfinished {
     pub(super) first: Option<FirstSending>,
 }
 
-impl DirectCall {
+impl FastCall {
     fn unfinished(self, token: Token, sent: Sent, answer: FirstAnswer) -> Unfinished {
-        let DirectCall { request, slot, timeout, accepted, route, .. } = self;
+        let FastCall { request, slot, timeout, accepted, route, .. } = self;
         Unfinished { token, request, timeout, accepted, first: Some(FirstSending { route, slot, sent, answer }) }
     }
 }
 
 /// The requests without a task, by token.
 #[derive(Default)]
-pub(super) struct Direct {
-    calls: HashMap<Token, DirectCall>,
+pub(super) struct FastPath {
+    calls: HashMap<Token, FastCall>,
     /// When to next check for slow requests. `None` if the client has been idle for a while.
     look_at: Option<Instant>,
 }
 
-impl Direct {
+impl FastPath {
     /// Sends a request. Returns it if it needs a task.
-    pub(super) fn send(&mut self, asking: &Asking, route: Option<&Arc<Route>>, new: Unfinished) -> Option<Unfinished> {
+    pub(super) fn send(
+        &mut self,
+        context: &RequestContext,
+        route: Option<&Arc<Route>>,
+        new: Unfinished,
+    ) -> Option<Unfinished> {
         let Some(route) = route else { return Some(new) };
         let in_time = new.timeout.is_none_or(|timeout| timeout >= LEAST_TIMEOUT);
         if !in_time || self.calls.contains_key(&new.token) {
@@ -81,7 +86,7 @@ impl Direct {
         }
         let deadline = new.timeout.and_then(|timeout| new.accepted.checked_add(timeout));
         let slot = match &new.request {
-            Request::ProposeInSession(_, data) => match asking.session.free_slot(new.token) {
+            Request::ProposeInSession(_, data) => match context.session.free_slot(new.token) {
                 Some(slot) => Some((Request::ProposeInSession(slot.now(false, deadline), data.clone()), slot)),
                 None => return Some(new),
             },
@@ -93,7 +98,7 @@ impl Direct {
         let Some(number) = route.connection.submit(new.token, request, left) else { return Some(new) };
         let Unfinished { token, request, timeout, accepted, .. } = new;
         let slot = slot.map(|(_, slot)| slot);
-        self.calls.insert(token, DirectCall { request, slot, timeout, accepted, route: Arc::clone(route), number });
+        self.calls.insert(token, FastCall { request, slot, timeout, accepted, route: Arc::clone(route), number });
         self.look_at.get_or_insert_with(|| accepted + LOOK);
         None
     }
@@ -155,7 +160,7 @@ impl Direct {
     }
 
     /// Returns all requests for which `wanted` holds.
-    fn take(&mut self, wanted: impl Fn(&DirectCall) -> bool) -> Vec<Unfinished> {
+    fn take(&mut self, wanted: impl Fn(&FastCall) -> bool) -> Vec<Unfinished> {
         let tokens: Vec<Token> = self.calls.iter().filter(|(_, call)| wanted(call)).map(|(token, _)| *token).collect();
         tokens.into_iter().filter_map(|token| self.one(token)).collect()
     }

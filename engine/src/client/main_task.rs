@@ -9,23 +9,23 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::backup::backup;
-use super::fast_path::{Direct, Unfinished};
+use super::fast_path::{FastPath, Unfinished};
 use super::shortcut::Guide;
-use super::{command_once, see_through, timeout_of, Asking, ClientSink, Input, Pending};
+use super::{command_once, see_through, timeout_of, ClientSink, Input, Pending, RequestContext};
 use crate::error::{Error, ErrorCode, Result};
 use crate::node::LogRecord;
 use crate::request::{Completion, Reply, Request, Timeout, Token};
-use crate::transport::rpc::call_stream::{Answered, Heard};
+use crate::transport::rpc::call_stream::{Answered, ConnectionEvent};
 
 /// The maximum number of inputs to handle before checking for replies again.
 const INPUTS: usize = 1024;
 
-/// A running client.
-pub(super) struct Running {
-    asking: Asking,
+/// The state of the task that runs a client.
+pub(super) struct MainTask {
+    context: RequestContext,
     pending: Arc<Pending>,
     sink: Arc<dyn ClientSink>,
-    direct: Direct,
+    fast_path: FastPath,
     guide: Guide,
     /// The requests that have a task of their own.
     tasks: JoinSet<Token>,
@@ -39,14 +39,14 @@ pub(super) struct Running {
     finished: Option<mpsc::UnboundedReceiver<Completion>>,
 }
 
-impl Running {
-    pub(super) fn new(asking: Asking, pending: Arc<Pending>, sink: Arc<dyn ClientSink>) -> Self {
+impl MainTask {
+    pub(super) fn new(context: RequestContext, pending: Arc<Pending>, sink: Arc<dyn ClientSink>) -> Self {
         let (done, finished) = mpsc::unbounded_channel();
-        Running {
-            asking,
+        MainTask {
+            context,
             pending,
             sink,
-            direct: Direct::default(),
+            fast_path: FastPath::default(),
             guide: Guide::default(),
             tasks: JoinSet::new(),
             under_way: HashMap::new(),
@@ -59,7 +59,7 @@ impl Running {
     pub(super) async fn run(
         mut self,
         mut inbox: mpsc::UnboundedReceiver<Input>,
-        mut heard: mpsc::UnboundedReceiver<Heard>,
+        mut heard: mpsc::UnboundedReceiver<ConnectionEvent>,
         hang_up: Arc<Notify>,
     ) {
         let (told, finished) = (Arc::clone(&self.sink), self.finished.take());
@@ -81,8 +81,8 @@ impl Running {
                     }
                 }
                 Some(heard) = heard.recv() => self.heard(heard),
-                () = self.direct.look() => {
-                    let overdue = self.direct.overdue();
+                () = self.fast_path.look() => {
+                    let overdue = self.fast_path.overdue();
                     self.begin_tasks(overdue);
                 }
                 count = inbox.recv_many(&mut inputs, INPUTS) => match count {
@@ -96,7 +96,7 @@ impl Running {
         while let Ok(heard) = heard.try_recv() {
             self.heard(heard);
         }
-        let rest = self.direct.all();
+        let rest = self.fast_path.all();
         self.begin_tasks(rest);
         self.close.send_replace(true);
         // `recv` and not `try_recv`: a sender that was accepted before the close may not have stored
@@ -115,9 +115,9 @@ impl Running {
             }
         }
         while self.tasks.join_next().await.is_some() {}
-        let Running { asking, sink, done, guide, .. } = self;
+        let MainTask { context, sink, done, guide, .. } = self;
         drop(guide);
-        asking.session.close(&asking.cluster).await;
+        context.session.close(&context.cluster).await;
         drop(done);
         let _ = teller.await;
         sink.closed();
@@ -135,17 +135,17 @@ impl Running {
 
     /// Handles the callers' inputs in order.
     fn take(&mut self, inputs: &mut Vec<Input>) {
-        let (accepted, route) = (Instant::now(), self.asking.cluster.route());
+        let (accepted, route) = (Instant::now(), self.context.cluster.route());
         let ask = |client: &mut Self, token, request: Request, timeout| {
             let request = match request {
-                Request::Propose(data) if client.asking.always_once => command_once(data),
+                Request::Propose(data) if client.context.always_once => command_once(data),
                 request => request,
             };
-            let timeout = timeout_of(&request, timeout, client.asking.default_timeout);
+            let timeout = timeout_of(&request, timeout, client.context.default_timeout);
             let new = Unfinished { token, request, timeout, accepted, first: None };
             let new = match client.under_way.contains_key(&token) {
                 true => Some(new),
-                false => client.direct.send(&client.asking, route.as_ref(), new),
+                false => client.fast_path.send(&client.context, route.as_ref(), new),
             };
             new.into_iter().for_each(|new| client.begin_task(new));
         };
@@ -161,7 +161,7 @@ impl Running {
                 Input::Withdraw(token) => self.withdraw(token),
                 Input::Backup(token, path, timeout) => self.begin_backup(token, path, timeout),
                 Input::Repeat(repeater) => {
-                    tokio::spawn(repeater.run(Arc::clone(&self.asking.cluster), self.close.subscribe()));
+                    tokio::spawn(repeater.run(Arc::clone(&self.context.cluster), self.close.subscribe()));
                 }
             }
         }
@@ -169,9 +169,9 @@ impl Running {
 
     fn withdraw(&mut self, token: Token) {
         // The request's task ends later, but the next input may be the caller's next command.
-        self.asking.session.withdraw(token);
+        self.context.session.withdraw(token);
         if !self.under_way.contains_key(&token) {
-            let one = self.direct.one(token);
+            let one = self.fast_path.one(token);
             one.into_iter().for_each(|one| self.begin_task(one));
         }
         if let Some(withdraw) = self.under_way.remove(&token) {
@@ -179,20 +179,20 @@ impl Running {
         }
     }
 
-    fn heard(&mut self, heard: Heard) {
+    fn heard(&mut self, heard: ConnectionEvent) {
         match heard {
-            Heard::Answers(answers) => self.answered(answers),
-            Heard::Members { from, members } => {
+            ConnectionEvent::Answers(answers) => self.answered(answers),
+            ConnectionEvent::Members { from, members } => {
                 let paused = members.paused;
-                self.guide.told(&self.asking.cluster, from.clone(), members);
-                self.asking.cluster.note_pause(&from, paused);
+                self.guide.told(&self.context.cluster, from.clone(), members);
+                self.context.cluster.note_pause(&from, paused);
                 if paused {
                     // Only a task can retry a request on another node.
-                    let in_flight = self.direct.all();
+                    let in_flight = self.fast_path.all();
                     self.begin_tasks(in_flight);
                 }
             }
-            Heard::OtherCluster(message) => {
+            ConnectionEvent::OtherCluster(message) => {
                 let level = slog::Level::Warning;
                 self.sink.log(LogRecord { level, target: "transport", message, node_id: 0, term: 0 });
             }
@@ -202,7 +202,7 @@ impl Running {
     /// Handles replies to fast-path requests.
     fn answered(&mut self, answers: Vec<Answered>) {
         let mut completions = Vec::new();
-        let (bytes, unfinished) = self.direct.answered(&self.asking.cluster, answers, &mut completions);
+        let (bytes, unfinished) = self.fast_path.answered(&self.context.cluster, answers, &mut completions);
         self.pending.release(completions.len(), bytes);
         if !completions.is_empty() {
             self.sink.completions(completions);
@@ -213,7 +213,7 @@ impl Running {
     fn begin_backup(&mut self, token: Token, path: PathBuf, timeout: Timeout) {
         let (withdraw, withdrawn) = oneshot::channel();
         self.under_way.insert(token, withdraw);
-        let (cluster, pending) = (Arc::clone(&self.asking.cluster), Arc::clone(&self.pending));
+        let (cluster, pending) = (Arc::clone(&self.context.cluster), Arc::clone(&self.pending));
         let (done, closing) = (self.done.clone(), self.close.subscribe());
         self.tasks.spawn(async move {
             let result = backup(&cluster, path, timeout, closing, withdrawn).await;
@@ -232,11 +232,11 @@ impl Running {
         let token = unfinished.token;
         let (withdraw, withdrawn) = oneshot::channel();
         self.under_way.insert(token, withdraw);
-        let (asking, pending, done) = (self.asking.clone(), Arc::clone(&self.pending), self.done.clone());
+        let (context, pending, done) = (self.context.clone(), Arc::clone(&self.pending), self.done.clone());
         let mut closing = self.close.subscribe();
         self.tasks.spawn(async move {
             let bytes = unfinished.request.command_bytes();
-            let result = see_through(&asking, unfinished, &mut closing, withdrawn).await;
+            let result = see_through(&context, unfinished, &mut closing, withdrawn).await;
             pending.release(1, bytes);
             let _ = done.send(Completion { token, result });
             token

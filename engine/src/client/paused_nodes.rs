@@ -13,14 +13,14 @@ use crate::request::Request;
 use crate::sys::locks::lock;
 
 #[derive(Default)]
-pub(super) struct Detour {
+pub(super) struct PausedNodes {
     /// The addresses of the nodes that are paused.
     paused: HashSet<String>,
     /// The member that is used while the current node is paused.
     substitute: Option<String>,
 }
 
-impl Detour {
+impl PausedNodes {
     /// Forgets a node that has failed. If it is still paused, it says so on the next connection.
     pub(super) fn forget(&mut self, addr: &str) {
         self.paused.remove(addr);
@@ -37,10 +37,10 @@ impl Cluster {
     /// Records whether the node at `addr` is paused, and looks for a substitute if one is needed.
     pub(super) fn note_pause(self: &Arc<Self>, addr: &str, paused: bool) {
         if !paused {
-            lock(&self.detour).paused.remove(addr);
+            lock(&self.paused_nodes).paused.remove(addr);
             return;
         }
-        lock(&self.detour).paused.insert(addr.to_owned());
+        lock(&self.paused_nodes).paused.insert(addr.to_owned());
         self.moved.notify_waiters();
         if self.is_paused(&self.pick_unpaused()) {
             tokio::spawn(Arc::clone(self).find_substitute());
@@ -54,21 +54,23 @@ impl Cluster {
             .iter()
             .map(|other| async move { (cluster.answers(other).await && !cluster.is_paused(other)).then_some(other) });
         if let Some(found) = first(asked).await {
-            lock(&self.detour).substitute = Some(found.clone());
+            lock(&self.paused_nodes).substitute = Some(found.clone());
             self.moved.notify_waiters();
         }
     }
 
     pub(super) fn is_paused(&self, addr: &str) -> bool {
-        lock(&self.detour).paused.contains(addr)
+        lock(&self.paused_nodes).paused.contains(addr)
     }
 
     /// Returns the current node, or its substitute while it is paused.
     pub(super) fn pick_unpaused(&self) -> String {
         let current = self.pick();
-        let detour = lock(&self.detour);
-        match &detour.substitute {
-            Some(other) if detour.paused.contains(&current) && !detour.paused.contains(other) => other.clone(),
+        let paused_nodes = lock(&self.paused_nodes);
+        match &paused_nodes.substitute {
+            Some(other) if paused_nodes.paused.contains(&current) && !paused_nodes.paused.contains(other) => {
+                other.clone()
+            }
             _ => current,
         }
     }

@@ -100,13 +100,13 @@ struct Driver {
     /// Tokens of the input that is being handled. The core may not know them yet if it panics.
     at_hand: Vec<Token>,
     /// Completions that the core has returned and the sink has not received yet.
-    untold: Vec<Completion>,
+    undelivered: Vec<Completion>,
     /// Events withheld because the state has diverged. The application receives them only after the divergence is
     /// recorded on disk (S17, divergence).
     held_back: Option<Vec<Event>>,
     status_due: bool,
     /// The cluster incarnation last announced to clients.
-    told_cluster: Option<Uid>,
+    announced_cluster: Option<Uid>,
     status_at: Instant,
     commit_timer: CommitTimer,
     program: Program,
@@ -182,8 +182,8 @@ impl Driver {
         };
         let transport = Transport::bind(config, net, shared.files.intake()).await?;
         // Clients that connect before the first turn must also receive the cluster's incarnation.
-        let told_cluster = opened.log.identity.incarnation;
-        let cluster = told_cluster.map(Uid::to_bytes).unwrap_or_default();
+        let announced_cluster = opened.log.identity.incarnation;
+        let cluster = announced_cluster.map(Uid::to_bytes).unwrap_or_default();
         transport.set_members(MembersWire { cluster, ..MembersWire::default() });
         let addr = transport.local_addr();
         let origin = Instant::now();
@@ -218,7 +218,8 @@ impl Driver {
         core.reply_budget = Some(shared.replies.clone());
         let local_account = shared.replies.local_account();
         let (log_dir, lock) = (directory(&options).join(LOG_DIR), opened.lock.upgrade());
-        divergence::begin(log_dir, lock, opened.diverged_at, opened.outcomes.clone(), core.digest_notes()).await?;
+        divergence::record_restart(log_dir, lock, opened.diverged_at, opened.outcomes.clone(), core.digest_notes())
+            .await?;
         let name = format!("raft-{}", options.node_id);
         let threads = threads::start(
             &name,
@@ -253,10 +254,10 @@ impl Driver {
             lock: opened.lock,
             feedback: Vec::new(),
             at_hand: Vec::new(),
-            untold: Vec::new(),
+            undelivered: Vec::new(),
             held_back: None,
             status_due: true,
-            told_cluster,
+            announced_cluster,
             status_at: origin,
             commit_timer: CommitTimer::default(),
             program: Program::default(),
@@ -280,7 +281,7 @@ impl Driver {
             });
         }
         if let Some(told) = opened.spare_used {
-            driver.tell(told);
+            driver.emit(told);
         }
         if let Some(snapshot) = opened.unchecked {
             let damaged = driver.snapshot_damaged(snapshot.index);
@@ -337,7 +338,7 @@ impl Driver {
             let mut unseen = inputs.drain(..);
             self.turn(|driver| {
                 for frame in frames.drain(..) {
-                    driver.heard(frame, &mut permits);
+                    driver.receive(frame, &mut permits);
                 }
                 for input in unseen.by_ref() {
                     driver.at_hand.clear();
@@ -407,7 +408,7 @@ impl Driver {
         self.log(slog::Level::Critical, "raft", || error.message.clone());
         let ended = catch_unwind(AssertUnwindSafe(|| {
             self.core.fail(error.clone());
-            let mut completions = std::mem::take(&mut self.untold);
+            let mut completions = std::mem::take(&mut self.undelivered);
             completions.extend(self.core.poll().completions);
             // Tokens of the current input that the core had not taken yet: each must complete
             // exactly once, and whether it was carried out is unknown.
@@ -497,7 +498,7 @@ impl Driver {
 
     /// Carries out the actions that the core has returned.
     fn carry_out(&mut self, actions: Actions) {
-        self.untold.extend(actions.completions);
+        self.undelivered.extend(actions.completions);
         if matches!(&actions.stop, Some(Err(error)) if error.code == ErrorCode::StateDiverged) {
             self.held_back = Some(Vec::new());
         }
@@ -557,7 +558,7 @@ impl Driver {
         }
         match &mut self.held_back {
             Some(events) => events.extend(actions.events),
-            None => self.tell_all(actions.events),
+            None => self.emit_all(actions.events),
         }
         if actions.restored {
             self.sink.started(&self.addr);
@@ -592,10 +593,10 @@ impl Driver {
         let (mut why, patience) = self.stop.take().unwrap_or((Ok(()), Duration::ZERO));
         if let (Some(events), Err(error)) = (self.held_back.take(), &mut why) {
             let log_dir = directory(&self.options).join(LOG_DIR);
-            divergence::remember(error, log_dir, self.lock.upgrade(), patience).await;
+            divergence::record_divergence(error, log_dir, self.lock.upgrade(), patience).await;
             self.status_due = true;
             self.publish();
-            self.tell_all(events);
+            self.emit_all(events);
         }
         // Snapshot files are closed first: by the time the state machine reads or writes again, the
         // directory may belong to another node.

@@ -26,7 +26,7 @@ const CHECK_WORKS: Duration = Duration::from_millis(5);
 const CHECK_RESTS: Duration = Duration::from_millis(15);
 
 /// The state of a snapshot that is being written.
-enum Making {
+enum SnapshotWrite {
     Announced {
         index: u64,
         term: u64,
@@ -36,18 +36,18 @@ enum Making {
     Writing(Box<SnapshotWriter>),
     Failed(String),
     /// The state machine has written all of its state.
-    Whole(Box<Making>),
+    Whole(Box<SnapshotWrite>),
 }
 
-impl Making {
+impl SnapshotWrite {
     /// Takes the present value out. The caller puts the next one in its place.
-    fn take(&mut self) -> Making {
-        std::mem::replace(self, Making::Failed("writing it failed".into()))
+    fn take(&mut self) -> SnapshotWrite {
+        std::mem::replace(self, SnapshotWrite::Failed("writing it failed".into()))
     }
 }
 
 /// A snapshot that the state machine is restoring.
-struct Reading {
+struct SnapshotRestore {
     meta: Arc<SnapshotMeta>,
     /// Opened by the first read.
     reader: Option<Box<SnapshotReader>>,
@@ -59,8 +59,8 @@ type Open<T> = HashMap<u64, Arc<Mutex<T>>>;
 
 #[derive(Default)]
 struct Requests {
-    making: Open<Making>,
-    reading: Open<Reading>,
+    making: Open<SnapshotWrite>,
+    reading: Open<SnapshotRestore>,
     /// Set when the node has ended: its directory may soon belong to another node.
     closed: bool,
 }
@@ -136,7 +136,7 @@ impl SnapshotFiles {
     /// Notes the header of a snapshot file, before the state machine is asked for its state. If `backup` is set,
     /// the file gets that path instead of joining the node's snapshots.
     pub fn announce(&self, id: u64, index: u64, term: u64, cluster: ClusterState, backup: Option<PathBuf>) {
-        let making = Making::Announced { index, term, cluster: Box::new(cluster), backup };
+        let making = SnapshotWrite::Announced { index, term, cluster: Box::new(cluster), backup };
         lock(&self.requests).making.insert(id, Arc::new(Mutex::new(making)));
     }
 
@@ -158,24 +158,24 @@ impl SnapshotFiles {
     fn advance(
         &self,
         id: u64,
-        making: Making,
+        making: SnapshotWrite,
         step: impl FnOnce(&mut SnapshotWriter) -> Result<()>,
-    ) -> (Making, Result<()>) {
+    ) -> (SnapshotWrite, Result<()>) {
         let writer = match making {
-            Making::Announced { index, term, cluster, backup } => {
+            SnapshotWrite::Announced { index, term, cluster, backup } => {
                 self.dir.create(index, term, &cluster).map(|writer| Box::new(writer.saved_as(backup)))
             }
-            Making::Writing(writer) => Ok(writer),
-            Making::Whole(_) => return (making, Err(not_asked(id))),
-            Making::Failed(reason) => {
+            SnapshotWrite::Writing(writer) => Ok(writer),
+            SnapshotWrite::Whole(_) => return (making, Err(not_asked(id))),
+            SnapshotWrite::Failed(reason) => {
                 let error = Error::not_done(ErrorCode::SnapshotFailed, reason.clone());
-                return (Making::Failed(reason), Err(error));
+                return (SnapshotWrite::Failed(reason), Err(error));
             }
         };
         let result = writer.and_then(|mut writer| step(&mut writer).map(|()| writer));
         match result {
-            Ok(writer) => (Making::Writing(writer), Ok(())),
-            Err(error) => (Making::Failed(error.message.clone()), Err(error)),
+            Ok(writer) => (SnapshotWrite::Writing(writer), Ok(())),
+            Err(error) => (SnapshotWrite::Failed(error.message.clone()), Err(error)),
         }
     }
 
@@ -183,11 +183,11 @@ impl SnapshotFiles {
     pub fn whole(&self, id: u64) -> Result<()> {
         let open = self.open(id, |requests| &requests.making)?;
         let mut making = lock(&open);
-        if matches!(*making, Making::Whole(_)) {
+        if matches!(*making, SnapshotWrite::Whole(_)) {
             return Err(not_asked(id));
         }
         let given = making.take();
-        *making = Making::Whole(Box::new(given));
+        *making = SnapshotWrite::Whole(Box::new(given));
         Ok(())
     }
 
@@ -199,10 +199,10 @@ impl SnapshotFiles {
         let complete = move || -> Completed {
             let sessions = sessions?;
             let making = making.map(|open| lock(&open).take());
-            let Some(Making::Whole(making)) = making else { return Err("nothing was written".into()) };
+            let Some(SnapshotWrite::Whole(making)) = making else { return Err("nothing was written".into()) };
             let (making, started) = files.advance(id, *making, |_| Ok(()));
             started.map_err(|e| e.message)?;
-            let Making::Writing(writer) = making else { return Err("nothing was written".into()) };
+            let SnapshotWrite::Writing(writer) = making else { return Err("nothing was written".into()) };
             let meta = writer.finish(&sessions).map_err(|e| e.message)?;
             Ok(SnapshotFile { size: meta.size, sessions: meta.sessions, crc: meta.crc })
         };
@@ -222,13 +222,13 @@ impl SnapshotFiles {
     /// has answered that request.
     pub fn name_restore(&self, id: u64, meta: Arc<SnapshotMeta>) -> PathBuf {
         let path = self.dir.path(&meta);
-        lock(&self.requests).reading.insert(id, Arc::new(Mutex::new(Reading { meta, reader: None })));
+        lock(&self.requests).reading.insert(id, Arc::new(Mutex::new(SnapshotRestore { meta, reader: None })));
         path
     }
 
     pub fn read(&self, id: u64, offset: u64, out: &mut [u8]) -> Result<usize> {
         let open = self.open(id, |requests| &requests.reading)?;
-        let Reading { meta, reader } = &mut *lock(&open);
+        let SnapshotRestore { meta, reader } = &mut *lock(&open);
         let reader = match reader {
             Some(reader) => reader,
             none => none.insert(Box::new(self.dir.open_reader(meta)?)),

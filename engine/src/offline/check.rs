@@ -129,27 +129,27 @@ fn fill(reader: &mut SnapshotReader, buffer: &mut [u8]) -> Option<()> {
 fn directory(path: &Path) -> Result<Json> {
     let log_dir = find(path)?;
     let node = log_dir.parent().unwrap_or(path);
-    let mut seen = look(node, &log_dir)?;
+    let mut findings = look(node, &log_dir)?;
     for _ in 1..TRIES {
         // A running node may have just removed the snapshot that its log referenced.
-        let Some(before) = seen.missed.take() else { break };
-        seen = look(node, &log_dir)?;
-        if seen.missed == Some(before) {
+        let Some(before) = findings.missed.take() else { break };
+        findings = look(node, &log_dir)?;
+        if findings.missed == Some(before) {
             break;
         }
     }
-    Ok(found("directory", &seen.problems, seen.facts))
+    Ok(found("directory", &findings.problems, findings.facts))
 }
 
-struct Seen {
+struct Findings {
     facts: Map<String, Json>,
     problems: Vec<String>,
     /// The index of the referenced snapshot, if it is corrupt or missing.
     missed: Option<u64>,
 }
 
-fn look(node: &Path, log_dir: &Path) -> Result<Seen> {
-    let mut seen = Seen { facts: Map::new(), problems: Vec::new(), missed: None };
+fn look(node: &Path, log_dir: &Path) -> Result<Findings> {
+    let mut findings = Findings { facts: Map::new(), problems: Vec::new(), missed: None };
     let read = open_view(log_dir).and_then(|mut view| {
         let small = view.small()?;
         let term = last_term(&mut *view, &small)?;
@@ -167,15 +167,15 @@ fn look(node: &Path, log_dir: &Path) -> Result<Seen> {
     let (small, term) = match read {
         Ok(read) => read,
         Err(error) if error.code == ErrorCode::CorruptData => {
-            seen.problems.push(without_remedy(error).message);
-            return Ok(seen);
+            findings.problems.push(without_remedy(error).message);
+            return Ok(findings);
         }
         Err(error) => return Err(error),
     };
     let cluster = &small.cluster.cluster;
-    seen.facts = facts(cluster);
+    findings.facts = facts(cluster);
     let named = small.snapshot.as_ref().filter(|snapshot| snapshot.has_file);
-    seen.facts.extend([
+    findings.facts.extend([
         ("node_id".into(), json!(small.identity.node_id)),
         ("index".into(), json!(small.last)),
         ("term".into(), json!(term)),
@@ -187,8 +187,8 @@ fn look(node: &Path, log_dir: &Path) -> Result<Seen> {
     let mut notes = Vec::new();
     if let Some((meta, error)) = named.and_then(|meta| Some((meta, damage(node, meta)?))) {
         let error = error?;
-        seen.missed = Some(meta.index);
-        seen.problems.push(error.message);
+        findings.missed = Some(meta.index);
+        findings.problems.push(error.message);
         if let Some(spare) = spare(node, &small, meta)? {
             notes.push(format!(
                 "the node can start from an older snapshot, at index {}, and the log after it",
@@ -197,13 +197,13 @@ fn look(node: &Path, log_dir: &Path) -> Result<Seen> {
         }
     }
     if !small.identity.past.went_back.is_empty() {
-        seen.problems.push(small.identity.past.went_back.clone());
+        findings.problems.push(small.identity.past.went_back.clone());
     }
     if let Some(index) = outcome_files::diverged_at(log_dir).or(outcome_files::suspect(log_dir)) {
         notes.push(format!("the node's state diverged from that of the others at index {index}"));
     }
-    seen.facts.insert("notes".into(), json!(notes));
-    Ok(seen)
+    findings.facts.insert("notes".into(), json!(notes));
+    Ok(findings)
 }
 
 /// Returns the newest older snapshot that is intact and from which the log continues without a gap (S6, snapshot

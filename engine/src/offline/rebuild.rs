@@ -75,7 +75,7 @@ pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Jso
         // The digest detects a node that was started for a different cluster (S11, cluster bootstrap).
         cluster.founding_digest = founding_digest(&source.cluster_id, &ClusterState::founding(&options.members));
     }
-    let building = Building::begin(into)?;
+    let building = StagingDirectory::begin(into)?;
     let ids: Vec<NodeId> = match options.only {
         Some(id) => vec![id],
         None => options.members.keys().copied().collect(),
@@ -134,12 +134,12 @@ fn number(token: &str, source: &Source, members: &BTreeMap<NodeId, String>) -> U
 
 /// The staging directory in which the node directories are built. Dropping it before [`finish`](Self::finish)
 /// deletes it.
-struct Building {
+struct StagingDirectory {
     path: PathBuf,
     lock: Option<DirectoryLock>,
 }
 
-impl Building {
+impl StagingDirectory {
     /// Creates the staging directory, clearing any leftovers from an earlier call.
     fn begin(into: &Path) -> Result<Self> {
         let name = into.file_name().ok_or_else(|| {
@@ -151,7 +151,7 @@ impl Building {
         let path = into.with_file_name(unfinished);
         make_directory(&path)?;
         let lock = Some(DirectoryLock::acquire(&path)?);
-        let building = Building { path, lock };
+        let building = StagingDirectory { path, lock };
         building.clear().map_err(|e| Error::io(&building.path, "remove the files of an earlier attempt", &e))?;
         Ok(building)
     }
@@ -181,7 +181,7 @@ impl Building {
     }
 }
 
-impl Drop for Building {
+impl Drop for StagingDirectory {
     fn drop(&mut self) {
         if self.lock.is_some() {
             let _ = std::fs::remove_dir_all(&self.path);

@@ -13,7 +13,7 @@ use rustix::fs::{flock, FlockOperation};
 use super::appender::Appender;
 use super::file::MAGIC;
 use super::reader::{read_meta, SnapshotReader};
-use super::readers::{Readers, Reading};
+use super::readers::{ReadGuard, Readers};
 use super::{remove, SnapshotDir};
 use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
@@ -146,7 +146,7 @@ pub struct SnapshotBytes {
     file: File,
     path: PathBuf,
     /// Declared last, so that it is dropped after the file is closed.
-    _reading: Reading,
+    _reading: ReadGuard,
 }
 
 impl SnapshotDir {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use super::file::{read_chunk, Footer, HeaderBody, CHUNK};
-use super::readers::{Readers, Reading};
+use super::readers::{ReadGuard, Readers};
 use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::corrupt;
@@ -24,7 +24,7 @@ pub struct SnapshotReader {
     chunk: Vec<u8>,
     position: u64,
     /// Declared last, so that it is dropped after the file is closed.
-    _reading: Reading,
+    _reading: ReadGuard,
 }
 
 fn open_file(path: &Path) -> Result<File> {

@@ -15,17 +15,17 @@ pub(super) struct Readers(Arc<Mutex<BTreeMap<PathBuf, usize>>>);
 
 /// A guard that keeps a file registered until it is dropped.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct ReadGuard {
     readers: Readers,
     path: PathBuf,
 }
 
 impl Readers {
-    pub(super) fn begin(&self, path: &Path) -> Reading {
+    pub(super) fn begin(&self, path: &Path) -> ReadGuard {
         let count = &mut *lock(&self.0);
         let readers = count.entry(path.to_path_buf()).or_default();
         *readers = readers.saturating_add(1);
-        Reading { readers: self.clone(), path: path.to_path_buf() }
+        ReadGuard { readers: self.clone(), path: path.to_path_buf() }
     }
 
     /// Calls `do_it` while blocking new readers. Its argument says whether the file already has a reader.
@@ -35,7 +35,7 @@ impl Readers {
     }
 }
 
-impl Drop for Reading {
+impl Drop for ReadGuard {
     fn drop(&mut self) {
         let count = &mut *lock(&self.readers.0);
         if let Some(readers) = count.get_mut(&self.path) {

@@ -12,7 +12,7 @@ use rcgen::{DnType, SanType};
 use tokio::sync::mpsc;
 
 use super::config::{BACKUP, PEER, SNAPSHOT};
-use super::connect::{connect, Patience};
+use super::connect::{connect, DialTimeouts};
 use super::host_names::HostNames;
 use super::rpc::backup::{BackupAsk, BackupPart, BackupPartBody};
 use super::rpc::client::{ask, Sent};
@@ -61,7 +61,7 @@ fn files(ca: &Ca, dir: &tempfile::TempDir, role: Option<&str>) -> TlsFiles {
 
 async fn dial(files: &TlsFiles, addr: &str) -> Result<SanitizedChannel, Unreachable> {
     let (dialling, _) = Tls::of_client(files).unwrap().unwrap().dialling().await;
-    connect(addr, &HostNames::default(), Patience::from(&settings(7, "")), Some(dialling)).await
+    connect(addr, &HostNames::default(), DialTimeouts::from(&settings(7, "")), Some(dialling)).await
 }
 
 /// One request of each kind, by the name of its variant.
@@ -139,7 +139,7 @@ fn every_route_allows_exactly_the_rights_of_a_role() {
                             reached.push(name(&request));
                             let _ = answer.send(Err(Error::not_done(ErrorCode::Internal, "reached the driver")));
                         }
-                        Incoming::Said { message, .. } => log.push(message),
+                        Incoming::Log { message, .. } => log.push(message),
                         _ => {}
                     }
                 }

@@ -18,20 +18,20 @@ use super::sanitized_channel::SanitizedChannel;
 use super::socket::Socket;
 use super::tcp::Tcp;
 use super::tls::reason::{handshake, Side};
-use super::tls::Dialling;
+use super::tls::DialConfig;
 use super::unreachable::Unreachable;
 use crate::error::ErrorCode;
 
 /// Timeouts for an outgoing connection.
 #[derive(Clone, Copy)]
-pub struct Patience {
+pub struct DialTimeouts {
     pub connect: Duration,
     pub keepalive: Duration,
 }
 
-impl From<&TransportConfig> for Patience {
+impl From<&TransportConfig> for DialTimeouts {
     fn from(config: &TransportConfig) -> Self {
-        Patience { connect: config.connect_timeout, keepalive: config.keepalive }
+        DialTimeouts { connect: config.connect_timeout, keepalive: config.keepalive }
     }
 }
 
@@ -67,15 +67,15 @@ fn said(first: &str, mut cause: Option<&(dyn std::error::Error + 'static)>) -> S
         }
         cause = error.source();
     }
-    let telling = |word: &String| !WRAPPINGS.contains(&word.as_str());
-    if words.iter().any(telling) {
-        words.retain(telling);
+    let informative = |word: &String| !WRAPPINGS.contains(&word.as_str());
+    if words.iter().any(informative) {
+        words.retain(informative);
     }
     words.join(": ")
 }
 
 impl Unreachable {
-    fn at(addr: &str, error: &std::io::Error, tls: Option<&Dialling>) -> Self {
+    fn at(addr: &str, error: &std::io::Error, tls: Option<&DialConfig>) -> Self {
         match handshake(error, Side::Dialled, tls.map(|tls| tls.cert.as_path())) {
             Some(reason) => Unreachable { code: ErrorCode::Tls, reason: format!("{addr}: {reason}"), refused: false },
             None => format!("{addr}: {}", chain(error)).into(),
@@ -84,7 +84,7 @@ impl Unreachable {
 }
 
 /// Completes the TLS handshake, if certificates are in use.
-async fn secure(tcp: Tcp, addr: &str, tls: Option<&Dialling>) -> Result<Socket, Unreachable> {
+async fn secure(tcp: Tcp, addr: &str, tls: Option<&DialConfig>) -> Result<Socket, Unreachable> {
     let Some(tls) = tls else { return Ok(Socket::plain(tcp)) };
     let shaken = TlsConnector::from(Arc::clone(&tls.config)).connect(tls.name(addr)?, tcp).await;
     let stream = shaken.map_err(|e| Unreachable::at(addr, &e, Some(tls)))?;
@@ -98,8 +98,8 @@ async fn secure(tcp: Tcp, addr: &str, tls: Option<&Dialling>) -> Result<Socket, 
 pub async fn connect(
     addr: &str,
     names: &HostNames,
-    patience: Patience,
-    tls: Option<Dialling>,
+    patience: DialTimeouts,
+    tls: Option<DialConfig>,
 ) -> Result<SanitizedChannel, Unreachable> {
     let failed = |why: &str| Unreachable::from(format!("{addr}: {why}"));
     let (host, port) = addr.rsplit_once(':').unwrap_or((addr, ""));
@@ -121,7 +121,7 @@ pub async fn connect(
     let tcp = Tcp::new(dialled.map_err(|why| Unreachable { refused: why.refused, ..failed(&why.reason) })?);
     let connected = async {
         let (first_word, heard) = oneshot::channel();
-        let mut socket = Some(TokioIo::new(secure(tcp, addr, tls.as_ref()).await?.telling(first_word)));
+        let mut socket = Some(TokioIo::new(secure(tcp, addr, tls.as_ref()).await?.reporting_to(first_word)));
         // The channel gets only this socket. An automatic reconnect would reuse the original certificates and would
         // not wait for the other side's first bytes, so a request that was never accepted would get an unknown
         // outcome. The caller opens a new connection instead.

@@ -10,7 +10,7 @@ use raft::eraftpb;
 
 use super::envelope;
 use super::peer::limits;
-use super::rpc::calls_codec::{self, Said};
+use super::rpc::calls_codec::{self, ClientMessage};
 use super::rpc::codec;
 use crate::core::types::raft_message::decode_message;
 use crate::core::IncomingMessage;
@@ -86,12 +86,14 @@ pub fn call_streams(bytes: &[u8]) {
     let most = PER_BYTE * bytes.len() + ROOM;
     let _ = bounded(most, || {
         calls_codec::decode_calls(bytes, &mut |said| {
-            let Said::Call { number, call: Ok((request, _)), .. } = said else { return Ok(()) };
+            let ClientMessage::Call { number, call: Ok((request, _)), .. } = said else { return Ok(()) };
             let Some(again) = calls_codec::encode_numbered(number, &request, None) else { return Ok(()) };
             let mut count = 0;
             calls_codec::decode_calls(&again, &mut |said| {
                 count += 1;
-                assert!(matches!(said, Said::Call { number: n, call: Ok((r, _)), .. } if n == number && r == request));
+                assert!(
+                    matches!(said, ClientMessage::Call { number: n, call: Ok((r, _)), .. } if n == number && r == request)
+                );
                 Ok(())
             })?;
             assert_eq!(count, 1);

@@ -69,7 +69,7 @@ pub enum Incoming {
         peer: NodeId,
     },
     /// A message for the log that belongs to no lane.
-    Said {
+    Log {
         level: slog::Level,
         message: String,
     },

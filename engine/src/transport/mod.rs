@@ -124,7 +124,7 @@ impl Transport {
         let Bound { listeners, addr: listen_addr, warnings } = bind::bind(&config).await?;
         for message in warnings {
             // The driver writes the message to the node's log. Without a driver there is no log.
-            let _ = incoming.send(Incoming::Said { level: slog::Level::Warning, message });
+            let _ = incoming.send(Incoming::Log { level: slog::Level::Warning, message });
         }
         let port = if raft_port == 0 { listen_addr.port() } else { raft_port };
         let raft_addr = format!("{raft_host}:{port}");

@@ -47,7 +47,7 @@ use super::rpc::home_cluster::{NodeCluster, CLUSTER};
 use super::rpc::limited_body::LimitedBody;
 use super::rpc::raftify_py;
 use super::rpc::reply_body::{respond, Framing};
-use super::tls::{Dialling, News};
+use super::tls::{DialConfig, News};
 use crate::cluster::{NodeId, Uid};
 use crate::error::{ErrorCode, Result};
 use crate::request::Reply;
@@ -122,7 +122,7 @@ impl TransportShared {
     }
 
     pub fn say(&self, level: slog::Level, message: String) {
-        let _ = self.incoming.send(Incoming::Said { level, message });
+        let _ = self.incoming.send(Incoming::Log { level, message });
     }
 
     /// Logs that a connection was rejected.
@@ -155,7 +155,7 @@ impl TransportShared {
     }
 
     /// Returns what is needed to dial with TLS, if certificates are in use.
-    pub async fn dialling(&self) -> Option<Dialling> {
+    pub async fn dialling(&self) -> Option<DialConfig> {
         let (dialling, news) = self.config.tls.as_ref()?.dialling().await;
         self.tell(news);
         Some(dialling)

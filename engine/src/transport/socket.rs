@@ -45,7 +45,7 @@ impl Socket {
         Socket { guard: Some(guard), ..self }
     }
 
-    pub fn telling(self, first_word: FirstWord) -> Self {
+    pub fn reporting_to(self, first_word: FirstWord) -> Self {
         Socket { first_word: Some(first_word), ..self }
     }
 

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
 use super::config::{Lane, TransportConfig, PEER, SNAPSHOT};
-use super::connect::{connect, Patience};
+use super::connect::{connect, DialTimeouts};
 use super::host_names::HostNames;
 use super::incoming::Incoming;
 use super::rpc::client::{ask, Sent};
@@ -66,7 +66,7 @@ impl Talk {
 async fn open(host: &mut Host, method: &'static str, greeting: Bytes) -> Result<Talk, Code> {
     let addr = host.transport.local_addr();
     let opened = async move {
-        let connected = connect(&addr, &HostNames::default(), Patience::from(&settings(7, "")), None).await;
+        let connected = connect(&addr, &HostNames::default(), DialTimeouts::from(&settings(7, "")), None).await;
         let connection = connected.map_err(|_| Code::Unavailable)?;
         let (say, body) = mpsc::channel(16);
         say.send(greeting).await.unwrap();
@@ -300,7 +300,7 @@ fn a_node_whose_places_are_taken_refuses_calls_by_name_and_lets_members_in() {
             for _ in 0..3 {
                 loop {
                     let Ok(connection) =
-                        connect(&addr, &HostNames::default(), Patience::from(&settings(7, "")), None).await
+                        connect(&addr, &HostNames::default(), DialTimeouts::from(&settings(7, "")), None).await
                     else {
                         continue;
                     };
@@ -336,7 +336,7 @@ fn a_member_that_keeps_a_spare_place_is_not_told_of_as_turned_away() {
         }
         members[8].say(frame(b"let in")).await;
         let what = host.until(|incoming| match incoming {
-            Incoming::Said { message, .. } => Some(message),
+            Incoming::Log { message, .. } => Some(message),
             Incoming::Frame { .. } => Some("it is heard".into()),
             _ => None,
         });
@@ -385,7 +385,7 @@ fn answers_to_calls_that_were_given_up_do_not_end_the_connection_of_others() {
     // This runtime looks at its sockets only when it has nothing else to do. So all calls are given
     // up before an answer is read.
     let client = tokio::runtime::Builder::new_current_thread().enable_all().event_interval(u32::MAX).build().unwrap();
-    let patience = Patience::from(&settings(7, ""));
+    let patience = DialTimeouts::from(&settings(7, ""));
     let connection = client.block_on(connect(&addr, &HostNames::default(), patience, None)).unwrap();
     let asked = || {
         let (addr, connection) = (addr.clone(), connection.clone());

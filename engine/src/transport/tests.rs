@@ -15,7 +15,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::Status;
 
 use super::config::{connections_for, CALL, PEER, SNAPSHOT};
-use super::connect::{connect, Patience};
+use super::connect::{connect, DialTimeouts};
 use super::envelope::Envelope;
 use super::host_names::HostNames;
 use super::rpc::client::{ask, Sent};
@@ -463,9 +463,10 @@ pub(super) fn greeting() -> Bytes {
 pub(super) async fn stranger(host: &mut Host, method: &'static str, messages: Vec<Bytes>) -> tonic::Code {
     let addr = host.transport.local_addr();
     let talk = async move {
-        let channel = connect::connect(&addr, &HostNames::default(), connect::Patience::from(&settings(7, "")), None)
-            .await
-            .unwrap();
+        let channel =
+            connect::connect(&addr, &HostNames::default(), connect::DialTimeouts::from(&settings(7, "")), None)
+                .await
+                .unwrap();
         let (say, body) = mpsc::channel(16);
         let mut grpc = tonic::client::Grpc::new(channel);
         grpc.ready().await.unwrap();
@@ -604,7 +605,7 @@ fn a_node_listens_on_a_port_from_which_somebody_has_dialled() {
         for still_connected in [true, false] {
             let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let addr = silent.local_addr().unwrap().to_string();
-            let patience = Patience { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
+            let patience = DialTimeouts { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
             let dialling =
                 tokio::spawn(async move { connect(&addr, &HostNames::default(), patience, None).await.map(|_| ()) });
             let (accepted, dialler) = silent.accept().await.unwrap();
@@ -639,7 +640,7 @@ fn calls_of_which_only_the_headers_come_are_bounded_in_number() {
         let config = TransportConfig { max_inflight_bytes: 1, max_call: 1024, ..settings(1, "127.0.0.1:0") };
         let mut host = Host::start(config).await;
         let addr = host.transport.local_addr();
-        let patience = Patience { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
+        let patience = DialTimeouts { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };
         let channel = connect(&addr, &HostNames::default(), patience, None).await.unwrap();
         for _ in 0..2 {
             let mut grpc = tonic::client::Grpc::new(channel.clone());

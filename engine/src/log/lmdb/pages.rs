@@ -24,7 +24,7 @@ pub type Visit<'v> = dyn FnMut(&[u8], Value<'_>) -> Result<ControlFlow<()>> + 'v
 pub(crate) fn check(pages: &PageFile, root: &Root, visit: &mut Visit<'_>) -> Result<()> {
     let file_pages = pages.page_count()?;
     let mut walker = Walker::new(pages, Keys::Records)?;
-    walker.seen = Some(Seen::new(file_pages, root.last_page));
+    walker.seen = Some(VisitedPages::new(file_pages, root.last_page));
     walker.tree(&root.main, None, &mut |key, value| {
         // Ignore a break from `visit`, because stopping early would leave the rest unchecked.
         let _ = visit(key, value)?;
@@ -79,7 +79,7 @@ struct Counts {
 }
 
 /// The set of pages visited so far.
-struct Seen {
+struct VisitedPages {
     bits: Vec<u64>,
     file_pages: u64,
     /// The last page number according to the newest commit.
@@ -88,9 +88,9 @@ struct Seen {
     beyond: HashSet<u64>,
 }
 
-impl Seen {
+impl VisitedPages {
     fn new(file_pages: u64, last_page: u64) -> Self {
-        Seen { bits: vec![0; (file_pages / 64) as usize + 1], file_pages, last_page, beyond: HashSet::new() }
+        VisitedPages { bits: vec![0; (file_pages / 64) as usize + 1], file_pages, last_page, beyond: HashSet::new() }
     }
 
     /// Marks pages as visited. Returns `None` if one of them is a meta page, is out of bounds, or was already
@@ -134,7 +134,7 @@ impl Seen {
 
 /// The key range that a page's ancestors allow for it.
 #[derive(Clone, Copy)]
-struct Between<'k> {
+struct KeyRange<'k> {
     low: Option<&'k [u8]>,
     high: Option<&'k [u8]>,
 }
@@ -153,7 +153,7 @@ enum Keys {
 struct Walker<'a> {
     pages: &'a PageFile,
     /// The pages visited so far. Tracked only when the entire file is validated.
-    seen: Option<Seen>,
+    seen: Option<VisitedPages>,
     /// How many more pages may be visited. Limiting this to the file's page count ends the walk if a corrupt tree
     /// has a cycle.
     left: u64,
@@ -170,7 +170,7 @@ impl<'a> Walker<'a> {
         self.counts = Counts::default();
         match tree.root {
             Some(page) if (1..=MAX_DEPTH).contains(&tree.depth) => {
-                let _ = self.descend(tree, page, 1, Between { low: None, high: None }, from, visit)?;
+                let _ = self.descend(tree, page, 1, KeyRange { low: None, high: None }, from, visit)?;
             }
             None if tree.depth == 0 => {}
             _ => return Err(self.pages.fault(0, "the depth of a tree is damaged")),
@@ -199,7 +199,7 @@ impl<'a> Walker<'a> {
         tree: &Tree,
         number: u64,
         level: u16,
-        between: Between<'_>,
+        between: KeyRange<'_>,
         from: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<ControlFlow<()>> {
@@ -230,7 +230,7 @@ impl<'a> Walker<'a> {
                         continue;
                     }
                 }
-                if self.descend(tree, child, level + 1, Between { low, high }, from, visit)?.is_break() {
+                if self.descend(tree, child, level + 1, KeyRange { low, high }, from, visit)?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }

@@ -14,7 +14,7 @@ use crate::sys::threads;
 /// Records that a diverged node has restarted, and writes `notes`, before the state machine receives its first
 /// request. Such a node starts from a state before the diverging command; `notes` holds the outcomes up to that
 /// state.
-pub(super) async fn begin(
+pub(super) async fn record_restart(
     log_dir: PathBuf,
     lock: Option<Arc<DirectoryLock>>,
     diverged_at: Option<u64>,
@@ -38,19 +38,19 @@ pub(super) async fn begin(
     .await
 }
 
-/// Records on disk that the node has diverged, before the application is notified. Waits at most `patience` for a
+/// Records on disk that the node has diverged, before the application is notified. Waits at most `timeout` for a
 /// hung disk. If the write fails, the failure is appended to the message of `error`.
-pub(super) async fn remember(
+pub(super) async fn record_divergence(
     error: &mut Error,
     log_dir: PathBuf,
     lock: Option<Arc<DirectoryLock>>,
-    patience: Duration,
+    timeout: Duration,
 ) {
     let index = error.index.unwrap_or(0);
     let writes = write(lock, move || mark_diverged(&log_dir, index));
-    let written = match tokio::time::timeout(patience, writes).await {
+    let written = match tokio::time::timeout(timeout, writes).await {
         Ok(written) => written,
-        Err(_) => Err(Error::unknown(ErrorCode::Storage, format!("the disk did not respond for {patience:?}"))),
+        Err(_) => Err(Error::unknown(ErrorCode::Storage, format!("the disk did not respond for {timeout:?}"))),
     };
     if let Err(failure) = written {
         let text = format!(
@@ -89,7 +89,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         for (log_dir, written) in [(dir.path().to_path_buf(), true), (dir.path().join("gone"), false)] {
             let mut error = Error::new(ErrorCode::StateDiverged, Committed::Unknown, "why").with_index(7);
-            runtime.block_on(remember(&mut error, log_dir.clone(), None, Duration::from_secs(60)));
+            runtime.block_on(record_divergence(&mut error, log_dir.clone(), None, Duration::from_secs(60)));
             assert_eq!((diverged_at(&log_dir), error.message == "why"), (written.then_some(7), written), "{error}");
         }
     }
@@ -106,7 +106,7 @@ mod tests {
             ran
         });
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let begins = begin(dir.path().into(), None, None, Page::outcomes(dir.path()), Some(vec![1]));
+        let begins = record_restart(dir.path().into(), None, None, Page::outcomes(dir.path()), Some(vec![1]));
         let (begun, _) = runtime.block_on(async { tokio::join!(begins, async { others.send(()) }) });
         assert!(disk.join().unwrap(), "nobody else ran meanwhile");
         begun.unwrap();

@@ -31,11 +31,11 @@ fn describe(Difference { label, index, groups }: &Difference) -> String {
 
 impl Driver {
     /// Sends all waiting completions, then these events, to the sink.
-    pub(super) fn tell_all(&mut self, events: Vec<Event>) {
-        let completions = std::mem::take(&mut self.untold);
+    pub(super) fn emit_all(&mut self, events: Vec<Event>) {
+        let completions = std::mem::take(&mut self.undelivered);
         self.complete(completions);
         for event in events {
-            self.tell(event);
+            self.emit(event);
         }
     }
 
@@ -99,7 +99,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn tell(&self, event: Event) {
+    pub(super) fn emit(&self, event: Event) {
         match &event {
             Event::LeaderChanged { term, leader_id: Some(leader) } => {
                 self.log(slog::Level::Info, "raft", || format!("node {leader} is the leader in term {term}"));
@@ -198,12 +198,12 @@ impl Driver {
         let mut status = lock(&self.shared.status);
         let cluster = self.core.incarnation();
         // Announce the cluster's incarnation to clients before answering any request in it.
-        let founded = cluster != self.told_cluster;
+        let founded = cluster != self.announced_cluster;
         let format = self.core.cluster().format();
         let upgraded = format.number > status.format.as_ref().map_or(1, |published| published.active);
         status.quota = self.core.quota_status();
         if self.status_due || founded || upgraded || now.duration_since(self.status_at) > Duration::from_millis(200) {
-            (self.status_due, self.told_cluster) = (false, cluster);
+            (self.status_due, self.announced_cluster) = (false, cluster);
             self.status_at = now;
             *status = self.core.status();
             self.transport.set_members(self.members_for_clients(&status));

@@ -62,7 +62,7 @@ pub(super) fn by_lane(messages: Vec<Outbound>) -> BTreeMap<(NodeId, Lane), Vec<O
 }
 
 impl Driver {
-    pub(super) fn heard(&mut self, incoming: Incoming, permits: &mut Vec<Permit>) {
+    pub(super) fn receive(&mut self, incoming: Incoming, permits: &mut Vec<Permit>) {
         match incoming {
             Incoming::Frame { from, items, bytes, permit, .. } => {
                 permits.push(permit);
@@ -116,7 +116,7 @@ impl Driver {
                 }
                 self.core.connection_refused(peer);
             }
-            Incoming::Said { level, message } => self.log(level, "transport", || message),
+            Incoming::Log { level, message } => self.log(level, "transport", || message),
             Incoming::NotSent { to, items, .. } => self.not_sent(to, items),
             Incoming::SnapshotHeader { from, header, answer } => {
                 let _ = answer.send(self.core.accepts_transfer(

@@ -117,7 +117,7 @@ fn a_forward_that_never_left_is_taken_back() {
                     driver.post(vec![Outbound { to: 2, body: PeerMessage::Forward(forward) }]);
                 } else {
                     let items = vec![ItemBody::Forward(forward).into()];
-                    driver.heard(Incoming::NotSent { to: 2, lane: Lane::Bulk, items }, &mut Vec::new());
+                    driver.receive(Incoming::NotSent { to: 2, lane: Lane::Bulk, items }, &mut Vec::new());
                 }
             });
             assert_eq!(pending(&driver.core), (1, 0), "{found_at_once}");
@@ -138,7 +138,7 @@ fn raft_looks_again_where_a_peer_stands_whose_appends_did_not_leave_or_whose_str
             let dir = tempfile::tempdir().unwrap();
             let (mut driver, _outbox) = driver(leads(), &dir).await;
             assert!(streams_to(&driver.core, 2));
-            driver.turn(|driver| driver.heard(heard, &mut Vec::new()));
+            driver.turn(|driver| driver.receive(heard, &mut Vec::new()));
             assert_eq!((streams_to(&driver.core, 2), streams_to(&driver.core, 3)), (streams, true), "{story}");
         });
     }
@@ -162,7 +162,7 @@ fn a_peer_is_connected_when_both_of_its_lanes_are() {
             (up(Lane::Control), true),
         ] {
             let story = format!("{heard:?}");
-            driver.turn(|driver| driver.heard(heard, &mut Vec::new()));
+            driver.turn(|driver| driver.receive(heard, &mut Vec::new()));
             assert_eq!(driver.core.status().peers[&2].connected, connected, "{story}");
         }
     });
@@ -175,7 +175,7 @@ fn raft_hears_how_a_snapshot_fared_and_a_damaged_one_ends_the_node() {
         let (mut driver, _outbox) = driver(leads(), &dir).await;
         for (result, next) in [(Err("broken off".to_owned()), 11), (Ok(()), 51)] {
             sends_snapshot(&mut driver.core, 2, 50);
-            driver.turn(|driver| driver.heard(Incoming::SnapshotSent { to: 2, index: 50, result }, &mut Vec::new()));
+            driver.turn(|driver| driver.receive(Incoming::SnapshotSent { to: 2, index: 50, result }, &mut Vec::new()));
             assert_eq!(next_for(&driver.core, 2), next);
         }
         assert!(driver.stop.is_none());
@@ -195,7 +195,7 @@ fn a_call_whose_caller_is_gone_is_forgotten_and_no_other() {
         let call = |driver: &mut Driver| {
             let (answer, waits) = oneshot::channel();
             let call = Incoming::Call { request: Request::Read, timeout: Timeout::None, answer: answer.into() };
-            driver.turn(|driver| driver.heard(call, &mut Vec::new()));
+            driver.turn(|driver| driver.receive(call, &mut Vec::new()));
             waits
         };
         let (gone, _stays) = (call(&mut driver), call(&mut driver));
@@ -208,7 +208,7 @@ fn a_call_whose_caller_is_gone_is_forgotten_and_no_other() {
         let (answer, mut late) = oneshot::channel();
         let call =
             Incoming::Call { request: Request::Read, timeout: Timeout::After(Duration::ZERO), answer: answer.into() };
-        driver.turn(|driver| driver.heard(call, &mut Vec::new()));
+        driver.turn(|driver| driver.receive(call, &mut Vec::new()));
         driver.turn(Driver::tick);
         let ended = late.try_recv().unwrap().unwrap_err();
         assert_eq!((ended.code, driver.waiters.len()), (ErrorCode::Timeout, 1));

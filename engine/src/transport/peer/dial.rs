@@ -20,7 +20,7 @@ use super::queue::{LaneBody, LaneQueue};
 use crate::cluster::NodeId;
 use crate::sys::locks::lock;
 use crate::transport::config::{Lane, CONTROL_BYTES, PEER, SMALL};
-use crate::transport::connect::{chain, connect, of_status, Patience};
+use crate::transport::connect::{chain, connect, of_status, DialTimeouts};
 use crate::transport::envelope::{Open, Parts, OVERHEAD};
 use crate::transport::incoming::Incoming;
 use crate::transport::message_stream::MessageWriter;
@@ -259,7 +259,7 @@ async fn greet_and_send(local: &Local, peer: NodeId, lane: Lane, addr: &str, slo
             None => set.await,
         }
     };
-    let channel = connect(addr, &shared.names, Patience::from(config), shared.dialling().await).await?;
+    let channel = connect(addr, &shared.names, DialTimeouts::from(config), shared.dialling().await).await?;
     let max_bytes = match lane {
         Lane::Control => CONTROL_BYTES,
         Lane::Bulk => config.max_inflight_bytes,

@@ -20,7 +20,7 @@ use super::limits;
 use crate::cluster::NodeId;
 use crate::error::{Error, ErrorCode, Result};
 use crate::transport::config::SNAPSHOT;
-use crate::transport::connect::{self, Patience};
+use crate::transport::connect::{self, DialTimeouts};
 use crate::transport::incoming::Incoming;
 use crate::transport::service::{Inbound, Registration};
 use crate::wire::{
@@ -115,9 +115,10 @@ pub async fn send(
     let stall = config.snapshot_stall;
     let size = if header.has_file { header.size } else { 0 };
     let hello = local.hello(to, StreamKind::Snapshot).ok_or("not ready for a handshake")?;
-    let channel = connect::connect(addr, &local.shared.names, Patience::from(config), local.shared.dialling().await)
-        .await
-        .map_err(|why| why.reason)?;
+    let channel =
+        connect::connect(addr, &local.shared.names, DialTimeouts::from(config), local.shared.dialling().await)
+            .await
+            .map_err(|why| why.reason)?;
     let (chunks, body) = mpsc::channel(2);
     let push = |message: Bytes| async {
         match timeout(stall, chunks.send(message)).await {

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 /// Where the driver puts the answer to a call.
 #[derive(Debug)]
-pub struct AnswerSlot(Way);
+pub struct AnswerSlot(Destination);
 
 #[derive(Debug)]
-enum Way {
+enum Destination {
     /// The call has an HTTP/2 stream of its own, or the caller is in this process.
     Alone(oneshot::Sender<Result<Reply>>),
     /// The call is one of many on a stream.
@@ -30,28 +30,28 @@ struct Numbered {
 
 impl From<oneshot::Sender<Result<Reply>>> for AnswerSlot {
     fn from(answer: oneshot::Sender<Result<Reply>>) -> Self {
-        AnswerSlot(Way::Alone(answer))
+        AnswerSlot(Destination::Alone(answer))
     }
 }
 
 impl AnswerSlot {
     pub(in crate::transport) fn numbered(stream: &Arc<AnswerStream>, number: u64, booked: CallPermit) -> Self {
-        AnswerSlot(Way::Numbered(Numbered { stream: Arc::clone(stream), number, booked: Some(booked) }))
+        AnswerSlot(Destination::Numbered(Numbered { stream: Arc::clone(stream), number, booked: Some(booked) }))
     }
 
     /// Whether the caller has stopped waiting for the reply.
     pub fn is_closed(&self) -> bool {
         match &self.0 {
-            Way::Alone(answer) => answer.is_closed(),
-            Way::Numbered(one) => !one.stream.awaits(one.number),
+            Destination::Alone(answer) => answer.is_closed(),
+            Destination::Numbered(one) => !one.stream.awaits(one.number),
         }
     }
 
     /// Sends the reply, or returns it if the caller has stopped waiting.
     pub fn send(self, answer: Result<Reply>) -> Result<(), Result<Reply>> {
         match self.0 {
-            Way::Alone(to) => to.send(answer),
-            Way::Numbered(mut one) => match one.booked.take() {
+            Destination::Alone(to) => to.send(answer),
+            Destination::Numbered(mut one) => match one.booked.take() {
                 Some(booked) if one.stream.awaits(one.number) => {
                     one.stream.answer(one.number, answer, Some(booked));
                     Ok(())

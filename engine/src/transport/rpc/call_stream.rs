@@ -65,7 +65,7 @@ impl Caller {
 
 /// An event that a connection reports to its client.
 #[derive(Debug)]
-pub enum Heard {
+pub enum ConnectionEvent {
     /// The outcomes of calls that have no task of their own.
     Answers(Vec<Answered>),
     /// The member list, as reported by the node at `from`.
@@ -226,7 +226,7 @@ impl Line {
         }
         if !untold.is_empty() {
             // A client that has ended needs no answers.
-            let _ = self.client.heard.send(Heard::Answers(untold));
+            let _ = self.client.heard.send(ConnectionEvent::Answers(untold));
         }
     }
 
@@ -311,7 +311,7 @@ async fn read(mut answers: Streaming<Bytes>, line: Arc<Line>, addr: String) {
                     if let Err(other) = line.client.admit(&addr, cluster) {
                         break Status::failed_precondition(other.reason);
                     }
-                    let _ = line.client.heard.send(Heard::Members { from: addr.clone(), members });
+                    let _ = line.client.heard.send(ConnectionEvent::Members { from: addr.clone(), members });
                     continue;
                 }
                 if decode_answers(&message, &mut |number, answer| line.answered(number, answer)).is_err() {
@@ -326,12 +326,12 @@ async fn read(mut answers: Streaming<Bytes>, line: Arc<Line>, addr: String) {
     line.end(why);
 }
 
-struct Ends {
+struct EndOnDrop {
     line: Arc<Line>,
     reader: AbortHandle,
 }
 
-impl Drop for Ends {
+impl Drop for EndOnDrop {
     fn drop(&mut self) {
         self.line.end(Status::cancelled("the client was closed"));
         self.reader.abort();
@@ -340,7 +340,7 @@ impl Drop for Ends {
 
 /// The call stream to one node. It is closed when the last clone is dropped.
 #[derive(Clone)]
-pub struct CallStream(Arc<Ends>);
+pub struct CallStream(Arc<EndOnDrop>);
 
 impl CallStream {
     /// Opens the stream. Returns `None` if the node is too old to support the method, or has no free slot for the
@@ -361,7 +361,7 @@ impl CallStream {
         )?;
         let Ok(answers) = opened.map(tonic::Response::into_inner) else { return Ok(None) };
         let reader = tokio::spawn(read(answers, Arc::clone(&line), addr.to_owned())).abort_handle();
-        Ok(Some(CallStream(Arc::new(Ends { line, reader }))))
+        Ok(Some(CallStream(Arc::new(EndOnDrop { line, reader }))))
     }
 
     pub fn has_ended(&self) -> bool {
@@ -397,7 +397,7 @@ mod tests {
 
     use super::*;
     use crate::error::{Committed, Error, ErrorCode};
-    use crate::transport::rpc::calls_codec::{decode_calls, Said};
+    use crate::transport::rpc::calls_codec::{decode_calls, ClientMessage};
 
     fn propose() -> Request {
         Request::Propose(vec![7; 100].into())
@@ -415,8 +415,8 @@ mod tests {
         let (mut calls, mut withdrawn) = (Vec::new(), Vec::new());
         decode_calls(&message.concat(), &mut |said| {
             match said {
-                Said::Call { number, .. } => calls.push(number),
-                Said::Withdrawn { number } => withdrawn.push(number),
+                ClientMessage::Call { number, .. } => calls.push(number),
+                ClientMessage::Withdrawn { number } => withdrawn.push(number),
             }
             Ok(())
         })
@@ -493,7 +493,7 @@ mod tests {
         line.answered(numbers[0], Ok(Ok(Reply::Done)));
         line.tell();
         let tokens = |heard| {
-            let Heard::Answers(all) = heard else { panic!("no answers") };
+            let ConnectionEvent::Answers(all) = heard else { panic!("no answers") };
             all.into_iter().map(|one| (one.token, one.outcome.is_sent())).collect::<Vec<_>>()
         };
         assert_eq!(tokens(told.try_recv().unwrap()), [(12, true), (10, true)]);

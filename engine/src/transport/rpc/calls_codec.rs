@@ -77,7 +77,7 @@ struct NumberedAnswer {
 
 /// One element of a client's message.
 #[derive(Debug, PartialEq)]
-pub enum Said {
+pub enum ClientMessage {
     /// A call. `bytes` is its encoded length. The error can be sent as its answer.
     Call {
         number: u64,
@@ -168,11 +168,14 @@ fn elements(message: &[u8], each: &mut dyn FnMut(Element<'_>) -> Result<(), Malf
 }
 
 /// Decodes a client's message, and calls `each` with everything in it.
-pub fn decode_calls(message: &[u8], each: &mut dyn FnMut(Said) -> Result<(), Malformed>) -> Result<(), Malformed> {
+pub fn decode_calls(
+    message: &[u8],
+    each: &mut dyn FnMut(ClientMessage) -> Result<(), Malformed>,
+) -> Result<(), Malformed> {
     elements(message, &mut |Element { number, content, withdrawn }| {
         each(match withdrawn {
-            false => Said::Call { number, bytes: content.len(), call: decode_call(content) },
-            true => Said::Withdrawn { number },
+            false => ClientMessage::Call { number, bytes: content.len(), call: decode_call(content) },
+            true => ClientMessage::Withdrawn { number },
         })
     })
 }
@@ -193,7 +196,7 @@ mod tests {
     use proptest::prelude::*;
     use std::time::Duration;
 
-    fn said(message: &[u8]) -> Result<Vec<Said>, Malformed> {
+    fn said(message: &[u8]) -> Result<Vec<ClientMessage>, Malformed> {
         let mut all = Vec::new();
         decode_calls(message, &mut |said| {
             all.push(said);
@@ -218,11 +221,11 @@ mod tests {
                 let request = Request::Propose(data.into());
                 if withdrawn {
                     message.extend(encode_withdrawal(number));
-                    sent.push(Said::Withdrawn { number });
+                    sent.push(ClientMessage::Withdrawn { number });
                 } else {
                     message.extend(encode_numbered(number, &request, Some(timeout)).unwrap());
                     let bytes = crate::transport::rpc::codec::encode_call(&request, Some(timeout)).len();
-                    sent.push(Said::Call { number, bytes, call: Ok((request, Timeout::After(timeout))) });
+                    sent.push(ClientMessage::Call { number, bytes, call: Ok((request, Timeout::After(timeout))) });
                 }
             }
             prop_assert_eq!(said(&message).unwrap(), sent);
@@ -266,9 +269,9 @@ mod tests {
         let mut message = vec![0x0a, 5, 0x08, 1, 0x12, 1, 0xff];
         message.extend(&good);
         let all = said(&message).unwrap();
-        let Said::Call { number: 1, call: Err(error), .. } = &all[0] else { panic!("{all:?}") };
+        let ClientMessage::Call { number: 1, call: Err(error), .. } = &all[0] else { panic!("{all:?}") };
         assert_eq!((error.code, error.committed), (ErrorCode::InvalidArgument, Committed::No));
-        assert!(matches!(&all[1], Said::Call { number: 2, call: Ok((Request::Read, Timeout::None)), .. }));
+        assert!(matches!(&all[1], ClientMessage::Call { number: 2, call: Ok((Request::Read, Timeout::None)), .. }));
     }
 
     #[test]

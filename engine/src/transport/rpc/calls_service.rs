@@ -12,7 +12,7 @@ use tonic::{Status, Streaming};
 use super::answer_slot::AnswerSlot;
 use super::answer_stream::{AnswerStream, AnswersBody, NotOpened};
 use super::call_budget::{CallShare, PER_CALL};
-use super::calls_codec::{decode_calls, encode_members, Said};
+use super::calls_codec::{decode_calls, encode_members, ClientMessage};
 use super::gate::Gate;
 use super::reply_body::{respond, Framing};
 use crate::error::{Error, ErrorCode, Result};
@@ -91,8 +91,8 @@ impl CallReader {
             self.answers.room().await;
             let Some(message) = self.calls.message().await? else { return Ok(()) };
             decode_calls(&message, &mut |said| match said {
-                Said::Call { number, bytes, call } => self.take(number, bytes, call),
-                Said::Withdrawn { number } => {
+                ClientMessage::Call { number, bytes, call } => self.take(number, bytes, call),
+                ClientMessage::Withdrawn { number } => {
                     self.answers.withdrawn(number);
                     Ok(())
                 }

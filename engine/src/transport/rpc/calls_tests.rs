@@ -24,7 +24,7 @@ use crate::error::{Committed, Error, ErrorCode};
 use crate::request::{Reply, Request};
 use crate::transport::access::Caller;
 use crate::transport::config::{CALLS, CALLS_MESSAGE};
-use crate::transport::connect::{connect, Patience};
+use crate::transport::connect::{connect, DialTimeouts};
 use crate::transport::envelope::Envelope;
 use crate::transport::guard::Accepted;
 use crate::transport::host_names::HostNames;
@@ -33,7 +33,7 @@ use crate::transport::tests::{run, sealed, settings, stranger, Host};
 use crate::transport::*;
 
 async fn connected(addr: &str) -> ClientConnection {
-    let channel = connect(addr, &HostNames::default(), Patience::from(&settings(7, "")), None).await.unwrap();
+    let channel = connect(addr, &HostNames::default(), DialTimeouts::from(&settings(7, "")), None).await.unwrap();
     let client = ClientLink::new(mpsc::unbounded_channel().0);
     ClientConnection::open(channel, addr, Duration::from_secs(20), client).await.unwrap()
 }
@@ -212,7 +212,7 @@ fn a_client_that_does_not_read_its_answers_is_cut_off_and_no_other_waits() {
         let replies = config.replies.clone();
         let mut host = Host::start(config).await;
         let addr = host.transport.local_addr();
-        let channel = connect(&addr, &HostNames::default(), Patience::from(&settings(7, "")), None).await.unwrap();
+        let channel = connect(&addr, &HostNames::default(), DialTimeouts::from(&settings(7, "")), None).await.unwrap();
         let (say, body) = mpsc::channel::<Bytes>(64);
         let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
         grpc.ready().await.unwrap();

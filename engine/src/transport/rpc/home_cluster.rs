@@ -15,7 +15,7 @@ use http::HeaderValue;
 use tokio::sync::mpsc;
 use tonic::metadata::MetadataMap;
 
-use super::call_stream::Heard;
+use super::call_stream::ConnectionEvent;
 use crate::cluster::Uid;
 use crate::error::ErrorCode;
 use crate::sys::locks::lock;
@@ -55,13 +55,13 @@ impl NodeCluster {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct KnownClusters {
     home: Option<Uid>,
     /// The cluster that was last found at each address.
     at: BTreeMap<String, Uid>,
 }
 
-impl Known {
+impl KnownClusters {
     fn addrs(&self, cluster: Uid) -> String {
         let addrs: Vec<&str> =
             self.at.iter().filter(|(_, at)| **at == cluster).map(|(addr, _)| addr.as_str()).collect();
@@ -72,12 +72,12 @@ impl Known {
 /// The client state that its connections share: the channel on which they report events, and the client's cluster.
 #[derive(Clone, Debug)]
 pub struct ClientLink {
-    pub heard: mpsc::UnboundedSender<Heard>,
-    known: Arc<Mutex<Known>>,
+    pub heard: mpsc::UnboundedSender<ConnectionEvent>,
+    known: Arc<Mutex<KnownClusters>>,
 }
 
 impl ClientLink {
-    pub fn new(heard: mpsc::UnboundedSender<Heard>) -> Self {
+    pub fn new(heard: mpsc::UnboundedSender<ConnectionEvent>) -> Self {
         ClientLink { heard, known: Arc::default() }
     }
 
@@ -115,7 +115,7 @@ impl ClientLink {
         );
         if is_news {
             // A client that has ended needs no news.
-            let _ = self.heard.send(Heard::OtherCluster(reason.clone()));
+            let _ = self.heard.send(ConnectionEvent::OtherCluster(reason.clone()));
         }
         Err(Unreachable { code: ErrorCode::ClusterMismatch, reason, refused: false })
     }
@@ -128,7 +128,7 @@ mod tests {
     const OURS: NodeCluster = NodeCluster::Is(Uid(0xa1));
     const OTHER: NodeCluster = NodeCluster::Is(Uid(0xb2));
 
-    fn link() -> (ClientLink, mpsc::UnboundedReceiver<Heard>) {
+    fn link() -> (ClientLink, mpsc::UnboundedReceiver<ConnectionEvent>) {
         let (heard, hears) = mpsc::unbounded_channel();
         (ClientLink::new(heard), hears)
     }
@@ -147,7 +147,7 @@ mod tests {
                 assert!(refused.reason.contains(part), "{part}: {refused}");
             }
         }
-        assert!(matches!(hears.try_recv(), Ok(Heard::OtherCluster(reason)) if reason.contains("at b:2")));
+        assert!(matches!(hears.try_recv(), Ok(ConnectionEvent::OtherCluster(reason)) if reason.contains("at b:2")));
         assert!(hears.try_recv().is_err(), "told once");
         assert_eq!(link.admit("b:2", OURS), Ok(()));
     }

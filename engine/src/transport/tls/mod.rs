@@ -57,9 +57,9 @@ struct Present {
 }
 
 /// A guard that allows the next check to start when this one ends, even by a panic.
-struct Looking(Arc<Tls>);
+struct CheckGuard(Arc<Tls>);
 
-impl Drop for Looking {
+impl Drop for CheckGuard {
     fn drop(&mut self) {
         self.0.looking.store(false, Ordering::Release);
     }
@@ -86,7 +86,7 @@ impl std::fmt::Debug for Tls {
 
 /// The TLS configuration for dialling, and the server name to verify if one is configured.
 #[derive(Clone, Debug)]
-pub struct Dialling {
+pub struct DialConfig {
     pub config: Arc<ClientConfig>,
     /// The file of this side's certificate, for error messages.
     pub cert: PathBuf,
@@ -94,7 +94,7 @@ pub struct Dialling {
     roles: Arc<Roles>,
 }
 
-impl Dialling {
+impl DialConfig {
     /// Checks that the verified certificate of `addr` may act as a node (S32, roles).
     pub fn check_role(&self, addr: &str, chain: Option<&[CertificateDer<'_>]>) -> Result<(), Unreachable> {
         Identity::of(chain, &self.roles).check_node().map_err(|why| Unreachable {
@@ -161,7 +161,7 @@ impl Tls {
         let due = lock(&self.present).looked.elapsed() >= LOOK;
         // Run one check at a time, so that a hung disk blocks one thread instead of one per connection.
         if due && !self.looking.swap(true, Ordering::AcqRel) {
-            let looking = Looking(Arc::clone(self));
+            let looking = CheckGuard(Arc::clone(self));
             let look = tokio::task::spawn_blocking(move || looking.0.look());
             // If the check times out, a later caller receives its message.
             let _ = timeout(PATIENCE, look).await;
@@ -196,10 +196,13 @@ impl Tls {
         present.news = news.or(present.news.take());
     }
 
-    pub async fn dialling(self: &Arc<Self>) -> (Dialling, Option<News>) {
+    pub async fn dialling(self: &Arc<Self>) -> (DialConfig, Option<News>) {
         let (loaded, news) = self.current().await;
         let name = server_name(&self.files.server_name);
-        (Dialling { config: loaded.client, cert: self.files.cert.clone(), name, roles: Arc::clone(&self.roles) }, news)
+        (
+            DialConfig { config: loaded.client, cert: self.files.cert.clone(), name, roles: Arc::clone(&self.roles) },
+            news,
+        )
     }
 
     /// Returns the owner of a verified certificate.

@@ -47,7 +47,7 @@ async fn two() -> Two {
 /// Returns what `host` reports for the log, or about a node that it cannot dial. Skips expiry warnings.
 async fn told(host: &mut Host) -> String {
     host.until(|i| match i {
-        Incoming::Said { message, .. } if !message.starts_with("the certificate ") => Some(message),
+        Incoming::Log { message, .. } if !message.starts_with("the certificate ") => Some(message),
         Incoming::DialFailed { why, .. } => Some(format!("{:?} {}", why.code, why.reason)),
         _ => None,
     })
@@ -290,7 +290,7 @@ fn certificates_are_replaced_while_the_node_runs_and_broken_ones_are_not_taken()
         tokio::time::sleep(Duration::from_millis(1100)).await;
         a.transport.hang_up(2);
         let trouble = b.until(|i| match i {
-            Incoming::Said { level: slog::Level::Error, message } => Some(message),
+            Incoming::Log { level: slog::Level::Error, message } => Some(message),
             _ => None,
         });
         let trouble = beside(&mut a, trouble).await;

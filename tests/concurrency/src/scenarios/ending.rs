@@ -9,11 +9,11 @@ use shuttle::thread;
 use super::queue::RAFTIFY_WAKE_NONE;
 use super::queueing::new_queue;
 use super::record::RAFTIFY_EVENT_CLOSED;
-use super::sink::Ending;
+use super::sink::Shutdown;
 
 pub fn closed_is_in_the_queue_when_a_wait_for_it_ends() {
     let queue = new_queue(RAFTIFY_WAKE_NONE);
-    let ending = Arc::new(Ending::new(queue.queue(), 1, false));
+    let ending = Arc::new(Shutdown::new(queue.queue(), 1, false));
     let engine = Arc::clone(&ending);
     let engine = thread::spawn(move || engine.engine_ended(Ok(())));
     assert!(ending.wait(Duration::MAX));
@@ -24,8 +24,8 @@ pub fn closed_is_in_the_queue_when_a_wait_for_it_ends() {
 
 pub fn both_ends_race() {
     let queue = new_queue(RAFTIFY_WAKE_NONE);
-    let ending = Arc::new(Ending::new(queue.queue(), 1, true));
-    let ends: [fn(&Ending); 4] =
+    let ending = Arc::new(Shutdown::new(queue.queue(), 1, true));
+    let ends: [fn(&Shutdown); 4] =
         [|e| e.engine_ended(Ok(())), |e| e.machine_gone(), |e| assert!(e.wait(Duration::MAX)), |e| e.engine_ended(Ok(()))];
     let ends = ends.map(|end| {
         let ending = Arc::clone(&ending);

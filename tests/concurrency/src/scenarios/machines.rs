@@ -16,7 +16,7 @@ use super::machine_thread::{Answers, MachineThread, Results, SnapshotIn, Snapsho
 use super::queue::RAFTIFY_WAKE_NONE;
 use super::queueing::new_queue;
 use super::record::{Entry, RAFTIFY_EVENT_CLOSED};
-use super::sink::{Ending, NodeSink};
+use super::sink::{Shutdown, NodeSink};
 
 /// Records what the C callbacks saw. They cannot assert, because they must not unwind.
 #[derive(Default)]
@@ -144,7 +144,7 @@ pub fn the_node_ends_while_the_machine_works() {
     // SAFETY: the struct is fully initialised.
     let (machine, taken) = unsafe { Machine::take(&functions) };
     taken.expect("the struct is right");
-    let ending = Arc::new(Ending::new(queue.queue(), 1, true));
+    let ending = Arc::new(Shutdown::new(queue.queue(), 1, true));
     let gone = Arc::clone(&ending);
     let machine = Box::new(machine.expect("the struct is right"));
     let machine = Arc::new(MachineThread::spawn(machine, move || gone.machine_gone()).expect("a thread"));

@@ -26,7 +26,7 @@ use super::open_requests::Kind;
 use super::queue::RAFTIFY_WAKE_NONE;
 use super::queueing::{new_queue, Seen, Shared};
 use super::record::{RAFTIFY_EVENT_APPLY, RAFTIFY_EVENT_CLOSED, RAFTIFY_EVENT_COMPLETION};
-use super::sink::{Ending, NodeSink};
+use super::sink::{Shutdown, NodeSink};
 
 /// The outcomes of requests in all schedules so far. This is not a checker lock, because scenario threads never use
 /// it to signal each other.
@@ -258,7 +258,7 @@ fn start(pushed: Option<&Traces>) -> Node {
     let (inputs, outbox) = unbounded_channel();
     let door = Arc::<Door>::default();
     let inbox = Arc::new(Inbox::new(inputs.clone(), Arc::clone(&door), BOUNDS));
-    let ending = Arc::new(Ending::new(queue.queue(), 1, pushed.is_some()));
+    let ending = Arc::new(Shutdown::new(queue.queue(), 1, pushed.is_some()));
     let machine = pushed.map(|traces| {
         let (machine, ending) = (Box::new(Pushed(Arc::clone(&inbox), traces.clone())), Arc::clone(&ending));
         Arc::new(MachineThread::spawn(machine, move || ending.machine_gone()).expect("a thread"))
