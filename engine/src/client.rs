@@ -514,19 +514,17 @@ fn overdue(cluster: &Cluster, progress: &Progress, committed: Committed, request
             None => error,
         };
     }
-    if progress.is_sent() {
-        return timed_out(after, committed);
-    }
+    // Opening a session has no deadline of its own, so a retry of it can be in flight at any time.
+    let awaits_reply = progress.is_sent() && *request != Request::OpenSession;
+    use ErrorCode::{ClusterMismatch, ConnectionFailed, NoLeader, NotLeader};
     match last {
         // A node returned a specific error, which is more informative than a timeout.
         Some(last)
-            if !matches!(
-                last.code,
-                ErrorCode::ConnectionFailed | ErrorCode::ClusterMismatch | ErrorCode::NotLeader | ErrorCode::NoLeader
-            ) =>
+            if !awaits_reply && !matches!(last.code, ConnectionFailed | ClusterMismatch | NotLeader | NoLeader) =>
         {
             last
         }
+        _ if progress.is_sent() => timed_out(after, committed),
         // Any node can answer a status request, so a missing leader is not the cause.
         Some(last) if *request == Request::Status => Error::not_done(
             ErrorCode::ConnectionFailed,

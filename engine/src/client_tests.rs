@@ -128,6 +128,17 @@ impl Asker {
         assert_eq!(completion.token, 7);
         completion.result
     }
+
+    /// Returns the error of a command that the nodes reject until its deadline. On a busy machine a node may still owe
+    /// its reply at that time. The outcome is then unknown, and the command is sent again.
+    async fn rejection(&mut self) -> Error {
+        loop {
+            let error = self.ask(propose(), soon()).await.unwrap_err();
+            if (error.code, error.committed) != (ErrorCode::Timeout, Committed::Unknown) {
+                return error;
+            }
+        }
+    }
 }
 
 pub(super) fn options() -> ClientOptions {
@@ -389,7 +400,7 @@ fn that_a_node_was_removed_is_the_answer_where_nobody_else_has_one() {
         let nobody = dead().await;
         for addrs in [[&gone.addr, &nobody], [&nobody, &gone.addr]] {
             let mut asker = Asker::new(&addrs.map(String::as_str));
-            assert_eq!(asker.ask(propose(), soon()).await, removed().unwrap());
+            assert_eq!(Err(asker.rejection().await), removed().unwrap());
         }
     });
 }
@@ -463,10 +474,24 @@ fn a_refusal_that_lasts_is_the_answer_at_the_deadline() {
     in_runtime(async {
         let node = scripted(vec![Some(Err(Error::not_done(ErrorCode::Overloaded, "full")))]).await;
         let mut asker = Asker::new(&[&node.addr]);
-        // A busy machine has to connect, and to ask more than once.
-        let error = asker.ask(propose(), Timeout::After(Duration::from_secs(3))).await.unwrap_err();
-        assert_eq!((error.code, error.committed), (ErrorCode::Overloaded, Committed::No));
-        assert!(lock(&node.asked).len() > 1);
+        while lock(&node.asked).len() < 2 {
+            let error = asker.rejection().await;
+            assert_eq!((error.code, error.committed), (ErrorCode::Overloaded, Committed::No));
+        }
+    });
+}
+
+#[test]
+fn a_rejected_command_is_not_retried_just_before_its_deadline() {
+    in_runtime(async {
+        let mut delay = Duration::from_millis(910);
+        let node = answering("127.0.0.1:0", None, move |_| {
+            std::thread::sleep(std::mem::take(&mut delay));
+            Some(Err(Error::not_done(ErrorCode::Overloaded, "full")))
+        })
+        .await;
+        Asker::new(&[&node.addr]).ask(propose(), soon()).await.unwrap_err();
+        assert!(lock(&node.asked).iter().filter(|asked| **asked == propose()).count() <= 1);
     });
 }
 

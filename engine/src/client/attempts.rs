@@ -202,6 +202,8 @@ async fn until_final(
     // Nodes found unusable since any other node last replied: they were removed but are still running, belong to
     // another cluster, or do not support queries.
     let mut gone: HashSet<String> = HashSet::new();
+    // A retry after this time would probably get no reply before the deadline.
+    let last_retry = deadline.and_then(|deadline| Instant::now().checked_add(for_the_node(deadline)));
     loop {
         let first = first.take();
         let addr = first
@@ -280,6 +282,10 @@ async fn until_final(
             biased;
             () = cluster.switched_from(&addr, &request), if unreachable => {}
             () = sleep(jitter(backoff)) => {}
+        }
+        // Such a retry would turn a definite rejection into a timeout with an unknown outcome.
+        if progress.earlier() == Committed::No && last_retry.is_some_and(|last| Instant::now() > last) {
+            return pending().await;
         }
         backoff = backoff.saturating_mul(2).min(BACKOFF_MAX);
     }

@@ -322,15 +322,17 @@ fn where_no_session_can_be_had_no_command_was_sent() {
     in_runtime(async {
         let old = Error::not_done(ErrorCode::InvalidArgument, "this node does not know the request");
         let lasts = Error::not_done(ErrorCode::Overloaded, "full");
-        for (line, code) in [
-            (Some(Err(old)), ErrorCode::InvalidArgument),
-            (Some(Err(lasts)), ErrorCode::Overloaded),
-            (Some(Err(unknown(ErrorCode::LeadershipLost))), ErrorCode::Timeout),
-            (Some(Ok(Reply::Done)), ErrorCode::Internal),
-            (None, ErrorCode::Timeout),
-        ] as [(Line, ErrorCode); 5]
+        for (lines, code) in [
+            (vec![Some(Err(old))], ErrorCode::InvalidArgument),
+            (vec![Some(Err(lasts.clone()))], ErrorCode::Overloaded),
+            // A retry is in flight at the deadline.
+            (vec![Some(Err(lasts)), None], ErrorCode::Overloaded),
+            (vec![Some(Err(unknown(ErrorCode::LeadershipLost)))], ErrorCode::Timeout),
+            (vec![Some(Ok(Reply::Done))], ErrorCode::Internal),
+            (vec![None], ErrorCode::Timeout),
+        ] as [(Vec<Line>, ErrorCode); 6]
         {
-            let node = scripted(vec![line]).await;
+            let node = scripted(lines).await;
             let mut asker = asker(&[&node]);
             for token in 0..10 {
                 asker.client.submit(token, propose(), soon()).unwrap();
