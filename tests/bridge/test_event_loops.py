@@ -180,7 +180,7 @@ def test_a_loop_may_end_with_the_close_of_its_last_node(tmp_path: Path, monkeypa
     tell = _threads.tell
 
     def late(loop: asyncio.AbstractEventLoop, callback: Any, *arguments: object) -> bool:
-        if callback is _threads._resolve:
+        if callback is _threads.resolve:
             time.sleep(0.05)
         return tell(loop, callback, *arguments)
 
