@@ -22,7 +22,7 @@ from .._ffi.durations import Duration
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
 from .._legacy.aliases import also
-from .._legacy.eraftpb import checked_message, encode_message
+from .._legacy.eraftpb import encode_message
 from .._legacy.messages import ConfChangeRequest, ConfChangeV2, Message
 from .._model.address import checked_address, checked_node_id
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
@@ -393,8 +393,7 @@ class RaftServiceClient:
 
         Kept for compatibility with raftify-py. Do not use it in new code.
         """
-        message = checked_message(self._take("send_message", "prepare_message", message))
-        encoded = encode_message(message)
+        encoded = encode_message(self._take("send_message", "prepare_message", message))
         await self._caller.request(
             "send_message()", lib.raftify_client_send_message, encoded, len(encoded), milliseconds(timeout)
         )

@@ -62,14 +62,10 @@ def _snapshot(snapshot: Snapshot) -> bytes:
     return out
 
 
-def checked_message(message: object) -> Message:
-    if not isinstance(message, Message):
-        raise InvalidArgument(f"send_message({message!r}): expected a Message")
-    return message
-
-
 def encode_message(message: Message) -> bytes:
     """Returns the message in Raft's wire format."""
+    if not isinstance(message, Message):
+        raise InvalidArgument(f"send_message({message!r}): expected a Message")
     parts = [
         _number(1, message.msg_type),
         _number(2, message.to),

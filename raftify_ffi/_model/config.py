@@ -242,8 +242,7 @@ class Config:
             setattr(self, name, _bytes(name, getattr(self, name)))
         self.to_native()
         if self.replace_lost_voters is not None:
-            ticks = self.settings().get("election_tick", _DEFAULT_ELECTION_TICKS)
-            least = round(_MIN_SILENT_ELECTIONS * ticks * self.tick_interval, 6)
+            least = round(_MIN_SILENT_ELECTIONS * _election_timeout(self), 6)
             if self.replace_lost_voters < least:
                 raise invalid(
                     "replace_lost_voters",
@@ -251,13 +250,6 @@ class Config:
                     "is too short: a voter that is only restarting would be removed permanently; use at least "
                     f"{least:g} (600 is recommended)",
                 )
-
-    def _hung_program(self) -> float:
-        """Returns `hung_program`, or its default: three election timeouts."""
-        if self.hung_program is not None:
-            return self.hung_program
-        ticks: int = self.settings().get("election_tick", _DEFAULT_ELECTION_TICKS)
-        return 3 * ticks * self.tick_interval
 
     def settings(self) -> dict[str, Any]:
         """Returns the settings that were given, under the engine's names for them."""
@@ -348,6 +340,16 @@ class Config:
             OSError: The file cannot be read.
         """
         return cls.from_dict(read_toml(path))
+
+
+def _election_timeout(config: Config) -> float:
+    ticks: int = config.settings().get("election_tick", _DEFAULT_ELECTION_TICKS)
+    return ticks * config.tick_interval
+
+
+def hung_program_of(config: Config) -> float:
+    """Returns `hung_program`, or its default: three election timeouts."""
+    return 3 * _election_timeout(config) if config.hung_program is None else config.hung_program
 
 
 def read_toml(path: str | os.PathLike[str]) -> dict[str, Any]:

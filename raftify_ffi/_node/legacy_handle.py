@@ -4,6 +4,7 @@ by the next `x()` call on the same handle.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from typing import Any
 
@@ -175,8 +176,6 @@ class RaftNode:
 
     async def inspect(self) -> str:
         """Returns the status of this node as JSON text."""
-        import json
-
         return json.dumps(self._raft.status.to_dict())
 
     async def store(self) -> Any:

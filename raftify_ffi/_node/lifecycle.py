@@ -36,7 +36,7 @@ from .._ffi.logs import LEVEL_POLL_INTERVAL_S, NodeLog, hand_over, level_name, l
 from .._ffi.pointer import Pointer
 from .._ffi.timeouts import milliseconds
 from .._model.background import spawn
-from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config
+from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config, hung_program_of
 from .._model.events import event_from_json
 from .._model.native_config import checked
 from .._model.reentrancy import as_store
@@ -285,7 +285,7 @@ class RunningNode(NodeCalls):
             spans=self.spans,
         )
         if self._store.queries_on_thread:
-            patience, scheduler = self._config._hung_program(), self.applier.scheduler
+            patience, scheduler = hung_program_of(self._config), self.applier.scheduler
             scheduler.read_on(QueryThreads(patience, scheduler.postpone, self._log))
         if self._machine is not None:
             self._machine.repair_index = self._repair_index

@@ -10,7 +10,7 @@ from .._errors import InvalidArgument
 from .._ffi.durations import Duration
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
-from .._legacy.eraftpb import checked_message, encode_message
+from .._legacy.eraftpb import encode_message
 from .._legacy.messages import Message
 from .._model.address import checked_node_id
 from .._model.config import Config
@@ -157,7 +157,7 @@ class RaftMembership(RaftBase[S]):
 
     async def _send_message(self, message: Message, timeout: Timeout) -> None:
         refuse_inside_store("send_message()")
-        encoded = encode_message(checked_message(message))
+        encoded = encode_message(message)
         await self._caller.request(lib.raftify_send_message, encoded, len(encoded), timeout=timeout)
 
     def _own_ticket(self, ticket: ClusterJoinTicket | Sequence[ClusterJoinTicket] | None) -> ClusterJoinTicket:

@@ -238,12 +238,13 @@ class View:
     def verdict(self) -> Verdict:
         """Returns whether the cluster is healthy, and why."""
         members = self.members_only()
-        verdict = members._verdict()
+        verdict = members.verdict_of_all()
         if ignored := [addr for addr in self.answers if addr not in members.answers]:
             return verdict._replace(summary=f"{verdict.summary}; ignored, not a member: {', '.join(ignored)}")
         return verdict
 
-    def _verdict(self) -> Verdict:
+    def verdict_of_all(self) -> Verdict:
+        """Like `verdict`, but counts every address as a member."""
         newest = self.newest()
         if newest is None:
             return Verdict(False, "no node answers", list(self.failures().values()))
