@@ -118,7 +118,7 @@ class Keys:
     @contextmanager
     def read(self) -> Iterator[None]:
         """Reads the keys of the terminal, which gets its settings back in the end."""
-        if not sys.stdin.isatty():
+        if sys.stdin is None or not sys.stdin.isatty():
             yield
             return
         import termios

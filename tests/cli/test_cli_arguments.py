@@ -15,9 +15,10 @@ import click
 import pytest
 
 from raftify_ffi import kit
+from raftify_ffi.cli import _render
 from raftify_ffi.cli._app import app, execute
 from raftify_ffi.cli._arguments import checked
-from raftify_ffi.cli._exit import ExitCode
+from raftify_ffi.cli._exit import ExitCode, InvalidUsage
 from raftify_ffi.testing import RaftClusters, free_ports
 
 CLI = (sys.executable, "-m", "raftify_ffi.cli")
@@ -140,3 +141,9 @@ async def test_a_backup_passes_through_pipes(raft_cluster: RaftClusters, tmp_pat
         for descriptor in (closed_pipe, screen, terminal):
             os.close(descriptor)
     assert os.listdir(tmp_path / "tmp") == []
+
+
+def test_a_closed_stdin_confirms_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stdin", None)
+    with pytest.raises(InvalidUsage, match="nothing was done; add --yes"):
+        _render.confirm("Replace the state?", "add --yes")

@@ -98,3 +98,9 @@ def test_a_logger_of_the_application_escapes_only_the_records_of_the_node(caplog
         own.info("two\nlines")
         Slogger(own).info("two\nmore")
     assert [*plain, *caplog.messages] == [ESCAPED, ESCAPED, ESCAPED, "two\nlines", "two\nmore"]
+
+
+def test_every_record_of_the_package_can_be_formatted_with_node_id_and_term() -> None:
+    record = logging.LogRecord("raftify.raft", logging.WARNING, logs.__file__, 1, "text", (), None)
+    assert logs.raft_log.filter(record)
+    assert logging.Formatter("%(node_id)s %(term)s %(message)s").format(record) == "None None text"

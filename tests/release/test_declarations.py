@@ -1,13 +1,15 @@
-"""Every copy of a setting or an error agrees with its declaration in the engine. A failure lists the places to edit."""
+"""Every copy of a setting, an error or an event agrees with its declaration in the engine."""
 
+import dataclasses
 import inspect
+import json
 import re
 
 from locations import ROOT
 
 import raftify_ffi
 from raftify_ffi import Config, RaftError, _errors
-from raftify_ffi._model import config, raft_config
+from raftify_ffi._model import config, events, raft_config
 from raftify_ffi.compat._config import _OPTION_DEFAULTS
 
 ENGINE_SETTINGS = "engine/core/src/types/config.rs"
@@ -118,3 +120,18 @@ def test_every_error_is_listed_everywhere_with_the_engines_code() -> None:
         }
         problems += [f"{name} is missing from {place}" for place, is_there in places.items() if not is_there]
     assert not problems, "\n".join(problems)
+
+
+def test_every_event_of_the_library_is_decoded_with_all_its_keys() -> None:
+    """A key or type that does not match would silently turn the event into an `UnknownEvent`."""
+    samples = dict.fromkeys(["reason", "label", "backup", "path"], "text")
+    samples |= {"role": "leader", "voters": [1], "learners": [], "addresses": {"1": "a:1"}, "groups": [[1, 2], [3]]}
+    listed = section("capi/src/record.rs", "The events and their keys are:", "Newer libraries may add events")
+    classes = set()
+    for names, keys in re.findall(r"(?:- |; )(\w+_\w+(?:, \w+)*)(?:: ([\w, ]+))?", re.sub(r" \(.*?\)", "", listed)):
+        facts = {key: samples.get(key, 7) for key in re.findall(r"\w+", keys)}
+        for name in names.split(", "):
+            event = events.event_from_json(json.dumps({"event": name, **facts}).encode())
+            assert json.loads(json.dumps(dataclasses.asdict(event))) == facts, name
+            classes.add(type(event))
+    assert classes == set(events._CLASS_BY_NAME.values())
