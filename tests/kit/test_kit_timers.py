@@ -184,3 +184,27 @@ def test_the_next_firing_of_a_periodic_timer_is_estimated() -> None:
     queues.raft.now -= 60
     later(queues, HOUR - 600)
     assert fired(queues) == 1 and queues.estimated_firings(["cleanup"]) == [start + 2 * HOUR]
+
+
+def test_replacing_a_timer_many_times_keeps_the_dates_of_the_others_and_bounds_the_stale_ones() -> None:
+    queues = Queues()
+    queues.cancel_timer("none")  # the first command sets the clock
+    start = queues.raft.now
+    queues.at("first", start + HOUR, "jobs", b"first")
+    for number in range(300):
+        queues.at("moved", start + 2 * HOUR + number, "jobs", b"moved")
+    assert len(queues.dates) < 110
+    seen = []
+    for _ in range(3):
+        later(queues, HOUR + 1)
+        seen.append(fired(queues))
+    assert seen == [1, 0, 1]
+
+
+def test_a_cron_timer_that_is_replaced_while_it_is_due_still_fires() -> None:
+    queues = Queues()
+    queues.cron("report", times_of("0 3 * * *"), "jobs", b"old")
+    queues.raft.now = queues.timers["report"].next + 1
+    assert queues.cron("report", times_of("0 3 * * *"), "jobs", b"new")
+    later(queues, 1)
+    assert fired(queues) == 1

@@ -14,6 +14,7 @@ import msgspec
 import pytest
 from cli_runner import raftify_cli
 from cluster import free_addrs, quick_config
+from modules import module_of
 from polling import until
 
 from raftify_ffi import Closed, Raft, Replicated, Since, command, query
@@ -224,6 +225,32 @@ def test_code_that_each_python_shows_differently_agrees_with_all_of_them(
             assert mine.changes(other, 1) == other.changes(mine, 1) == mine.within(0).changes(other.within(0), 1) == {}
             assert changed.changes(other, 1) == other.changes(changed, 1) == {"Shop.rename": False}
     assert fingerprint(QUIRKS.replace('= "title"', '= "name"')).changes(mine, 1) == {"Shop.rename": False}
+
+
+@pytest.mark.parametrize("use", ["fees.fee()", "fees.FEE", "FEE", "self.fee()", "partial_fee()"])
+def test_a_change_in_another_module_of_the_application_counts(
+    use: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = f"""
+import functools, fees, raftify_ffi
+from fees import FEE
+partial_fee = functools.partial(fees.fee)
+class Shop(raftify_ffi.Replicated):
+    fee = staticmethod(fees.fee)
+    @raftify_ffi.command
+    def buy(self) -> int:
+        total: int = {use}
+        return total
+"""
+
+    def with_fee(fee: int) -> Fingerprint:
+        fees = module_of(tmp_path / f"fees_{fee}.py", f"FEE = {fee}\ndef fee(): return FEE\n")
+        monkeypatch.setitem(sys.modules, "fees", fees)
+        monkeypatch.setitem(sys.modules, fees.__name__, fees)
+        return fingerprint_of(versions_of(module_of(tmp_path / "shop.py", shop).Shop))
+
+    assert with_fee(1).changes(with_fee(1), 1) == {}
+    assert with_fee(1).changes(with_fee(2), 1) == {"Shop.buy": False}
 
 
 def test_the_kit_has_no_fingerprint() -> None:

@@ -41,11 +41,6 @@ class NameIndex(TableBacked):
     def discard(self, name: str) -> None:
         self._table.pop(encode_text(name))
 
-    def replace(self, names: Iterable[str]) -> None:
-        """Replaces all names, several times faster than by including each."""
-        self._table.clear()
-        self._table.extend((key, b"") for key in sorted(map(encode_text, names)))
-
     def scan(self, prefix: str = "", after: str | None = None) -> Iterator[str]:
         """Yields the names that start with `prefix` and come after `after`."""
         found = self._table.scan_prefix(encode_text(prefix), None if after is None else encode_text(after))
