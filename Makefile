@@ -388,12 +388,12 @@ py-smoke: ## step: run the smoke tests on the oldest and the newest Python
 		$(MAKE) --no-print-directory py-test TEST_ENV=$$env PYTEST_ARGS="-n 3 -m 'smoke and not deep' $(SMOKE_FILES)"; \
 	done
 
-# The newest Python measures coverage with the least overhead.
+# The newest Python measures coverage with the least overhead. The tool imports sqlite3, which test_lazy_imports.py would notice.
 .PHONY: coverage
 coverage: MEASURE = $(<D)/bin/coverage run
 coverage: $(ENVS)/newest/.installed ## maintain: run the main Python suite, and list the lines of the package that it never ran
 	rm -rf target/coverage
-	$(PYTEST) $(PYTEST_ARGS)
+	$(PYTEST) $(PYTEST_ARGS) --ignore=tests/release/test_lazy_imports.py
 	$(<D)/bin/coverage combine --quiet
 	$(<D)/bin/coverage report
 
