@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from cluster import leader_of, nodes_in_one_loop, one_node
+from deadlines import times_out
 from polling import until
 
 from raftify_ffi import (
@@ -106,25 +107,23 @@ async def test_a_query_that_takes_too_long_is_an_error_at_its_caller_that_says_w
     async with one_node(tmp_path, Purse()) as raft, RaftServiceClient.connect(raft.addr) as client:
         await raft.call(Purse.put, 1)
 
-        def blocking() -> None:
+        def blocking(timeout: float) -> None:
             with connect_blocking(raft.addr) as blocks:
-                blocks.within(0.5).call(Purse.slow)
+                blocks.within(timeout).call(Purse.slow)
 
-        async def elsewhere() -> None:
-            await raft.within(0.5).call(Purse.slow)
+        async def elsewhere(timeout: float) -> None:
+            await raft.within(timeout).call(Purse.slow)
 
         local = f"^Purse.slow.* (has not replied|did not finish).*; {SLOW_QUERY_ADVICE}$"
         remote = f"{local}|^Purse.slow.*: no reply within"  # the node's reason may miss a client's deadline
-        calls: list[tuple[Callable[[], Awaitable[Any]], str]] = [
-            (lambda: raft.within(0.5).call(Purse.slow), local),
-            (lambda: client.within(0.5).call(Purse.slow), remote),
-            (lambda: asyncio.to_thread(blocking), remote),
-            (lambda: asyncio.to_thread(lambda: asyncio.run(elsewhere())), local),
+        calls: list[tuple[Callable[[float], Awaitable[Any]], str]] = [
+            (lambda timeout: raft.within(timeout).call(Purse.slow), local),
+            (lambda timeout: client.within(timeout).call(Purse.slow), remote),
+            (lambda timeout: asyncio.to_thread(blocking, timeout), remote),
+            (lambda timeout: asyncio.to_thread(asyncio.run, elsewhere(timeout)), local),
         ]
         for call, message in calls:
-            with pytest.raises(RaftTimeout, match=message) as caught:
-                await call()
-            assert caught.value.committed is False
+            assert (await times_out(call, RaftTimeout, message, first=0.5)).committed is False
             # Each of them still runs, and the node serves the others.
             assert await client.call(Purse.count) == await raft.call(Purse.count) == 1
 

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, one_node, quick_config
+from deadlines import growing_timeouts
 from stores import KeyValue
 
 from raftify_ffi import Closed, Raft, RaftError, RaftServiceClient, RaftTimeout
@@ -170,8 +171,13 @@ def test_a_node_that_was_closed_without_its_loop_applies_nothing_when_that_runs_
     loop, raft = home
 
     async def elsewhere() -> None:
-        with pytest.raises(RaftTimeout):
-            await raft.propose(b"b=2", timeout=0.2)
+        async with RaftServiceClient.connect(raft.addr) as client:
+            before = (await client.status(timeout=20)).commit_index
+            for timeout in growing_timeouts():
+                with pytest.raises(RaftTimeout):
+                    await raft.propose(b"b=2", timeout=timeout)
+                if (await client.status(timeout=20)).commit_index > before:
+                    break
         await raft.close(timeout=0.2)
         async with one_node(tmp_path, KeyValue()) as again:
             assert await again.read(lambda store: store.data) == {"a": "1", "b": "2"}

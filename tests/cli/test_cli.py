@@ -21,6 +21,7 @@ from typing import Any
 import click
 import pytest
 from cli_runner import answer, failure, raftify_cli, status_of, unreachable
+from deadlines import growing_timeouts
 from processes import Process, free_ports, run_command
 from rich.console import Console
 
@@ -346,7 +347,11 @@ def test_the_status_of_a_cluster_stays_readable_at_80_columns(capsys: pytest.Cap
 def test_what_listens_and_says_nothing_is_told_from_a_dead_address(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         addr = f"127.0.0.1:{silent.getsockname()[1]}"
-        reason = failure(raftify_cli(tmp_path, "status", addr, "--timeout", "0.5"), ExitCode.NO_CONNECTION)
+        for timeout in growing_timeouts(0.5):
+            done = raftify_cli(tmp_path, "status", addr, "--timeout", str(timeout))
+            if "the connection was accepted" in done.stderr:
+                break
+    reason = failure(done, ExitCode.NO_CONNECTION)
     assert reason.startswith(f"raftify_cli: {addr}: the connection was accepted, but no node answered")
 
 

@@ -10,7 +10,6 @@ import logging
 import os
 import pty
 import select
-import shutil
 import signal
 import sys
 from collections.abc import Iterator
@@ -20,9 +19,11 @@ from typing import Any
 import pytest
 from cli_runner import status_of, unreachable
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from deadlines import times_out
 from doc_examples import START_TIMEOUT, Workspace, blocks_of, three_in, workspace_in
 from polling import eventually, until
 from processes import Process, free_ports, run_command
+from skips import need
 from stores import KeyValue
 from terminals import in_terminal
 
@@ -118,8 +119,8 @@ async def test_a_changed_level_of_the_log_counts_while_the_node_runs(
 async def test_a_node_without_a_leader_says_for_whom_it_waits(tmp_path: Path) -> None:
     peers = dict(enumerate(free_addrs(2), start=1))
     async with Raft.build(1, peers[1], KeyValue(), quick_config(tmp_path), peers) as raft:
-        with pytest.raises(NoLeader, match=f"is waiting for a majority, 2 of 2 voters; start node 2 at {peers[2]}"):
-            await raft.wait_for(leader=True, timeout=0.5)
+        reason = f"is waiting for a majority, 2 of 2 voters; start node 2 at {peers[2]}"
+        await times_out(lambda timeout: raft.wait_for(leader=True, timeout=timeout), NoLeader, reason)
 
 
 async def test_initial_members_that_were_given_different_addresses_show_both_lists(tmp_path: Path) -> None:
@@ -418,8 +419,7 @@ def completed(shell: str, home: Path, environment: dict[str, str]) -> str:
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_the_tab_key_completes_a_command(workspace: Workspace, shell: str) -> None:
-    if shutil.which(shell) is None:
-        pytest.skip(f"there is no {shell}")
+    need(shell)
     home = workspace.directory / "home"
     home.mkdir()
     environment = {**workspace.environment(), "HOME": str(home), "TERM": "xterm"}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from deadlines import times_out
 from leader_failures import Failure
 from members import cluster_of
 
@@ -37,5 +38,5 @@ async def test_a_status_without_an_answer_names_the_members_that_are_asked(tmp_p
             assert (await client.status(timeout=LONG)).node_id == member.node_id
             failure.fail_process(member.pid)
             for ask in (client.status, client.get_peers):
-                with pytest.raises(RaftError, match=rf"it was created with \({member.addr}\), so add more"):
-                    await ask(timeout=1.0)
+                advice = rf"it was created with \({member.addr}\), so add more"
+                await times_out(lambda timeout, ask=ask: ask(timeout=timeout), RaftError, advice, first=1.0)

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from cli_runner import answer, raftify_cli
 from cluster import free_addrs, quick_config
+from deadlines import times_out
 from polling import TIMEOUT, until
 
 from raftify_ffi import (
@@ -103,8 +104,12 @@ async def test_a_node_that_has_not_joined_does_not_serve_its_empty_state(tmp_pat
         async with Raft.build(4, addr, Tally(), quick_config(tmp_path), {4: addr, **cluster.addrs}):
             async with RaftServiceClient.connect(stale_url(addr)) as client:
                 await client.status()
-                with pytest.raises(NoLeader, match="has not joined a cluster"):
-                    await client.within(2).call(Tally.total)
+                await times_out(
+                    lambda limit: client.within(limit).call(Tally.total),
+                    NoLeader,
+                    "has not joined a cluster",
+                    first=1.0,
+                )
             async with RaftServiceClient.connect(stale_url(addr, cluster.addrs[1])) as client:
                 assert await client.call(Tally.total) == 1
 

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import pytest
 from cli_runner import answer, failure, raftify_cli
 from cluster import free_addrs, one_node, quick_config
+from deadlines import growing_timeouts, times_out
 from polling import TIMEOUT, until
 from stores import KeyValue
 
@@ -54,8 +55,8 @@ async def test_a_node_that_has_not_joined_answers_only_for_itself(nodes: Nodes) 
             assert (await client.status(timeout=TIMEOUT)).role is Role.WAITING
     async with RaftServiceClient.connect(nodes.unjoined.addr) as client:
         await client.status(timeout=TIMEOUT)
-        with pytest.raises(NoLeader, match=r"node 4 at .* has not joined a cluster"):
-            await client.get_peers(timeout=2)
+        reason = r"node 4 at .* has not joined a cluster"
+        await times_out(lambda timeout: client.get_peers(timeout=timeout), NoLeader, reason, first=1.0)
 
 
 @pytest.mark.parametrize(
@@ -71,8 +72,11 @@ async def test_a_node_that_has_not_joined_answers_only_for_itself(nodes: Nodes) 
 )
 async def test_commands_fail_if_no_member_answers(nodes: Nodes, tmp_path: Path, command: str) -> None:
     await nodes.member.close()
-    words = command.replace("ADDR", nodes.unjoined.addr).split()
-    done = await asyncio.to_thread(raftify_cli, tmp_path, *words, "--endpoints", nodes.unjoined.addr, "--timeout", "3")
+    words = f"{command} --endpoints ADDR".replace("ADDR", nodes.unjoined.addr).split()
+    for timeout in growing_timeouts(3.0):
+        done = await asyncio.to_thread(raftify_cli, tmp_path, *words, "--timeout", str(timeout))
+        if "has not joined a cluster" in done.stderr:
+            break
     assert "has not joined a cluster" in failure(done, ExitCode.UNHEALTHY)
 
 
@@ -80,7 +84,10 @@ async def test_replace_does_not_take_a_learner_for_a_replacement(nodes: Nodes, t
     (absent,) = free_addrs(1)
     await nodes.member.members.add(5, absent, learner=True)
     endpoints = f"{nodes.unjoined.addr},{nodes.member.addr}"
-    replace = ("member", "replace", endpoints, "9", "5", absent, "--timeout", "3")
-    assert "still a learner" in failure(await asyncio.to_thread(raftify_cli, tmp_path, *replace), ExitCode.TIMEOUT)
+    replace = ("member", "replace", endpoints, "9", "5", absent)
+    for timeout in growing_timeouts(3.0):
+        done = await asyncio.to_thread(raftify_cli, tmp_path, *replace, "--timeout", str(timeout))
+        if "still a learner" in failure(done, ExitCode.TIMEOUT):
+            break
     listed = answer(await asyncio.to_thread(raftify_cli, tmp_path, "member", "list", endpoints))
     assert [(one["id"], one["kind"]) for one in listed["members"]] == [(1, "voter"), (5, "learner")]

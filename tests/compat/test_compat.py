@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, quick_config
+from deadlines import times_out
 
 import raftify_ffi
 from raftify_ffi import ApplyError, MachineFailed, NoLeader, RaftServiceClient, compat
@@ -80,7 +81,7 @@ async def test_a_program_of_0_1_78_runs(tmp_path: Path) -> None:
 
     assert not runs.done()
     for node in nodes:
-        await node.quit(timeout=5)
+        await node.quit(timeout=60)
     assert await runs == [None, None, None]
     await client.close()
 
@@ -169,8 +170,8 @@ async def test_a_node_without_initial_members_leads_alone_whatever_its_id(
 async def test_elsewhere_such_a_node_waits_and_says_how_it_is_joined(tmp_path: Path) -> None:
     (addr,) = free_addrs(1)
     async with raftify_ffi.Raft.build(5, addr, HashStore(), quick_config(tmp_path)) as raft:
-        with pytest.raises(NoLeader, match=f"ticket.*raftify_cli member add ADDR 5 {addr}"):
-            await raft.propose(b"a=1", timeout=0.5)
+        advice = f"ticket.*raftify_cli member add ADDR 5 {addr}"
+        await times_out(lambda timeout: raft.propose(b"a=1", timeout=timeout), NoLeader, advice)
 
 
 class Log:

@@ -58,7 +58,7 @@ def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path, fai
 def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_gracefully(tmp_path: Path) -> None:
     with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app:
         run = app.signature("run")
-        worker = cluster.worker(cluster.url(timeout=1), "prefork")
+        worker = cluster.worker(url, "prefork")
         header = [app.signature("crash_once", ["crash"]), run.clone(["plain"])]
         assert chord(header, app=app)(app.signature("join")).get(PATIENCE_S) == "crash plain"
 
@@ -68,7 +68,7 @@ def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_graceful
         revoked.revoke()
         assert inspect.revoked() == {"celery@worker": [revoked.id]}
 
-        during = run.delay("during", gate="during")
+        during = app.send_task("run_and_store_at", ["during", cluster.url(timeout=1)])
         eventually("the task starts", lambda: "during" in cluster.records("started"), PATIENCE_S)
         cluster.nodes[1].kill()
         with app_for(cluster.url(timeout=0.2), broker_connection_timeout=0.2, task_publish_retry=False) as impatient:

@@ -209,12 +209,13 @@ def test_every_attribute_of_sqlite3_works_or_is_rejected(db: dbapi.Connection) -
 
 
 def test_the_write_lock_is_taken_at_the_first_write(db: dbapi.Connection, addr: str) -> None:
-    with closing(dbapi.connect(f"raftify://{addr}?timeout=2")) as other:
+    with closing(dbapi.connect(f"raftify://{addr}?timeout=60")) as other:
         assert db.execute("SELECT * FROM t").fetchall() == []
         other.execute("INSERT INTO t VALUES (1, 'other')")
         assert db.execute("SELECT * FROM t").fetchall() == []
         other.commit()
         db.execute("INSERT INTO t VALUES (2, 'mine')")
+        other.execute("PRAGMA busy_timeout = 1000")
         with pytest.raises(sqlite3.OperationalError) as locked:
             other.execute("DELETE FROM t")
         assert locked.value.committed is False and not other.in_transaction

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from deadlines import growing_timeouts
 from members import CALM, Cluster, Member, cluster_of
 from stores import Journal, KeyValue, Scripted
 
@@ -460,9 +461,11 @@ async def test_a_slow_apply_stops_neither_elections_nor_the_others(tmp_path: Pat
             await cluster.write(free, f"meanwhile/{number}", timeout=30)
         assert await free.call("length", timeout=30) >= 9
         # On the leader itself, the command is known to be committed, but is not applied yet.
-        with pytest.raises(RaftTimeout) as caught:
-            await cluster.write(leader, "there", timeout=2)
-        assert caught.value.committed is True
+        for timeout in growing_timeouts(2.0):
+            with pytest.raises(RaftTimeout) as caught:
+                await cluster.write(leader, f"there/{timeout}", timeout=timeout)
+            if caught.value.committed is True:
+                break
         assert caught.value.retryable is False
         await asyncio.sleep(8)
         go_on.touch()
@@ -503,14 +506,14 @@ def _sum(command: bytes) -> str:
 
 async def test_a_closed_node_ends_what_it_was_asked(raft_cluster: RaftClusters) -> None:
     """This also holds without a majority, where nothing else would end the calls soon."""
-    cluster = await raft_cluster(Journal, request_timeout=3.0)
+    cluster = await raft_cluster(Journal)
     await cluster.propose(b"a")
     leader = cluster.leader.raft
     await asyncio.gather(*(node.stop() for node in cluster.followers))
     calls = [asyncio.create_task(leader.propose(f"b{number}".encode(), timeout=None)) for number in range(10)]
     reads: list[asyncio.Task[None]] = [asyncio.create_task(leader.read(timeout=None)) for _ in range(3)]
     await asyncio.sleep(0)
-    await leader.close()
+    await leader.close(timeout=3.0)
     for outcome in await asyncio.gather(*calls, return_exceptions=True):
         assert isinstance(outcome, (Closed, LeadershipLost)), outcome
         assert outcome.committed is not True

@@ -37,6 +37,7 @@ async def test_a_plain_function_does_its_work_once_where_an_async_one_belongs(ra
 
 
 @pytest.mark.parametrize("what", ["lock", "job"])
+@pytest.mark.usefixtures("late_grants")
 async def test_who_loses_something_because_its_event_loop_stood_still_is_told_so(
     raft_cluster: RaftClusters, what: str
 ) -> None:

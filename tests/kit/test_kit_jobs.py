@@ -158,6 +158,7 @@ async def _is_done(queue: Any) -> bool:
     return (counts.waiting, counts.taken, counts.dead) == (0, 0, 1)
 
 
+@pytest.mark.usefixtures("late_grants")
 async def test_a_body_is_cancelled_when_its_lease_is_lost(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.on(cluster[1].raft) as cut_off, kit.on(cluster[2].raft) as other:
@@ -246,8 +247,8 @@ async def test_timers_fire_once_over_a_change_of_the_leader(raft_cluster: RaftCl
         begun = time.monotonic()
         soon = datetime.now(timezone.utc) + timedelta(seconds=1)
         for _ in range(3):  # each program sets them when it starts
-            await shared.timers.every("cleanup", 1.2, queue="jobs")
             await shared.timers.at("launch", soon, queue="jobs", value={"rocket": 5})
+            await shared.timers.every("cleanup", 1.2, queue="jobs")
             await shared.timers.cron("yearly", "0 0 1 1 *", queue="jobs")
         assert {"cleanup", "yearly"} <= (await shared.timers.all()).keys()
         await failure.fail(cluster.leader)

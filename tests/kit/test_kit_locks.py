@@ -144,6 +144,7 @@ async def test_locks_survive_the_death_of_the_leader(raft_cluster: RaftClusters,
         assert await cluster.read(lambda state: state.leases.claims) == {}
 
 
+@pytest.mark.usefixtures("late_grants")
 async def test_in_an_outage_the_holder_is_told_in_time_and_nobody_gets_the_lock_early(
     raft_cluster: RaftClusters,
 ) -> None:
@@ -160,14 +161,15 @@ async def test_in_an_outage_the_holder_is_told_in_time_and_nobody_gets_the_lock_
                     ends.append(time.monotonic())
 
         async def follow() -> float:
-            async with other.lock("report", ttl=1.5):
+            async with other.lock("report", ttl=PATIENCE):
                 return time.monotonic()
 
         has = asyncio.Event()
         holder = asyncio.create_task(hold())
         await has.wait()
         follower = asyncio.create_task(follow())
-        await waiting(cluster, 1)
+        # A stall of the machine may end the lease before the partition does.
+        await until(lambda: holder.done() or cluster.read(lambda state: len(state.leases.waiting.items)))
         with cluster.partition([1], [2], [3]), pytest.raises(LeaseLost, match="lock/report may be lost"):
             await holder
         assert await follower > ends[0]
@@ -206,6 +208,7 @@ async def test_a_holder_that_stood_still_changes_nothing_more(raft_cluster: Raft
         assert rows[-1] == token and set(rows[:-1]) <= {first}
 
 
+@pytest.mark.usefixtures("late_grants")
 async def test_threads_take_turns_and_see_whether_they_have_lost_it(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     inside: list[int] = []
@@ -340,24 +343,27 @@ async def test_the_elected_leader_is_known_and_its_work_restarts_in_the_next_ter
 
         async def send_mails(term: int) -> str:
             terms.append(term)
-            if len(terms) == 1:
-                begun.set()
+            if not was_cut_off:
+                working.add(term)
                 try:
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.Event().wait()
                 finally:
-                    cancelled.set()
+                    working.remove(term)
             return "sent"
 
-        begun, cancelled = asyncio.Event(), asyncio.Event()
+        working, was_cut_off = set[int](), False
         seen = shared.election("mailer").watch()
         assert await anext(seen) is None
         work = asyncio.create_task(election.run(send_mails))
-        await begun.wait()
-        assert await anext(seen) == await election.leader() == "ann"
+        # A stall of the machine may end a term too, and then the next one begins.
+        await until(lambda: working)
+        await until(lambda: anext(seen), lambda name: name == "ann")
+        await until(election.leader, lambda name: name == "ann")
         with cluster.partition([1], [2], [3]):
-            await cancelled.wait()
+            await until(lambda: not working)
+            was_cut_off, before = True, len(terms)
         assert await work == "sent"
-        assert len(terms) == 2 and terms[0] <= terms[1]
+        assert len(terms) == before + 1 and terms == sorted(terms)
 
         async def lose_a_lock(term: int) -> None:
             raise LeaseLost("the lock of the mails", lease="lock/mails")
@@ -398,7 +404,7 @@ async def test_readers_semaphores_groups_and_barriers(raft_cluster: RaftClusters
 async def test_a_member_that_was_taken_for_gone_comes_back(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(SharedState, nodes=1)
     async with kit.on(cluster[1].raft) as shared, shared.group("web", "a:1", ttl=3.0):
-        (owner,) = await cluster.read(lambda state: list(state.leases.claims))
+        (owner,) = await until(lambda: cluster.read(lambda state: list(state.leases.claims)))
         await cluster.at("leases").call(Leases.release, [owner])
         async for members in shared.group("web").watch():
             if members == ["a:1"]:

@@ -3,9 +3,11 @@
 import asyncio
 import logging
 import sys
+import time
 from datetime import datetime, timedelta, timezone
 
 import pytest
+from deadlines import growing_timeouts, times_out
 from polling import until
 
 from raftify_ffi import InvalidArgument, NoLeader, RaftServiceClient, RaftTimeout, Refused, Timed, kit
@@ -27,15 +29,18 @@ async def shared(cluster):
         yield shared
 
 
+@pytest.mark.usefixtures("awaited_releases")
 async def test_a_taken_lock_and_an_empty_queue_have_their_own_exceptions(cluster, shared):
     async with kit.on(cluster[1].raft).lock("report"):
-        for timeout in (0, 1.0):
-            with pytest.raises(kit.NotAcquired, match="lock/report"):
-                await shared.lock("report", timeout=timeout).__aenter__()
-            with pytest.raises(kit.QueueEmpty, match="queue mail"):
-                await shared.queue("mail").take(timeout=timeout)
-    with pytest.raises(kit.NotAcquired, match="barrier/start did not open within 1 s"):
-        await shared.barrier("start", 2).wait(timeout=1.0)
+        for wait, kind, name in (
+            (lambda timeout: shared.lock("report", timeout=timeout).__aenter__(), kit.NotAcquired, "lock/report"),
+            (lambda timeout: shared.queue("mail").take(timeout=timeout), kit.QueueEmpty, "queue mail"),
+        ):
+            with pytest.raises(kind, match=name):
+                await wait(0)
+            await times_out(wait, kind, name)
+    reason = r"barrier/start did not open within [\d.]+ s"
+    await times_out(lambda timeout: shared.barrier("start", 2).wait(timeout=timeout), kit.NotAcquired, reason)
     assert await shared.locks() == []
 
 
@@ -46,9 +51,16 @@ async def test_an_outage_is_never_reported_as_taken_or_empty(cluster, shared):
     def waits(timeout, of=shared):
         return [of.lock("report", timeout=timeout).__aenter__(), of.queue("mail").take(timeout=timeout)]
 
-    begun_before = asyncio.gather(*waits(3.0), return_exceptions=True)
-    await until(lambda: cluster.read(lambda state: begun_before.done() or len(state.leases.waiting.items)))
-    await cluster[1].kill()
+    for timeout in growing_timeouts(1.0):
+        deadline = time.monotonic() + timeout
+        begun_before = asyncio.gather(*waits(timeout), return_exceptions=True)
+        while not begun_before.done() and not await cluster.read(lambda state: len(state.leases.waiting.items)):
+            await asyncio.sleep(0.01)
+        await cluster[1].kill()
+        if time.monotonic() < deadline:  # otherwise the waits may have ended before the outage
+            break
+        await begun_before
+        await cluster.start()
     begun_during = asyncio.gather(*waits(0.1), *waits(0, shared.within(0.1)), return_exceptions=True)
     assert [type(error) for error in await begun_before + await begun_during] == [NoLeader] * 6
     await cluster.start()

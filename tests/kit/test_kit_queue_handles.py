@@ -61,6 +61,7 @@ async def test_a_worker_takes_typed_batches_from_several_queues(cluster, shared)
         await bulk.put("ann")
 
 
+@pytest.mark.usefixtures("late_grants")
 async def test_auto_renew_keeps_a_job_until_it_is_dropped(cluster, shared):
     mail = shared.queue("mail")
     await mail.put("a")

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from cluster import one_node
+from deadlines import times_out
 
 from raftify_ffi import Refused, connect_blocking
 from raftify_ffi.kit import SqliteStore
@@ -29,9 +30,11 @@ async def test_writers_wait_in_order_and_queries_see_only_committed_rows(tmp_pat
             assert await tx.query("SELECT v FROM t") == [(0,)]
             assert await db.query("SELECT v FROM t") == []
             await raft.snapshot()
-            with pytest.raises(Refused, match="database is locked") as locked:
-                await db.execute("INSERT INTO t (v) VALUES ('late')", timeout=1)
-            assert locked.value.committed is False
+            late = "INSERT INTO t (v) VALUES ('late')"
+            locked = await times_out(
+                lambda limit: db.execute(late, timeout=limit), Refused, "database is locked", first=1.0
+            )
+            assert locked.committed is False
             writers.pop(2).cancel()
         await asyncio.gather(*writers)
         assert await db.query("SELECT v FROM t ORDER BY id") == [(0,), (1,), (2,), (4,), (5,)]

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from cli_runner import raftify_cli
 from cluster import free_addrs, quick_config
+from deadlines import times_out
 from stores import KeyValue
 
 from raftify_ffi import NoLeader, Raft, RaftConfig, WrongDirectory
@@ -82,8 +83,8 @@ async def test_two_that_lost_their_directories_found_nothing_before_the_third_on
         directory.rename(tmp_path / f"lost-{i}")
     async with AsyncExitStack() as stack:
         new = await start(stack, tmp_path, peers, *lost)
-        with pytest.raises(NoLeader, match=f"waiting up to 10 s for node 1 at {peers[1]}"):
-            await new[0].propose(b"a=2", timeout=2)
+        reason = f"waiting up to 10 s for node 1 at {peers[1]}"
+        await times_out(lambda timeout: new[0].propose(b"a=2", timeout=timeout), NoLeader, reason, first=2.0)
         (kept,) = await start(stack, tmp_path, peers, 1)
         for raft in new:
             with pytest.raises(WrongDirectory, match="its data was wiped or moved"):

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from cluster import free_addrs, quick_config
+from deadlines import times_out
 from stores import Purses
 
 from raftify_ffi import ClusterMismatch, NoLeader, Raft, RaftServiceClient
@@ -28,9 +29,9 @@ async def test_a_client_with_addresses_of_two_clusters_stays_with_the_first(
     async with cluster(tmp_path / "other", other) as stranger, RaftServiceClient.connect(ours, other) as client:
         async with cluster(tmp_path / "ours", ours):
             assert await client.call(Purses.put, "ann") == 1
-        for method, arguments in ((Purses.put, ("ann",)), (Purses.all, ())):
-            with pytest.raises(NoLeader, match=f"the cluster at {other} .* List the members of only one cluster"):
-                await client.within(2).call(method, *arguments)
+        reason = f"the cluster at {other} .* List the members of only one cluster"
+        await times_out(lambda timeout: client.within(timeout).call(Purses.put, "ann"), NoLeader, reason, first=1.0)
+        await times_out(lambda timeout: client.within(timeout).call(Purses.all), NoLeader, reason, first=1.0)
         warnings = [record.getMessage() for record in caplog.records if record.name == "raftify.transport"]
         assert len([text for text in warnings if ours in text and other in text]) == 1, warnings
         async with cluster(tmp_path / "ours", ours):

@@ -163,6 +163,7 @@ async def test_a_retried_command_is_prepared_once_and_its_rejection_is_final(tmp
         await client.propose(b"a", timeout=60)
         await raft.propose(b"lock", timeout=60)
         retried = asyncio.ensure_future(client.propose(b"a", timeout=60))
+        await until(lambda: store.offered.count(b"a") >= 2)
         # This outlasts the client's first attempt.
         with pytest.raises(RaftTimeout) as late:
             await raft.propose(b"late", timeout=2.5)

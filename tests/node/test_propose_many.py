@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from cluster import nodes_in_one_loop, one_node
+from deadlines import growing_timeouts
 from polling import until
 from stores import AsyncKeyValue, KeyValue, Scripted
 
@@ -136,11 +137,14 @@ async def test_cancelled_or_past_its_deadline_or_closed_it_leaves_nothing_behind
     async with one_node(tmp_path, store) as raft:
         cancelled = asyncio.create_task(raft.propose_many([b"a=1", b"wait", b"a=2"]))
         await store.entered.wait()
-        late = asyncio.create_task(raft.propose_many([b"a=3", b"a=4"], timeout=0.2, return_exceptions=True))
         cancelled.cancel()
         with pytest.raises(asyncio.CancelledError):
             await cancelled
-        assert [type(outcome) for outcome in await late] == [RaftTimeout, RaftTimeout]
+        for timeout in growing_timeouts():
+            late = await raft.propose_many([b"a=3", b"a=4"], timeout=timeout, return_exceptions=True)
+            assert [type(outcome) for outcome in late] == [RaftTimeout, RaftTimeout]
+            if late[1].committed:
+                break
         store.gate.set()
         assert await raft.propose_many([b"a=5"]) == [b"4"]
         assert not raft._running.bridge.waiters  # type: ignore[union-attr]

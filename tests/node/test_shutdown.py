@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
+from deadlines import times_out
 from polling import until
 from scripts import run_program
 from stores import KeyValue, Scripted
@@ -27,6 +28,7 @@ from raftify_ffi import (
     MachineFailed,
     PresentState,
     Raft,
+    RaftError,
     RaftServiceClient,
     RaftTimeout,
     Role,
@@ -207,8 +209,7 @@ def test_a_client_of_a_loop_that_is_closed_says_so_and_can_be_closed() -> None:
     client = RaftServiceClient.connect(addr)
 
     async def first() -> None:
-        with pytest.raises(Exception, match=addr):
-            await client.status(timeout=0.2)
+        await times_out(lambda timeout: client.status(timeout=timeout), RaftError, addr)
 
     async def second() -> None:
         with pytest.raises(Closed, match="event loop of this node or client was closed"):

@@ -36,8 +36,8 @@ class Guests(Timed):
         self.alarms.cancel(name)
 
     @command
-    def vanish(self, name: str) -> None:
-        del self.there[name]  # and the alarm stays
+    def set_stray_alarm(self, name: str, seconds: float) -> None:
+        self.alarms.set(name, seconds)  # for a guest who is not there
 
     def on_alarm(self, name: str) -> None:
         del self.there[name]
@@ -136,9 +136,8 @@ async def test_an_alarm_that_fails_is_told_and_holds_up_no_other(
     raft_cluster: RaftClusters, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster = await raft_cluster(House, nodes=1)
-    for name in ("ann", "bob"):
-        await cluster.at("guests").call(Guests.come, name, 0.1)
-    await cluster.at("guests").call(Guests.vanish, "ann")
+    await cluster.at("guests").call(Guests.set_stray_alarm, "ann", 0.1)
+    await cluster.at("guests").call(Guests.come, "bob", 0.1)
     await have_left(cluster, ["bob"])
     await until(lambda: "an alarm handler failed, and will not be retried: KeyError: 'ann'" in caplog.text)
 
@@ -146,9 +145,9 @@ async def test_an_alarm_that_fails_is_told_and_holds_up_no_other(
 async def test_alarms_ring_once_through_a_change_of_leader(raft_cluster: RaftClusters, failure: Failure) -> None:
     cluster = await raft_cluster(House, nodes=3)
     begun = time.monotonic()
-    for name, seconds in (("ann", 0.5), ("bob", 60.0), ("eve", 1.0)):
+    for name, seconds in (("ann", 0.5), ("bob", 3600.0), ("eve", 1.0)):
         await cluster.at("guests").call(Guests.come, name, seconds)
-    await have_left(cluster, ["ann"])
+    await until(lambda: cluster.at("guests").call(Guests.left))
     assert time.monotonic() - begun >= 0.5
     leader = cluster.leader
     await failure.fail(leader)

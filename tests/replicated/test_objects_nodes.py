@@ -14,6 +14,7 @@ import msgspec
 import pytest
 from accounts import Accounts
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from deadlines import times_out
 from stores import KeyValue
 
 from raftify_ffi import (
@@ -78,12 +79,8 @@ async def test_a_first_state_that_is_too_large_says_how_to_begin(tmp_path: Path)
             self.balance = {str(number): number for number in range(1000)}
 
     async with one_node(tmp_path, Large(), max_proposal_size=2000) as raft:
-        said = ""
-        while "must fit in one log entry" not in said:
-            with pytest.raises(RaftTimeout) as caught:
-                await raft.within(0.2).call(Large.total)
-            said = str(caught.value)
-        assert "start with a smaller state, and add the rest with commands" in said
+        advice = "must fit in one log entry.*start with a smaller state, and add the rest with commands"
+        await times_out(lambda timeout: raft.within(timeout).call(Large.total), RaftTimeout, advice)
 
 
 async def test_a_wrong_argument_is_refused_before_anything_is_proposed(tmp_path: Path) -> None:
@@ -394,8 +391,8 @@ async def test_a_log_of_another_program_is_not_begun_in(tmp_path: Path, monkeypa
     async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path)) as other:
         await other.propose(b"a=1")
     async with Raft.build(1, addr, Accounts(), quick_config(tmp_path)) as raft:
-        with pytest.raises(RaftTimeout, match="belongs to another application, so Accounts cannot use the log"):
-            await raft.within(1.0).call(Accounts.total)
+        reason = "belongs to another application, so Accounts cannot use the log"
+        await times_out(lambda timeout: raft.within(timeout).call(Accounts.total), RaftTimeout, reason)
         with pytest.raises(SnapshotFailed, match="belongs to another application"):
             await raft.snapshot()
     async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path)) as other:
@@ -467,8 +464,8 @@ async def test_calls_that_wait_for_the_first_state_end_with_the_node(tmp_path: P
     peers = dict(enumerate(free_addrs(3), start=1))
     raft = Raft.build(1, peers[1], Accounts(), quick_config(tmp_path), peers)
     await raft.run()
-    with pytest.raises(RaftTimeout, match=r"initial state of Accounts yet: node 1 is waiting for.* start node 2 at"):
-        await raft.within(0.2).call(Accounts.deposit, "ann")
+    reason = r"initial state of Accounts yet: node 1 is waiting for.* start node 2 at"
+    await times_out(lambda timeout: raft.within(timeout).call(Accounts.deposit, "ann"), RaftTimeout, reason)
     calls = [
         asyncio.ensure_future(raft.within(None).call(Accounts.deposit, "ann")),
         asyncio.ensure_future(raft.within(None).call(Accounts.total)),

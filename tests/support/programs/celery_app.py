@@ -39,6 +39,14 @@ def run(name: str, seconds: float = 0, gate: str | None = None) -> str:
     return name
 
 
+@app.task(name="run_and_store_at")
+def run_and_store_at(name: str, url: str) -> str:
+    """Waits for its gate. From then on, its process stores results through this URL, which may have a short timeout."""
+    run(name, gate=name)
+    app.backend.url = url
+    return name
+
+
 @app.task(name="tracked", track_started=True)
 def tracked(name: str) -> str:
     return run(name)
