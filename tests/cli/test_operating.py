@@ -21,7 +21,8 @@ from cli_runner import status_of, unreachable
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
 from deadlines import times_out
 from doc_examples import START_TIMEOUT, Workspace, blocks_of, three_in, workspace_in
-from polling import eventually, until
+from monitoring import wait_for_status
+from polling import until
 from processes import Process, free_ports, run_command
 from skips import need
 from stores import KeyValue
@@ -451,15 +452,6 @@ def test_the_web_server_of_the_page_answers_probes_and_metrics(workspace: Worksp
     (workspace.directory / "monitored.py").write_text(workspace.adapt(PAGE["save monitored.py"]))
     with workspace.start("python monitored.py 1") as server, workspace.start("python kv.py 2"):
         for path, part in (("healthz", "ok"), ("readyz", "ok"), ("metrics", 'raftify_has_leader{node_id="1"} 1')):
-            fetch = [
-                sys.executable,
-                "-c",
-                "import sys, urllib.request as u; print(u.urlopen(sys.argv[1]).read().decode())",
-            ]
-            url = workspace.adapt(f"http://127.0.0.1:8001/{path}")
-            eventually(
-                f"{path} answers",
-                lambda: part in run_command([*fetch, url], workspace.directory).stdout or None,  # noqa: B023
-            )
+            wait_for_status(workspace.adapt("127.0.0.1:8001"), f"/{path}", 200, part)
         server.interrupt(signal.SIGTERM)
         assert server.wait(PATIENCE) == 0

@@ -9,6 +9,7 @@ import re
 import signal
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -20,6 +21,7 @@ from polling import TIMEOUT, eventually
 from processes import Process, free_ports
 
 EXAMPLE = ROOT / "examples" / "python"
+pytestmark = pytest.mark.xdist_group("python example")
 
 
 @dataclass(frozen=True)
@@ -36,7 +38,7 @@ def fetch(
 
     async def work() -> tuple[int, str]:
         given = {"Content-Type": f"text/plain; charset={charset}", **(headers or {})}
-        timeout = aiohttp.ClientTimeout(total=10)
+        timeout = aiohttp.ClientTimeout(total=TIMEOUT)
         try:
             async with (
                 aiohttp.ClientSession(timeout=timeout) as session,
@@ -85,17 +87,17 @@ def start(directory: Path, raft: str, *options: str) -> Member:
     return Member(raft, web, Process(command, directory))
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[list[Member]]:
+@contextmanager
+def three_nodes(directory: Path) -> Iterator[list[Member]]:
     """Runs three nodes from one cluster.toml, each of which knows a leader."""
     ports = free_ports(3)
-    (tmp_path / "cluster.toml").write_text(
+    (directory / "cluster.toml").write_text(
         "".join(
             f'[[raft.peers]]\nip = "127.0.0.1"\nport = {port}\nnode_id = {node_id}\nrole = "voter"\n'
             for node_id, port in enumerate(ports, 1)
         )
     )
-    members = [start(tmp_path, f"127.0.0.1:{port}", "--config", "cluster.toml") for port in ports]
+    members = [start(directory, f"127.0.0.1:{port}", "--config", "cluster.toml") for port in ports]
     try:
         for member in members:
             eventually(f"{member.raft} knows a leader", functools.partial(knows_leader, member))
@@ -103,6 +105,13 @@ def cluster(tmp_path: Path) -> Iterator[list[Member]]:
     finally:
         for member in members:
             member.process.close()
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Member]]:
+    """The tests share these nodes. Each uses its own keys, and leaves the same three members running."""
+    with three_nodes(tmp_path_factory.mktemp("cluster")) as members:
+        yield members
 
 
 def test_what_is_put_on_one_node_is_read_on_all(cluster: list[Member]) -> None:
@@ -145,13 +154,13 @@ def test_a_request_that_makes_no_sense_is_the_callers_fault_and_says_why(cluster
 def test_other_pages_of_the_browser_change_nothing(cluster: list[Member]) -> None:
     here = f"http://{cluster[0].web}"
     for headers, path, status in [
-        ({"Sec-Fetch-Site": "cross-site"}, "/put/a/stolen", 403),
-        ({"Origin": "https://elsewhere.example"}, "/put/a/stolen", 403),
+        ({"Sec-Fetch-Site": "cross-site"}, "/put/c/stolen", 403),
+        ({"Origin": "https://elsewhere.example"}, "/put/c/stolen", 403),
         ({"Sec-Fetch-Site": "cross-site"}, "/", 200),  # a link to the page
-        ({"Sec-Fetch-Site": "same-origin", "Origin": here}, "/put/a/ours", 200),
+        ({"Sec-Fetch-Site": "same-origin", "Origin": here}, "/put/c/ours", 200),
     ]:
         assert fetch("GET", here + path, headers=headers)[0] == status, (headers, path)
-    assert fetch("GET", f"{here}/store/a") == (200, "ours")
+    assert fetch("GET", f"{here}/store/c") == (200, "ours")
 
 
 def test_leadership_is_handed_on_and_a_snapshot_taken(cluster: list[Member]) -> None:
@@ -164,7 +173,7 @@ def test_leadership_is_handed_on_and_a_snapshot_taken(cluster: list[Member]) -> 
             "everybody follows the successor",
             functools.partial(follows, member, successor),
         )
-    assert put(f"http://{cluster[0].web}/store/k/v")[0] == 200
+    assert put(f"http://{cluster[0].web}/store/snapshotted/v")[0] == 200
     status, body = fetch("POST", f"http://{cluster[0].web}/snapshot")
     assert status == 200 and json.loads(body)["index"] > 0
 
@@ -198,18 +207,19 @@ def test_a_fourth_node_joins_serves_and_leaves(cluster: list[Member], tmp_path: 
         assert fetch("GET", f"http://{fourth.web}/store/before") == (200, "joining")
         assert fetch("POST", f"http://{fourth.web}/leave") == (200, "OK")
         assert fourth.process.wait(TIMEOUT) == 0
-    eventually("three are left", lambda: fetch("GET", f"http://{cluster[0].web}/size") == (200, "3"))
+    eventually("three are left", lambda: all(fetch("GET", f"http://{one.web}/size") == (200, "3") for one in cluster))
 
 
-def test_a_node_that_is_killed_comes_back_with_its_data(cluster: list[Member], tmp_path: Path) -> None:
-    assert put(f"http://{cluster[0].web}/store/kept/yes")[0] == 200
-    cluster[2].process.kill()
-    assert put(f"http://{cluster[0].web}/store/meanwhile/too")[0] == 200
-    again = start(tmp_path, cluster[2].raft, "--config", "cluster.toml")
-    with again.process:
-        eventually("it knows a leader again", lambda: knows_leader(again))
-        assert fetch("GET", f"http://{again.web}/store/kept") == (200, "yes")
-        assert fetch("GET", f"http://{again.web}/store/meanwhile") == (200, "too")
+def test_a_node_that_is_killed_comes_back_with_its_data(tmp_path: Path) -> None:
+    with three_nodes(tmp_path) as (first, _, third):
+        assert put(f"http://{first.web}/store/kept/yes")[0] == 200
+        third.process.kill()
+        assert put(f"http://{first.web}/store/meanwhile/too")[0] == 200
+        again = start(tmp_path, third.raft, "--config", "cluster.toml")
+        with again.process:
+            eventually("it knows a leader again", lambda: knows_leader(again))
+            assert fetch("GET", f"http://{again.web}/store/kept") == (200, "yes")
+            assert fetch("GET", f"http://{again.web}/store/meanwhile") == (200, "too")
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

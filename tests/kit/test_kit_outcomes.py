@@ -148,6 +148,7 @@ async def test_a_job_that_awaits_a_cancelled_task_fails_and_its_worker_goes_on(s
     assert [(letter.value, letter.reason) for letter in await queue.dead_letters()] == [("bad", "CancelledError: ")]
 
 
+@pytest.mark.usefixtures("awaited_releases")
 async def test_a_reader_can_take_its_lock_again_while_a_writer_waits(shared):
     prices = shared.rwlock("prices")
     async with prices.read() as token:

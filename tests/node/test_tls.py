@@ -18,6 +18,7 @@ from certificates import Authority
 from cli_runner import raftify_cli
 from cluster import free_addrs, leader_of, nodes_in_one_loop, quick_config
 from processes import run_command
+from skips import need
 from stores import KeyValue
 
 from raftify_ffi import Config, InvalidConfig, Raft, RaftServiceClient, TlsConfig, TlsError
@@ -207,6 +208,7 @@ openssl x509 -req -in node.csr -CA ca.pem -CAkey ca-key.pem -$2 -copy_extensions
 async def test_certificates_of_a_kind_that_is_not_supported_are_refused_with_the_kinds_that_are(
     curve: str, digest: str, tmp_path: Path
 ) -> None:
+    need("openssl")
     made = run_command(["sh", "-c", MAKE_PAIR, "sh", curve, digest], tmp_path)
     assert made.returncode == 0, made.stderr
     tls = TlsConfig(tmp_path / "cert.pem", tmp_path / "key.pem", tmp_path / "ca.pem")
