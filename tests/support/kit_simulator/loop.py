@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import heapq
 import selectors
 
 #: The time that one turn of the loop takes. Without it, a busy loop would stop the clock.
@@ -19,7 +20,7 @@ class Process:
         self.loop, self.name = loop, name
         self.is_paused = False
         self.resumed_at = -1.0
-        self.deferred: list[_Callback] = []
+        self.deferred: list[asyncio.Handle] = []
         self.context = contextvars.copy_context()
         self.context.run(_current.set, self)
 
@@ -39,8 +40,7 @@ class Process:
     def resume(self) -> None:
         deferred, self.deferred = self.deferred, []
         self.is_paused, self.resumed_at = False, self.loop.now
-        for callback in deferred:
-            asyncio.SelectorEventLoop.call_soon(self.loop, callback.run_deferred, context=callback.context)
+        self.loop._ready.extend(deferred)
 
     @property
     def is_awake(self) -> bool:
@@ -48,23 +48,25 @@ class Process:
         return not self.is_paused and self.loop.now > self.resumed_at + 50 * TURN_S
 
 
-class _Callback:
-    __slots__ = ("args", "context", "function", "handle")
+class _Pausable:
+    """A handle whose callback is put off while its process is paused."""
 
-    def __init__(self, function, args, context) -> None:
-        self.function, self.args = function, args
-        self.context = contextvars.copy_context() if context is None else context
+    __slots__ = ()
 
-    def run(self) -> None:
-        process = _current.get()
+    def _run(self) -> None:
+        process = self._context.get(_current)
         if process is not None and process.is_paused:
             process.deferred.append(self)
         else:
-            self.function(*self.args)
+            asyncio.Handle._run(self)
 
-    def run_deferred(self) -> None:
-        if not self.handle.cancelled():
-            self.run()
+
+class _Handle(_Pausable, asyncio.Handle):
+    __slots__ = ()
+
+
+class _TimerHandle(_Pausable, asyncio.TimerHandle):
+    __slots__ = ()
 
 
 class _Selector(selectors.SelectSelector):
@@ -89,14 +91,13 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return self.now
 
     def call_soon(self, function, *args, context=None):
-        callback = _Callback(function, args, context)
-        callback.handle = super().call_soon(callback.run, context=callback.context)
-        return callback.handle
+        self._ready.append(handle := _Handle(function, args, self, context))
+        return handle
 
     def call_at(self, when, function, *args, context=None):
-        callback = _Callback(function, args, context)
-        callback.handle = super().call_at(when, callback.run, context=callback.context)
-        return callback.handle
+        heapq.heappush(self._scheduled, handle := _TimerHandle(when, function, args, self, context))
+        handle._scheduled = True
+        return handle
 
     def call_soon_threadsafe(self, function, *args, context=None):
         return self.call_soon(function, *args, context=context)
