@@ -6,6 +6,7 @@ number.
 
 import asyncio
 import os
+import socket
 import time
 from dataclasses import replace
 
@@ -40,10 +41,11 @@ def test_a_regression_case_passes(path):
         run(replace(case, seed=case.seed + offset))
 
 
-def test_a_seed_always_gives_the_same_run():
+def test_a_seed_always_gives_the_same_run(monkeypatch):
     chosen = {profile.workload: profile for profile in profiles(0, len(WORKLOADS))}.values()
     short = [replace(profile, duration=4, faults=profile.faults[:2]) for profile in chosen]
     digests = [run(profile) for profile in short]
+    monkeypatch.setattr(socket, "gethostname", lambda: "another machine")
     assert [run(profile) for profile in short] == digests
     assert len(set(digests)) == len(short)
 

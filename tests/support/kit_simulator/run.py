@@ -11,9 +11,11 @@ import secrets
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from types import SimpleNamespace
 from unittest.mock import patch
 
 from raftify_ffi._ffi.logs import raft_log
+from raftify_ffi.kit._leases import handles
 
 from .caches import Caches
 from .channels import Channels
@@ -89,6 +91,9 @@ def run(profile: Profile, *, is_verbose: bool = False, scenario: type | None = N
         stack.enter_context(patch.object(secrets, "token_hex", lambda _: f"{names.getrandbits(40):010x}"))
         stack.enter_context(patch.object(random, "random", names.random))
         stack.enter_context(patch.object(time, "time_ns", lambda: int((EPOCH + loop.now) * 1e9)))
+        # A holder's default name decides which items of a partition it gets.
+        host = SimpleNamespace(gethostname=lambda: "host", getpid=lambda: 1)
+        stack.enter_context(patch.multiple(handles, socket=host, os=host))
         stack.enter_context(shrunk(profile.limits))
         stack.enter_context(patch.object(raft_log, "handlers", [_ErrorsFail()]))
         stack.enter_context(patch.object(raft_log, "propagate", False))
