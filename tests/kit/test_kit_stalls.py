@@ -17,7 +17,7 @@ from raftify_ffi.testing import RaftClusters
 CALM = {"error_chance": 0, "cancel_chance": 0, "depose_chance": 0, "min_latency": 0, "max_latency": 0.001}
 
 
-def simulate(program, *, stall=0, format=3):
+def simulate(program, *, stall=0, format=3, **network):
     """Runs `program(shared)` in a process that stalls after two seconds."""
 
     class Scenario:
@@ -31,7 +31,7 @@ def simulate(program, *, stall=0, format=3):
             await self.task
 
     faults = (Fault(at=2, kind="pause", client=0, seconds=stall),)
-    profile = replace(Profile.draw("Scenario", 0), **CALM, duration=3, limits={}, faults=faults)
+    profile = replace(Profile.draw("Scenario", 0), **{**CALM, **network}, duration=3, limits={}, faults=faults)
     run(replace(profile, first_format=format, has_older_release=False, upgrade_at=1e6), scenario=Scenario)
 
 
@@ -47,6 +47,19 @@ def test_a_job_outlasts_a_stall_of_up_to_max_stall(max_stall, is_kept, format):
         assert await job.done(late=True) is (is_kept or format == 3)
 
     simulate(program, stall=10, format=format)
+
+
+def test_a_dropped_job_is_not_renewed_although_its_renewals_overlap():
+    async def program(shared):
+        queue = shared.queue("mail")
+        await queue.put("letter")
+        job = await queue.take(lease=1, auto_renew=True)
+        await asyncio.sleep(3)
+        assert not job.lost
+        del job
+        assert (await queue.take(timeout=10)).attempt == 2
+
+    simulate(program, min_latency=0.12, max_latency=0.13)
 
 
 def test_a_block_continues_after_a_stall_and_a_dropped_job_is_not_renewed():

@@ -135,7 +135,7 @@ class Job(Generic[V]):
             # A renewal with the old length must not be applied after the new one.
             if outdated := [task for task in self._renewing if task.cancel()]:
                 await asyncio.wait(outdated)
-        if is_held := await self._renew(self._limit):
+        if is_held := await self._renewer()(self._limit):
             self._renewal.regain()
         return is_held
 
@@ -169,28 +169,14 @@ class Job(Generic[V]):
         """Returns a deadline that outlasts a leader election as long as the lease does."""
         return min(max(self._renewal.left, _MIN_REPORT_DEADLINE_S), _MAX_REPORT_DEADLINE_S)
 
-    async def _renew(self, limit: Timeout) -> bool:
-        sent, ttl = clock(), self._renewal.ttl
-        is_held = await self._calls.renew(self._queue, Held(self.number, self.token), ttl, limit)
-        if not is_held:
-            self._stop_guard()
-            self._renewal.expire()
-        elif ttl == self._renewal.ttl:
-            self._renewal.confirm(sent)
-        return is_held
+    def _renewer(self) -> Callable[[Timeout], Awaitable[bool]]:
+        """Returns the call that renews the lease. It has no reference to the job, which would keep a dropped one alive."""
+        return partial(_renew, self._calls, self._queue, Held(self.number, self.token), self._renewal, self._guard)
 
     def _renew_soon(self) -> None:
         if self._guard is not None:
             self._guard.reset(self._renewal.left)
-        spawn("the renewal of a job", self._renew_in_background(), self._renewing)
-
-    async def _renew_in_background(self) -> None:
-        try:
-            await self._renew(self._renewal.ttl * DEADLINE_FRACTION)
-        except CLOSED:
-            self._renewal.give_up()
-        except RaftError as error:
-            log_failure(f"the renewal of {self}", error)
+        spawn("the renewal of a job", _renew_in_background(self._renewer(), self._renewal, str(self)), self._renewing)
 
     # ---- `async with job:` -------------------------------------------------------------------------------------------
 
@@ -248,6 +234,29 @@ class Job(Generic[V]):
 
     def __repr__(self) -> str:
         return f"job {self.number} of the queue {self.queue}"
+
+
+async def _renew(
+    calls: QueueCalls, queue: str, held: Held, renewal: Renewal, guard: StallGuard | None, limit: Timeout
+) -> bool:
+    sent, ttl = clock(), renewal.ttl
+    is_held = await calls.renew(queue, held, ttl, limit)
+    if not is_held:
+        if guard is not None:
+            guard.stop()
+        renewal.expire()
+    elif ttl == renewal.ttl:
+        renewal.confirm(sent)
+    return is_held
+
+
+async def _renew_in_background(renew: Callable[[Timeout], Awaitable[bool]], renewal: Renewal, job: str) -> None:
+    try:
+        await renew(renewal.ttl * DEADLINE_FRACTION)
+    except CLOSED:
+        renewal.give_up()
+    except RaftError as error:
+        log_failure(f"the renewal of {job}", error)
 
 
 def lease_of(lease: Duration) -> float:
