@@ -14,7 +14,7 @@ use crate::sim::world::{Event, Profile, World, MILLI, SECOND};
 
 impl World {
     /// Runs in small steps until the condition holds.
-    fn run_to(&mut self, what: &str, so: impl Fn(&World) -> bool) {
+    pub fn run_to(&mut self, what: &str, so: impl Fn(&World) -> bool) {
         let end = self.now + 5 * SECOND;
         while !so(self) {
             assert!(self.now < end, "{what} does not come{}", self.describe());

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raftify_core::types::request::{Reply, Request};
 use raftify_core::types::status::Role;
+use raftify_core::types::verification::RepairPhase;
 use raftify_core::Committed;
 
 use crate::sim::act::{Act, Alter};
@@ -210,6 +211,51 @@ fn a_member_that_moves_twice_while_it_is_cut_off_is_found_again() {
         world.network.cut.clear();
         world.settle();
         world.done(moves, 5);
+        finish(&mut world);
+    }
+}
+
+/// The log still has the member's old address, and the member's own log ends before the leader joined.
+#[test]
+fn a_member_that_has_moved_finds_a_leader_that_joined_while_it_was_down() {
+    for seed in 0..3 {
+        let mut world = World::scripted(seed, Profile::quiet(3));
+        let first = world.settle();
+        world.done(first, 5);
+        let down = world.others(first)[0];
+        world.perform(Act::MoveAll { down: 20 * MILLI });
+        world.hosts.get_mut(&down).unwrap().retired = true;
+        let leader = world.settle();
+        world.run_for(SECOND);
+        let joined = world.grow(leader, "host:4");
+        let token = world.ask(leader, Op::Transfer, Request::TransferLeader(Some(joined)), LONG).unwrap();
+        world.outcome(token).unwrap();
+        world.hosts.get_mut(&down).unwrap().retired = false;
+        world.start(down);
+        assert_eq!(world.settle(), joined);
+        finish(&mut world);
+    }
+}
+
+/// The member asks for the repair's snapshot on every tick, but rejects it, because its log has not reached it. Those
+/// transfers must not keep the leader from sending the snapshot that raft asks for.
+#[test]
+fn s26_a_member_that_falls_behind_the_leaders_log_during_a_repair_catches_up() {
+    for seed in 0..5 {
+        let mut world = World::scripted(seed, snapshotting(3));
+        let leader = world.settle();
+        world.done(leader, 5);
+        let behind = world.others(leader)[0];
+        let phase = |w: &World| Some(w.hosts[&behind].life.as_ref()?.core.status().repair?.phase);
+        world.ask_repair(leader, leader).unwrap();
+        world.run_to("the repair", |w| phase(w).is_some());
+        world.cut_off(behind);
+        world.done(leader, 60);
+        assert_ne!(phase(&world), Some(RepairPhase::Done));
+        world.network.cut.clear();
+        // This is shorter than the backoff after a rejected transfer.
+        let repaired = world.run_until_so(200 * MILLI, |w| phase(w) == Some(RepairPhase::Done));
+        assert!(repaired, "the member has not caught up{}", world.describe());
         finish(&mut world);
     }
 }
