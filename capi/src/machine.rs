@@ -72,7 +72,7 @@ pub type DigestFn = Option<
 /// as NULL. It rejects a longer struct whose extra bytes are not zero. If struct_size is invalid (0, for example),
 /// the library reads nothing else from the struct and calls none of its functions.
 #[repr(C)]
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct Machine {
     /// sizeof(raftify_machine).
     pub struct_size: u32,
@@ -132,20 +132,7 @@ impl Machine {
         if size < required || size > MAX_STRUCT_SIZE || size % word != 0 {
             return (None, Err(invalid(format!("machine.struct_size is {size}; set it to sizeof(raftify_machine)"))));
         }
-        let none = std::ptr::null_mut();
-        let mut copy = Machine {
-            struct_size: 0,
-            reserved: 0,
-            user_data: none,
-            apply: None,
-            snapshot: None,
-            restore: None,
-            destroy: None,
-            query: None,
-            state_size: None,
-            frees_space: None,
-            digest: None,
-        };
+        let mut copy = Machine::default();
         let known = size.min(size_of::<Machine>());
         // SAFETY: the caller guarantees `size` readable bytes (header). `known` exceeds neither that nor the size
         // of the copy, and covers whole fields. The header requires each function pointer to be NULL or a function

@@ -300,20 +300,15 @@ impl Record {
                 record
             }
             MachineRequest::Snapshot { id, index, term } => {
-                let mut record = Self::new(RAFTIFY_EVENT_SNAPSHOT, source, Payload::None);
-                (record.token, record.index, record.term) = (id, index, term);
-                record
+                Record { token: id, index, term, ..Self::new(RAFTIFY_EVENT_SNAPSHOT, source, Payload::None) }
             }
             MachineRequest::Restore { id, index, term, path, .. } => {
-                let path = path.to_string_lossy().into_owned();
-                let mut record = Self::new(RAFTIFY_EVENT_RESTORE, source, Payload::text(path));
-                (record.token, record.index, record.term) = (id, index, term);
-                record
+                let path = Payload::text(path.to_string_lossy().into_owned());
+                Record { token: id, index, term, ..Self::new(RAFTIFY_EVENT_RESTORE, source, path) }
             }
             MachineRequest::Digest { id, index, term, cursor } => {
-                let mut record = Self::new(RAFTIFY_EVENT_DIGEST, source, Payload::Bytes(cursor.into()));
-                (record.token, record.index, record.term) = (id, index, term);
-                record
+                let cursor = Payload::Bytes(cursor.into());
+                Record { token: id, index, term, ..Self::new(RAFTIFY_EVENT_DIGEST, source, cursor) }
             }
         }
     }

@@ -232,15 +232,12 @@ impl SnapshotIn for ChunkedIn<'_> {
     }
 }
 
-/// Returns a panic's message.
-fn panic_text(payload: &(dyn std::any::Any + Send)) -> String {
-    if let Some(text) = payload.downcast_ref::<&str>() {
-        (*text).to_owned()
-    } else if let Some(text) = payload.downcast_ref::<String>() {
-        text.clone()
-    } else {
-        "a panic without a message".to_owned()
-    }
+/// Calls the state machine, and turns a panic into the message "`subject` panicked: …".
+fn catch_panic<T>(subject: &str, call: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
+        let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
+        format!("{subject} panicked: {}", text.unwrap_or("a panic without a message"))
+    })
 }
 
 fn failed(index: u64, doing: &str, reason: &str) -> (u64, Error) {
@@ -266,8 +263,7 @@ fn serve(
         MachineRequest::Apply(batch) => {
             let mut results = Results::new(batch.entries.len());
             if !batch.entries.is_empty() {
-                let called = catch_unwind(AssertUnwindSafe(|| machine.apply(&batch, &mut results)))
-                    .unwrap_or_else(|panic| Err(format!("it panicked: {}", panic_text(&*panic))));
+                let called = catch_panic("it", || machine.apply(&batch, &mut results)).unwrap_or_else(Err);
                 if let Err(reason) = called {
                     let stopped_at = batch.entries.get(results.reached()).map_or(batch.last_index, |e| e.index);
                     return Err(failed(stopped_at, "apply", &reason));
@@ -291,8 +287,8 @@ fn serve(
         }
         MachineRequest::Snapshot { id, index, .. } => {
             let mut out = ChunkedOut { node, id, piece: Vec::with_capacity(PIECE), failed: None };
-            let called = catch_unwind(AssertUnwindSafe(|| machine.snapshot(&mut out)))
-                .map_err(|panic| failed(index, "take a snapshot", &format!("it panicked: {}", panic_text(&*panic))))?;
+            let called = catch_panic("it", || machine.snapshot(&mut out))
+                .map_err(|reason| failed(index, "take a snapshot", &reason))?;
             let result = match out.failed.take() {
                 Some(error) => Err(error.to_string()),
                 None => called.and_then(|()| out.flush().map_err(|error| error.to_string())),
@@ -302,8 +298,7 @@ fn serve(
         }
         MachineRequest::Restore { id, index, .. } => {
             let mut input = ChunkedIn { node, id, offset: 0, piece: Vec::new(), taken: 0, failed: None };
-            let called = catch_unwind(AssertUnwindSafe(|| machine.restore(&mut input)))
-                .unwrap_or_else(|panic| Err(format!("it panicked: {}", panic_text(&*panic))));
+            let called = catch_panic("it", || machine.restore(&mut input)).unwrap_or_else(Err);
             if let Some(error) = input.failed {
                 return Err((index, error));
             }
@@ -314,9 +309,8 @@ fn serve(
         }
         MachineRequest::Digest { id, cursor, .. } => {
             let began = Instant::now();
-            let mut digest = catch_unwind(AssertUnwindSafe(|| machine.digest(&cursor)))
-                .unwrap_or_else(|panic| Err(format!("it panicked: {}", panic_text(&*panic))))
-                .unwrap_or_else(SliceDigest::failed);
+            let mut digest =
+                catch_panic("it", || machine.digest(&cursor)).unwrap_or_else(Err).unwrap_or_else(SliceDigest::failed);
             if digest.cost_us == 0 {
                 digest.cost_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
             }
@@ -329,8 +323,7 @@ fn serve(
 /// Runs a query on the state machine. The caller receives the outcome, whether it is a result or a failure.
 fn ask(machine: &mut dyn StateMachine, node: &dyn Answers, MachineQuery { id, data, .. }: MachineQuery) {
     let mut results = Results::new(1);
-    let called = catch_unwind(AssertUnwindSafe(|| machine.query(&data, &mut results)))
-        .unwrap_or_else(|panic| Err(format!("the query panicked: {}", panic_text(&*panic))));
+    let called = catch_panic("the query", || machine.query(&data, &mut results)).unwrap_or_else(Err);
     let answer = results.outcomes.pop().flatten().unwrap_or_else(|| Ok(Vec::new()));
     let _ = node.answer_query(id, called.and(answer));
 }
@@ -431,16 +424,11 @@ impl MachineThread {
         if self.own == std::thread::current().id() {
             return false;
         }
-        let deadline = Instant::now().checked_add(timeout);
-        let mut ended = self.ended.flag.lock().unwrap_or_else(PoisonError::into_inner);
-        while !*ended {
-            let left = deadline.map_or(PATIENCE, |d| d.saturating_duration_since(Instant::now()));
-            if left.is_zero() {
-                return false;
-            }
-            ended = self.ended.changed.wait_timeout(ended, left).unwrap_or_else(PoisonError::into_inner).0;
+        let ended = self.ended.flag.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self.ended.changed.wait_timeout_while(ended, timeout, |ended| !*ended);
+        if !*waited.unwrap_or_else(PoisonError::into_inner).0 {
+            return false;
         }
-        drop(ended);
         // This lock is taken only after the wait. Holding it during the wait would block other callers, and the
         // state machine's own thread, beyond their timeouts.
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -451,9 +439,6 @@ impl MachineThread {
         true
     }
 }
-
-/// The length of each repeated wait for a caller without a deadline.
-const PATIENCE: Duration = Duration::from_secs(3600);
 
 impl Drop for MachineThread {
     fn drop(&mut self) {

@@ -1,11 +1,10 @@
-//! Turns a directory of upstream's into a node's directory of this library: all of it, or nothing.
+//! Converts an upstream data directory into a node's directory of this library, atomically.
 //!
-//! The new directory is built beside its place under another name, checked to the last byte, and
-//! renamed. The imported node is the only voter, in a cluster that is founded already, so it leads
-//! alone from its first start. The cluster's incarnation is drawn here (S11, cluster bootstrap). The other
-//! members are added as learners, by entries at the end of the log. So the leader makes a snapshot
-//! that names them (S13, members at their index), and makes them voters once they have caught up
-//! with it.
+//! The new directory is built under a temporary name, fully verified, and then renamed. The imported node is the only
+//! voter of a cluster that is already bootstrapped, so it becomes the leader as soon as it starts. The cluster's
+//! incarnation is generated here (S11, cluster bootstrap). Entries at the end of the log add the other members as
+//! learners. The leader therefore takes a snapshot that lists them (S13, members at their index), and promotes them
+//! once they have caught up.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -22,6 +21,7 @@ use raftify_engine::address;
 use raftify_engine::core::{founding_digest, new_log, FOUNDING_INDEX};
 use raftify_engine::log::{self, ClusterRecord, Identity, LogOptions, LogWrite, NewLog, OpenedLog, SnapshotMeta};
 use raftify_engine::snapshots::SnapshotDir;
+use raftify_engine::sys::random::{random_u64, random_uid};
 use raftify_engine::wire::MembershipContext;
 use raftify_engine::{ClusterState, Error, ErrorCode, Member, NodeId, Result, Uid};
 use rustix::process::{fcntl_getlk, Flock, FlockType};
@@ -30,11 +30,11 @@ use serde_json::{json, Value as Json};
 use crate::plan::{plan, Plan, Stamp};
 use crate::upstream::{read, Directory, UpstreamLog};
 
-/// Limits of one write: bytes of data, and number of entries.
+/// The most bytes of data, and the most entries, in one write.
 const WRITE_BYTES: usize = 8 << 20;
 const WRITE_ENTRIES: usize = 4096;
 
-/// The node and the cluster that the imported directory is to belong to.
+/// The node and the cluster that the imported directory will belong to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportOptions {
     /// The node that continues from upstream's data.
@@ -60,18 +60,18 @@ pub struct ImportReport {
     pub first_index: u64,
     pub last_index: u64,
     pub term: u64,
-    /// Number of entries that carry a command. The others meant nothing to a state machine.
+    /// The number of entries that hold a command. The state machine never saw the others.
     pub commands: u64,
     /// Number that was added to each of upstream's indexes.
     pub shift: u64,
     /// Number of entries above the commit index that upstream had stored. This import has committed
     /// them.
     pub newly_committed: u64,
-    /// Entries that were left out at the end, because a later leader had replaced them: upstream's
-    /// index of the first one, and their number.
+    /// The upstream index of the first entry that was dropped from the end of the log, and how many were dropped. A
+    /// later leader had replaced them.
     pub left_out: Option<(u64, u64)>,
-    /// Number of replaced entries in the middle of the log, after which upstream had gone on. They
-    /// were kept, with the term of the entry before them.
+    /// The number of stale entries in the middle of the log, which upstream had applied. They were kept, with the term
+    /// of the entry before them.
     pub terms_raised: u64,
     /// Members that will join with empty directories.
     pub joining: Vec<NodeId>,
@@ -95,54 +95,15 @@ impl ImportReport {
     }
 }
 
-impl std::fmt::Display for ImportReport {
-    /// Writes the report for the terminal.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "imported into {}: ", self.directory.display())?;
-        match self.snapshot {
-            Some((index, size)) => write!(f, "the snapshot at index {index} ({size} bytes)")?,
-            None => write!(f, "no snapshot")?,
-        }
-        let entries = self.last_index.saturating_add(1).saturating_sub(self.first_index);
-        writeln!(f, ", {entries} entries up to index {} with {} commands", self.last_index, self.commands)?;
-        writeln!(f, "{} entries were above the stored commit index, and are now committed", self.newly_committed)?;
-        if self.shift > 0 {
-            writeln!(f, "every index is {} higher than before", self.shift)?;
-        }
-        if let Some((from, count)) = self.left_out {
-            writeln!(
-                f,
-                "{count} entries starting at the old index {from} were skipped, because a later leader had \
-                 replaced them"
-            )?;
-        }
-        if self.terms_raised > 0 {
-            writeln!(f, "{} entries of an older term were between newer ones, and were kept", self.terms_raised)?;
-        }
-        let ids: Vec<String> = self.joining.iter().map(ToString::to_string).collect();
-        match ids.as_slice() {
-            [] => write!(f, "start this node; add other nodes with raftify_cli member add"),
-            _ => write!(
-                f,
-                "start this node, then start node {} with empty directories, one at a time: each becomes a \
-                 voter once it has caught up",
-                ids.join(", ")
-            ),
-        }
-    }
-}
-
-/// Makes `<log_dir>/node-<id>` out of upstream's directory `old`. That is only read, and has to be
-/// a stopped node's. Blocks for reading, writing and checking.
+/// Creates `<log_dir>/node-<id>` from the upstream directory `old`, which is only read. Its node must be stopped.
+/// Blocks until the new directory is written and verified.
 ///
-/// Every entry counts as committed from then on. So import the directory of *one* member: the one
-/// whose last entry has the highest term, and among equals the highest index. No other member is
-/// sure to have everything that was acknowledged.
+/// Every imported entry counts as committed. So import the directory of *one* member: the one whose last entry has the
+/// highest term, and among those the highest index. Only that member is certain to have every acknowledged write.
 ///
-/// Errors: those of [`read`]; `DirectoryInUse` (the old node runs), `InvalidConfig`,
-/// `InvalidArgument` (nothing to import), `CorruptData` (entries are missing), `WrongDirectory`
-/// (the new place is taken), `DiskFull`, `Storage`. After an error nothing is left of the new
-/// directory.
+/// Errors: those of [`read`]; `DirectoryInUse` (the old node is running), `InvalidConfig`, `InvalidArgument` (nothing
+/// to import), `CorruptData` (entries are missing), `WrongDirectory` (the destination is not empty), `DiskFull` and
+/// `Storage`. After an error, nothing is left of the new directory.
 pub fn import(old: &Path, log_dir: &Path, options: &ImportOptions) -> Result<ImportReport> {
     let members = members(options)?;
     Directory::open(old)?;
@@ -179,7 +140,7 @@ pub fn import(old: &Path, log_dir: &Path, options: &ImportOptions) -> Result<Imp
         std::fs::rename(&building, &place).map_err(|e| Error::io(&place, "move the new directory into place", &e))
     });
     if let Err(error) = made {
-        // This directory was made above. What remains of it would only be in the way.
+        // Remove the incomplete directory, which would block the next attempt.
         let _ = std::fs::remove_dir_all(&building);
         return Err(error);
     }
@@ -211,8 +172,8 @@ fn members(options: &ImportOptions) -> Result<BTreeMap<NodeId, String>> {
     Ok(members)
 }
 
-/// Returns the highest id that upstream's cluster is known to have used. Tickets give higher ones
-/// (S12, ids are never reused).
+/// Returns the highest node id that upstream's cluster is known to have used. New members get higher ids (S12, ids are
+/// never reused).
 fn highest_id(upstream: &UpstreamLog) -> NodeId {
     let snapshot = upstream.snapshot.as_ref().map(|s| &s.conf_state);
     let named = [Some(&upstream.conf_state), snapshot].into_iter().flatten().flat_map(|conf| {
@@ -244,8 +205,8 @@ fn add_learners(plan: &mut Plan, joining: &[Member]) {
     }
 }
 
-/// Returns the cluster before any entry. Its incarnation and its directory are new, and tickets
-/// give ids that upstream's cluster never had (S12, ids are never reused).
+/// Returns the cluster state before the first entry, with a new incarnation and a new directory id. Members that join
+/// later get ids that upstream's cluster never used (S12, ids are never reused).
 fn cluster(node_id: NodeId, addr: &str, ids_used: NodeId, time_us: u64) -> Result<(ClusterState, Uid, Uid)> {
     let (incarnation, directory) = (random_uid()?, random_uid()?);
     let mut cluster = ClusterState::founding(&BTreeMap::from([(node_id, addr.to_string())]));
@@ -345,8 +306,7 @@ fn next_batch(entries: &mut impl Iterator<Item = Entry>) -> Vec<Entry> {
     batch
 }
 
-/// Refuses the directory of a running node. LMDB holds a lock on its lock file as long as a process
-/// has the database open.
+/// Rejects the directory of a running node. LMDB holds a lock on its lock file while a process has the database open.
 fn refuse_running(old: &Path) -> Result<()> {
     let path = old.join("lock.mdb");
     let file = match File::open(&path) {
@@ -368,8 +328,7 @@ fn refuse_running(old: &Path) -> Result<()> {
     }
 }
 
-/// Refuses a place where there is something. An empty directory is fine: the new one takes its
-/// place.
+/// Rejects a destination that exists, unless it is an empty directory, which the new one replaces.
 fn refuse_taken(place: &Path) -> Result<()> {
     match std::fs::read_dir(place).map(Iterator::count) {
         Ok(0) => Ok(()),
@@ -386,13 +345,4 @@ fn refuse_taken(place: &Path) -> Result<()> {
 fn sync(directory: &Path) -> Result<()> {
     let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
     File::open(directory).and_then(|d| d.sync_all()).map_err(|e| Error::io(directory, "sync the directory", &e))
-}
-
-fn random_u64() -> Result<u64> {
-    let failed = |e| Error::not_done(ErrorCode::Internal, format!("cannot get random numbers from the system: {e}"));
-    getrandom::u64().map_err(failed)
-}
-
-fn random_uid() -> Result<Uid> {
-    Ok(Uid((u128::from(random_u64()?) << 64) | u128::from(random_u64()?)))
 }

@@ -1,8 +1,9 @@
-//! Shows a directory of upstream's as JSON, with the keys that the engine's `inspect` uses.
+//! Dumps an upstream data directory as JSON, with the same keys as the engine's `inspect`.
 
 use std::path::Path;
 
-use raft::eraftpb::{Entry, EntryType};
+use raft::eraftpb::Entry;
+use raftify_engine::log::{entry_type_name, hex};
 use raftify_engine::Result;
 use serde_json::{json, Map, Value as Json};
 
@@ -63,26 +64,12 @@ pub fn inspect(dir: &Path, from: u64, limit: u64) -> Result<Json> {
 }
 
 fn entry_json(entry: &Entry) -> Json {
-    let kind = match EntryType::from_i32(entry.entry_type) {
-        Some(EntryType::EntryNormal) => "EntryNormal".to_string(),
-        Some(EntryType::EntryConfChange) => "EntryConfChange".to_string(),
-        Some(EntryType::EntryConfChangeV2) => "EntryConfChangeV2".to_string(),
-        None => entry.entry_type.to_string(),
-    };
     json!({
         "index": entry.index,
         "term": entry.term,
-        "type": kind,
+        "type": entry_type_name(entry.entry_type),
         "size": entry.data.len(),
         "data": hex(&entry.data),
         "context": hex(&entry.context),
-    })
-}
-
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len().saturating_mul(2)), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
     })
 }

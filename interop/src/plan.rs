@@ -1,9 +1,9 @@
-//! Decides what becomes of upstream's log: which entries count, with which index and term, and as
-//! what. No files are used here.
+//! Plans the conversion of upstream's log, without I/O: which entries are imported, and the index, term and kind of
+//! each.
 //!
 //! Invariants:
-//! - The planned entries follow the snapshot without a gap, and their terms never fall.
-//! - A command of upstream's is a command of the new log, with the same bytes.
+//! - The planned entries follow the snapshot without a gap, and their terms never decrease.
+//! - Each upstream command becomes a command with the same bytes.
 //! - Entries that upstream's state machine never saw (empty ones, membership) become empty entries.
 
 use std::path::Path;
@@ -14,10 +14,10 @@ use raftify_engine::{Error, ErrorCode, Result};
 
 use crate::upstream::{UpstreamLog, UpstreamSnapshot};
 
-/// The new log that upstream's becomes.
+/// The contents of the new log.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
-    /// Index of the snapshot, right after which the entries begin.
+    /// The index of the snapshot. The entries begin after it.
     pub snapshot_index: u64,
     pub snapshot_term: u64,
     /// The state machine's state at that index; `None` if it is the empty one.
@@ -30,31 +30,30 @@ pub(crate) struct Plan {
     pub shift: u64,
     /// Number of entries above the commit index that upstream had stored.
     pub newly_committed: u64,
-    /// Entries that are left out at the end, because a later leader had replaced them: upstream's
-    /// index of the first one, and their number.
+    /// The upstream index of the first entry that was dropped from the end of the log, and how many were dropped. A
+    /// later leader had replaced them.
     pub left_out: Option<(u64, u64)>,
     /// Number of entries whose term was raised to that of an entry before them.
     pub terms_raised: u64,
 }
 
-/// The origin and the time that the imported entries bear.
+/// The origin and the timestamp that are recorded in the imported entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
     pub node: u64,
-    /// A random number, which no start of a node has.
+    /// A random number, so that no run of a node takes these entries for its own proposals.
     pub start: u64,
     pub time_us: u64,
 }
 
-/// Plans the new log. `dir` is only named in errors.
+/// Plans the new log. `dir` is used only in error messages.
 ///
-/// Upstream never removes a conflicting suffix: after a later leader has overwritten index 4 of
-/// 1..=6, the old entries 5 and 6 stay. Such a leftover at the end of the log has a lower term than
-/// an entry before it, and was never committed. Had it been, every later leader would have had it,
-/// and none would have written another entry before it.
+/// Upstream never removes a conflicting suffix: after a later leader has overwritten index 4 of 1..=6, the old entries
+/// 5 and 6 stay. Such a stale entry at the end of the log has a lower term than an entry before it. It was never
+/// committed, because every later leader would then have had it, and none would have overwritten an earlier entry.
 ///
-/// Leftovers with an entry of a higher term after them are kept. Upstream has taken them for its
-/// log and gone on, so they were replicated and applied.
+/// Stale entries that are followed by an entry of a higher term are kept. Upstream treated them as part of its log, so
+/// they were replicated and applied.
 pub(crate) fn plan(upstream: UpstreamLog, stamp: Stamp, dir: &Path) -> Result<Plan> {
     let UpstreamLog { hard_state, snapshot, mut entries, .. } = upstream;
     let UpstreamSnapshot { index: at, term: snapshot_term, data, .. } = snapshot.unwrap_or_default();
@@ -121,9 +120,8 @@ pub(crate) fn plan(upstream: UpstreamLog, stamp: Stamp, dir: &Path) -> Result<Pl
     Ok(plan)
 }
 
-/// Removes the leftovers at the end: everything after the last entry whose term is the highest up
-/// to there. An entry that upstream had stored as committed is no leftover. Returns the index of
-/// the first one, and their number.
+/// Removes the stale entries at the end: everything after the last entry that is stored as committed, or whose term is
+/// the highest so far. Returns the index of the first removed entry, and how many were removed.
 fn leave_out(entries: &mut Vec<Entry>, snapshot_term: u64, commit: u64) -> Option<(u64, u64)> {
     let mut highest = snapshot_term;
     let mut whole = 0;

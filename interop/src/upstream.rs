@@ -1,5 +1,4 @@
-//! Reads one directory of upstream's as it is: [`UpstreamLog`]. The only check is whether it
-//! decodes.
+//! Reads an upstream data directory into an [`UpstreamLog`]. It checks only that the records can be decoded.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -13,7 +12,7 @@ use raftify_engine::{Error, ErrorCode, Result};
 use crate::format;
 
 const DATA_FILE: &str = "data.mdb";
-/// The advice that ends every message about damage.
+/// The advice at the end of every error about corrupt data.
 const REMEDY: &str = "read the directory of another member, or a backup of this one";
 
 /// The newest snapshot. Its data is what the state machine's `snapshot` had returned.
@@ -25,27 +24,24 @@ pub struct UpstreamSnapshot {
     pub data: Vec<u8>,
 }
 
-/// The contents of a directory of upstream's.
+/// The contents of an upstream data directory.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct UpstreamLog {
-    /// Hard state. Its commit index lags behind, because upstream stores it only with a later
-    /// write.
+    /// The hard state. Its commit index lags behind, because upstream stores it only with a later write.
     pub hard_state: HardState,
     pub conf_state: ConfState,
     /// The newest snapshot; `None` if none was taken. When upstream starts it stores an empty one
     /// at index 0, which does not count.
     pub snapshot: Option<UpstreamSnapshot>,
-    /// Every entry found, by ascending index. There may be gaps, and leftovers that a later leader
-    /// had replaced.
+    /// All entries, sorted by index. There may be gaps, and stale entries that a later leader had replaced.
     pub entries: Vec<Entry>,
-    /// The index that upstream took for that of the last entry.
+    /// The last index, as upstream recorded it.
     pub last_index: u64,
-    /// Addresses of members, as far as membership entries in the log name them. The initial members
-    /// are not in the log.
+    /// The member addresses that appear in membership entries. The initial members are not in the log.
     pub peers: BTreeMap<u64, String>,
 }
 
-/// The small records of a directory, which are all but the entries.
+/// All records of a directory except the entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Meta {
     pub hard_state: HardState,
@@ -54,7 +50,7 @@ pub(crate) struct Meta {
     pub last_index: u64,
 }
 
-/// An open directory of upstream's.
+/// An open upstream data directory.
 pub(crate) struct Directory {
     pages: PageFile,
 }
@@ -65,8 +61,8 @@ pub fn is_upstream(dir: &Path) -> bool {
     Directory::open(dir).is_ok()
 }
 
-/// Reads the whole of upstream's directory `dir`. Writes nothing and takes no lock. Beside a live
-/// node it succeeds only if the node writes slowly enough.
+/// Reads the whole upstream directory `dir`. Writes nothing and takes no lock. If the node is running, this succeeds
+/// only if it writes slowly enough.
 ///
 /// Errors: `WrongDirectory` (not one of upstream's), `CorruptData` (damaged; names the page or
 /// index), `DirectoryInUse` (a node writes faster than it can be read), `Storage`.
@@ -94,8 +90,7 @@ pub fn read(dir: &Path) -> Result<UpstreamLog> {
     })
 }
 
-/// Returns the addresses that membership entries name, taken in order. A removal takes an address
-/// away.
+/// Returns the member addresses that result from applying the membership entries in order.
 pub(crate) fn peers<'e>(entries: impl IntoIterator<Item = &'e Entry>) -> BTreeMap<u64, String> {
     let mut peers = BTreeMap::new();
     for (single, addr) in entries.into_iter().flat_map(format::changes_of) {
@@ -136,7 +131,7 @@ impl Directory {
         }
     }
 
-    /// Runs `read` until the pages that it saw cannot have changed meanwhile.
+    /// Retries `read` until no concurrent commit can have changed the pages that it read.
     fn consistent<T>(&self, mut read: impl FnMut(&Root) -> Result<T>) -> Result<T> {
         self.pages.consistent(|root| Ok((root.txn, read(root)?)))?.ok_or_else(|| {
             Error::storage(
@@ -221,8 +216,8 @@ impl Directory {
     }
 }
 
-/// Returns the snapshot, unless it is at index 0. Upstream writes such a one at its first start,
-/// for the membership alone.
+/// Returns the snapshot, unless it is at index 0. Upstream writes that one at its first start, only to store the
+/// membership.
 fn snapshot_of(snapshot: Snapshot) -> Option<UpstreamSnapshot> {
     let metadata = snapshot.metadata.unwrap_or_default();
     (metadata.index > 0).then(|| UpstreamSnapshot {

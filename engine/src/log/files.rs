@@ -50,6 +50,16 @@ pub(crate) fn corrupt(path: &Path, what: impl std::fmt::Display) -> Error {
     Error::storage(ErrorCode::CorruptData, path, format_args!("{what}; {REMEDY}"))
 }
 
+pub(crate) fn missing_entry(path: &Path, index: u64) -> Error {
+    corrupt(path, format_args!("entry {index} is missing")).with_index(index)
+}
+
+/// Returns the error for a write that breaks the log's rules, which is a bug in the caller.
+pub(crate) fn contradiction(path: &Path, what: impl std::fmt::Display) -> Error {
+    let what = format_args!("a write contradicts the log: {what}; the node has stopped; please report this");
+    Error::storage(ErrorCode::Internal, path, what)
+}
+
 /// Strips the corruption advice from an error. Use it for files that do not belong to a running node.
 pub(crate) fn without_remedy(mut error: Error) -> Error {
     if let Some(what) = error.message.strip_suffix(REMEDY) {
@@ -139,10 +149,7 @@ pub(crate) fn engine_of(log_dir: &Path) -> Result<LogEngine> {
 /// Durably records a clean shutdown at commit `number`. Any later commit has a higher number, which invalidates the
 /// marker.
 pub(crate) fn mark_clean(log_dir: &Path, number: u64) -> Result<()> {
-    let marker = NumberFile::open(NumberFile::clean(log_dir))?;
-    marker.write(number)?;
-    marker.sync()?;
-    sync_directory(log_dir)
+    NumberFile::write_durably(log_dir, CLEAN_FILE, number)
 }
 
 /// The state in which a node's directory was found.
@@ -327,8 +334,12 @@ impl NumberFile {
         self.file.write_all_at(&bytes, 0).map_err(|e| Error::io(&self.path, "write the file", &e))
     }
 
-    pub(crate) fn sync(&self) -> Result<()> {
-        self.file.sync_all().map_err(|e| Error::io(&self.path, "sync the file", &e))
+    /// Writes a number to the file `name`, and syncs both the file and its directory.
+    pub(crate) fn write_durably(log_dir: &Path, name: &str, number: u64) -> Result<()> {
+        let marker = Self::open(log_dir.join(name))?;
+        marker.write(number)?;
+        marker.file.sync_all().map_err(|e| Error::io(&marker.path, "sync the file", &e))?;
+        sync_directory(log_dir)
     }
 }
 

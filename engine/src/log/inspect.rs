@@ -147,12 +147,6 @@ fn membership_json(index: u64, cluster: &ClusterState) -> Json {
 /// set for commands that a client sent in a session.
 fn entry_json(entry: &Entry) -> Json {
     let entry_type = EntryType::from_i32(entry.entry_type);
-    let name = match entry_type {
-        Some(EntryType::EntryNormal) => "EntryNormal".to_string(),
-        Some(EntryType::EntryConfChange) => "EntryConfChange".to_string(),
-        Some(EntryType::EntryConfChangeV2) => "EntryConfChangeV2".to_string(),
-        None => entry.entry_type.to_string(),
-    };
     let ours = if entry_type == Some(EntryType::EntryNormal) { Context::of(entry) } else { None };
     let place = ours
         .filter(|context| matches!(context.kind, EntryKind::CommandInSession | EntryKind::Rejection))
@@ -166,7 +160,7 @@ fn entry_json(entry: &Entry) -> Json {
     json!({
         "index": entry.index,
         "term": entry.term,
-        "type": name,
+        "type": entry_type_name(entry.entry_type),
         "kind": kind,
         "time_us": ours.map(|context| context.time_us),
         // `start` is a random 64-bit number. Render it as a string, because many JSON parsers would round it.
@@ -186,7 +180,12 @@ fn entry_json(entry: &Entry) -> Json {
     })
 }
 
-fn hex(bytes: &[u8]) -> String {
+/// Returns the name of a raft-rs entry type, or its number if it is unknown.
+pub fn entry_type_name(entry_type: i32) -> String {
+    EntryType::from_i32(entry_type).map_or_else(|| entry_type.to_string(), |known| format!("{known:?}"))
+}
+
+pub fn hex(bytes: &[u8]) -> String {
     use std::fmt::Write as _;
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");

@@ -10,14 +10,14 @@ use std::path::Path;
 
 use raft::eraftpb::HardState;
 
-use super::files::{corrupt, too_new};
+use super::files::{corrupt, missing_entry, too_new};
 use super::lmdb;
 use super::lmdb::file::PageFile;
 use super::lmdb::page::Value;
 use super::lmdb::proof::Newest;
-use super::record::{self, Bounds, Fault, Key, Meta};
+use super::record::{self, Bounds, Fault, Key, SmallRecords};
 use crate::error::{Error, Result};
-use crate::log_state::{ClusterRecord, Identity, LogState, SnapshotMeta};
+use crate::log_state::LogState;
 
 /// The state and the bounds of a log, as they were read from the disk.
 #[derive(Clone, Debug)]
@@ -45,9 +45,7 @@ pub(crate) fn load(pages: &PageFile, newest: &Newest, deep: bool) -> Result<Load
     let mut loader = Loader {
         hard_state: newest.hard_state.clone(),
         bounds: newest.bounds,
-        identity: None,
-        cluster: None,
-        snapshot: None,
+        small: SmallRecords::default(),
         entries: None,
         last_term: 0,
         terms: Vec::new(),
@@ -64,9 +62,7 @@ pub(crate) fn load(pages: &PageFile, newest: &Newest, deep: bool) -> Result<Load
 struct Loader {
     hard_state: HardState,
     bounds: Bounds,
-    identity: Option<Identity>,
-    cluster: Option<ClusterRecord>,
-    snapshot: Option<SnapshotMeta>,
+    small: SmallRecords,
     /// First and last entry read so far.
     entries: Option<(u64, u64)>,
     last_term: u64,
@@ -82,22 +78,13 @@ impl Loader {
                 self.entry(pages, index, value, deep)?.map_err(|fault| record_error(pages.path(), Some(index), fault))
             }
             Some(Key::Meta(meta)) => {
-                self.meta(meta, &pages.whole(value)?).map_err(|fault| record_error(pages.path(), None, fault))
+                self.small.decode(meta, &pages.whole(value)?).map_err(|fault| record_error(pages.path(), None, fault))
             }
             None => {
                 self.foreign = true;
                 Ok(())
             }
         }
-    }
-
-    fn meta(&mut self, meta: Meta, value: &[u8]) -> Result<(), Fault> {
-        match meta {
-            Meta::Identity => self.identity = Some(record::decode_identity(value)?),
-            Meta::Cluster => self.cluster = Some(record::decode_cluster(value)?),
-            Meta::Snapshot => self.snapshot = Some(record::decode_snapshot(value)?),
-        }
-        Ok(())
     }
 
     fn entry(&mut self, pages: &PageFile, index: u64, value: Value<'_>, deep: bool) -> Result<Result<(), Fault>> {
@@ -145,19 +132,19 @@ impl Loader {
             return Err(corrupt(path, "it holds a record of an unknown kind"));
         }
         let Loader { bounds, hard_state, .. } = self;
-        let (Some(identity), Some(cluster)) = (self.identity, self.cluster) else {
+        let (Some(identity), Some(cluster)) = (self.small.identity, self.small.cluster) else {
             return Err(corrupt(path, "one of the log's own records is missing"));
         };
         let expected = (bounds.floor <= bounds.last).then_some((bounds.floor, bounds.last));
         if self.entries != expected {
             let last = self.entries.map_or(bounds.floor, |(_, last)| last.saturating_add(1));
-            return Err(corrupt(path, format_args!("entry {last} is missing")).with_index(last));
+            return Err(missing_entry(path, last));
         }
         let state = LogState {
             identity,
             hard_state,
             cluster,
-            snapshot: self.snapshot,
+            snapshot: self.small.snapshot,
             first_index: bounds.first,
             prev_term: bounds.prev_term,
             last_index: bounds.last,

@@ -42,7 +42,7 @@ pub mod lmdb_reading {
     pub use super::lmdb::pages::{database, scan};
 }
 
-pub use inspect::inspect;
+pub use inspect::{entry_type_name, hex, inspect};
 pub(crate) use inspect::{find, open_view};
 pub use lock::DirectoryLock;
 pub use open::{check, open_or_create, NewLog, OpenedLog};

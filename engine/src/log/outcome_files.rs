@@ -2,16 +2,16 @@
 //! ignore any of these files that they do not recognize.
 //!
 //! ```text
-//! log/diverged  index of the command at which this node diverged from the others; 0: none
-//! log/suspect   that index once the node has started again, as long as a start has to know it; 0: none
-//! log/outcomes  outcomes of the last commands, for a state machine that keeps its own state; unsynced
+//! log/diverged  the index of the command at which this node diverged from the others, or 0
+//! log/suspect   that index after a restart, for as long as later starts need it, or 0
+//! log/outcomes  the outcomes of the latest commands, for a state machine that stores its own state; not synced
 //! ```
 
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::files::{sync_directory, sync_parent, NumberFile};
+use super::files::{sync_parent, NumberFile};
 use crate::checksum;
 use crate::error::{Error, Result};
 use crate::sys::private;
@@ -22,14 +22,6 @@ const OUTCOMES_FILE: &str = "outcomes";
 
 fn read_index(log_dir: &Path, file: &str) -> Option<u64> {
     NumberFile::read(&log_dir.join(file)).filter(|index| *index > 0)
-}
-
-/// Durably writes the index of a command. 0 means none.
-fn write_index(log_dir: &Path, file: &str, index: u64) -> Result<()> {
-    let marker = NumberFile::open(log_dir.join(file))?;
-    marker.write(index)?;
-    marker.sync()?;
-    sync_directory(log_dir)
 }
 
 /// Returns the index of the command at which this node's state diverged from the other nodes, unless the node has
@@ -46,19 +38,19 @@ pub(crate) fn suspect(log_dir: &Path) -> Option<u64> {
 
 /// Durably records that the node diverged at the command at `index`.
 pub(crate) fn mark_diverged(log_dir: &Path, index: u64) -> Result<()> {
-    write_index(log_dir, DIVERGED_FILE, index)
+    NumberFile::write_durably(log_dir, DIVERGED_FILE, index)
 }
 
 /// Durably records that a node that diverged at `index` is restarting from a state before that command. If the
 /// process dies between the two writes, the next start repeats them. A version that does not know about `suspect`
 /// sees no divergence and starts normally.
 pub(crate) fn mark_restarted(log_dir: &Path, index: u64) -> Result<()> {
-    write_index(log_dir, SUSPECT_FILE, index)?;
-    write_index(log_dir, DIVERGED_FILE, 0)
+    NumberFile::write_durably(log_dir, SUSPECT_FILE, index)?;
+    NumberFile::write_durably(log_dir, DIVERGED_FILE, 0)
 }
 
 pub(crate) fn clear_suspect(log_dir: &Path) -> Result<()> {
-    write_index(log_dir, SUSPECT_FILE, 0)
+    NumberFile::write_durably(log_dir, SUSPECT_FILE, 0)
 }
 
 /// Creates the `diverged` and `suspect` files in advance, so that they can be written even on a full disk. Errors
@@ -66,7 +58,7 @@ pub(crate) fn clear_suspect(log_dir: &Path) -> Result<()> {
 pub(crate) fn prepare(log_dir: &Path) {
     for file in [DIVERGED_FILE, SUSPECT_FILE] {
         if !log_dir.join(file).exists() {
-            let _ = write_index(log_dir, file, 0);
+            let _ = NumberFile::write_durably(log_dir, file, 0);
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Computes, without I/O, the state that a log will have after a batch of writes.
 //!
 //! This module enforces the ordering and consistency rules for writes: entries are contiguous, and terms and the
-//! commit index never decrease (S7, commit at start). Transactions and encoding belong elsewhere. A rejected write
+//! commit index never decrease (S7, commit at start). Each engine stores the result in its own way. A rejected write
 //! indicates a bug in the caller, and nothing may be written after it.
 
 use raft::eraftpb::HardState;
 
 use super::load::Loaded;
-use super::record::{Bounds, Meta};
+use super::record::{self, Bounds, Meta};
 use crate::entry::Entry;
 use crate::log_state::{ClusterRecord, Identity, LogWrite, SnapshotMeta};
 
@@ -52,6 +52,15 @@ impl PendingState {
     /// among them, because every commit writes both.
     pub(crate) fn changed(&self) -> impl Iterator<Item = Meta> + '_ {
         Meta::ALL.into_iter().zip(self.changed).filter(|(_, changed)| *changed).map(|(meta, _)| meta)
+    }
+
+    /// Encodes a small record. Returns `None` if the log has no such record.
+    pub(crate) fn encode(&self, meta: Meta) -> Option<Vec<u8>> {
+        match meta {
+            Meta::Identity => Some(record::encode_identity(&self.identity)),
+            Meta::Cluster => Some(record::encode_cluster(&self.cluster)),
+            Meta::Snapshot => self.snapshot.as_ref().map(record::encode_snapshot),
+        }
     }
 
     pub(crate) fn all_stored(&mut self) {
@@ -120,10 +129,7 @@ impl PendingState {
         if applied > self.bounds.last {
             return Err(format!("index {applied} counts as applied, but the last entry is {}", self.bounds.last));
         }
-        let commit = self.hard_state.commit.clamp(applied, self.bounds.last);
-        if commit != self.hard_state.commit {
-            self.hard_state.commit = commit;
-        }
+        self.hard_state.commit = self.hard_state.commit.clamp(applied, self.bounds.last);
         if self.terms.last().is_some_and(|(_, term)| *term > self.hard_state.term) {
             return Err(format!("its entries have a term later than {}", self.hard_state.term));
         }

@@ -43,7 +43,7 @@ pub(crate) enum Fault {
     TooNew(u8),
 }
 
-fn damaged<T>(what: impl Into<String>) -> Result<T, Fault> {
+pub(super) fn damaged<T>(what: impl Into<String>) -> Result<T, Fault> {
     Err(Fault::Damaged(what.into()))
 }
 
@@ -302,6 +302,26 @@ pub(crate) fn decode_proof(value: &[u8]) -> Result<Proof, Fault> {
     let HardStateBody { term, vote, commit } = hard_state;
     let (bounds, hard_state) = (check_bounds(bounds)?, HardState { term, vote, commit });
     Ok(Proof { txn: body.txn, pages: body.pages, before: body.before, bounds, hard_state })
+}
+
+/// The small records that have been read from a log so far.
+#[derive(Default)]
+pub(crate) struct SmallRecords {
+    pub identity: Option<Identity>,
+    pub cluster: Option<ClusterRecord>,
+    pub snapshot: Option<SnapshotMeta>,
+}
+
+impl SmallRecords {
+    /// Decodes a record, which replaces any earlier one of its kind.
+    pub(crate) fn decode(&mut self, meta: Meta, value: &[u8]) -> Result<(), Fault> {
+        match meta {
+            Meta::Identity => self.identity = Some(decode_identity(value)?),
+            Meta::Cluster => self.cluster = Some(decode_cluster(value)?),
+            Meta::Snapshot => self.snapshot = Some(decode_snapshot(value)?),
+        }
+        Ok(())
+    }
 }
 
 pub(crate) fn encode_identity(identity: &Identity) -> Vec<u8> {

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::commit_timer::CommitTimer;
 use super::inbox::{last, Input};
-use super::open::{directory, random, Opened};
+use super::open::{directory, Opened};
 use super::options::{LogRecord, NodeOptions, Sink};
 use super::shared::{NodeShared, FIRST_INTERNAL_TOKEN};
 use super::threads::{self, Threads, Work};
@@ -38,6 +38,7 @@ use crate::reply_budget::{Account, Charge};
 use crate::request::{Completion, Token};
 use crate::status::{Event, Role};
 use crate::sys::locks::lock;
+use crate::sys::random::random_u64;
 use crate::sys::runtime::BlockingJobs;
 use crate::transport::tls::Tls;
 use crate::transport::{AnswerSlot, Incoming, Lane, MembersWire, Transport, TransportConfig};
@@ -203,7 +204,7 @@ impl Driver {
             initial,
             given: options.peers.clone().unwrap_or_default(),
             start: opened.start,
-            seed: random()?,
+            seed: random_u64()?,
             log,
             entries: opened.entries,
             sessions: opened.sessions,

@@ -33,7 +33,7 @@ mod snapshot_io;
 mod threads;
 
 use std::sync::{Arc, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -302,19 +302,8 @@ impl Node {
 
     /// Waits until the node has stopped and released its threads and port. Returns false on timeout.
     pub fn wait_closed(&self, timeout: Duration) -> bool {
-        let deadline = Instant::now().checked_add(timeout);
-        let mut ended = lock(&self.0.shared.ended);
-        while !*ended {
-            let left = match deadline {
-                Some(deadline) => deadline.saturating_duration_since(Instant::now()),
-                None => Duration::from_secs(3600),
-            };
-            if left.is_zero() {
-                return false;
-            }
-            ended = self.0.shared.end.wait_timeout(ended, left).unwrap_or_else(PoisonError::into_inner).0;
-        }
-        true
+        let NodeShared { ended, end, .. } = &*self.0.shared;
+        *end.wait_timeout_while(lock(ended), timeout, |ended| !*ended).unwrap_or_else(PoisonError::into_inner).0
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use super::options::NodeOptions;
 use super::predecessor::reject_unimported_data;
 use crate::address;
-use crate::cluster::{too_high, ClusterState, NodeId, Uid};
+use crate::cluster::{too_high, ClusterState, NodeId};
 use crate::core::{founder_is_fresh, founding_digest, new_log, SessionNotes};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
@@ -19,13 +19,14 @@ use crate::log::{
 };
 use crate::snapshots::{replaced, SnapshotDir};
 use crate::status::Event;
+use crate::sys::random::{random_u64, random_uid};
 use crate::transport::tls::Tls;
 use crate::transport::validate;
 use crate::verification::ReplacedState;
 
 /// The opened directory of a node, and the data that was read from it.
 pub(super) struct Opened {
-    /// The random number that identifies this start. The directory remembers it from now on.
+    /// The random number that identifies this run of the node. It is already stored in the directory.
     pub start: u64,
     pub log: LogState,
     pub writer: Box<dyn LogWriter>,
@@ -56,12 +57,6 @@ pub(super) struct Opened {
     pub digest_notes: Vec<u8>,
     /// The catch-up backups that no operator has acknowledged (S33, catch-up backups).
     pub replaced_states: Vec<ReplacedState>,
-}
-
-/// Returns a random number from the operating system.
-pub(super) fn random() -> Result<u64> {
-    getrandom::u64()
-        .map_err(|e| Error::not_done(ErrorCode::Internal, format!("cannot get random numbers from the system: {e}")))
 }
 
 /// Returns the cluster that these options bootstrap in an empty directory. It has no members if the node waits to
@@ -186,7 +181,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
     let tls = Tls::of_node(&options.config.tls, &options.raft_addr)?;
     let dir = directory(options);
     reject_unimported_data(options, &dir)?;
-    let start = random()?;
+    let start = random_u64()?;
     let log_options = LogOptions {
         start: Some(start),
         accept_older_copy: options.config.accept_older_copy,
@@ -199,7 +194,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         if let Some(why) = founding.members().iter().find_map(|member| too_high(member.id)) {
             return Err(Error::config("peers", why));
         }
-        let directory = Uid((u128::from(random()?) << 64) | u128::from(random()?));
+        let directory = random_uid()?;
         let founds = !founding.members().is_empty();
         let digest = if founds { founding_digest(&options.config.cluster_id, &founding) } else { 0 };
         let cluster_id = options.config.cluster_id.clone();
@@ -397,7 +392,7 @@ mod tests {
         LogState {
             identity: Identity {
                 node_id: 1,
-                directory: Uid(1),
+                directory: crate::Uid(1),
                 digest: 1,
                 cluster_id: String::new(),
                 incarnation: named.cluster.incarnation(),

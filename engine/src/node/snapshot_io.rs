@@ -40,7 +40,7 @@ enum SnapshotWrite {
 }
 
 impl SnapshotWrite {
-    /// Takes the present value out. The caller puts the next one in its place.
+    /// Takes the current state. The caller must store the next one.
     fn take(&mut self) -> SnapshotWrite {
         std::mem::replace(self, SnapshotWrite::Failed("writing it failed".into()))
     }
@@ -133,8 +133,8 @@ impl SnapshotFiles {
         of(&requests).get(&id).cloned().ok_or_else(|| not_asked(id))
     }
 
-    /// Notes the header of a snapshot file, before the state machine is asked for its state. If `backup` is set,
-    /// the file gets that path instead of joining the node's snapshots.
+    /// Records the header of a snapshot file, before the state machine is asked for its state. If `backup` is set, the
+    /// file is saved at that path instead of among the node's snapshots.
     pub fn announce(&self, id: u64, index: u64, term: u64, cluster: ClusterState, backup: Option<PathBuf>) {
         let making = SnapshotWrite::Announced { index, term, cluster: Box::new(cluster), backup };
         lock(&self.requests).making.insert(id, Arc::new(Mutex::new(making)));
@@ -247,7 +247,8 @@ impl SnapshotFiles {
     pub fn prune(&self, keep: &SnapshotMeta, first_index: u64) {
         // If a file cannot be removed now, the next snapshot retries it.
         if let Ok(removed) = self.dir.prune(keep, first_index) {
-            // On a tight disk the space is freed at once, because restoring the kept snapshot may need it.
+            // If the disk is nearly full, the space is freed immediately, because restoring the kept snapshot may need
+            // it.
             let free = self.dir.path(keep).parent().and_then(disk_space).map_or(u64::MAX, |(free, _)| free);
             if free / 2 > keep.size {
                 removed.give_back_aside();
@@ -274,7 +275,7 @@ impl SnapshotFiles {
                 damaged(error);
             }
         };
-        // Without the thread the file is checked when it is read.
+        // If the thread cannot be started, the file is still verified whenever it is read.
         let _ = threads::spawn("raftify-snapshot", check);
     }
 
@@ -285,7 +286,7 @@ impl SnapshotFiles {
         damaged: impl Fn(Error) + Send + Sync + 'static,
     ) -> Result<Arc<dyn SnapshotSource>> {
         if !meta.has_file {
-            return Ok(Arc::new(Nothing));
+            return Ok(Arc::new(EmptySource));
         }
         let reader = Mutex::new(self.dir.open_reader(meta)?);
         Ok(Arc::new(Source { reader, damaged: Box::new(damaged) }))
@@ -312,25 +313,12 @@ impl SnapshotSource for Source {
     }
 }
 
-/// A snapshot that holds a cluster record and no state: there is no file on either side.
-struct Nothing;
+/// The content of a snapshot that has a cluster record but no state, and therefore no file.
+struct EmptySource;
 
-impl SnapshotSource for Nothing {
+impl SnapshotSource for EmptySource {
     fn read_at(&self, _offset: u64, _buf: &mut [u8]) -> std::io::Result<usize> {
         Ok(0)
-    }
-}
-
-impl IntakeFile for Nothing {
-    fn write_at(&mut self, _offset: u64, _data: &[u8]) -> Result<()> {
-        Err(Error::not_done(
-            ErrorCode::SnapshotFailed,
-            "the sender announced a snapshot without a state, and then sent one",
-        ))
-    }
-
-    fn finish(self: Box<Self>) -> Result<()> {
-        Ok(())
     }
 }
 
@@ -338,12 +326,9 @@ struct Intake(SnapshotDir);
 
 impl SnapshotIntake for Intake {
     fn begin(&self, _from: NodeId, header: &SnapshotHeader) -> Result<(Box<dyn IntakeFile>, u64)> {
-        if !header.has_file {
-            return Ok((Box::new(Nothing), 0));
-        }
         let file = self.0.receive(header)?;
         let offset = file.offset();
-        Ok((Box::new(Received(file)), offset))
+        Ok((Box::new(ReceivedFile(file)), offset))
     }
 
     fn own(&self, path: &Path) -> Result<Option<Arc<dyn SnapshotSource>>> {
@@ -357,9 +342,9 @@ impl SnapshotSource for SnapshotBytes {
     }
 }
 
-struct Received(IncomingSnapshot);
+struct ReceivedFile(IncomingSnapshot);
 
-impl IntakeFile for Received {
+impl IntakeFile for ReceivedFile {
     fn write_at(&mut self, offset: u64, data: &[u8]) -> Result<()> {
         self.0.write_at(offset, data)
     }

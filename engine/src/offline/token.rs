@@ -6,7 +6,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::{Error, Result};
+use crate::sys::random::random_u64;
 
 /// How long a token is valid. After that, a cluster built with it may already be running, and its nodes must not be
 /// mistaken for those of another cluster.
@@ -26,9 +27,7 @@ impl Token {
         if !given.is_empty() {
             return Self::parse(given, now_us);
         }
-        let random = getrandom::u64().map_err(|e| {
-            Error::not_done(ErrorCode::Internal, format!("cannot get random numbers from the system: {e}"))
-        })?;
+        let random = random_u64()?;
         Ok(Token { text: format!("{now_us:x}-{random:016x}"), created_us: now_us })
     }
 

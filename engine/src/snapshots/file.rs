@@ -23,6 +23,7 @@ use crate::checksum;
 use crate::cluster::ClusterState;
 use crate::error::{Error, Result};
 use crate::log::files::{corrupt, too_new};
+use crate::log::SnapshotMeta;
 use crate::snapshots::appender::Appender;
 
 /// The number of state bytes in one chunk.
@@ -58,6 +59,12 @@ pub(super) struct HeaderBody {
 }
 
 impl HeaderBody {
+    /// Returns the metadata of the file that has this header and `footer`.
+    pub(super) fn into_meta(self, Footer { size, sessions, crc }: Footer) -> SnapshotMeta {
+        let (index, term, cluster) = (self.index, self.term, self.cluster.unwrap_or_default());
+        SnapshotMeta { index, term, cluster, size, sessions, crc, has_file: true, result_digest: None }
+    }
+
     pub(super) fn encode_header(&self) -> Vec<u8> {
         let format = match &self.cluster {
             Some(cluster) if cluster.format().number > 1 => WITH_FORMATS,

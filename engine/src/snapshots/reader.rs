@@ -22,7 +22,6 @@ pub struct SnapshotReader {
     /// The number of the chunk in memory.
     number: Option<u64>,
     chunk: Vec<u8>,
-    position: u64,
     /// Declared last, so that it is dropped after the file is closed.
     _reading: ReadGuard,
 }
@@ -38,17 +37,7 @@ fn open_file(path: &Path) -> Result<File> {
 pub(super) fn read_meta(path: &Path) -> Result<SnapshotMeta> {
     let file = open_file(path)?;
     let (body, header_len) = HeaderBody::read(&file, path)?;
-    let footer = Footer::read(&file, path, header_len)?;
-    Ok(SnapshotMeta {
-        index: body.index,
-        term: body.term,
-        cluster: body.cluster.unwrap_or_default(),
-        size: footer.size,
-        sessions: footer.sessions,
-        crc: footer.crc,
-        has_file: true,
-        result_digest: None,
-    })
+    Ok(body.into_meta(Footer::read(&file, path, header_len)?))
 }
 
 impl SnapshotReader {
@@ -72,16 +61,7 @@ impl SnapshotReader {
             return Err(corrupt(path, "the snapshot in the file does not match the file's name"));
         }
         let path = path.to_path_buf();
-        Ok(SnapshotReader {
-            file,
-            path,
-            header_len,
-            footer,
-            number: None,
-            chunk: Vec::new(),
-            position: 0,
-            _reading: reading,
-        })
+        Ok(SnapshotReader { file, path, header_len, footer, number: None, chunk: Vec::new(), _reading: reading })
     }
 
     /// Returns the size of the state in bytes.
@@ -112,13 +92,6 @@ impl SnapshotReader {
     pub fn read_state_at(&mut self, offset: u64, buffer: &mut [u8]) -> Result<usize> {
         let rest = usize::try_from(self.state_size().saturating_sub(offset)).unwrap_or(usize::MAX).min(buffer.len());
         self.read_at(offset, buffer.get_mut(..rest).unwrap_or_default())
-    }
-
-    /// Continues reading where the last `read` ended. Returns 0 at the end.
-    pub fn read(&mut self, buffer: &mut [u8]) -> Result<usize> {
-        let count = self.read_at(self.position, buffer)?;
-        self.position = self.position.saturating_add(count as u64);
-        Ok(count)
     }
 
     /// Reads the content as it is sent to a peer: the state, then the session table. Starts at `offset` and stops

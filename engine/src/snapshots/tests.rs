@@ -34,7 +34,7 @@ fn read_all(dir: &SnapshotDir, meta: &SnapshotMeta) -> Result<Vec<u8>> {
     let mut reader = dir.open_reader(meta)?;
     let (mut all, mut buffer) = (Vec::new(), vec![0; 70_001]);
     loop {
-        match reader.read(&mut buffer)? {
+        match reader.read_at(all.len() as u64, &mut buffer)? {
             0 => return Ok(all),
             count => all.extend_from_slice(&buffer[..count]),
         }
@@ -233,7 +233,7 @@ fn one_that_is_being_read_is_read_to_its_end_and_one_that_nobody_reads_gives_its
     let metas: Vec<SnapshotMeta> = (1..=3).map(|index| written(&dir, index, &state(3 * CHUNK))).collect();
     let mut read = dir.clone().open_reader(&metas[0]).unwrap();
     let given_back = std::fs::File::open(dir.path(&metas[1])).unwrap();
-    read.read(&mut [0; 10]).unwrap();
+    read.read_at(0, &mut [0; 10]).unwrap();
     prune(&dir, &metas[2], 4);
     assert_eq!(dir.list().unwrap(), metas[2..]);
     read.verify().unwrap();

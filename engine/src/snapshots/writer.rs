@@ -74,16 +74,7 @@ impl SnapshotWriter {
     pub fn finish(mut self, sessions: &[u8]) -> Result<SnapshotMeta> {
         self.chunks.write(sessions)?;
         let footer = self.chunks.finish(sessions.len() as u64)?;
-        let meta = SnapshotMeta {
-            index: self.body.index,
-            term: self.body.term,
-            cluster: self.body.cluster.clone().unwrap_or_default(),
-            size: footer.size,
-            sessions: footer.sessions,
-            crc: footer.crc,
-            has_file: true,
-            result_digest: None,
-        };
+        let meta = self.body.clone().into_meta(footer);
         if let Some((unfinished, backup)) = self.unfinished.as_ref().zip(self.backup.as_ref()) {
             // Dropping the writer removes the temporary file if it was not renamed.
             return keep_backup(unfinished, backup).map(|()| meta);

@@ -1,4 +1,4 @@
-//! The engine's access to the operating system: threads, large files, descriptors.
+//! The engine's access to the operating system: threads, large files, descriptors and random numbers.
 
 pub mod descriptors;
 pub(crate) mod direct_file;
@@ -8,6 +8,7 @@ pub(crate) mod handoff;
 pub(crate) mod locks;
 pub(crate) mod log_syncs;
 pub(crate) mod private;
+pub mod random;
 pub(crate) mod removal;
 pub mod runtime;
 pub(crate) mod threads;

@@ -18,7 +18,7 @@ use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{JoinHandle, ThreadId};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
@@ -196,25 +196,15 @@ impl Runtime {
     /// returns whether the threads have exited. Does not wait for a blocking job.
     pub fn shutdown(&self, timeout: Duration) -> bool {
         self.0.stop.send_replace(true);
-        // If the deadline overflows, wait without one.
-        let deadline = Instant::now().checked_add(timeout);
         let shared = &self.0.shared;
-        let mut ended = lock(&shared.ended.by);
-        while ended.is_none() {
-            let left = deadline.map_or(timeout, |deadline| deadline.saturating_duration_since(Instant::now()));
-            if left.is_zero() {
-                return false;
-            }
-            ended = shared.ended.changed.wait_timeout(ended, left).unwrap_or_else(PoisonError::into_inner).0;
-        }
-        let ended_by = *ended;
-        drop(ended);
+        let waited = shared.ended.changed.wait_timeout_while(lock(&shared.ended.by), timeout, |by| by.is_none());
+        let Some(ended_by) = *waited.unwrap_or_else(PoisonError::into_inner).0 else { return false };
         // Both joins return immediately, and the tasks have already reported any panic. The watchdog comes first,
         // because it may still be recording the thread that it has started.
         let watchdog = lock(&shared.watchdog).take();
         let _ = watchdog.map(JoinHandle::join);
         // Any other thread may hang in a job.
-        let driver = lock(&shared.driver).take().filter(|thread| Some(thread.thread().id()) == ended_by);
+        let driver = lock(&shared.driver).take().filter(|thread| thread.thread().id() == ended_by);
         let _ = driver.map(JoinHandle::join);
         true
     }

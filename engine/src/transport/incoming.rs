@@ -9,19 +9,11 @@ use super::unreachable::Unreachable;
 use crate::cluster::NodeId;
 use crate::error::{Error, Result};
 use crate::request::{Request, Timeout};
-use crate::wire::{Hello, Item, SnapshotHeader, StreamKind, Welcome};
+use crate::wire::{Hello, Item, SnapshotHeader, Welcome};
 
 /// A received frame's share of its stream's byte budget, released on drop. Holding permits applies backpressure to
 /// the peer.
-#[derive(Debug)]
-pub struct Permit(#[allow(dead_code)] pub(super) OwnedSemaphorePermit);
-
-#[cfg(test)]
-impl Permit {
-    pub(crate) fn of(permit: OwnedSemaphorePermit) -> Self {
-        Permit(permit)
-    }
-}
+pub type Permit = OwnedSemaphorePermit;
 
 /// An event for the driver.
 #[derive(Debug)]
@@ -30,14 +22,12 @@ pub enum Incoming {
     /// [`crate::wire::Verdict::Accepted`]. Dropping `answer` rejects the stream.
     Hello {
         hello: Hello,
-        kind: StreamKind,
         answer: oneshot::Sender<Welcome>,
     },
     /// A peer has answered this node's `Hello`, with any verdict. Items are sent to it only if the verdict is
     /// `Accepted` and `answer` is `true`.
     Welcomed {
         peer: NodeId,
-        kind: StreamKind,
         welcome: Welcome,
         answer: oneshot::Sender<bool>,
     },

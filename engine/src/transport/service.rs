@@ -31,7 +31,7 @@ use super::connection_limiter::SpareSlot;
 use super::envelope::{Open, OVERHEAD};
 use super::guard::Accepted;
 use super::host_names::HostNames;
-use super::incoming::{Incoming, Permit};
+use super::incoming::Incoming;
 use super::message_stream::MessageReader;
 use super::peer::limits;
 use super::peer::snapshot::{self, SnapshotIntake};
@@ -364,7 +364,7 @@ impl Inbound {
         let peer = hello.node_id;
         let (answer, answered) = oneshot::channel();
         let closing = || Status::unavailable("the node is closing");
-        self.shared.incoming.send(Incoming::Hello { hello, kind, answer }).map_err(|_| closing())?;
+        self.shared.incoming.send(Incoming::Hello { hello, answer }).map_err(|_| closing())?;
         let welcome = tokio::select! {
             welcome = answered => welcome.map_err(|_| Status::unavailable("the node is not accepting handshakes now"))?,
             () = self.answers.closed() => return Ok(()),
@@ -422,7 +422,7 @@ impl Inbound {
                 _ = &mut registration.replaced => return Err(Status::aborted("a newer stream replaced it")),
                 permit = Arc::clone(&budget).acquire_many_owned(cost) => permit,
             };
-            let permit = Permit(permit.map_err(|_| Status::unavailable("closing"))?);
+            let permit = permit.map_err(|_| Status::unavailable("closing"))?;
             let frame = Incoming::Frame { from, lane, items, bytes, permit };
             self.shared.incoming.send(frame).map_err(|_| Status::unavailable("the node is closing"))?;
         }

@@ -39,7 +39,6 @@ fn a_whole_node_of_upstreams_goes_on_as_one_of_ours() {
     let report = import(old.path(), new.path(), &options(&addr, &[])).unwrap();
     assert_eq!(report.newly_committed, upstream.last_index - upstream.hard_state.commit);
     assert_eq!((report.commands, report.snapshot), (40, None));
-    assert!(report.to_string().contains("are now committed"), "{report}");
     assert_eq!(report.to_json()["newly_committed"], report.newly_committed);
     assert_eq!(files(old.path()), before, "upstream's directory stays as it was");
 

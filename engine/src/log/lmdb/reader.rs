@@ -8,7 +8,7 @@ use super::env::translate;
 use super::shared::LmdbShared;
 use crate::entry::{Entries, Entry};
 use crate::error::Result;
-use crate::log::files::corrupt;
+use crate::log::files::missing_entry;
 use crate::log::load::record_error;
 use crate::log::record;
 use crate::log::traits::LogReader;
@@ -56,7 +56,7 @@ impl LogReader for LmdbReader {
             }
         }
         if expected < high {
-            return Err(corrupt(path, format_args!("entry {expected} is missing")).with_index(expected));
+            return Err(missing_entry(path, expected));
         }
         Ok(entries.whole())
     }

@@ -11,19 +11,11 @@ use super::pages;
 use super::proof::Newest;
 use crate::entry::{Entries, Entry};
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{self, corrupt, NumberFile};
+use crate::log::files::{self, corrupt, missing_entry, NumberFile};
 use crate::log::lmdb;
 use crate::log::load::record_error;
-use crate::log::record::{self, Key, Meta};
+use crate::log::record::{self, Key, SmallRecords};
 use crate::log::view::{Small, View};
-use crate::log_state::{ClusterRecord, Identity, SnapshotMeta};
-
-#[derive(Default)]
-struct Records {
-    identity: Option<Identity>,
-    cluster: Option<ClusterRecord>,
-    snapshot: Option<SnapshotMeta>,
-}
 
 pub(crate) struct LmdbView {
     log_dir: PathBuf,
@@ -61,7 +53,7 @@ impl LmdbView {
 
 impl View for LmdbView {
     fn small(&mut self) -> Result<Small> {
-        let (newest, Records { identity, cluster, snapshot }) = self.consistent(small_records)?;
+        let (newest, SmallRecords { identity, cluster, snapshot }) = self.consistent(small_records)?;
         let Newest { hard_state, bounds, .. } = newest;
         let (Some(identity), Some(cluster)) = (identity, cluster) else {
             return Err(corrupt(self.pages.path(), "one of the log's own records is missing"));
@@ -74,17 +66,11 @@ impl View for LmdbView {
     }
 }
 
-fn small_records(pages: &PageFile, newest: &Newest) -> Result<Records> {
-    let mut records = Records::default();
+fn small_records(pages: &PageFile, newest: &Newest) -> Result<SmallRecords> {
+    let mut records = SmallRecords::default();
     pages::scan(pages, &newest.root.main, &[], &mut |key, value| {
         let Some(Key::Meta(meta)) = record::parse_key(key) else { return Ok(ControlFlow::Break(())) };
-        let value = pages.whole(value)?;
-        let decoded = match meta {
-            Meta::Identity => record::decode_identity(&value).map(|v| records.identity = Some(v)),
-            Meta::Cluster => record::decode_cluster(&value).map(|v| records.cluster = Some(v)),
-            Meta::Snapshot => record::decode_snapshot(&value).map(|v| records.snapshot = Some(v)),
-        };
-        decoded.map_err(|fault| record_error(pages.path(), None, fault))?;
+        records.decode(meta, &pages.whole(value)?).map_err(|fault| record_error(pages.path(), None, fault))?;
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(records)
@@ -106,7 +92,7 @@ fn some_entries(pages: &PageFile, newest: &Newest, low: u64, high: u64) -> Resul
     })?;
     // The log contains every entry within its bounds, so a missing one means corruption, not compaction.
     if low >= newest.bounds.first && expected < high.min(newest.bounds.last.saturating_add(1)) {
-        return Err(corrupt(pages.path(), format_args!("entry {expected} is missing")).with_index(expected));
+        return Err(missing_entry(pages.path(), expected));
     }
     let entries = entries.whole();
     match entries.last() {

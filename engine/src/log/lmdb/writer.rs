@@ -120,11 +120,7 @@ impl LmdbWriter {
         for index in from..to {
             let found = self.shared.db.records.delete(txn, &record::entry_key(index));
             if !found.map_err(|e| self.failed("delete from the log", e))? {
-                return Err(crate::log::files::corrupt(
-                    &self.shared.data_path,
-                    format_args!("entry {index} is missing"),
-                )
-                .with_index(index));
+                return Err(files::missing_entry(&self.shared.data_path, index));
             }
         }
         Ok(())
@@ -138,25 +134,15 @@ impl LmdbWriter {
     /// Writes the small records that have changed.
     fn put_changed(&self, txn: &mut RwTxn<'_>, pending: &PendingState) -> Result<()> {
         for meta in pending.changed() {
-            match meta {
-                Meta::Identity => self.put(txn, meta, &record::encode_identity(&pending.identity))?,
-                Meta::Cluster => self.put(txn, meta, &record::encode_cluster(&pending.cluster))?,
-                Meta::Snapshot => {
-                    if let Some(snapshot) = &pending.snapshot {
-                        self.put(txn, meta, &record::encode_snapshot(snapshot))?;
-                    }
-                }
+            if let Some(value) = pending.encode(meta) {
+                self.put(txn, meta, &value)?;
             }
         }
         Ok(())
     }
 
     fn contradiction(&self, what: impl std::fmt::Display) -> Error {
-        Error::storage(
-            ErrorCode::Internal,
-            &self.shared.data_path,
-            format_args!("a write contradicts the log: {what}; the node has stopped; please report this"),
-        )
+        files::contradiction(&self.shared.data_path, what)
     }
 
     /// Rejects an append that might not fit, before LMDB attempts it. The batch is not written and the log stays

@@ -33,7 +33,7 @@ use super::pool::{self, Pool};
 use super::reader::{Block, SegmentReader};
 use super::replay::Replay;
 use super::segment_file::SegmentFile;
-use super::shared::{header_of, small_record, SegmentShared};
+use super::shared::{header_of, SegmentShared};
 use super::walk::{fault, Walk};
 use super::writer::{ActiveSegment, SegmentWriter};
 
@@ -69,7 +69,7 @@ pub(crate) fn create(
 fn small_records(frame: &mut FrameBuilder, pending: &PendingState) -> Result<(), Fault> {
     frame.begin();
     for meta in Meta::ALL {
-        if let Some(value) = small_record(meta, pending) {
+        if let Some(value) = pending.encode(meta) {
             frame.small(meta, &value)?;
         }
     }

@@ -9,23 +9,17 @@ use raft::eraftpb::HardState;
 
 use crate::core::SessionNotes;
 use crate::log::load::{self, Loaded};
-use crate::log::record::{self, Bounds, Fault, Meta};
-use crate::log_state::{ClusterRecord, Identity, LogState, SnapshotMeta};
+use crate::log::record::{self, damaged, Bounds, Fault, SmallRecords};
+use crate::log_state::LogState;
 
 use super::entry_index::{EntryLocation, EntryLocations};
 use super::frame::{records, Frame, FrameHeader, Record, HEADER};
-
-fn damaged<T>(what: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault::Damaged(what.into()))
-}
 
 #[derive(Default)]
 pub(crate) struct Replay {
     /// Whether to also verify the payload checksum of each entry.
     deep: bool,
-    identity: Option<Identity>,
-    cluster: Option<ClusterRecord>,
-    snapshot: Option<SnapshotMeta>,
+    small: SmallRecords,
     locations: EntryLocations,
     /// The data size in bytes of each entry in `locations`.
     sizes: VecDeque<u32>,
@@ -49,7 +43,7 @@ impl Replay {
         let body_at = offset.saturating_add(HEADER as u64);
         for record in records(frame.body) {
             match record? {
-                Record::Small(meta, value) => self.small(meta, value)?,
+                Record::Small(meta, value) => self.small.decode(meta, value)?,
                 Record::Clear(next) => {
                     self.cut(0);
                     self.cut(next);
@@ -90,15 +84,6 @@ impl Replay {
                 || header.oldest < old.oldest
         }) {
             return damaged("the frame is older than the previous one");
-        }
-        Ok(())
-    }
-
-    fn small(&mut self, meta: Meta, value: &[u8]) -> Result<(), Fault> {
-        match meta {
-            Meta::Identity => self.identity = Some(record::decode_identity(value)?),
-            Meta::Cluster => self.cluster = Some(record::decode_cluster(value)?),
-            Meta::Snapshot => self.snapshot = Some(record::decode_snapshot(value)?),
         }
         Ok(())
     }
@@ -154,7 +139,7 @@ impl Replay {
 
     /// Returns the state of the log after the last frame, and the locations of its entries.
     pub(crate) fn finish(self) -> Result<(Loaded, EntryLocations), Fault> {
-        let (Some(header), Some(identity), Some(cluster)) = (self.last, self.identity, self.cluster) else {
+        let (Some(header), Some(identity), Some(cluster)) = (self.last, self.small.identity, self.small.cluster) else {
             return damaged("one of the log's own records is missing");
         };
         if u128::from(header.directory) != identity.directory.0 & u128::from(u64::MAX) {
@@ -177,7 +162,7 @@ impl Replay {
             identity,
             hard_state: HardState { term: header.term, vote: header.vote, commit: header.commit },
             cluster,
-            snapshot: self.snapshot,
+            snapshot: self.small.snapshot,
             first_index: header.first,
             prev_term: header.prev_term,
             last_index: header.last,

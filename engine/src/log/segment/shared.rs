@@ -7,7 +7,6 @@ use super::entry_index::EntryIndex;
 use super::frame::FrameHeader;
 use crate::log::lock::DirectoryLock;
 use crate::log::pending_state::PendingState;
-use crate::log::record::{self, Meta};
 use crate::log_state::Identity;
 
 /// The entry index and the directory. The directory lock is dropped last.
@@ -35,14 +34,5 @@ pub(super) fn header_of(pending: &PendingState) -> FrameHeader {
         prev_term: pending.bounds.prev_term,
         last: pending.bounds.last,
         ..FrameHeader::default()
-    }
-}
-
-/// Encodes a small record for a frame's body. Returns `None` if the log has no such record.
-pub(super) fn small_record(meta: Meta, pending: &PendingState) -> Option<Vec<u8>> {
-    match meta {
-        Meta::Identity => Some(record::encode_identity(&pending.identity)),
-        Meta::Cluster => Some(record::encode_cluster(&pending.cluster)),
-        Meta::Snapshot => pending.snapshot.as_ref().map(record::encode_snapshot),
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::fail_stop::{Failure, Store};
-use crate::log::files::{self, NumberFile};
+use crate::log::files::{self, contradiction, NumberFile};
 use crate::log::pending_state::{PendingState, Step};
 use crate::log::record::{Fault, Meta};
 use crate::log_state::LogWrite;
@@ -18,7 +18,7 @@ use super::frame::FrameHeader;
 use super::frame_builder::FrameBuilder;
 use super::pool::Pool;
 use super::segment_file::SegmentFile;
-use super::shared::{small_record, SegmentShared};
+use super::shared::SegmentShared;
 
 /// The segment being written, and the position of the next frame.
 #[derive(Clone, Debug)]
@@ -56,11 +56,7 @@ impl SegmentWriter {
     }
 
     fn contradiction(&self, what: impl std::fmt::Display) -> Error {
-        Error::storage(
-            ErrorCode::Internal,
-            &self.shared.log_dir,
-            format_args!("a write contradicts the log: {what}; the node has stopped; please report this"),
-        )
+        contradiction(&self.shared.log_dir, what)
     }
 
     /// Encodes the records of a frame. If `all` is set, includes every small record, even unchanged ones.
@@ -73,7 +69,7 @@ impl SegmentWriter {
     ) -> Result<(), Fault> {
         self.frame.begin();
         for meta in Meta::ALL.into_iter().filter(|meta| all || pending.changed().any(|changed| changed == *meta)) {
-            if let Some(value) = small_record(meta, pending) {
+            if let Some(value) = pending.encode(meta) {
                 self.frame.small(meta, &value)?;
             }
         }
@@ -150,14 +146,10 @@ impl Store for SegmentWriter {
             previous: tail.previous,
             ..super::shared::header_of(&pending)
         };
-        let sealed = self.frame.seal(&header, tail.offset);
-        let sealed = match sealed {
-            Ok(sealed) => sealed,
-            Err(fault) => {
-                let what = contradicts(fault);
-                return Err(Failure::Broken(self.contradiction(what)));
-            }
-        };
+        let sealed = self
+            .frame
+            .seal(&header, tail.offset)
+            .map_err(|fault| contradiction(&self.shared.log_dir, contradicts(fault)))?;
         let Ok(offset) = u32::try_from(tail.offset) else {
             return Err(Failure::Broken(self.contradiction("a segment of more than 4 GiB")));
         };

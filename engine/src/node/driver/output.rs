@@ -29,6 +29,65 @@ fn describe(Difference { label, index, groups }: &Difference) -> String {
     )
 }
 
+/// Returns the level, the target and the message with which an event is logged, or `None` if it is not logged.
+fn log_line(event: &Event) -> Option<(slog::Level, &'static str, String)> {
+    use slog::Level::{Error, Info, Warning};
+    Some(match event {
+        Event::LeaderChanged { term, leader_id: Some(leader) } => {
+            (Info, "raft", format!("node {leader} is the leader in term {term}"))
+        }
+        Event::LeaderChanged { term, leader_id: None } => (Info, "raft", format!("no leader in term {term}")),
+        Event::PeerRefused { peer, reason } => (Warning, "transport", format!("node {peer}: {reason}")),
+        Event::HeldBack { reason, .. } => {
+            let text = format!("this node keeps replicating and voting, but has stopped applying commands: {reason}");
+            (Warning, "raft", text)
+        }
+        Event::VersionChanged { index, version } => {
+            (Info, "raft", format!("version {version} of the state machine is active since index {index}"))
+        }
+        Event::DiskHung { millis } => {
+            let text = format!(
+                "a write has taken {millis} ms; until the disk responds, this node commits nothing and cannot lead"
+            );
+            (Error, "storage", text)
+        }
+        Event::SnapshotFailed { index, reason } => {
+            (Error, "storage", format!("the snapshot at index {index} failed: {reason}"))
+        }
+        Event::SnapshotDamaged { index, stands_in, reason } => {
+            let text = format!(
+                "the snapshot at index {index} cannot be restored: {reason}; using the snapshot at \
+                 index {stands_in} and the log after it instead"
+            );
+            (Error, "storage", text)
+        }
+        Event::StatesDiffer(difference) => (Error, "raft", describe(difference)),
+        Event::StatesAgree { index } => (Info, "raft", format!("the members' states are equal again at index {index}")),
+        Event::StateReplaced(ReplacedState { index, source, backup }) => {
+            let text = format!(
+                "this node gave up its state at index {index} for a snapshot from node {source} while the members' \
+                 states differed. The previous state may be the right one, and is saved in {backup}. Check it, and \
+                 then run `raftify_cli acknowledge ADDR`"
+            );
+            (Error, "raft", text)
+        }
+        Event::RepairStarted { index, source } => {
+            let text = format!(
+                "repair at index {index}: the state of node {source} replaces that of all other members; commands \
+                 wait until it has"
+            );
+            (Warning, "raft", text)
+        }
+        Event::BackupSaved { index, path } => {
+            (Warning, "storage", format!("repair at index {index}: this node's previous state is saved in {path}"))
+        }
+        Event::RepairFinished { index, source } => {
+            (Info, "raft", format!("repair at index {index}: this node continues from the state of node {source}"))
+        }
+        _ => return None,
+    })
+}
+
 impl Driver {
     /// Sends all waiting completions, then these events, to the sink.
     pub(super) fn emit_all(&mut self, events: Vec<Event>) {
@@ -99,75 +158,10 @@ impl Driver {
         }
     }
 
+    /// Logs an event, and sends it to the sink.
     pub(super) fn emit(&self, event: Event) {
-        match &event {
-            Event::LeaderChanged { term, leader_id: Some(leader) } => {
-                self.log(slog::Level::Info, "raft", || format!("node {leader} is the leader in term {term}"));
-            }
-            Event::LeaderChanged { term, leader_id: None } => {
-                self.log(slog::Level::Info, "raft", || format!("no leader in term {term}"));
-            }
-            Event::PeerRefused { peer, reason } => {
-                self.log(slog::Level::Warning, "transport", || format!("node {peer}: {reason}"));
-            }
-            Event::HeldBack { reason, .. } => {
-                self.log(slog::Level::Warning, "raft", || {
-                    format!("this node keeps replicating and voting, but has stopped applying commands: {reason}")
-                });
-            }
-            Event::VersionChanged { index, version } => {
-                self.log(slog::Level::Info, "raft", || {
-                    format!("version {version} of the state machine is active since index {index}")
-                });
-            }
-            Event::DiskHung { millis } => {
-                self.log(slog::Level::Error, "storage", || {
-                    format!(
-                        "a write has taken {millis} ms; until the disk responds, this node commits nothing and \
-                         cannot lead"
-                    )
-                });
-            }
-            Event::SnapshotFailed { index, reason } => {
-                self.log(slog::Level::Error, "storage", || format!("the snapshot at index {index} failed: {reason}"));
-            }
-            Event::SnapshotDamaged { index, stands_in, reason } => {
-                self.log(slog::Level::Error, "storage", || {
-                    format!(
-                        "the snapshot at index {index} cannot be restored: {reason}; using the snapshot at \
-                         index {stands_in} and the log after it instead"
-                    )
-                });
-            }
-            Event::StatesDiffer(difference) => self.log(slog::Level::Error, "raft", || describe(difference)),
-            Event::StatesAgree { index } => {
-                self.log(slog::Level::Info, "raft", || format!("the members' states are equal again at index {index}"));
-            }
-            Event::StateReplaced(ReplacedState { index, source, backup }) => {
-                self.log(slog::Level::Error, "raft", || {
-                    format!(
-                        "this node gave up its state at index {index} for a snapshot from node {source} while the members' states \
-                         differed. The previous state may be the right one, and is saved in {backup}. Check it, and then run \
-                         `raftify_cli acknowledge ADDR`"
-                    )
-                });
-            }
-            Event::RepairStarted { index, source } => {
-                self.log(slog::Level::Warning, "raft", || {
-                    format!("repair at index {index}: the state of node {source} replaces that of all other members; commands wait until it has")
-                });
-            }
-            Event::BackupSaved { index, path } => {
-                self.log(slog::Level::Warning, "storage", || {
-                    format!("repair at index {index}: this node's previous state is saved in {path}")
-                });
-            }
-            Event::RepairFinished { index, source } => {
-                self.log(slog::Level::Info, "raft", || {
-                    format!("repair at index {index}: this node continues from the state of node {source}")
-                });
-            }
-            _ => {}
+        if let Some((level, target, message)) = log_line(&event) {
+            self.log(level, target, || message);
         }
         self.sink.event(event);
     }

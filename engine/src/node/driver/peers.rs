@@ -70,8 +70,8 @@ impl Driver {
                     self.item(from, item, bytes);
                 }
             }
-            Incoming::Hello { hello, answer, .. } => self.receive_hello(hello, answer),
-            Incoming::Welcomed { peer, welcome, answer, .. } => {
+            Incoming::Hello { hello, answer } => self.receive_hello(hello, answer),
+            Incoming::Welcomed { peer, welcome, answer } => {
                 let go_on = self.core.receive_welcome(peer, &welcome);
                 let _ = answer.send(go_on);
             }

@@ -19,7 +19,7 @@ use crate::node::open;
 use crate::request::{Reply, Request, Timeout};
 use crate::status::Event;
 use crate::sys::runtime::Runtime;
-use crate::transport::{decode_message, Encoded, Outgoing, Permit};
+use crate::transport::{decode_message, Encoded, Outgoing};
 use crate::wire::{Forward, Frame, Hello, ItemBody, PROTOCOL_VERSION};
 
 /// A sink that keeps the tokens of completions and ignores everything else.
@@ -93,7 +93,7 @@ fn a_frame_counts_against_its_peers_budget_until_it_has_been_worked_in() {
         let (driver, outbox) = driver(leads(), &dir).await;
         let (budget, left) = (Arc::new(Semaphore::new(10)), Arc::new(AtomicUsize::new(99)));
         let (network, frames) = mpsc::unbounded_channel();
-        let permit = Permit::of(Arc::clone(&budget).try_acquire_many_owned(4).unwrap());
+        let permit = Arc::clone(&budget).try_acquire_many_owned(4).unwrap();
         network.send(Incoming::Frame { from: 2, lane: Lane::Bulk, items: vec![], bytes: 4, permit }).unwrap();
         let (seen, look) = (Arc::clone(&left), Arc::clone(&budget));
         let job = Box::new(move || seen.store(look.available_permits(), Ordering::Relaxed));

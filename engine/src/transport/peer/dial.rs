@@ -128,14 +128,14 @@ impl LostStream {
 }
 
 /// Asks the driver whether to proceed with a peer that answered the handshake with `welcome`.
-pub async fn agree(shared: &TransportShared, peer: NodeId, kind: StreamKind, welcome: Welcome) -> Result<(), String> {
+pub async fn agree(shared: &TransportShared, peer: NodeId, welcome: Welcome) -> Result<(), String> {
     let refused = match Verdict::try_from(welcome.verdict) {
         Ok(Verdict::Accepted) => None,
         Ok(verdict) => Some(format!("rejected: {verdict:?}: {}", welcome.reason)),
         Err(_) => Some(format!("rejected (code {} from a newer version): {}", welcome.verdict, welcome.reason)),
     };
     let (answer, answered) = oneshot::channel();
-    let _ = shared.incoming.send(Incoming::Welcomed { peer, kind, welcome, answer });
+    let _ = shared.incoming.send(Incoming::Welcomed { peer, welcome, answer });
     match (answered.await, refused) {
         (_, Some(reason)) => Err(reason),
         (Ok(true), None) => Ok(()),
@@ -272,7 +272,7 @@ async fn greet_and_send(local: &Local, peer: NodeId, lane: Lane, addr: &str, slo
     let mut answers = open(channel, PEER, body, config.hello_timeout).await?;
     let welcome = next(&mut answers, config.hello_timeout.saturating_mul(2)).await?;
     let welcome = limits::decode::<Welcome>(&welcome).map_err(|e| of_status(&e))?;
-    agree(shared, peer, lane.kind(), welcome).await?;
+    agree(shared, peer, welcome).await?;
     queue.open();
     let _ = shared.incoming.send(Incoming::Connected { peer, lane });
     loop {

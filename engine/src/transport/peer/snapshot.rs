@@ -37,7 +37,8 @@ pub(in crate::transport) const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 pub trait SnapshotIntake: Send + Sync + 'static {
     /// Opens the file for this snapshot, and returns it with the number of bytes left from an earlier attempt (from
     /// 0 to `header.size`). It is not called again for the same sender until that file is dropped. It may be called
-    /// for another sender, after which operations on the earlier file may fail.
+    /// for another sender, after which operations on the earlier file may fail. It is not called for a snapshot
+    /// without a file.
     fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(Box<dyn IntakeFile>, u64)>;
 
     /// Opens one of this node's own snapshot files, to send it as a backup. Returns `None` if it has
@@ -63,6 +64,15 @@ pub trait SnapshotSource: Send + Sync + 'static {
     /// Fills `buf` from `offset` on, as far as the file goes. Returns the number of bytes read, 0
     /// at the end of the file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> std::io::Result<usize>;
+}
+
+/// Reads up to `max_bytes` at `offset`. Returns no bytes at the end of the snapshot.
+pub(in crate::transport) fn read_chunk(source: &dyn SnapshotSource, offset: u64, max_bytes: usize) -> Result<Vec<u8>> {
+    let failed = |e| Error::not_done(ErrorCode::Storage, format!("cannot read the snapshot at {offset}: {e}"));
+    let mut data = vec![0; max_bytes];
+    let read = source.read_at(offset, &mut data).map_err(failed)?;
+    data.truncate(read);
+    Ok(data)
 }
 
 fn up(body: SnapshotUpBody) -> Bytes {
@@ -130,7 +140,7 @@ pub async fn send(
     push(up(SnapshotUpBody::Hello(hello))).await?;
     let mut answers = dial::open(channel, SNAPSHOT, ReceiverStream::new(body), config.hello_timeout).await?;
     match answer(&mut answers, config.hello_timeout.saturating_mul(2)).await? {
-        SnapshotDownBody::Welcome(welcome) => dial::agree(&local.shared, to, StreamKind::Snapshot, *welcome).await?,
+        SnapshotDownBody::Welcome(welcome) => dial::agree(&local.shared, to, *welcome).await?,
         _ => return Err("the peer sent no handshake".into()),
     }
     push(up(SnapshotUpBody::Open(SnapshotOpen { header: Some(header), raft_message }))).await?;
@@ -146,12 +156,8 @@ pub async fn send(
         let from = Arc::clone(&source);
         // Encode the chunk on the blocking thread too. Copying it here would stall network I/O.
         let (read, chunk) = blocking(move || {
-            let mut data = vec![0; want];
-            let read = from.read_at(offset, &mut data).map_err(|e| {
-                Error::not_done(ErrorCode::Storage, format!("cannot read the snapshot at {offset}: {e}"))
-            })?;
-            data.truncate(read);
-            Ok((read, up(SnapshotUpBody::Chunk(SnapshotChunk { offset, data }))))
+            let data = read_chunk(&*from, offset, want)?;
+            Ok((data.len(), up(SnapshotUpBody::Chunk(SnapshotChunk { offset, data }))))
         })
         .await
         .map_err(|e| e.to_string())?;

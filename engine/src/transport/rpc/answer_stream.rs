@@ -5,7 +5,7 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -91,6 +91,13 @@ pub enum NotOpened {
     TooMany,
 }
 
+/// Releases the lock, and then wakes the task that sends the replies.
+fn wake(mut state: MutexGuard<'_, State>) {
+    let waker = state.waker.take();
+    drop(state);
+    waker.into_iter().for_each(Waker::wake);
+}
+
 impl AnswerStream {
     /// `slot` counts this stream against the limit on call streams from all clients.
     pub fn new(account: Account, slot: OwnedSemaphorePermit) -> Arc<Self> {
@@ -136,18 +143,14 @@ impl AnswerStream {
         if let Some(message) = state.messages.back_mut() {
             message.push(answer, booked);
         }
-        let waker = state.waker.take();
-        drop(state);
-        waker.into_iter().for_each(Waker::wake);
+        wake(state);
     }
 
     /// Queues a member list for the client, replacing any that has not been sent yet.
     pub fn name_members(&self, message: Bytes) {
         let mut state = lock(&self.state);
         state.members = Some(message);
-        let waker = state.waker.take();
-        drop(state);
-        waker.into_iter().for_each(Waker::wake);
+        wake(state);
     }
 
     /// Waits until the client has read most of its answers.
@@ -189,9 +192,7 @@ impl AnswerStream {
             }
         }
         state.over = Some(why);
-        let waker = state.waker.take();
-        drop(state);
-        waker.into_iter().for_each(Waker::wake);
+        wake(state);
     }
 
     fn poll_message(&self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<Bytes>, Status>>> {

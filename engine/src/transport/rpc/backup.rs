@@ -38,7 +38,7 @@ use crate::transport::config::{BACKUP, SMALL};
 use crate::transport::connect::chain;
 use crate::transport::envelope::{Envelope, OVERHEAD};
 use crate::transport::peer::limits;
-use crate::transport::peer::snapshot::{blocking, SnapshotSource, CHUNK, SIGN_OF_LIFE};
+use crate::transport::peer::snapshot::{blocking, read_chunk, SnapshotSource, CHUNK, SIGN_OF_LIFE};
 use crate::transport::sanitized_channel::SanitizedChannel;
 use crate::transport::service::Inbound;
 
@@ -126,13 +126,9 @@ async fn send(stream: &mut Inbound, asked: &BackupAsk) -> Result<Result<()>, Sta
         let from = Arc::clone(&source);
         // Encode the message on the blocking thread too. Copying it here would stall network I/O.
         let read = blocking(move || {
-            let mut data = vec![0; CHUNK];
-            let read = from.read_at(offset, &mut data).map_err(|e| {
-                Error::not_done(ErrorCode::Storage, format!("cannot read the snapshot at {offset}: {e}"))
-            })?;
-            data.truncate(read);
+            let data = read_chunk(&*from, offset, CHUNK)?;
             let crc = checksum::crc32c_append(crc, &data);
-            Ok((read, crc, part(BackupPartBody::Data(data.into()))))
+            Ok((data.len(), crc, part(BackupPartBody::Data(data.into()))))
         });
         match read.await {
             Ok((0, ..)) => break,
