@@ -60,7 +60,7 @@ def _traced(
         with tracer.start_as_current_span(f"raftify {_name(command)}", kind=kind, attributes=attributes) as span:
             if spans is None or command is None:
                 return await propose(*args, **kwargs)
-            one = isinstance(command, _BYTES_TYPES)
+            one = propose.__name__ != "propose_many" or isinstance(command, _BYTES_TYPES)
             commands = [command] if one else list(command)  # `propose_many` takes an iterator, too
             proposal = spans.expect(commands, span)
             try:

@@ -12,7 +12,7 @@ from doc_examples import workspace_in
 from processes import free_ports, run_command
 
 PROGRAM = """
-import asyncio, json, socket, sys
+import array, asyncio, json, socket, sys
 
 traced = sys.argv[2] == "traced"
 if traced:
@@ -26,7 +26,7 @@ if traced:
     trace.set_tracer_provider(provider)
 
 from kv import Store
-from raftify_ffi import Config, Raft, RaftError, RaftServiceClient
+from raftify_ffi import ApplyError, Config, Raft, RaftError, RaftServiceClient
 
 async def main():
     host, port = sys.argv[1].split(":")
@@ -53,10 +53,15 @@ async def main():
             except RaftError:
                 pass
         assert not raft._running.spans._under_way
+        finished = spans.get_finished_spans()
+        try:
+            await raft.propose(array.array("B", b"any buffer is one command"))
+        except ApplyError:
+            pass
     print(json.dumps([{
         "name": span.name, "status": span.status.status_code.name, "attributes": dict(span.attributes),
         "parent": span.parent and span.parent.span_id, "id": span.context.span_id,
-    } for span in spans.get_finished_spans()]))
+    } for span in finished]))
 
 asyncio.run(main())
 """
