@@ -119,7 +119,7 @@ class Authority:
             if not made:
                 raise CliError(f"{directory}: has ca-key.pem but no ca.pem; restore ca.pem, or use another directory")
             certificate = self._issue("ca", [], None, key)
-        elif made or certificate.public_key() != key.public_key():
+        elif certificate.public_key() != key.public_key():
             raise CliError(f"{directory}: ca-key.pem does not match ca.pem; restore the matching key")
         self._signer, self._ca = key, certificate
 

@@ -136,3 +136,25 @@ async def test_files_that_windows_has_saved_and_joined_lose_no_certificate(tmp_p
         RaftServiceClient.connect(rafts[0].addr, tls=files(ours, "web")) as client,
     ):
         await client.propose(b"a=1", timeout=60)
+
+
+@pytest.mark.parametrize(
+    ("damaged", "replacement", "said"),
+    [
+        ("ca-key.pem", "a-key.pem", "ca-key.pem does not match ca.pem"),
+        ("ca-key.pem", "ca.pem", "cannot be read as an unencrypted private key"),
+        ("ca.pem", "ca-key.pem", "not a valid certificate"),
+        ("a-key.pem", None, "a-key.pem is missing"),
+    ],
+)
+def test_nothing_is_issued_from_a_damaged_directory(
+    tmp_path: Path, damaged: str, replacement: str | None, said: str
+) -> None:
+    assert tls_init(tmp_path, "a=127.0.0.1").returncode == 0
+    made = tmp_path / "ca"
+    (made / damaged).unlink()
+    if replacement:
+        (made / damaged).write_bytes((made / replacement).read_bytes())
+    done = tls_init(tmp_path, "a=127.0.0.1", "b=127.0.0.2")
+    assert done.returncode != 0 and said in done.stderr
+    assert not (made / "b.pem").exists()

@@ -26,13 +26,13 @@ from processes import Process
 from stores import KeyValue
 from typing_extensions import NotRequired, TypedDict
 
-from raftify_ffi import Refused, Replicated, command, query
+from raftify_ffi import RaftTimeout, Refused, Replicated, command, query
 from raftify_ffi._replicated.codec.annotations import look
 from raftify_ffi._replicated.codec.type_text import type_of
 from raftify_ffi._replicated.description import MethodDescription, description_of
 from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi.cli import _calls, _decode, _queues
-from raftify_ffi.cli._exit import CliError, ExitCode
+from raftify_ffi.cli._exit import CliError, ExitCode, outcome_hint
 from raftify_ffi.testing import RaftClusters
 
 PATIENCE = 60.0
@@ -294,3 +294,9 @@ def test_infinities_stay_apart_from_none_and_from_text() -> None:
     values = [float("inf"), float("-inf"), float("nan"), None, "Infinity", 1.5]
     expected = [{"float": "Infinity"}, {"float": "-Infinity"}, {"float": "NaN"}, None, "Infinity", 1.5]
     assert _calls.plain(values) == _decode.jsonable(values) == json.loads(_queues._input_of(values)) == expected
+
+
+@pytest.mark.parametrize(("committed", "said"), [(None, "outcome unknown"), (False, "safe to retry")])
+def test_a_timeout_says_whether_a_retry_is_safe(committed: bool | None, said: str) -> None:
+    assert said in outcome_hint(RaftTimeout("timed out", committed=committed))
+    assert outcome_hint(RaftTimeout("committed, but not applied yet", committed=True)) == ""

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 from cli_runner import failure, raftify_cli
-from cluster import STABLE_LEADER, wait_for_repair
-from polling import eventually
+from cluster import STABLE_LEADER, nodes_in_one_loop, wait_for_repair
+from polling import eventually, until
 from sqlite_clusters import rows_of, stores
 
 from raftify_ffi import Replicated, command
@@ -185,3 +185,25 @@ async def test_equal_states_raise_no_alarm_during_writes_snapshots_and_restarts(
         assert verification.differences == ()
         assert verification.last is not None and verification.last.compared == (1, 2, 3)
         assert [one for one in caplog.records if "differ" in one.getMessage()] == []
+
+
+async def test_an_unavailable_member_is_never_reported_as_equal_or_repaired(tmp_path: Path) -> None:
+    async with nodes_in_one_loop(tmp_path, 3, Users) as rafts:
+        for raft in rafts:
+            await raft.within(60).call(Users.add, 0, 1)
+        leader, other, away = sorted(rafts, key=lambda raft: raft.node_id != raft.status.leader_id)
+        await away.close()
+        await until(lambda: not leader.status.peers[away.node_id].connected)
+
+        verified = await cli(tmp_path, "verify", leader.addr, "-o", "json")
+        assert (verified.returncode, json.loads(verified.stdout)["equal"]) == (ExitCode.UNHEALTHY, False)
+        assert f"node {away.node_id} was not compared" in verified.stderr
+        acknowledged = await cli(tmp_path, "acknowledge", leader.addr)
+        assert acknowledged.returncode == ExitCode.UNHEALTHY and f"{away.addr} did not answer" in acknowledged.stderr
+
+        refused = await cli(tmp_path, "repair", leader.addr, "--from", str(away.node_id), "--yes")
+        assert f"node {away.node_id} does not answer" in failure(refused, ExitCode.NO_CONNECTION)
+        repaired = await cli(tmp_path, "repair", leader.addr, "--from", str(leader.node_id), "--yes")
+        assert repaired.returncode == 0, repaired.stderr
+        assert f"node {other.node_id} saved its previous state" in repaired.stdout
+        assert f"node {away.node_id} is unavailable" in repaired.stdout

@@ -120,6 +120,23 @@ async def test_any_number_of_threads_use_one_client(raft_cluster: RaftClusters) 
     await asyncio.to_thread(work)
 
 
+async def test_a_batch_returns_each_outcome_and_members_can_be_changed(raft_cluster: RaftClusters) -> None:
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    first, second = free_addrs(2)
+
+    def work() -> None:
+        with connect_blocking(*cluster.addrs.values()) as client:
+            commands = iter([b"a=1", b"\xff", b"a=2"])
+            old, failed, new = client.propose_many(commands, timeout=PATIENCE, return_exceptions=True)
+            assert (old, new) == (b"", b"1") and isinstance(failed, RaftError)
+            client.members.add(2, first, learner=True, timeout=PATIENCE)
+            client.members.update_address(2, second, timeout=PATIENCE)
+
+    await asyncio.to_thread(work)
+    await cluster[1].raft.read(timeout=PATIENCE)
+    assert (cluster[1].status.learners, cluster[1].status.peers[2].addr) == ((2,), second)
+
+
 async def test_the_commands_of_a_part_are_called_there(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(Shops, nodes=1)
 

@@ -273,3 +273,34 @@ async def test_in_the_middle_of_a_deploy_a_node_that_answers_is_found(tmp_path: 
         async with RaftServiceClient.connect(rafts[0].addr, rafts[1].addr) as client:
             with pytest.raises(InvalidArgument, match="does not support queries"):
                 await client.query(b"a", timeout=30)
+
+
+async def test_an_answer_that_is_not_bytes_fails_that_query_only(tmp_path: Path) -> None:
+    class Careless(KeyValue):
+        def query(self, data: bytes) -> Any:
+            return data or "text"
+
+    async with one_node(tmp_path, Careless()) as raft, RaftServiceClient.connect(raft.addr) as client:
+        with pytest.raises(ApplyError, match=r"query must return bytes.* not str"):
+            await client.query(b"", timeout=60)
+        assert await client.query(b"next", timeout=60) == b"next"
+
+
+async def test_closing_a_node_cancels_an_async_query_that_never_ends(tmp_path: Path) -> None:
+    entered, ended = asyncio.Event(), asyncio.Event()
+
+    class Endless(KeyValue):
+        async def query(self, data: bytes) -> None:
+            entered.set()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                ended.set()
+
+    async with one_node(tmp_path, Endless()) as raft, RaftServiceClient.connect(raft.addr) as client:
+        asking = asyncio.ensure_future(client.query(b"", timeout=60))
+        await entered.wait()
+        await raft.close(timeout=0.2)
+        await ended.wait()
+    with pytest.raises(RaftError):
+        await asking

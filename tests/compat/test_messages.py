@@ -1,5 +1,5 @@
 """`send_message()`, which is kept for programs of earlier releases. A message is encoded as raft
-encodes it, and checked like one from the network."""
+encodes it, and checked like one from the network. `change_config()` takes messages too."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from cluster import free_addrs, one_node
 
 import raftify_ffi as r
 from raftify_ffi._legacy.eraftpb import encode_message
@@ -17,6 +18,10 @@ ENCODED = [
     (r.Message(msg_type=r.MessageType.MsgHeartbeat, to=1, from_=2, term=300), b"\x08\x08\x10\x01\x18\x02\x20\xac\x02"),
     (r.Message(entries=[r.Entry(term=1, index=2, data=b"x")]), b"\x3a\x07\x10\x01\x18\x02\x22\x01x"),
     (r.Message(reject=True, context=b"c", priority=-1), b"\x50\x01\x62\x01c\x80\x01" + b"\xff" * 9 + b"\x01"),
+    (
+        r.Message(snapshot=r.Snapshot(b"s", r.SnapshotMetadata(r.ConfState(voters=[1, 2]), index=5, term=3))),
+        b"\x4a\x0f\x0a\x01s\x12\x0a\x0a\x04\x0a\x02\x01\x02\x10\x05\x18\x03",
+    ),
 ]
 
 
@@ -57,3 +62,21 @@ def test_messages_that_cannot_be_are_dropped_and_the_node_serves_on(tmp_path: Pa
             assert raft.status.term == term
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("through", ["node", "client"])
+async def test_a_prepared_message_changes_the_members(tmp_path: Path, through: str) -> None:
+    (addr,) = free_addrs(1)
+    async with one_node(tmp_path, Store()) as raft, r.RaftServiceClient.connect(raft.addr) as client:
+        handle = client if through == "client" else raft.get_raft_node()
+        handle.prepare_change_config(
+            r.ConfChangeRequest([r.ConfChangeSingle(2, r.ConfChangeType.AddLearnerNode)], [addr])
+        )
+        await handle.change_config(timeout=60)
+        await raft.read(timeout=60)
+        assert (raft.status.learners, raft.status.peers[2].addr) == ((2,), addr)
+        with pytest.raises(r.InvalidArgument, match="prepare_change_config"):
+            await handle.change_config()
+        await handle.change_config(r.ConfChangeV2([r.ConfChangeSingle(2, r.ConfChangeType.RemoveNode)]), timeout=60)
+        await raft.read(timeout=60)
+        assert raft.status.learners == ()

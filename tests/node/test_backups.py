@@ -17,7 +17,7 @@ from typing import Any
 
 import directories
 import pytest
-from cli_runner import raftify_cli
+from cli_runner import failure, raftify_cli
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
 from polling import until
 
@@ -426,6 +426,21 @@ async def test_s23_members_that_were_lost_end_when_they_come_back(tmp_path: Path
         assert new[1].status.voters == (1,)
         ticket = await Raft.request_id(free_addrs(1)[0], peers[1])
         assert ticket.reserved_id > 1000, "the lost members may have given out lower ones"
+
+
+async def test_recover_refuses_sources_that_could_lose_data(tmp_path: Path) -> None:
+    for name in ("one", "other"):
+        async with running(tmp_path / name, {1: free_addrs(1)[0]}) as nodes:
+            await nodes[1].propose(pair("a", 1))
+            await nodes[1].snapshot()
+            await nodes[1].backup(tmp_path / f"{name}.backup")
+    for sources, said in (
+        (["one/node-1", "one.backup"], "this is a backup"),
+        (["one/node-1", "--skip", "2"], "has been applied"),
+        (["one/node-1", "other/node-1"], "different clusters"),
+    ):
+        assert said in failure(raftify_cli(tmp_path, "recover", *sources, "--peers", "1=a:1", "--yes"), ExitCode.USAGE)
+        assert not (tmp_path / "recovered").exists()
 
 
 async def test_the_newest_log_of_several_is_used_with_every_entry(tmp_path: Path) -> None:

@@ -131,3 +131,9 @@ async def test_a_read_goes_at_once_after_a_snapshot_that_was_suspended(tmp_path:
         assert await raft.read(lambda store: store.data["a"], timeout=10) == "1"
     async with one_node(tmp_path, AsyncKeyValue()) as raft:
         assert await raft.read(lambda store: store.data["a"], timeout=10) == "1"
+
+
+async def test_waiting_for_an_index_that_does_not_exist_times_out(tmp_path: Path) -> None:
+    async with one_node(tmp_path, KeyValue()) as raft:
+        with pytest.raises(RaftTimeout, match=r"index 1000 was not applied within 0.01 s: node 1 has applied \d+ of"):
+            await raft.wait_for(applied=1000, timeout=0.01)

@@ -357,6 +357,22 @@ async def test_inside_the_store_the_library_is_not_waited_for(tmp_path: Path) ->
         await raft.wait()
 
 
+async def test_a_failing_state_size_is_logged_once_and_stops_nothing(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Miscounting(KeyValue):
+        def state_size(self) -> int:
+            return -self.applied
+
+        def frees_space(self, command: bytes) -> bool:
+            return False
+
+    async with one_node(tmp_path, Miscounting()) as raft:
+        assert [await raft.propose(b"a=%d" % number) for number in range(3)] == [b"", b"0", b"1"]
+    (logged,) = [message for message in caplog.messages if "state_size failed" in message]
+    assert "must be a number of bytes, not -1" in logged
+
+
 class Chunked(KeyValue):
     """A store whose snapshot is an iterator over a copy. It is read while commands are applied, and
     restored in chunks."""

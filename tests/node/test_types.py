@@ -37,6 +37,7 @@ from raftify_ffi import (
 )
 from raftify_ffi._apply.byte_store import inspect_store
 from raftify_ffi._ffi.timeouts import DEFAULT, milliseconds
+from raftify_ffi._model.events import EventStream, LeaderChanged, PresentState
 from raftify_ffi._model.members import ChangeKind, changes_of
 from raftify_ffi._model.store import contiguous_bytes
 
@@ -187,6 +188,17 @@ def test_a_status_reads_what_a_newer_node_says() -> None:
     assert status.role is Role.LEADER
     assert str(status.role) == "leader"
     assert status.peers[2].lag == 1
+
+
+async def test_a_slow_consumer_of_events_gets_the_present_state_instead_of_the_backlog() -> None:
+    statuses: Any = iter(["at first", "now"])
+    events = EventStream(statuses.__next__)
+    for term in range(EventStream.CAPACITY + 5):
+        events.put(LeaderChanged(term, 1))
+    state = await anext(events)
+    assert isinstance(state, PresentState) and str(state.status) == "now"
+    events.put(LeaderChanged(2000, 2))
+    assert await anext(events) == LeaderChanged(2000, 2)
 
 
 class GeneratorStore(KeyValue):
