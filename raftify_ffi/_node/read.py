@@ -87,9 +87,6 @@ class Read(Call[T], Generic[S, T]):
                 retryable=True,
             )
 
-    async def _run(self) -> T:
-        return await self
-
     async def _elsewhere(self, node: RunningNode, timeout: Timeout) -> T:
         """Runs the read on the node's home loop, where the store lives, on behalf of another event
         loop."""
@@ -100,11 +97,11 @@ class Read(Call[T], Generic[S, T]):
                 "read(fn)"
             )
         at_home = Read(lambda: node, self._opened, self._store, self._read, timeout)
-        return await node.bridge.at_home(at_home._run(), seconds(timeout, node.request_timeout))
+        return await node.bridge.at_home(at_home, seconds(timeout, node.request_timeout))
 
     async def __aenter__(self) -> S:
         """Waits until the store is current, and returns the store."""
-        await self._run()
+        await self
         return self._store()
 
     async def __aexit__(

@@ -40,7 +40,7 @@ SHORT = 0.5
 CALLS: list[tuple[str, Callable[[Raft[Any]], Awaitable[Any]]]] = [
     ("propose", lambda raft: raft.propose(b"a=1", timeout=SHORT)),
     ("propose_many", lambda raft: raft.propose_many([b"a=1", b"b=1"], timeout=SHORT)),
-    ("read", lambda raft: raft.read(timeout=SHORT)._run()),
+    ("read", lambda raft: raft.read(timeout=SHORT)),
     ("transfer_leader", lambda raft: raft.transfer_leader(timeout=SHORT)),
     ("members.add", lambda raft: raft.members.add(9, "127.0.0.1:9", timeout=SHORT)),
     ("members.remove", lambda raft: raft.members.remove(2, timeout=SHORT)),

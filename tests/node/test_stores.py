@@ -328,7 +328,7 @@ async def test_inside_the_store_the_library_is_not_waited_for(tmp_path: Path) ->
             self.errors = []
             calls = [
                 self.raft.propose(b"x"),
-                self.raft.read(lambda s: 0)._run(),
+                self.raft.read(lambda s: 0),
                 self.raft.snapshot(),
                 self.raft.wait(),
                 self.raft.leave(),
