@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -26,16 +26,18 @@ async def test_a_client_with_addresses_of_two_clusters_stays_with_the_first(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     ours, other = free_addrs(2)
-    async with cluster(tmp_path / "other", other) as stranger, RaftServiceClient.connect(ours, other) as client:
+    async with AsyncExitStack() as stack, RaftServiceClient.connect(ours, other) as client:
         async with cluster(tmp_path / "ours", ours):
-            assert await client.call(Purses.put, "ann") == 1
+            assert await client.within(60).call(Purses.put, "ann") == 1
+            # The other cluster starts only now. Otherwise it would answer first whenever ours is slow.
+            stranger = await stack.enter_async_context(cluster(tmp_path / "other", other))
         reason = f"the cluster at {other} .* List the members of only one cluster"
         await times_out(lambda timeout: client.within(timeout).call(Purses.put, "ann"), NoLeader, reason, first=1.0)
         await times_out(lambda timeout: client.within(timeout).call(Purses.all), NoLeader, reason, first=1.0)
         warnings = [record.getMessage() for record in caplog.records if record.name == "raftify.transport"]
         assert len([text for text in warnings if ours in text and other in text]) == 1, warnings
         async with cluster(tmp_path / "ours", ours):
-            assert await client.call(Purses.put, "ann") == 2
+            assert await client.within(60).call(Purses.put, "ann") == 2
         assert await stranger.read(lambda store: dict(store.money)) == {}
 
 
