@@ -3,15 +3,19 @@
 import ast
 import re
 from collections import Counter
-from functools import cache
 from pathlib import Path
 
 import pytest
 from locations import ROOT
+from rust_source import CORE, RUST_TEST_FILE, end_of_item, module_imports, production_code, rust_files
 
 import raftify_ffi
 
 MAX_CORE_METHODS = 141
+
+MAX_FILES_EXTENDING_CORE = 41
+
+MAX_MUTUAL_CORE_IMPORTS = 26
 
 MAX_FILES_USING_RAW_NODE = 1
 
@@ -39,14 +43,8 @@ MODULES_USING = {
     ],
 }
 
-CORE = ROOT / "engine" / "core" / "src"
 PACKAGE = Path(raftify_ffi.__file__).parent
 
-RUST_TEST_FILE = re.compile(r"(\w+_)?tests|test_cores|fuzzing")
-RUST_TEST_ATTRIBUTE = re.compile(r"#\[cfg\((test|any\(test, feature = \))\)\]")
-RUST_COMMENT_OR_LITERAL = re.compile(
-    r"""//[^\n]*|/\*.*?\*/|\bb?r(#*)".*?"\1|"(\\.|[^"\\])*"|'(\\.|[^'\\])\'""", re.DOTALL
-)
 NAMED_TUPLE_MEMBERS = {"_asdict", "_field_defaults", "_fields", "_make", "_replace"}
 #: The functions and attributes that return frames, or pass them to a callback.
 FRAME_ACCESS = re.compile(
@@ -54,26 +52,6 @@ FRAME_ACCESS = re.compile(
     r"|(ag|cr|gi|tb)_frame|f_(back|code|globals|locals)"
 )
 LIBRARY_FORMAT = re.compile(r"(\b|_)format(\.active|'\]|\['active'\])?$")
-
-
-def end_of_item(code: str, start: int) -> int:
-    """Returns the position after the Rust item at `start`, which ends with a block or a semicolon."""
-    depth = 0
-    for token in re.compile(r"[][(){};]").finditer(code, start):
-        depth += (token[0] in "[({") - (token[0] in "])}")
-        if depth < 0:  # the item is a field, and this bracket ends its struct
-            return token.start()
-        if depth == 0 and token[0] in "};":
-            return token.end()
-    return len(code)
-
-
-def production_code(source: str) -> str:
-    """Returns Rust source without comments, literals and items that only tests compile."""
-    code = RUST_COMMENT_OR_LITERAL.sub("", source)
-    while attribute := RUST_TEST_ATTRIBUTE.search(code):
-        code = code[: attribute.start()] + code[end_of_item(code, attribute.end()) :]
-    return code
 
 
 def core_methods(code: str) -> list[str]:
@@ -130,12 +108,6 @@ def bare_format_comparisons(tree: ast.AST) -> list[str]:
     ]
 
 
-@cache
-def rust_files() -> dict[str, str]:
-    files = (file for file in sorted(CORE.rglob("*.rs")) if not RUST_TEST_FILE.fullmatch(file.stem))
-    return {file.relative_to(CORE).as_posix(): production_code(file.read_text(encoding="utf-8")) for file in files}
-
-
 @pytest.fixture(scope="module")
 def python_files() -> dict[str, tuple[list[str], set[str]]]:
     """Maps each module of the package to the private attributes and the interpreter internals that it uses."""
@@ -158,6 +130,20 @@ def test_core_gains_no_methods():
     assert 0 < count <= MAX_CORE_METHODS, (
         f"Core has {count} methods, and the limit is {MAX_CORE_METHODS}. Put a new method on the type that owns its "
         f"state, and pass it only what it needs.\n{by_file(methods)}"
+    )
+
+
+def test_methods_of_core_stay_in_its_folder():
+    files = [file for file, code in rust_files().items() if core_methods(code) and not file.startswith("core/")]
+    assert len(files) <= MAX_FILES_EXTENDING_CORE, f"Move the `impl Core` blocks of {files} to the folder core/."
+
+
+def test_no_more_modules_of_the_core_import_each_other():
+    imports = module_imports(rust_files())
+    pairs = sorted((one, other) for one in imports for other in imports[one] if one < other and one in imports[other])
+    assert len(pairs) <= MAX_MUTUAL_CORE_IMPORTS, (
+        f"{len(pairs)} pairs of modules import each other, and the limit is {MAX_MUTUAL_CORE_IMPORTS}. Move the shared "
+        f"type down, or let the lower module return what Core must pass on: {pairs}"
     )
 
 
@@ -267,6 +253,33 @@ mod tests {
 )
 def test_uses_of_the_raft_rs_node_are_recognised(source, expected):
     assert uses_raw_node(production_code(source)) is expected
+
+
+@pytest.mark.parametrize(
+    ("file", "source", "expected"),
+    [
+        ("apply/batch.rs", "use crate::peers::table::PeerTable;", {"peers"}),
+        (
+            "apply/batch.rs",
+            "pub(crate) use crate::{peers::{self, table::{A, B}},\n clock as time};",
+            {"peers", "clock"},
+        ),
+        ("apply/batch.rs", "fn now() -> u64 { crate::clock::now() }", {"clock"}),
+        ("apply/batch.rs", "use super::peers::Local; use super::{clock, Pipeline};", set()),
+        ("apply/batch.rs", "use super::super::peers::Rival;", {"peers"}),
+        ("apply/mod.rs", "use super::{clock, peers::Rival};", {"clock", "peers"}),
+        ("apply.rs", "type Time = super::clock::Micros;", {"clock"}),
+        ("apply.rs", "use crate::{Micros, Table};", {"clock", "peers"}),
+        ("apply.rs", "use crate::FOUNDING_INDEX;", {"lib"}),
+        ("apply.rs", "use crate::*;", {"lib"}),
+        ("apply.rs", "use crate::apply::Batch; use raft::peers; /// [`crate::clock`]", set()),
+        ("apply.rs", "#[cfg(test)]\nmod tests { use crate::peers::Rival; }", set()),
+    ],
+)
+def test_imports_between_rust_modules_are_recognised(file, source, expected):
+    root = "pub use clock::Micros; pub use crate::peers::table::{PeerTable as Table, Rival};"
+    files = {"lib.rs": root, "clock.rs": "", "peers/mod.rs": "", file: production_code(source)}
+    assert module_imports(files)["apply"] == expected
 
 
 def test_only_private_attributes_of_other_objects_are_counted():
