@@ -8,14 +8,14 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 pub use crate::core::fuzzing::{entry_contexts, nodes, session_tables};
-pub use crate::core::types::memory::bounded;
-pub(crate) use crate::core::types::memory::{PER_BYTE, ROOM};
+pub use crate::core::types::counting_allocator::bounded;
+pub(crate) use crate::core::types::counting_allocator::{PER_BYTE, ROOM};
 pub use crate::log::fuzzing::{lmdb_logs, log_records, segment_logs};
 pub use crate::snapshots::fuzzing::snapshot_files;
 pub use crate::transport::fuzzing::{call_streams, calls, frames, greetings, raft_messages};
 
 #[global_allocator]
-static COUNTED: crate::core::types::memory::Counted = crate::core::types::memory::Counted;
+static COUNTED: crate::core::types::counting_allocator::Counted = crate::core::types::counting_allocator::Counted;
 
 /// Parses the bytes as a JSON ticket, as passed to `raftify_join`.
 pub fn tickets(bytes: &[u8]) {

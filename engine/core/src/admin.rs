@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::log_cache::entry_context::{EntryKind, Origin};
 use crate::requests::propose::{Planned, Proposed};
 use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
+use crate::types::entry_context::{EntryKind, Origin};
 use crate::types::error::{Committed, Result};
 use crate::types::machine_version::MachineVersion;
 use crate::types::request::Reply;

@@ -12,13 +12,13 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeV2, EntryType, Message};
 use super::test_cores::{chosen, command, follow, leader, sent};
 use super::{Actions, Context, Core, EntryKind, IncomingMessage, Origin};
 use crate::apply::sessions::Sessions;
-use crate::log_cache::entry_context::{in_session, note_session};
 use crate::membership::change::{Change, Step};
 use crate::types::cluster::{Member, NodeId, Uid};
+use crate::types::counting_allocator::{bounded, PER_BYTE, ROOM};
 use crate::types::entry::{Entry, EntryContext};
+use crate::types::entry_context::{in_session, note_session};
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::machine_version::MachineVersion;
-use crate::types::memory::{bounded, PER_BYTE, ROOM};
 use crate::types::request::{InSession, MemberChange, Request};
 use crate::types::roll_call::{History, Present, TermStart};
 use crate::types::wire::{
@@ -30,7 +30,7 @@ use crate::types::wire::{
 /// or be rejected.
 pub fn entry_contexts(bytes: &[u8]) {
     let entry = Entry { context: EntryContext::from_slice(bytes), ..Entry::default() };
-    let _ = crate::log_cache::entry_context::is_too_new(&entry);
+    let _ = crate::types::entry_context::is_too_new(&entry);
     let Some(context) = Context::of(&entry) else { return };
     let mut again = context.encode();
     if let Some(place) = in_session(&entry) {

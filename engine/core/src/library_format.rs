@@ -18,21 +18,21 @@
 
 use prost::Message as _;
 
+use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::log_cache::entry_context::EntryKind;
 use crate::own_entries::OwnEntries;
 use crate::peers::table::PeerTable;
 use crate::switch::{blocker, SWITCH_FORMAT};
 use crate::types::cluster::{ClusterState, Member, NodeId};
 use crate::types::entry::Entry;
+use crate::types::entry_context::EntryKind;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine_version::MachineVersion;
 use crate::types::status::FormatStatus;
 use crate::types::wire::{Hello, Verdict};
-use crate::Actions;
 
 /// The library formats of a node's state machine.
 #[derive(Clone, Copy, Debug)]

@@ -3,10 +3,10 @@
 use raft::eraftpb::{Message, MessageType};
 
 use super::*;
-use crate::log_cache::entry_context::{Context, Origin};
 use crate::peers::handshake_tests::stranger;
 use crate::test_cores::{command, follower, founders, leader, log, lone_leader, message, options, sent, snapshot};
 use crate::types::cluster::Uid;
+use crate::types::entry_context::{Context, Origin};
 use crate::types::error::Committed;
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::request::Request;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use crate::clock::Micros;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::config::Config;
+use crate::types::entry_context::Origin;
 use crate::types::error::Error;
 use crate::types::log_state::Identity;
-use crate::Origin;
 
 /// Features get only a shared reference to it. Every change is made by [`Core`](crate::Core).
 pub(crate) struct Local {

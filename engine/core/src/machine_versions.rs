@@ -13,12 +13,13 @@
 
 use prost::Message as _;
 
+use crate::actions::Actions;
+use crate::admin::AdminCommand;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::library_format::is_format_due;
 use crate::local::Local;
-use crate::log_cache::entry_context::{Context, EntryKind, Founding};
 use crate::peers::table::PeerTable;
 use crate::repair::repair_barrier;
 use crate::requests::leader_transfer::Transfers;
@@ -29,12 +30,13 @@ use crate::requests::Requests;
 use crate::switch::{blocker, is_switching, is_version_before_switch, SwitchEntry};
 use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
+use crate::types::entry_context::{Context, EntryKind, Founding};
 use crate::types::error::{Committed, Error, ErrorCode, Result};
 use crate::types::log_state::SnapshotMeta;
 use crate::types::machine_version::{knows, numbers, MachineVersion, MAX_KNOWN};
 use crate::types::status::{Event, VersionStatus};
 use crate::types::wire::{Hello, Verdict};
-use crate::{Actions, AdminCommand, Core};
+use crate::Core;
 
 /// Tracks how this node's application relates to the cluster's state machine versions.
 #[derive(Default)]

@@ -1,13 +1,14 @@
 //! Tests of S22 (versions) on one core. `engine/sim/rules.rs` has those with whole clusters.
 
 use super::*;
-use crate::log_cache::entry_context::{Context, Origin};
+use crate::admin::AdminCommand;
 use crate::peers::handshake_tests::{fresh_founder, stranger};
 use crate::test_cores::{command, founders, leader, log, lone_leader, options, snapshot};
 use crate::types::cluster::{ClusterState, Uid};
+use crate::types::entry_context::{Context, Origin};
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::machine_version::parse;
-use crate::types::request::{AdminCommand, Reply, Request};
+use crate::types::request::{Reply, Request};
 use crate::types::wire::PROTOCOL_VERSION;
 use crate::{Config, CoreOptions};
 

@@ -1,7 +1,7 @@
 //! The internal entries that a feature asks the leader to append, such as a roll call. Features never append to the
 //! log themselves, because an append concerns several of them.
 
-use crate::log_cache::entry_context::EntryKind;
+use crate::types::entry_context::EntryKind;
 
 /// Collects a feature's entries for `Core::append_own`, which must follow before anything else touches the log.
 #[must_use]

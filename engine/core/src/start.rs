@@ -5,36 +5,40 @@ use std::sync::Arc;
 
 use raft::eraftpb::HardState;
 
-use super::divergence::restart;
-use super::known_bugs::{self, Bug};
-use super::log_cache::LogCache;
-use super::log_time::LogTime;
-use super::peers::bootstrap;
-use super::snapshot::Snapshots;
-use super::{Actions, Context, Core, EntryKind, Micros, Rng, FOUNDING_INDEX, FOUNDING_TERM};
+use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::session_notes::SessionNotes;
 use crate::apply::sessions::Sessions;
+use crate::clock::Micros;
 use crate::consensus::election_timer::ElectionTimer;
 use crate::consensus::Consensus;
 use crate::divergence::compare::Divergence;
-use crate::divergence::digest_notes::DigestNotes;
+use crate::divergence::restart;
+use crate::known_bugs::{self, Bug};
 use crate::local::Local;
+use crate::log_cache::LogCache;
+use crate::log_time::LogTime;
 use crate::machine_versions::Program;
+use crate::membership::own_address::OwnAddress;
+use crate::peers::bootstrap;
 use crate::peers::handshake::was_removed;
 use crate::peers::older_copies::OlderCopies;
-use crate::peers::own_address::OwnAddress;
 use crate::peers::roll_calls::RollCalls;
 use crate::peers::table::PeerTable;
 use crate::replication::pending_writes::PendingWrites;
+use crate::result_digest::notes::DigestNotes;
+use crate::rng::Rng;
+use crate::snapshot::Snapshots;
 use crate::switch::AnnouncedChecks;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::config::Config;
 use crate::types::entry::Entry;
+use crate::types::entry_context::{Context, EntryKind};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::log_state::{ClusterRecord, LogState, SnapshotMeta};
 use crate::types::status::Role;
 use crate::verification::Checks;
+use crate::{Core, FOUNDING_INDEX, FOUNDING_TERM};
 
 /// Returns the initial log state for a new directory. An initial member gets the bootstrap snapshot; a node
 /// that will join later gets an empty log.

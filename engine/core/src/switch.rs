@@ -13,21 +13,23 @@
 
 use prost::Message as _;
 
+use crate::actions::Actions;
+use crate::admin::AdminCommand;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::log_cache::entry_context::{Context, EntryKind};
 use crate::machine_versions::check_members;
 use crate::peers::table::PeerTable;
 use crate::repair::Repairs;
 use crate::requests::propose::{Planned, Proposed};
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::entry::Entry;
+use crate::types::entry_context::{Context, EntryKind};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine_version::MachineVersion;
-use crate::{Actions, AdminCommand, Core};
+use crate::Core;
 
 /// The first library format that permits the switch.
 pub const SWITCH_FORMAT: u32 = 3;

@@ -3,10 +3,10 @@
 
 use super::session_notes::SessionNotes;
 use super::sessions::{EarlierApply, SessionVerdict, Sessions};
-use crate::log_cache::entry_context::note_session;
 use crate::test_cores::{command, founders, log, lone_leader, message, options, snapshot};
 use crate::types::cluster::ClusterState;
 use crate::types::entry::Entry;
+use crate::types::entry_context::note_session;
 use crate::types::error::{Committed, ErrorCode};
 use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest, Outcome};
 use crate::types::request::{InSession, Reply, Request, Token};
@@ -214,7 +214,7 @@ fn table(upto: u64) -> Sessions {
     let mut sessions = Sessions::new(4096, 10);
     for index in 11..=upto {
         let entry = entry(index);
-        match crate::log_cache::entry_context::in_session(&entry) {
+        match crate::types::entry_context::in_session(&entry) {
             Some(place) => drop(sessions.decide(index, 2, place)),
             None if index == 11 => sessions.open(index, opened()),
             None => sessions.advance(index),

@@ -12,9 +12,8 @@ use super::committed::entry_too_new;
 use super::delay::ApplyDelay;
 use super::sessions::{CommandName, EarlierApply, SessionVerdict, Sessions};
 use super::staged::Staged;
+use crate::actions::{Actions, Fetch};
 use crate::consensus::Consensus;
-use crate::divergence::digest_notes::DigestNotes;
-use crate::divergence::result_digest::{self, ResultDigest};
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::machine_versions::can_restore;
@@ -23,6 +22,8 @@ use crate::requests::queries::Queries;
 use crate::requests::read_index::PendingReads;
 use crate::requests::watches::Changed;
 use crate::requests::Requests;
+use crate::result_digest::notes::DigestNotes;
+use crate::result_digest::{self, ResultDigest};
 use crate::snapshot::Snapshots;
 use crate::switch::is_version_before_switch;
 use crate::types::entry::Entry;
@@ -32,7 +33,7 @@ use crate::types::machine::{ApplyBatch, EarlyResult, MachineAnswer, MachineReque
 use crate::types::machine_version::knows;
 use crate::types::reply_budget::result_dropped;
 use crate::types::request::Reply;
-use crate::{Actions, Core, Fetch};
+use crate::Core;
 
 enum Outstanding {
     Apply {

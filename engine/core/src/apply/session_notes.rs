@@ -7,7 +7,7 @@
 use raft::eraftpb::EntryType;
 
 use super::sessions;
-use crate::log_cache::entry_context::{is_too_new_context, place_in_session, Context, EntryKind};
+use crate::types::entry_context::{is_too_new_context, place_in_session, Context, EntryKind};
 use crate::types::request::InSession;
 
 /// The maximum number of notes. They use up to 48 MiB of memory until the node has started.
@@ -120,8 +120,8 @@ mod tests {
 
     use super::*;
     use crate::apply::sessions::{SessionVerdict, Sessions};
-    use crate::log_cache::entry_context::{in_session, is_too_new, note_session, Origin};
     use crate::types::entry::{Entry, EntryContext};
+    use crate::types::entry_context::{in_session, is_too_new, note_session, Origin};
 
     /// Returns an entry of one of these kinds. Opened sessions have the numbers 0 to 3.
     fn entry(index: u64, kind: u8, session: u64, sequence: u64, first_open: u64) -> Entry {

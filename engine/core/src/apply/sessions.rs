@@ -30,10 +30,10 @@ use prost::Message;
 
 use super::session_notes::{SessionEntry, SessionNotes};
 use crate::known_bugs::{self, Bug};
-use crate::log_cache::entry_context::Origin;
-use crate::prepare::rejection::Rejection;
+use crate::types::entry_context::Origin;
 use crate::types::machine::Outcome;
 use crate::types::protobuf_fields::walk;
+use crate::types::rejection::Rejection;
 use crate::types::request::{InSession, SESSION_WINDOW};
 
 /// The maximum number of completed commands that are remembered, across all sessions. It is part of the

@@ -237,7 +237,7 @@ fn a_table_of_more_than_there_can_be_is_refused_before_anything_is_made_of_it() 
         ("entries that were passed over", fields(0x12, &vec![1; 10 * PASSED + 1], 1)),
         ("the same one by one", [0x10, 1].repeat(10 * PASSED + 1)),
     ] {
-        let read = crate::types::memory::bounded(4096, || Sessions::decode(&table, 4096, 9));
+        let read = crate::types::counting_allocator::bounded(4096, || Sessions::decode(&table, 4096, 9));
         assert!(read.unwrap_err().contains("exceeds the limits"), "{story}");
     }
 }

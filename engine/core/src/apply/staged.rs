@@ -1,8 +1,8 @@
 //! The fragments that the state machine has been given, and whose command has not completed yet (S34, fragments).
 
 use crate::known_bugs::{self, Bug};
-use crate::log_cache::entry_context::{Context, EntryKind};
 use crate::types::entry::Entry;
+use crate::types::entry_context::{Context, EntryKind};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Staged {

@@ -2,6 +2,7 @@
 //! has a name here.
 
 pub(crate) mod election_timer;
+pub(crate) mod validate;
 
 use std::sync::Arc;
 
@@ -12,7 +13,6 @@ use crate::known_bugs::{self, Bug};
 use crate::log_cache::entry_slice::Append;
 use crate::log_cache::payloads::{self, EntryPayloads};
 use crate::log_cache::LogCache;
-use crate::replication::validate::RaftPosition;
 use crate::rng::Rng;
 use crate::types::cluster::NodeId;
 use crate::types::config::Config;
@@ -21,6 +21,7 @@ use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::incoming_message::IncomingMessage;
 use crate::types::log_state::SnapshotMeta;
 use election_timer::ElectionTimer;
+use validate::RaftPosition;
 
 pub(crate) struct Consensus {
     raw: RawNode<LogCache>,

@@ -18,19 +18,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::digest_notes::DigestPoint;
 use super::restart::{majority, remedy};
-use super::result_digest::ResultDigest;
+use crate::actions::{Actions, Outbound, PeerMessage};
 use crate::apply::pipeline::ApplyPipeline;
+use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::languages::languages;
 use crate::peers::table::PeerTable;
+use crate::result_digest::notes::DigestPoint;
+use crate::result_digest::ResultDigest;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::status::Event;
 use crate::types::wire::{DigestAnswer, DigestMark, DigestReport};
-use crate::{Actions, Core, Micros, Outbound, PeerMessage};
+use crate::Core;
 
 /// The maximum number of sums, and of listed outcomes, in one report.
 const MARKS: usize = 256;

@@ -2,7 +2,4 @@
 //! (S17 divergence).
 
 pub(super) mod compare;
-pub(super) mod digest_notes;
-pub(super) mod recent_outcomes;
 pub(super) mod restart;
-pub(super) mod result_digest;

@@ -9,7 +9,6 @@
 //!   the meantime (S14 two applied cursors).
 
 mod deferred_free;
-pub(super) mod entry_context;
 pub(super) mod entry_slice;
 pub(super) mod payloads;
 pub(super) mod send_quota;

@@ -18,8 +18,8 @@
 
 use raft::eraftpb;
 
-use super::entry_context::is_conf_change;
 use crate::types::entry::Entry;
+use crate::types::entry_context::is_conf_change;
 
 /// The payloads of entries that raft was given since its last Ready.
 #[derive(Debug, Default)]

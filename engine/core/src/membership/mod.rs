@@ -8,6 +8,7 @@
 pub(super) mod change;
 #[cfg(test)]
 mod leave_tests;
+pub(super) mod own_address;
 pub(super) mod plan;
 mod propose;
 #[cfg(test)]

@@ -5,13 +5,13 @@ use raft::eraftpb::{ConfChangeType, ConfChangeV2};
 
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::log_cache::entry_context::{EntryKind, Origin};
 use crate::membership::change::{bounded, Change, Step, StepKind};
 use crate::membership::plan::plan;
 use crate::peers::table::PeerTable;
 use crate::requests::leader_transfer::Transfers;
 use crate::requests::propose::{Planned, Proposed};
 use crate::types::cluster::{Member, NodeId};
+use crate::types::entry_context::{EntryKind, Origin};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::request::MemberChange;
 use crate::Core;

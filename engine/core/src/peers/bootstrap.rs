@@ -10,13 +10,13 @@ use raft::eraftpb::HardState;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::log_cache::entry_context::{Context, EntryKind, Founding};
 use crate::machine_versions::founding_version;
 use crate::own_entries::OwnEntries;
 use crate::peers::table::PeerTable;
 use crate::rng::Rng;
 use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::entry::Entry;
+use crate::types::entry_context::{Context, EntryKind, Founding};
 use crate::types::wire::Hello;
 use crate::{FOUNDING_INDEX, FOUNDING_TERM};
 

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
-use crate::log_cache::entry_context::Founding;
 use crate::test_cores::{founders, leader, log, message, options};
 use crate::types::cluster::{ClusterState, Member, Uid};
 use crate::types::entry::Entry;
+use crate::types::entry_context::Founding;
 use crate::types::error::ErrorCode;
 use crate::types::log_state::Identity;
 use crate::types::request::{Request, Ticket, Timeout};

@@ -7,7 +7,6 @@ pub(crate) mod handshake;
 pub(crate) mod handshake_tests;
 pub(super) mod languages;
 pub(super) mod older_copies;
-pub(super) mod own_address;
 pub(super) mod rivals;
 #[cfg(test)]
 mod rivals_tests;

@@ -12,14 +12,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use super::bootstrap::{founding_digest, is_fresh};
+use super::table::PeerTable;
+use crate::actions::Actions;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::peers::bootstrap::is_fresh;
-use crate::peers::table::PeerTable;
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::wire::Hello;
-use crate::{founding_digest, Actions, Core, FOUNDING_INDEX};
+use crate::{Core, FOUNDING_INDEX};
 
 /// How long after its last handshake a node is still reported as present. Running nodes dial each other once
 /// a second.

@@ -18,20 +18,21 @@ use std::collections::{BTreeSet, VecDeque};
 use prost::Message as _;
 
 use super::handshake::Finding;
+use super::table::PeerTable;
+use crate::actions::Actions;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::log_cache::entry_context::{Context, EntryKind};
 use crate::membership::plan::REJOIN;
 use crate::own_entries::OwnEntries;
-use crate::peers::table::PeerTable;
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::entry::Entry;
+use crate::types::entry_context::{Context, EntryKind};
 use crate::types::error::{Error, ErrorCode};
 use crate::types::roll_call::{History, Present, RollCall, TermStart};
 use crate::types::wire::{Hello, Verdict};
-use crate::{Actions, Core};
+use crate::Core;
 
 /// The maximum number of terms that a history lists.
 const MAX_TERMS: usize = 64;

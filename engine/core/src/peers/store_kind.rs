@@ -1,8 +1,7 @@
 //! The check that two nodes run the same kind of state machine, such as a database and not a counter.
 
-use crate::types::config::language_name;
+use crate::types::config::{language_name, Config};
 use crate::types::wire::{Hello, Verdict};
-use crate::Config;
 
 /// Rejects a peer that announces another `store_kind`. A node that announces none is compatible with any.
 pub(crate) fn check(config: &Config, hello: &Hello) -> (Verdict, String) {

@@ -6,21 +6,22 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use prost::Message as _;
 
 use super::rivals::Rival;
+use crate::actions::{Actions, Outbound, PeerMessage};
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::library_format::AnnouncedFormats;
 use crate::local::Local;
-use crate::log_cache::entry_context::EntryKind;
 use crate::own_entries::OwnEntries;
 use crate::prepare::quota::AnnouncedQuota;
 use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::config::{language_name, MAX_CODE_BYTES};
+use crate::types::entry_context::EntryKind;
 use crate::types::machine_version::MachineVersion;
 use crate::types::roll_call::History;
 use crate::types::status::Event;
 use crate::types::wire::Hello;
-use crate::{machine_versions, Actions, Core, Outbound, PeerMessage};
+use crate::{machine_versions, Core};
 
 /// The maximum number of rejection reasons reported for one peer until it is accepted. Some of them come from
 /// the peer.

@@ -6,11 +6,11 @@
 //!                                                 └──(silent for a while, or others need its place)──► forgotten; it may connect again
 //! ```
 
+use super::table::PeerTable;
+use crate::actions::Actions;
 use crate::clock::Micros;
 use crate::local::Local;
-use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
-use crate::Actions;
 
 /// The maximum number of unknown peers that are remembered and dialled, not counting those from a ticket. It
 /// exceeds the size of any cluster that would add a node which knows none of its members.

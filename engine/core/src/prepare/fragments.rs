@@ -6,11 +6,11 @@
 
 use super::held::Ticket;
 use super::PrepareStep;
+use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::local::Local;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::prepare::{PrepareMode, PrepareVerdict};
-use crate::Actions;
 
 /// The first library format that has fragments.
 pub const FRAGMENT_FORMAT: u32 = 3;

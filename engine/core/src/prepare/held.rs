@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::apply::sessions::CommandName;
 use crate::clock::Micros;
-use crate::log_cache::entry_context::{EntryKind, Origin};
 use crate::requests::Requests;
+use crate::types::entry_context::{EntryKind, Origin};
 use crate::types::prepare::Proposal;
 use crate::types::request::InSession;
 

@@ -3,15 +3,15 @@
 
 use std::collections::VecDeque;
 
-use super::rejection::Rejection;
+use super::{has_prepare_format, PrepareStep};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
-use crate::prepare::{has_prepare_format, PrepareStep};
 use crate::requests::propose::Planned;
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::prepare::PrepareMode;
+use crate::types::rejection::Rejection;
 use crate::types::status::QuotaStatus;
 use crate::Core;
 

@@ -4,29 +4,30 @@ use bytes::Bytes;
 
 use super::fragments::{check_fragments, exceeds_disk_quota, Spanning};
 use super::held::{Held, Ticket, Waiter};
-use super::rejection::Rejection;
+use super::quota::{quota_exceeded, quota_room};
 use super::unlogged::Answer;
+use super::{has_prepare_format, PrepareStep};
+use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::Forecast;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::log_cache::entry_context::{note_session, Context, EntryKind};
 use crate::log_time::LogTime;
 use crate::machine_versions::{needs_switch, Program};
 use crate::peers::table::PeerTable;
-use crate::prepare::quota::{quota_exceeded, quota_room};
-use crate::prepare::{has_prepare_format, PrepareStep};
 use crate::repair::pending_repair;
 use crate::requests::operation::Operation;
 use crate::requests::{Requests, INTERNAL_TOKEN};
 use crate::switch::is_switching;
 use crate::types::entry::{Entries, Entry};
+use crate::types::entry_context::{note_session, Context, EntryKind};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::MachineRequest;
 use crate::types::prepare::{PrepareBatch, PrepareMode, PrepareVerdict, Proposal, REWRITE_SLACK_BYTES};
+use crate::types::rejection::Rejection;
 use crate::types::wire::ForwardAnswer;
-use crate::{Actions, Core};
+use crate::Core;
 
 /// The number of rounds whose answers may wait for confirmation. It bounds the memory of a partitioned leader.
 const MAX_UNCONFIRMED_ROUNDS: usize = 8;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::rejection::Rejection;
 use crate::apply::sessions::CommandName;
+use crate::types::rejection::Rejection;
 use crate::types::request::InSession;
 
 const MAX_BYTES: usize = 16 << 20;

@@ -12,6 +12,7 @@ pub(crate) mod request;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use crate::actions::{Actions, Outbound, PeerMessage};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
@@ -21,7 +22,7 @@ use crate::snapshot::Snapshots;
 use crate::types::cluster::NodeId;
 use crate::types::status::Event;
 use crate::types::verification::{Repair, RepairNotice, RepairPhase, RepairStatus};
-use crate::{Actions, Core, Outbound, PeerMessage};
+use crate::Core;
 use request::Draining;
 
 #[derive(Default)]

@@ -9,13 +9,13 @@
 
 use raft::GetEntriesContext;
 
-use crate::actions::Fetch;
+use crate::actions::{Actions, Fetch};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::log_cache::WantedEntries;
 use crate::types::entry::Entry;
-use crate::{Actions, Core};
+use crate::Core;
 
 /// The maximum number of concurrent reads.
 const MOST: usize = 64;

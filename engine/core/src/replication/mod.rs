@@ -10,4 +10,3 @@ mod ready;
 mod receive;
 #[cfg(test)]
 mod receive_tests;
-pub(super) mod validate;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::HardState;
 
+use crate::actions::{Actions, Outbound};
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
@@ -13,7 +14,7 @@ use crate::local::Local;
 use crate::types::entry::Entry;
 use crate::types::log_state::{ClusterRecord, LogWrite, SnapshotMeta};
 use crate::types::status::Event;
-use crate::{Actions, Core, Outbound};
+use crate::Core;
 
 /// The work that waits for a write.
 #[derive(Default)]

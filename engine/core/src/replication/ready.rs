@@ -13,11 +13,12 @@ use std::sync::Arc;
 use raft::eraftpb::{Message, MessageType};
 
 use super::pending_writes::AfterWrite;
+use crate::actions::{Outbound, PeerMessage};
 use crate::known_bugs::{self, Bug};
-use crate::log_cache::entry_context::{self, Context, EntryKind};
 use crate::peers::bootstrap;
 use crate::types::entry::Entry;
-use crate::{Core, Outbound, PeerMessage};
+use crate::types::entry_context::{self, Context, EntryKind};
+use crate::Core;
 
 impl Core {
     pub(crate) fn handle_ready(&mut self) {

@@ -2,7 +2,7 @@
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::validate;
+use crate::consensus::validate;
 use crate::peers::rivals::lacks_membership;
 use crate::types::cluster::NodeId;
 use crate::types::incoming_message::IncomingMessage;

@@ -26,22 +26,23 @@ use super::operation::{Operation, ProposalPayload};
 use super::pending::RequestState;
 use super::propose::Proposed;
 use super::{micros, Requests};
+use crate::actions::{Actions, Outbound, PeerMessage};
 use crate::admin::{number_of, AdminCommand};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::log_cache::entry_context::{note_session, EntryKind, Origin};
 use crate::membership::change::Change;
 use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
 use crate::types::entry::{Entries, Entry};
+use crate::types::entry_context::{note_session, EntryKind, Origin};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::prepare::PrepareMode;
 use crate::types::request::{InSession, Reply};
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedPlace, ForwardedProposal};
-use crate::{Actions, Core, Outbound, PeerMessage};
+use crate::Core;
 
 /// The size in bytes at which a forward is split, to keep messages small.
 const FORWARD_BYTES: u64 = 4 << 20;

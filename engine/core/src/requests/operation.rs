@@ -4,13 +4,13 @@ use bytes::Bytes;
 
 use super::own_session::{OnceCommand, OwnSession};
 use super::queries::PendingQuery;
+use crate::admin::AdminCommand;
 use crate::clock::Micros;
-use crate::log_cache::entry_context::EntryKind;
 use crate::membership::change::Change;
 use crate::types::cluster::NodeId;
+use crate::types::entry_context::EntryKind;
 use crate::types::error::Committed;
 use crate::types::request::{Attempt, InSession};
-use crate::AdminCommand;
 
 /// The operation of a request. Its payload is kept until it can no longer need to be resent.
 #[derive(Debug)]

@@ -5,9 +5,9 @@ use std::collections::HashSet;
 
 use raft::eraftpb::{Message, MessageType};
 
-use crate::log_cache::entry_context::note_session;
 use crate::test_cores::{command, follower, forwarded, leader, let_in, lone_leader, message};
 use crate::types::entry::Entry;
+use crate::types::entry_context::note_session;
 use crate::types::error::{Committed, ErrorCode};
 use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest};
 use crate::types::request::{InSession, Reply, Request, Token, SESSION_WINDOW};

@@ -29,18 +29,19 @@ use super::operation::Operation;
 use super::pending::{Pending, RequestState};
 use super::propose::overloaded;
 use super::query_queue::{Admitted, QueryQueue};
+use super::read_index::PendingReads;
+use super::Requests;
+use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::local::Local;
-use crate::requests::read_index::PendingReads;
-use crate::requests::Requests;
 use crate::types::checksum::crc64;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::{MachineQuery, Outcome};
 use crate::types::reply_budget::{Account, Reservation, ResultKind};
 use crate::types::request::{Query, Reply, Token, MAX_ANSWER};
 use crate::types::status::Role;
-use crate::{Actions, Core};
+use crate::Core;
 
 /// The limits on the number and total size of outstanding queries. A single query may be larger.
 const ASKED: usize = 1024;

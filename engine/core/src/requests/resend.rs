@@ -4,14 +4,13 @@
 //! A forward is repeated with its original number and proposals. The leader accepts each number once, so this is safe
 //! for every kind of request, with or without a session. Raft repeats its own messages.
 
-use super::forward::SentForward;
+use super::forward::{Forwards, SentForward};
+use super::Requests;
+use crate::actions::{Actions, Outbound, PeerMessage};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
-use crate::requests::forward::Forwards;
-use crate::requests::Requests;
 use crate::types::cluster::NodeId;
-use crate::{Actions, Outbound, PeerMessage};
 
 impl Forwards {
     /// Repeats the forwards that may have been lost, in order, if their leader is connected.

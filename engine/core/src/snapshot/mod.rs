@@ -4,19 +4,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::clock::Micros;
-use super::known_bugs::{self, Bug};
-use super::Core;
+use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::{CommandName, Sessions};
+use crate::clock::Micros;
 use crate::consensus::Consensus;
+use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::repair::pending_repair;
 use crate::replication::pending_writes::PendingWrites;
 use crate::requests::Requests;
-use crate::snapshot::disk_quota::takes_snapshots;
-use crate::snapshot::index_jump::pending_jump;
-use crate::snapshot::repair::backup_file;
 use crate::switch::obsolete_index;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::error::{Error, ErrorCode};
@@ -25,9 +22,11 @@ use crate::types::machine::{MachineRequest, Outcome};
 use crate::types::request::{Reply, SnapshotInfo};
 use crate::types::status::Event;
 use crate::types::verification::ReplacedState;
-use crate::Actions;
+use crate::Core;
 use catch_up::CatchUpBackups;
-use repair::BackupFor;
+use disk_quota::takes_snapshots;
+use index_jump::pending_jump;
+use repair::{backup_file, BackupFor};
 use send_retries::SendRetries;
 use stagger::{ByteStagger, SnapshotStagger};
 

@@ -9,20 +9,20 @@ use raft::eraftpb::Message;
 
 use super::catch_up::may_differ;
 use super::transfer::accepts_snapshot;
-use super::SnapshotInProgress;
+use super::{SnapshotInProgress, Snapshots};
+use crate::actions::{Actions, SnapshotSend};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::Sessions;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::repair::{backup_path, keeps_state, pending_repair, Repairs};
-use crate::snapshot::Snapshots;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::MachineRequest;
 use crate::types::status::Event;
 use crate::types::verification::{Alarm, ReplacedState, TransferPurpose};
-use crate::{Actions, Core, SnapshotSend, FOUNDING_INDEX};
+use crate::{Core, FOUNDING_INDEX};
 
 /// The reason for a backup.
 #[derive(Clone, Copy)]

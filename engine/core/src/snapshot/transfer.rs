@@ -6,20 +6,20 @@ use std::sync::Arc;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 use raft::SnapshotStatus;
 
+use super::stagger::ByteStagger;
 use super::{position, Snapshots};
+use crate::actions::{Actions, SnapshotSend};
 use crate::apply::sessions::Sessions;
-use crate::consensus::Consensus;
+use crate::consensus::{validate, Consensus};
 use crate::library_format::check_own_format;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
-use crate::replication::validate;
-use crate::snapshot::stagger::ByteStagger;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::incoming_message::IncomingMessage;
 use crate::types::log_state::SnapshotMeta;
 use crate::types::status::Event;
-use crate::{Actions, Core, SnapshotSend};
+use crate::Core;
 
 /// Whether to accept a snapshot that a peer offers. This is decided before any of its data is sent.
 ///

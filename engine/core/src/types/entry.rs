@@ -14,7 +14,7 @@ use crate::types::shared_buffer::SharedBuffer;
 /// cheaper than the copy.
 pub const APART: usize = 8 << 10;
 
-/// The library's metadata for a command ([`crate::log_cache::entry_context::Context`]). A context of the
+/// The library's metadata for a command ([`crate::types::entry_context::Context`]). A context of the
 /// current format fits without an allocation.
 pub type EntryContext = SmallVec<[u8; 40]>;
 

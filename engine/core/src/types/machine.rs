@@ -178,7 +178,7 @@ pub enum EarlyResult {
 
 impl EarlyResult {
     pub fn dropped(result: &[u8]) -> Self {
-        EarlyResult::Dropped { bytes: result.len(), digest: crate::divergence::result_digest::digest(Ok(result)) }
+        EarlyResult::Dropped { bytes: result.len(), digest: crate::result_digest::digest(Ok(result)) }
     }
 }
 

@@ -5,7 +5,11 @@ pub mod address;
 pub mod checksum;
 pub mod cluster;
 pub mod config;
+#[cfg(any(test, feature = "fuzzing"))]
+#[allow(unsafe_code, clippy::panic, clippy::unwrap_used)]
+pub mod counting_allocator;
 pub mod entry;
+pub(crate) mod entry_context;
 pub mod error;
 pub mod ids;
 pub mod incoming_message;
@@ -13,12 +17,10 @@ pub mod key_text;
 pub mod log_state;
 pub mod machine;
 pub mod machine_version;
-#[cfg(any(test, feature = "fuzzing"))]
-#[allow(unsafe_code, clippy::panic, clippy::unwrap_used)]
-pub mod memory;
 pub mod prepare;
 pub mod protobuf_fields;
 pub mod raft_message;
+pub(crate) mod rejection;
 pub mod reply_budget;
 pub mod request;
 pub mod roll_call;

@@ -14,21 +14,22 @@ pub(crate) mod pass;
 use bytes::Bytes;
 use prost::Message as _;
 
+use crate::actions::{Actions, Outbound, PeerMessage};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::log_cache::entry_context::{Context, EntryKind};
 use crate::machine_versions::nodes;
 use crate::peers::table::PeerTable;
 use crate::requests::propose::Planned;
 use crate::snapshot::Snapshots;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::entry::Entry;
+use crate::types::entry_context::{Context, EntryKind};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::MachineRequest;
 use crate::types::status::Event;
 use crate::types::verification::{CheckRecord, Difference, PassProgress, Slice, SliceDigest, VerificationStatus};
-use crate::{Actions, Core, Outbound, PeerMessage};
+use crate::Core;
 use compare::{printable, MAX_DIFFERENCES};
 use pass::Schedule;
 

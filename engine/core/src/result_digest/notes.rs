@@ -6,9 +6,10 @@
 //! machine's current state: they make no claim about entries after their end, and at startup they are durably
 //! truncated to the state machine's starting index before it receives anything.
 
+use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::divergence::compare::Divergence;
-use crate::{Actions, Core};
+use crate::Core;
 
 /// The number of bytes that a node's directory has for the notes.
 pub const MAX_NOTES: usize = 4088;
@@ -81,8 +82,8 @@ pub(crate) struct DigestPoint {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::divergence::result_digest::tests::{node, RAISED};
-    use crate::divergence::result_digest::ResultDigest;
+    use crate::result_digest::tests::{node, RAISED};
+    use crate::result_digest::ResultDigest;
 
     #[test]
     fn whoever_comes_back_goes_on_with_the_sum_of_where_it_begins() {

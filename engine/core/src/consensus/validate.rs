@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use raft::eraftpb::{ConfState, Message, MessageType};
 
-use crate::log_cache::entry_context::is_conf_change;
 use crate::log_cache::LogCache;
 use crate::types::cluster::NodeId;
+use crate::types::entry_context::is_conf_change;
 use crate::types::incoming_message::IncomingMessage;
 
 /// An index that no real log reaches. It leaves enough headroom that index arithmetic cannot overflow.

@@ -14,11 +14,14 @@
 //! Each snapshot stores the sum. A node that skipped replay gets it from its notes. Without them, it does not
 //! know its sum until the next window starts. See `recent_outcomes` for how that gap is compared.
 
+pub(crate) mod notes;
+mod recent_outcomes;
+
 use std::collections::{BTreeMap, VecDeque};
 
-use super::digest_notes::{DigestNotes, DigestPoint};
-use super::recent_outcomes::RecentOutcomes;
 use crate::types::checksum;
+use notes::{DigestNotes, DigestPoint};
+use recent_outcomes::RecentOutcomes;
 
 /// The maximum numbers of events and of window ends that are remembered. They limit how far back a slow peer
 /// can be compared.
