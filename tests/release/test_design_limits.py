@@ -13,9 +13,9 @@ import raftify_ffi
 
 MAX_CORE_METHODS = 141
 
-MAX_FILES_EXTENDING_CORE = 41
+MAX_FILES_EXTENDING_CORE = 0
 
-MAX_MUTUAL_CORE_IMPORTS = 26
+MAX_MUTUAL_CORE_IMPORTS = 0
 
 MAX_FILES_USING_RAW_NODE = 1
 
@@ -166,8 +166,8 @@ def test_few_rust_files_know_each_admin_command():
     sources = {file.relative_to(ROOT).as_posix(): file.read_text(encoding="utf-8") for file in files}
     assert {name for name, code in sources.items() if "SetQuota" in code and "SetQuota" in production_code(code)} == {
         "capi/src/admin.rs",
-        "engine/core/src/admin.rs",
-        "engine/core/src/log_cache/entry_context.rs",
+        "engine/core/src/core/admin.rs",
+        "engine/core/src/types/entry_kind.rs",
         "engine/src/transport/rpc/codec.rs",
     }, "Give AdminCommand or EntryKind a method, instead of matching one admin command elsewhere."
 

@@ -16,15 +16,13 @@ use std::collections::BTreeMap;
 use raft::eraftpb::Message;
 use raft::INVALID_ID;
 
-use crate::clock::Micros;
+use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::machine_versions::Program;
 use crate::peers::table::PeerTable;
 use crate::replication::pending_writes::PendingWrites;
-use crate::requests::micros;
 use crate::types::cluster::NodeId;
-use crate::Core;
 
 /// How many voters get their turn to campaign within one round. The first round lasts one tick.
 const TURNS_PER_ROUND: u64 = 20;
@@ -77,13 +75,19 @@ impl Failover {
 /// serve requests comes after all others (S22, versions).
 fn rank_after(local: &Local, peers: &PeerTable, program: &Program, leader: NodeId) -> u64 {
     let voters = &local.cluster.voters;
-    let is_connected = |id: NodeId| peers.info(id).is_some_and(|info| info.connected);
-    let before = voters.iter().filter(|id| **id < local.id && **id != leader && is_connected(**id)).count();
+
+    let before = voters.iter().filter(|id| **id < local.id && **id != leader && peers.is_connected(**id)).count();
     before.saturating_add(if program.is_held_back() { voters.len() } else { 0 }) as u64
 }
 
 impl Failover {
-    fn drop_lease(&mut self, local: &Local, consensus: &mut Consensus, peers: &PeerTable, program: &Program) {
+    pub(crate) fn drop_lease(
+        &mut self,
+        local: &Local,
+        consensus: &mut Consensus,
+        peers: &PeerTable,
+        program: &Program,
+    ) {
         let (leader, now, tick) = (consensus.leader_id(), local.now, micros(local.config.tick_interval));
         consensus.forget_leader();
         let mut schedule = Schedule {
@@ -131,21 +135,5 @@ impl Failover {
             schedule.wait_one_round(now);
         }
         schedule.next_campaign <= now
-    }
-}
-
-impl Core {
-    /// Reports that all streams to and from `peer` have closed, and that its address refused a new connection.
-    pub fn connection_refused(&mut self, peer: NodeId) {
-        if self.local.failed.is_some() || peer == self.local.id {
-            return;
-        }
-        // Without `check_quorum` the other voters have no lease, so they would follow a single mistaken node.
-        if peer == self.consensus.leader_id() && self.local.config.check_quorum {
-            self.note_role();
-            self.failover.drop_lease(&self.local, &mut self.consensus, &self.peers, &self.program);
-        }
-        self.note_role();
-        self.requests.expect_no_reply_from(peer);
     }
 }

@@ -18,45 +18,17 @@
 
 use prost::Message as _;
 
-use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
+use crate::compatibility::AnnouncedFormats;
 use crate::consensus::Consensus;
-use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::own_entries::OwnEntries;
 use crate::peers::table::PeerTable;
-use crate::switch::{blocker, SWITCH_FORMAT};
-use crate::types::cluster::{ClusterState, Member, NodeId};
+use crate::types::cluster::{Member, NodeId};
 use crate::types::entry::Entry;
-use crate::types::entry_context::EntryKind;
-use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::entry_kind::EntryKind;
 use crate::types::machine_version::MachineVersion;
 use crate::types::status::FormatStatus;
-use crate::types::wire::{Hello, Verdict};
-
-/// The library formats of a node's state machine.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AnnouncedFormats {
-    /// The newest format that it can apply.
-    pub supported: u32,
-    /// The newest format that it wants activated, at most `supported`.
-    pub requested: u32,
-}
-
-impl AnnouncedFormats {
-    /// Either number is 0 if it was not set, or comes from a release that does not announce it.
-    pub fn new(supported: u32, requested: u32) -> Self {
-        let supported = supported.max(1);
-        Self { supported, requested: if requested == 0 { supported } else { requested.min(supported) } }
-    }
-
-    /// This node's formats. The switch's format ends the option to roll back, so it waits for the checks (S35, switch).
-    pub fn of(local: &Local) -> Self {
-        let own = Self::new(local.config.format, local.config.requested_format);
-        let limit = if blocker(local).is_some() { SWITCH_FORMAT.saturating_sub(1) } else { u32::MAX };
-        Self { requested: own.requested.min(limit), ..own }
-    }
-}
 
 /// The term and number of the last library format that this node proposed as the leader.
 #[derive(Default)]
@@ -76,44 +48,6 @@ pub(crate) fn format_of(entry: &Entry) -> u32 {
     MachineVersion::decode(entry.data.as_ref()).map_or(0, |format| format.number)
 }
 
-/// Explains why a node that supports formats up to `supported` cannot be a member.
-fn unsupported(node: NodeId, supported: u32, active: u32) -> String {
-    format!(
-        "the cluster uses library format {active}, but node {node} only supports format {}; run the same application and raftify release \
-         on node {node} as on the other members (the format cannot be downgraded)",
-        supported.max(1)
-    )
-}
-
-/// The error that stops a node which does not support the active format.
-pub(crate) fn too_new(node: NodeId, supported: u32, active: u32) -> Error {
-    Error::unknown(ErrorCode::FormatTooNew, unsupported(node, supported, active))
-}
-
-/// Fails if this node does not support the format of a stored or received cluster state.
-pub(crate) fn check_own_format(local: &Local, cluster: &ClusterState) -> Result<()> {
-    match cluster.format().number {
-        active if active > local.config.format => Err(too_new(local.id, local.config.format, active)),
-        _ => Ok(()),
-    }
-}
-
-/// Fails if another node, which supports formats up to `supported`, lacks the active one.
-pub(crate) fn check_peer_format(local: &Local, peer: NodeId, supported: u32) -> Result<()> {
-    let active = local.cluster.format().number;
-    if active <= supported.max(1) || known_bugs::on(Bug::AcceptsOlderFormats) {
-        return Ok(());
-    }
-    Err(Error::not_done(ErrorCode::Membership, unsupported(peer, supported, active)).lasting())
-}
-
-pub(crate) fn check_format(local: &Local, hello: &Hello) -> (Verdict, String) {
-    match check_peer_format(local, hello.node_id, hello.format) {
-        Ok(()) => (Verdict::Accepted, String::new()),
-        Err(error) => (Verdict::Version, error.message),
-    }
-}
-
 /// The formats that a member has announced. `None` if it never sent a handshake.
 fn announced_formats(local: &Local, peers: &PeerTable, id: NodeId) -> Option<AnnouncedFormats> {
     match id == local.id {
@@ -126,7 +60,7 @@ fn announced_formats(local: &Local, peers: &PeerTable, id: NodeId) -> Option<Ann
 /// back with any release, so it counts as format 1. During the bootstrap a handshake is enough,
 /// because connections may still be opening.
 fn reliable_format(local: &Local, peers: &PeerTable, id: NodeId) -> u32 {
-    let connected = id == local.id || peers.info(id).is_some_and(|info| info.connected);
+    let connected = id == local.id || peers.is_connected(id);
     let announced = announced_formats(local, peers, id).filter(|_| connected || local.cluster.incarnation.is_empty());
     announced.map_or(1, |formats| formats.requested)
 }
@@ -188,16 +122,6 @@ impl FormatProposal {
                 self.newest = proposal;
             }
         }
-    }
-}
-
-impl PeerTable {
-    /// Disconnects peers that lack the active format, so that their next handshake tells them why
-    /// they are rejected.
-    pub(crate) fn disconnect_older_formats(&self, local: &Local, out: &mut Actions) {
-        let active = local.cluster.format().number;
-        let older = self.infos.iter().filter(|(_, info)| info.formats.supported < active);
-        out.disconnect.extend(older.map(|(id, _)| *id));
     }
 }
 

@@ -5,11 +5,12 @@ use raft::eraftpb::{Message, MessageType};
 use super::*;
 use crate::peers::handshake_tests::stranger;
 use crate::test_cores::{command, follower, founders, leader, log, lone_leader, message, options, sent, snapshot};
-use crate::types::cluster::Uid;
+use crate::types::cluster::{ClusterState, Uid};
 use crate::types::entry_context::{Context, Origin};
-use crate::types::error::Committed;
+use crate::types::error::{Committed, ErrorCode};
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::request::Request;
+use crate::types::wire::{Hello, Verdict};
 use crate::{Config, Core, CoreOptions, IncomingMessage};
 
 /// The handshake of a release that requests the format that it supports, without saying so.
@@ -97,7 +98,7 @@ fn s24_only_a_new_cluster_does_not_wait_for_an_absent_initial_member() {
     ] {
         let mut core = leader(3, true);
         core.local.config.format = 2;
-        core.peers.infos.clear();
+        core.peers = PeerTable::default();
         handshake(&mut core, 2, 2);
         announced.map(|format| handshake(&mut core, 3, format));
         let mut cluster = core.cluster().clone();
@@ -118,7 +119,7 @@ fn s24_a_second_leader_of_a_new_cluster_proposes_the_format_without_waiting_for_
     let mut cluster = core.cluster().clone();
     cluster.incarnation.clear();
     core.local.cluster = cluster.into();
-    core.peers.founding_directories = Some(Default::default());
+    core.peers.note_founding(0, Default::default());
     core.consensus.raft().pending_conf_index = u64::MAX;
     assert!(core.consensus.has_pending_conf());
     core.set_up_cluster();

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::clock::Micros;
-use crate::types::cluster::{ClusterState, NodeId};
+use crate::clock::{micros, Micros};
+use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::config::Config;
 use crate::types::entry_context::Origin;
-use crate::types::error::Error;
+use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::log_state::Identity;
+use crate::types::wire::Hello;
 
 /// Features get only a shared reference to it. Every change is made by [`Core`](crate::Core).
 pub(crate) struct Local {
@@ -46,5 +47,64 @@ impl Local {
     /// The origin of an entry for this node's request. `u64::MAX` stands for no request.
     pub(crate) fn origin(&self, sequence: u64) -> Origin {
         Origin { node: self.id, start: self.start, sequence }
+    }
+
+    pub(crate) fn patience_for_leader(&self) -> Micros {
+        micros(self.config.conf_change_request_timeout)
+    }
+
+    /// Returns the time in which a lost leader is usually replaced: two election timeouts.
+    pub(crate) fn grace(&self) -> Micros {
+        micros(self.config.election_timeout().saturating_mul(2))
+    }
+
+    /// Returns why this node rejects requests, or `None` if it accepts them.
+    pub(crate) fn not_serving(&self) -> Option<Error> {
+        if let Some(error) = &self.failed {
+            return Some(Error { committed: Committed::No, ..error.clone() });
+        }
+        self.removed.as_ref().map(|reason| Error::not_done(ErrorCode::Removed, reason.clone()))
+    }
+
+    /// Whether the peer belongs to this node's cluster. An initial member that was wiped, or removed before
+    /// it ever participated, recognises its cluster by the bootstrap digest alone.
+    pub(crate) fn is_of_our_cluster(&self, hello: &Hello) -> bool {
+        let Some(theirs) = Uid::from_bytes(&hello.incarnation) else { return false };
+        match self.identity.incarnation {
+            Some(ours) => ours == theirs,
+            None => self.identity.digest != 0 && hello.digest == self.identity.digest,
+        }
+    }
+
+    /// The bootstrap digest of the cluster that this node was started to create, or has joined; 0 if unknown.
+    pub(crate) fn digest(&self) -> u64 {
+        match self.identity.digest {
+            0 => self.cluster.founding_digest,
+            own => own,
+        }
+    }
+
+    /// The `cluster_id` that this cluster's initial members were started with, or empty if unknown. This
+    /// node's own setting counts only if it is an initial member, because a joining node may have any.
+    pub(crate) fn cluster_id(&self) -> &str {
+        match self.cluster.cluster_id.as_str() {
+            "" if self.identity.digest != 0 => &self.identity.cluster_id,
+            known => known,
+        }
+    }
+
+    /// Whether both nodes state a `cluster_id`, and the two differ.
+    pub(crate) fn is_named_otherwise(&self, hello: &Hello) -> bool {
+        ![self.cluster_id(), hello.cluster_id.as_str()].contains(&"") && hello.cluster_id != self.cluster_id()
+    }
+
+    /// Whether a node is unknown: no entry has added it, and it is not an initial member.
+    pub(crate) fn is_unknown(&self, id: NodeId) -> bool {
+        self.cluster.member(id).is_none() && !self.initial.contains_key(&id)
+    }
+
+    /// Whether at most one election timeout has passed since `at`.
+    pub(crate) fn is_recent(&self, at: Micros) -> bool {
+        self.now.saturating_sub(at) <= micros(self.config.election_timeout())
     }
 }

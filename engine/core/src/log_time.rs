@@ -4,7 +4,12 @@
 //! would not expire. So while a later leader's clock is behind log time, log time advances at half speed
 //! until the two meet.
 
-use super::clock::Micros;
+use crate::clock::Micros;
+use crate::known_bugs::{self, Bug};
+use crate::local::Local;
+use crate::types::entry::EntryContext;
+use crate::types::entry_context::{Context, Origin};
+use crate::types::entry_kind::EntryKind;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogTime {
@@ -35,6 +40,14 @@ impl LogTime {
             *self = LogTime::new(time_us, now);
         }
         time_us
+    }
+
+    /// Returns the context of this leader's next entry. `frozen` is the time of the prepare step's round, if one is
+    /// running. Log time advances immediately, because another entry may be created before raft appends this one.
+    pub fn context(&mut self, local: &Local, frozen: Option<u64>, kind: EntryKind, origin: Origin) -> EntryContext {
+        let newest = frozen.unwrap_or_else(|| self.next(local.wall_us, local.now));
+        let time_us = if known_bugs::on(Bug::ClockGoesBack) { local.wall_us } else { newest };
+        Context { kind, time_us, origin }.encode()
     }
 }
 

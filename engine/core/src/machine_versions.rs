@@ -14,29 +14,24 @@
 use prost::Message as _;
 
 use crate::actions::Actions;
-use crate::admin::AdminCommand;
 use crate::apply::pipeline::ApplyPipeline;
+use crate::compatibility::{can_hold, needs_switch, switch_blocker};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::library_format::is_format_due;
 use crate::local::Local;
+use crate::own_entries::Planned;
 use crate::peers::table::PeerTable;
-use crate::repair::repair_barrier;
-use crate::requests::leader_transfer::Transfers;
-use crate::requests::operation::Operation;
-use crate::requests::pending::{Pending, RequestState};
-use crate::requests::propose::{Planned, Proposed};
 use crate::requests::Requests;
-use crate::switch::{blocker, is_switching, is_version_before_switch, SwitchEntry};
 use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
-use crate::types::entry_context::{Context, EntryKind, Founding};
-use crate::types::error::{Committed, Error, ErrorCode, Result};
-use crate::types::log_state::SnapshotMeta;
-use crate::types::machine_version::{knows, numbers, MachineVersion, MAX_KNOWN};
+use crate::types::entry_context::{Context, Founding};
+use crate::types::entry_kind::EntryKind;
+use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::ids::nodes;
+use crate::types::machine_version::{knows, numbers, MachineVersion};
 use crate::types::status::{Event, VersionStatus};
 use crate::types::wire::{Hello, Verdict};
-use crate::Core;
 
 /// Tracks how this node's application relates to the cluster's state machine versions.
 #[derive(Default)]
@@ -51,7 +46,7 @@ pub(crate) struct Program {
     /// The index and number of each version that appears in the log but is not active yet.
     ahead: Vec<(u64, u32)>,
     /// The term and number of the last change that this node proposed automatically.
-    proposed: (u64, u32),
+    pub proposed: (u64, u32),
     /// Whether this node's state machine failed to switch to the active version. It keeps applying commands
     /// as before until the version is set again.
     machine_refused: bool,
@@ -80,31 +75,8 @@ fn named_by(entry: &Entry) -> Option<u32> {
     version.map(|version| version.number)
 }
 
-fn refused(text: String) -> Error {
+pub(crate) fn refused(text: String) -> Error {
     Error::not_done(ErrorCode::Membership, text)
-}
-
-pub(crate) fn nodes(ids: &[NodeId]) -> String {
-    let names: Vec<String> = ids.iter().map(NodeId::to_string).collect();
-    format!("node{} {}", if ids.len() == 1 { "" } else { "s" }, names.join(", "))
-}
-
-/// Whether the application supports the version of this snapshot's state.
-pub(crate) fn can_restore(local: &Local, meta: &SnapshotMeta) -> bool {
-    meta.cluster.incarnation.is_empty() || can_hold(local, &meta.cluster.machine_version())
-}
-
-/// Whether the application can have a state of this version, even if it cannot apply the version's commands.
-fn can_hold(local: &Local, version: &MachineVersion) -> bool {
-    knows(&local.config.versions, version) || is_version_before_switch(local, version)
-}
-
-/// Whether the application can hold the active version's state, but needs the switch to run commands (S35, switch).
-pub(crate) fn needs_switch(local: &Local) -> bool {
-    let active = local.cluster.machine_version();
-    is_version_before_switch(local, &active)
-        && !knows(&local.config.versions, &active)
-        && !local.cluster.incarnation.is_empty()
 }
 
 fn first_unknown(local: &Local, pipeline: &ApplyPipeline) -> Option<(u64, MachineVersion)> {
@@ -146,23 +118,6 @@ fn why_unknown(local: &Local, version: &MachineVersion) -> String {
     )
 }
 
-/// Fails the calls that depend on the state machine applying entries at or after this index.
-fn end_calls_from(local: &Local, program: &Program, requests: &mut Requests, at: u64) {
-    let waits = |pending: &Pending| match (&pending.operation, pending.state) {
-        (Operation::Change(_) | Operation::ReserveId(_) | Operation::Transfer(_), _) => false,
-        (Operation::BecomeMember { .. } | Operation::Snapshot, _) => false,
-        (Operation::Admin(command), _) if !command.needs_machine() => false,
-        (_, RequestState::Appended { index, .. }) => index >= at,
-        _ => true,
-    };
-    let Some(error) = program.held_back(local) else { return };
-    let pending = requests.pending.iter().filter(|(_, pending)| waits(pending));
-    let ended: Vec<(u64, Committed)> = pending.map(|(request, p)| (request, crate::requests::fate(p))).collect();
-    for (request, committed) in ended {
-        requests.complete(request, Err(Error { committed, ..error.clone() }));
-    }
-}
-
 /// Rejects a joining node whose application does not support the active version.
 pub(crate) fn check_joiner(local: &Local, id: NodeId, versions: &[MachineVersion]) -> Result<()> {
     let in_force = local.cluster.machine_version();
@@ -176,40 +131,6 @@ pub(crate) fn check_joiner(local: &Local, id: NodeId, versions: &[MachineVersion
          the new application on that node, then join again"
     ))
     .lasting())
-}
-
-/// The initial version of a new cluster: the newest one that this node and the other initial members
-/// support. `None` if there is none, in which case the cluster cannot be bootstrapped.
-pub(crate) fn founding_version<'a>(
-    local: &Local,
-    peers: &PeerTable,
-    others: impl Iterator<Item = &'a NodeId> + Clone,
-) -> Option<MachineVersion> {
-    let told = |id: &NodeId| peers.info(*id).map_or(&[][..], |info| &info.versions);
-    let common = |version: &&MachineVersion| others.clone().all(|id| *id == local.id || knows(told(id), version));
-    let own = match local.config.versions.as_slice() {
-        [] => &[MachineVersion::FIRST],
-        known => known,
-    };
-    own.iter().rev().find(common).copied()
-}
-
-/// Explains why the bootstrap is stuck, if the initial members are connected but have no state machine
-/// version in common.
-pub(crate) fn founders_without_version(local: &Local, peers: &PeerTable) -> Option<String> {
-    let unfounded = !local.initial.is_empty() && local.cluster.incarnation.is_empty();
-    let heard = || peers.founders_heard(local).map(|(id, _)| id);
-    if !unfounded || founding_version(local, peers, heard()).is_some() {
-        return None;
-    }
-    let known = |id: &NodeId| peers.info(*id).map_or(&local.config.versions, |info| &info.versions);
-    let named: Vec<String> = heard().map(|id| format!("node {id} supports version {}", numbers(known(id)))).collect();
-    Some(format!(
-        "cannot bootstrap the cluster: the initial members have no version of the state machine in common \
-         (this node supports version {}, {}); run the same application on all of them",
-        numbers(&local.config.versions),
-        named.join(", ")
-    ))
 }
 
 /// Returns the version with this number if every member is available and supports it. Otherwise the error
@@ -233,10 +154,10 @@ pub(crate) fn check_members(local: &Local, peers: &PeerTable, number: u32) -> Re
     if known_bugs::on(Bug::SetsVersionsUnasked) {
         return Ok(own.unwrap_or(MachineVersion { number, ..MachineVersion::FIRST }));
     }
-    let patience = u64::try_from(local.config.election_timeout().as_micros()).unwrap_or(u64::MAX);
+
     let (mut away, mut older, mut others) = (Vec::new(), Vec::new(), Vec::new());
     for id in local.cluster.members().iter().map(|member| member.id) {
-        let info = peers.info(id).filter(|info| local.now.saturating_sub(info.at) <= patience);
+        let info = peers.info(id).filter(|info| local.is_recent(info.at));
         let theirs = match info {
             _ if id == local.id => own,
             Some(info) => of(&info.versions),
@@ -278,16 +199,22 @@ pub(crate) fn check_members(local: &Local, peers: &PeerTable, number: u32) -> Re
     })
 }
 
-fn hand_over_to_newer(local: &Local, consensus: &mut Consensus, peers: &PeerTable, transfers: &mut Transfers) {
+/// The voters that are not known to support the active version.
+pub(crate) fn voters_without_version(local: &Local, peers: &PeerTable) -> Vec<NodeId> {
     let in_force = local.cluster.machine_version();
     let serves = |id: &NodeId| peers.info(*id).is_some_and(|info| knows(&info.versions, &in_force));
-    let others: Vec<NodeId> = local.cluster.voters.iter().copied().filter(|id| !serves(id)).collect();
-    transfers.hand_over(local, consensus, peers, &others);
+    local.cluster.voters.iter().copied().filter(|id| !serves(id)).collect()
 }
 
 impl Program {
     pub(crate) fn is_held_back(&self) -> bool {
         self.held.is_some()
+    }
+
+    /// The last index that the application can apply.
+    pub(crate) fn last_supported_index(&self) -> u64 {
+        let stops_at = self.stops_at.filter(|_| !known_bugs::on(Bug::AppliesUnknownVersions));
+        stops_at.map_or(u64::MAX, |at| at.saturating_sub(1))
     }
 
     pub(crate) fn held_back_because(&self, local: &Local) -> Option<String> {
@@ -329,7 +256,9 @@ impl Program {
         self.held.clone_from(&why);
         let (Some(reason), Some((at, version))) = (why, unknown) else { return };
         out.events.push(Event::HeldBack { version: version.number, reason });
-        end_calls_from(local, self, requests, at);
+        if let Some(error) = self.held_back(local) {
+            requests.end_calls_from(at, &error);
+        }
     }
 
     /// Records the version in an entry that raft has just appended. From now on, this node ignores peers that
@@ -351,12 +280,12 @@ impl Program {
     }
 
     /// The versions to announce in this node's `Hello`. Empty if no node uses versions.
-    pub(crate) fn told_versions(&self, local: &Local) -> Vec<MachineVersion> {
+    pub(crate) fn announced_versions(&self, local: &Local) -> Vec<MachineVersion> {
         let used = self.heard || self.named_version(local).is_some();
         match local.config.versions.as_slice() {
             [] if used => vec![MachineVersion::FIRST],
             // The last one is the switch's, which must wait for this node's checks (S35, switch).
-            [earlier @ .., _] if !earlier.is_empty() && blocker(local).is_some() => earlier.to_vec(),
+            [earlier @ .., _] if !earlier.is_empty() && switch_blocker(local).is_some() => earlier.to_vec(),
             versions => versions.to_vec(),
         }
     }
@@ -428,7 +357,7 @@ impl Program {
 
     /// This node's view of the versions. `None` if no node uses versions.
     pub(crate) fn version_status(&self, local: &Local, peers: &PeerTable) -> Option<VersionStatus> {
-        let told = self.told_versions(local);
+        let told = self.announced_versions(local);
         let plain = |known: &[MachineVersion]| known.iter().map(|version| version.number).collect::<Vec<_>>();
         (!told.is_empty()).then(|| {
             let present = local.cluster.machine_version();
@@ -441,84 +370,6 @@ impl Program {
             VersionStatus { in_force: present.number, since_index: present.since, known, refused }
         })
     }
-}
-
-impl PeerTable {
-    /// Forces a new handshake with peers that announced no versions. They are rejected if they still announce
-    /// none.
-    fn disconnect_without_versions(&self, out: &mut Actions) {
-        let silent = self.infos.iter().filter(|(_, info)| info.versions.is_empty()).map(|(id, _)| *id);
-        out.disconnect.extend(silent.collect::<Vec<_>>());
-        out.hello_changed = true;
-    }
-}
-
-impl Core {
-    /// The last index that may be passed to the state machine.
-    pub(crate) fn applicable(&self) -> u64 {
-        let unsupported = self.program.stops_at.filter(|_| !known_bugs::on(Bug::AppliesUnknownVersions));
-        let limits = unsupported.map(|at| at.saturating_sub(1)).into_iter().chain(repair_barrier(
-            &self.local,
-            &self.consensus,
-            &self.pipeline,
-            &self.snapshots,
-        ));
-        limits.fold(self.local.core_applied, u64::min)
-    }
-
-    /// Activates the entry's version. If another change came first and made the entry obsolete, it has no
-    /// effect on any node. The caller gets its reply once the state machine has switched to the version.
-    pub(crate) fn apply_version(&mut self, entry: &Entry) -> Result<()> {
-        let Ok(version) = MachineVersion::decode(entry.data.as_ref()) else { return Ok(()) };
-        let (index, present) = (entry.index, self.local.cluster.machine_version().number);
-        let copy_index = SwitchEntry::decode(entry.data.as_ref()).ok().and_then(|switch| switch.copy_index);
-        if let Some(copied @ 1..) = copy_index {
-            // A later repair has superseded the copy, unless this holds.
-            if is_switching(&self.local.cluster) && copied == self.local.cluster.repair_index() {
-                self.change_cluster(index, |cluster| cluster.copy_index = copy_index);
-            }
-        } else if version.number == present.saturating_add(1) || (copy_index.is_some() && version.number > present) {
-            self.change_cluster(index, |cluster| {
-                cluster.set_machine_version(MachineVersion { since: index, ..version });
-                cluster.copy_index = copy_index.or(cluster.copy_index);
-            });
-            self.out.events.push(Event::VersionChanged { index, version: version.number });
-            self.peers.disconnect_without_versions(&mut self.out);
-        } else if version.number != present {
-            return Err(refused(format!(
-                "another change was committed first, so version {present} of the state machine stays active"
-            )));
-        }
-        Ok(())
-    }
-
-    /// Transfers leadership if this node is held back, and otherwise activates the next version if configured
-    /// to. Called on every tick.
-    pub(crate) fn tick_versions(&mut self) {
-        if !self.consensus.is_leader() {
-            return;
-        }
-        if self.program.is_held_back() || needs_switch(&self.local) {
-            return hand_over_to_newer(&self.local, &mut self.consensus, &self.peers, &mut self.transfers);
-        }
-        let (term, next) = (self.consensus.term(), self.local.cluster.machine_version().number.saturating_add(1));
-        let wants = self.local.config.activate_versions
-            && next != self.local.config.switch_version
-            && self.local.config.versions.iter().any(|version| version.number == next);
-        if wants && self.program.proposed != (term, next) && self.takes_proposals() {
-            // No need to report a rejection: the status shows which members lack the version.
-            if let Ok(Proposed::At(..)) =
-                self.propose_admin(AdminCommand::SetVersion(next), self.local.origin(u64::MAX))
-            {
-                self.program.proposed = (term, next);
-            }
-        }
-    }
-}
-
-/// The peer's versions that this node stores, truncated to the most that a correct node sends.
-pub(crate) fn kept(hello: &Hello) -> Vec<MachineVersion> {
-    hello.versions.iter().take(MAX_KNOWN).copied().collect()
 }
 
 #[cfg(test)]

@@ -1,15 +1,17 @@
 //! Tests of S22 (versions) on one core. `engine/sim/rules.rs` has those with whole clusters.
 
 use super::*;
-use crate::admin::AdminCommand;
 use crate::peers::handshake_tests::{fresh_founder, stranger};
 use crate::test_cores::{command, founders, leader, log, lone_leader, options, snapshot};
 use crate::types::cluster::{ClusterState, Uid};
 use crate::types::entry_context::{Context, Origin};
+use crate::types::entry_kind::AdminCommand;
+use crate::types::error::Committed;
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::machine_version::parse;
 use crate::types::request::{Reply, Request};
 use crate::types::wire::PROTOCOL_VERSION;
+use crate::Core;
 use crate::{Config, CoreOptions};
 
 /// Lets a member greet whose program names these versions. Returns the verdict.
@@ -217,12 +219,12 @@ fn s22_no_cluster_begins_in_a_version_that_a_founder_does_not_know() {
         }
         let founders = [2, 3];
         assert_eq!(
-            crate::machine_versions::founding_version(&core.local, &core.peers, founders.iter())
+            crate::peers::bootstrap::founding_version(&core.local, &core.peers, founders.iter())
                 .map(|version| version.number),
             begins,
             "{own} {second} {third}"
         );
-        let why = crate::machine_versions::founders_without_version(&core.local, &core.peers);
+        let why = crate::peers::bootstrap::founders_without_version(&core.local, &core.peers);
         assert_eq!(why.is_some(), begins.is_none(), "{own} {second} {third}: {why:?}");
         assert!(
             why.is_none_or(|why| why.contains("node 2 supports version") && why.contains("run the same application"))

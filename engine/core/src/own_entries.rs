@@ -1,7 +1,15 @@
 //! The internal entries that a feature asks the leader to append, such as a roll call. Features never append to the
 //! log themselves, because an append concerns several of them.
 
-use crate::types::entry_context::EntryKind;
+use crate::types::entry_kind::EntryKind;
+
+/// A feature's decision on a membership change or an admin command.
+pub(crate) enum Planned {
+    /// Append an entry with this data.
+    Entry(Vec<u8>),
+    Already,
+    Later,
+}
 
 /// Collects a feature's entries for `Core::append_own`, which must follow before anything else touches the log.
 #[must_use]

@@ -14,25 +14,22 @@
 use prost::Message as _;
 
 use crate::actions::Actions;
-use crate::admin::AdminCommand;
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::Micros;
+use crate::clock::{micros, Micros};
+use crate::compatibility::{is_version_before_switch, switch_blocker};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::machine_versions::check_members;
+use crate::own_entries::Planned;
 use crate::peers::table::PeerTable;
 use crate::repair::Repairs;
-use crate::requests::propose::{Planned, Proposed};
-use crate::types::cluster::{ClusterState, NodeId};
+use crate::types::cluster::NodeId;
 use crate::types::entry::Entry;
-use crate::types::entry_context::{Context, EntryKind};
+use crate::types::entry_context::Context;
+use crate::types::entry_kind::{AdminCommand, EntryKind};
 use crate::types::error::{Error, ErrorCode, Result};
-use crate::types::machine_version::MachineVersion;
-use crate::Core;
-
-/// The first library format that permits the switch.
-pub const SWITCH_FORMAT: u32 = 3;
+use crate::types::machine_version::{MachineVersion, SWITCH_FORMAT};
 
 /// The longest pause before a comparison, in units of two election timeouts.
 const MAX_PAUSE_GRACES: u64 = 15;
@@ -55,34 +52,6 @@ pub fn confirmed_copy(entry: &Entry) -> Option<u64> {
     SwitchEntry::decode(entry.data.as_ref()).ok()?.copy_index.filter(|index| *index > 0)
 }
 
-/// Whether this version is older than the one that the state machine switches to. The state machine can hold a state of
-/// such a version, even if it cannot apply its commands.
-pub(crate) fn is_version_before_switch(local: &Local, version: &MachineVersion) -> bool {
-    version.number < local.config.switch_version
-}
-
-/// Whether this node's cluster exists, and has yet to begin the switch.
-fn is_pending(local: &Local) -> bool {
-    !local.cluster.incarnation.is_empty() && is_version_before_switch(local, &local.cluster.machine_version())
-}
-
-/// Why this node's state machine is not ready for a pending switch.
-pub(crate) fn blocker(local: &Local) -> Option<&String> {
-    local.config.switch_blocker.as_ref().filter(|_| is_pending(local))
-}
-
-/// The index of the request for which the state machine must repeat its checks, or 0. `None` if it has none to make.
-///
-/// That is the latest request to verify, once its pass has ended. The reply is a new handshake, which would leave this
-/// node out of a running pass.
-pub(crate) fn check_index(local: &Local) -> Option<u64> {
-    local.config.switch_checked_index.filter(|_| is_pending(local))?;
-    let record = local.cluster.checks.as_ref().filter(|_| local.cluster.format().number >= SWITCH_FORMAT);
-    let ended =
-        record.filter(|record| record.last.as_ref().is_some_and(|pass| pass.started_index > record.requested_index));
-    Some(ended.map_or(0, |record| record.requested_index))
-}
-
 /// Whether every member that makes checks has repeated them for the request at `index`.
 fn have_checked(local: &Local, peers: &PeerTable, index: u64) -> bool {
     let checked_index = |id: NodeId| match id == local.id {
@@ -102,7 +71,7 @@ pub(crate) struct AnnouncedChecks {
 
 impl AnnouncedChecks {
     pub(crate) fn of(local: &Local) -> Self {
-        AnnouncedChecks { state: (blocker(local).is_some(), local.config.switch_checked_index), revision: 0 }
+        AnnouncedChecks { state: (switch_blocker(local).is_some(), local.config.switch_checked_index), revision: 0 }
     }
 
     /// After a change, repeats the handshake with each member that may take part in a switch. That includes the
@@ -120,22 +89,8 @@ impl AnnouncedChecks {
     }
 }
 
-/// Whether commands must wait, because the members may have different bytes.
-pub(crate) fn is_switching(cluster: &ClusterState) -> bool {
-    cluster.copy_index == Some(0)
-}
-
-/// The index up to which a snapshot with this cluster state replaces the log, so that no new member replays commands from
-/// before the switch.
-pub(crate) fn obsolete_index(cluster: &ClusterState) -> u64 {
-    match cluster.copy_index {
-        Some(0) => cluster.repair_index(),
-        index => index.unwrap_or(0),
-    }
-}
-
 #[derive(Clone, Copy)]
-enum Step {
+pub(crate) enum Step {
     Admin(AdminCommand),
     Append(SwitchEntry),
 }
@@ -146,7 +101,7 @@ pub(crate) struct Switch {
     term: u64,
     /// The index of this leader's latest step.
     appended: u64,
-    /// The index of its request to verify, while every member has stayed ready for the switch.
+    /// The index of this leader's request to verify, while every member has stayed ready for the switch.
     verify_index: Option<u64>,
     /// The members that the pass for that request has compared, once it has ended.
     verified: Option<Vec<NodeId>>,
@@ -154,12 +109,12 @@ pub(crate) struct Switch {
     ready_since: Option<Micros>,
     /// The number of comparisons that have left a member out.
     failed_passes: u32,
-    /// Since when it has been unable to get the copy from any member.
+    /// Since when this leader has been unable to get the copy from any member.
     stranded_since: Option<Micros>,
 }
 
 impl Switch {
-    fn next_step(
+    pub(crate) fn next_step(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -173,12 +128,12 @@ impl Switch {
         if local.core_applied < self.appended || consensus.has_pending_conf() || local.cluster.is_joint() {
             return None;
         }
-        if is_switching(&local.cluster) {
+        if local.cluster.is_switching() {
             return self.next_copy_step(local, consensus, peers, pipeline, repairs);
         }
         let is_due = is_version_before_switch(local, &local.cluster.machine_version())
             && local.cluster.format().number >= SWITCH_FORMAT
-            && blocker(local).is_none()
+            && switch_blocker(local).is_none()
             && local.cluster.checks.as_ref().is_none_or(|checks| checks.differences.is_empty());
         match is_due.then(|| check_members(local, peers, local.config.switch_version)) {
             Some(Ok(version)) => self.next_verify_step(local, consensus, peers, version),
@@ -187,6 +142,11 @@ impl Switch {
                 None
             }
         }
+    }
+
+    pub(crate) fn step_appended(&mut self, step: Step, index: u64) {
+        (self.appended, self.verified) = (index, None);
+        self.verify_index = matches!(step, Step::Admin(AdminCommand::Verify)).then_some(index);
     }
 
     /// Has all members compared, and begins the switch if none was left out and all have repeated their checks.
@@ -227,7 +187,7 @@ impl Switch {
     /// The wait before a comparison: two ticks, for the reconnection of a member that has just become ready. It grows
     /// after each pass that has left a member out.
     fn pause(&self, local: &Local) -> Micros {
-        let tick = u64::try_from(local.config.tick_interval.as_micros()).unwrap_or(u64::MAX);
+        let tick = micros(local.config.tick_interval);
         let pause = tick.saturating_mul(2).saturating_mul(4_u64.saturating_pow(self.failed_passes));
         pause.min(local.grace().saturating_mul(MAX_PAUSE_GRACES))
     }
@@ -277,29 +237,6 @@ impl Switch {
              or choose another node"
         );
         Err(Error::not_done(ErrorCode::Membership, text))
-    }
-}
-
-impl Core {
-    /// On the leader, takes the next step of the switch. Called on every tick.
-    pub(crate) fn tick_switch(&mut self) {
-        if self.local.config.switch_version == 0 || !self.takes_proposals() || !self.consensus.is_established_leader() {
-            return;
-        }
-        let Core { local, consensus, peers, pipeline, repairs, .. } = self;
-        let Some(step) = self.switch.next_step(local, consensus, peers, pipeline, repairs) else { return };
-        let origin = self.local.origin(u64::MAX);
-        // A step that is rejected now is tried again at the next tick.
-        let proposed = match step {
-            Step::Admin(command) => self.propose_admin(command, origin).unwrap_or(Proposed::Later),
-            Step::Append(_) if self.prepare.has_open_fragments() => Proposed::Later,
-            Step::Append(entry) => self.append_request(EntryKind::SetVersion, entry.encode_to_vec(), origin),
-        };
-        if let Proposed::At(index, _) = proposed {
-            self.switch.appended = index;
-            self.switch.verified = None;
-            self.switch.verify_index = matches!(step, Step::Admin(AdminCommand::Verify)).then_some(index);
-        }
     }
 }
 

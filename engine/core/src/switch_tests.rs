@@ -7,6 +7,7 @@ use crate::types::cluster::Uid;
 use crate::types::machine_version;
 use crate::types::verification::{CheckRecord, PassResult};
 use crate::types::wire::{Hello, Verdict, Welcome};
+use crate::Core;
 
 /// Returns the leader of three members in version 1 and format 3, which has passed its first checks.
 fn ready_leader() -> Core {

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use prost::Message as _;
 use raft::eraftpb::EntryType;
 
-use super::sessions::{self, CommandName, SessionVerdict, Sessions};
+use super::sessions::{CommandName, SessionVerdict, Sessions};
 use super::staged::Staged;
 use crate::known_bugs::{self, Bug};
 use crate::types::cluster::ClusterState;
 use crate::types::entry::Entry;
-use crate::types::entry_context::{in_session, is_too_new, Context, EntryKind};
+use crate::types::entry_context::{in_session, is_too_new, opened_session, Context};
+use crate::types::entry_kind::{number_of, EntryKind};
 use crate::types::machine::{ApplyBatch, ApplyEntry, EntryLocation};
 use crate::types::machine_version::MachineVersion;
 use crate::types::request::Token;
@@ -178,12 +179,12 @@ impl BatchBuilder<'_> {
         let (index, term) = (entry.index, entry.term);
         let how = match context.kind {
             EntryKind::OpenSession => {
-                let session = sessions::number(index, context.origin);
+                let session = opened_session(index, context.origin);
                 self.sessions.open(index, session);
                 SessionDecision::Opened(session)
             }
             EntryKind::CloseSession => {
-                let session = sessions::closed_by(&entry.data);
+                let session = number_of(&entry.data);
                 self.sessions.close(index, session);
                 SessionDecision::Closed
             }

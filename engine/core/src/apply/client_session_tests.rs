@@ -6,7 +6,7 @@ use super::sessions::{EarlierApply, SessionVerdict, Sessions};
 use crate::test_cores::{command, founders, log, lone_leader, message, options, snapshot};
 use crate::types::cluster::ClusterState;
 use crate::types::entry::Entry;
-use crate::types::entry_context::note_session;
+use crate::types::entry_context::{note_session, opened_session};
 use crate::types::error::{Committed, ErrorCode};
 use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest, Outcome};
 use crate::types::request::{InSession, Reply, Request, Token};
@@ -189,7 +189,7 @@ fn s13_a_snapshot_says_what_commands_came_to_that_were_with_the_machine_when_it_
 
 /// The number of the session that is opened at index 11.
 fn opened() -> u64 {
-    super::sessions::number(11, Origin { node: 9, start: 9, sequence: 11 })
+    opened_session(11, Origin { node: 9, start: 9, sequence: 11 })
 }
 
 /// Returns the entry at `index`. Entry 11 opens a session. Every later entry with an even index is

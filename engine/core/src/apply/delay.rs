@@ -13,11 +13,9 @@
 //!
 //! Safety does not depend on this delay: it is indistinguishable from a slow state machine.
 
-use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::requests::Requests;
 
 /// The maximum delay of the first waiting entry. It spans several sequential writes, which can then share one
 /// SQLite transaction. Stale reads are older by this much, on top of the message latency.
@@ -43,24 +41,15 @@ impl ApplyDelay {
     pub fn none(&mut self) {
         self.due = None;
     }
-}
 
-impl ApplyPipeline {
-    /// Whether to keep delaying the committed entries from `low` on.
-    pub(crate) fn may_delay_apply(
-        &mut self,
-        local: &Local,
-        consensus: &Consensus,
-        requests: &Requests,
-        low: u64,
-    ) -> bool {
+    /// Whether to keep delaying the committed entries from `low` on. Call it only while no request is pending.
+    pub fn continues(&mut self, local: &Local, consensus: &Consensus, low: u64) -> bool {
         let leader = consensus.leader_id();
         leader != raft::INVALID_ID
             && leader != local.id
-            && requests.pending.is_empty()
             && local.core_applied.saturating_sub(low) < ENTRIES
             && consensus.log().index_before_bytes(BYTES) < low
-            && local.now < *self.delay.due.get_or_insert(local.now.saturating_add(MAX_DELAY_US))
+            && local.now < *self.due.get_or_insert(local.now.saturating_add(MAX_DELAY_US))
     }
 }
 

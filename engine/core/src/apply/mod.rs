@@ -1,9 +1,9 @@
 //! Delivery of committed entries to the state machine, and handling of their outcomes.
 
-mod batch;
+pub(super) mod answers;
+pub(super) mod batch;
 #[cfg(test)]
 mod client_session_tests;
-mod committed;
 pub(super) mod delay;
 #[cfg(test)]
 mod durable_machine_tests;

@@ -6,8 +6,8 @@
 
 use raft::eraftpb::EntryType;
 
-use super::sessions;
-use crate::types::entry_context::{is_too_new_context, place_in_session, Context, EntryKind};
+use crate::types::entry_context::{is_too_new_context, opened_session, place_in_session, Context};
+use crate::types::entry_kind::{number_of, EntryKind};
 use crate::types::request::InSession;
 
 /// The maximum number of notes. They use up to 48 MiB of memory until the node has started.
@@ -63,9 +63,9 @@ impl SessionNotes {
         }
         let note = match Context::decode(context) {
             Some(Context { kind: EntryKind::OpenSession, origin, .. }) => {
-                Some((sessions::number(index, origin), 0, Some(OPENS)))
+                Some((opened_session(index, origin), 0, Some(OPENS)))
             }
-            Some(Context { kind: EntryKind::CloseSession, .. }) => Some((sessions::closed_by(data), 0, Some(CLOSES))),
+            Some(Context { kind: EntryKind::CloseSession, .. }) => Some((number_of(data), 0, Some(CLOSES))),
             Some(Context { kind: EntryKind::CommandInSession, .. }) => place_in_session(context).map(|place| {
                 let behind = place.sequence.checked_sub(place.first_open).and_then(|behind| behind.try_into().ok());
                 (place.session, place.sequence, behind.filter(|behind| *behind < CLOSES))
@@ -129,10 +129,7 @@ mod tests {
             |kind, start| Context { kind, time_us: 0, origin: Origin { node: 1, start, sequence: 1 } }.encode();
         let (context, data) = match kind {
             0 => (
-                context(
-                    EntryKind::OpenSession,
-                    sessions::number(index, Origin { node: 1, start: session, sequence: 1 }),
-                ),
+                context(EntryKind::OpenSession, opened_session(index, Origin { node: 1, start: session, sequence: 1 })),
                 vec![],
             ),
             1 => (context(EntryKind::CloseSession, 7), session.to_le_bytes().to_vec()),
@@ -157,10 +154,10 @@ mod tests {
             match Context::of(entry) {
                 None if is_too_new(entry) => return,
                 Some(Context { kind: EntryKind::OpenSession, origin, .. }) => {
-                    table.open(index, sessions::number(index, origin));
+                    table.open(index, opened_session(index, origin));
                 }
                 Some(Context { kind: EntryKind::CloseSession, .. }) => {
-                    table.close(index, sessions::closed_by(&entry.data));
+                    table.close(index, number_of(&entry.data));
                 }
                 Some(Context { kind: EntryKind::CommandInSession, .. }) => {
                     if let Some(place) = in_session(entry) {

@@ -30,7 +30,6 @@ use prost::Message;
 
 use super::session_notes::{SessionEntry, SessionNotes};
 use crate::known_bugs::{self, Bug};
-use crate::types::entry_context::Origin;
 use crate::types::machine::Outcome;
 use crate::types::protobuf_fields::walk;
 use crate::types::rejection::Rejection;
@@ -124,18 +123,6 @@ struct Session {
     /// The index of the session's newest entry.
     used: u64,
     done: BTreeMap<u64, AppliedCommand>,
-}
-
-/// Returns the id of the session that the entry at `index` opens. The index alone is not enough: if a new
-/// cluster were bootstrapped at the same addresses, it could match another client's session. So the id also
-/// depends on the proposing node's random start number.
-pub(crate) fn number(index: u64, origin: Origin) -> u64 {
-    origin.start ^ index.wrapping_mul(0x9E37_79B9_7F4A_7C15)
-}
-
-/// Returns the number of the session that an entry with these data closes.
-pub(crate) fn closed_by(data: &[u8]) -> u64 {
-    data.try_into().map_or(0, u64::from_le_bytes)
 }
 
 /// Identifies a command by its session and sequence number.

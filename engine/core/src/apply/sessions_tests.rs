@@ -1,6 +1,7 @@
 //! Tests of the table of client sessions by itself. Those in a node are in `client_session_tests`.
 
 use super::*;
+use crate::types::entry_context::{opened_session, Origin};
 use crate::types::error::{Error, ErrorCode};
 
 const TERM: u64 = 3;
@@ -45,8 +46,10 @@ fn a_command_counts_once_however_often_and_in_whatever_order_it_comes() {
 #[test]
 fn sessions_of_one_log_and_of_any_two_have_different_numbers() {
     let origin = |start| Origin { node: 1, start, sequence: 5 };
-    let numbers: std::collections::BTreeSet<u64> =
-        [3, 4, u64::MAX].iter().flat_map(|start| (2..500).map(move |index| number(index, origin(*start)))).collect();
+    let numbers: std::collections::BTreeSet<u64> = [3, 4, u64::MAX]
+        .iter()
+        .flat_map(|start| (2..500).map(move |index| opened_session(index, origin(*start))))
+        .collect();
     assert_eq!(numbers.len(), 3 * 498);
 }
 

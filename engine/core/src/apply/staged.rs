@@ -2,7 +2,8 @@
 
 use crate::known_bugs::{self, Bug};
 use crate::types::entry::Entry;
-use crate::types::entry_context::{Context, EntryKind};
+use crate::types::entry_context::Context;
+use crate::types::entry_kind::EntryKind;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Staged {

@@ -143,7 +143,8 @@ impl Consensus {
         self.raw.raft.has_pending_conf()
     }
 
-    /// On a leader, at least the last index that it inherited.
+    /// The index that a leader must apply before it may propose a membership change. It cannot tell which of its
+    /// inherited entries are such changes, so this is at least the last index that its log had when it was elected.
     pub fn pending_conf_index(&self) -> u64 {
         self.raw.raft.pending_conf_index
     }

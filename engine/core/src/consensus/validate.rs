@@ -7,7 +7,7 @@ use raft::eraftpb::{ConfState, Message, MessageType};
 
 use crate::log_cache::LogCache;
 use crate::types::cluster::NodeId;
-use crate::types::entry_context::is_conf_change;
+use crate::types::entry_context::{conf_change_of, is_conf_change};
 use crate::types::incoming_message::IncomingMessage;
 
 /// An index that no real log reaches. It leaves enough headroom that index arithmetic cannot overflow.
@@ -178,7 +178,7 @@ fn check_append(received: &IncomingMessage, at: &RaftPosition<'_>) -> Result<(),
         if raft::eraftpb::EntryType::from_i32(entry.entry_type).is_none() {
             return Err("an entry's kind is unknown");
         }
-        if is_conf_change(entry) && crate::conf_change_of(entry).is_none() {
+        if is_conf_change(entry) && conf_change_of(entry).is_none() {
             return Err("a membership entry cannot be read");
         }
         term = entry.term;

@@ -18,21 +18,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::restart::{majority, remedy};
 use crate::actions::{Actions, Outbound, PeerMessage};
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::Micros;
+use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::peers::languages::languages;
 use crate::peers::table::PeerTable;
 use crate::result_digest::notes::DigestPoint;
 use crate::result_digest::ResultDigest;
 use crate::types::cluster::NodeId;
-use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::status::Event;
 use crate::types::wire::{DigestAnswer, DigestMark, DigestReport};
-use crate::Core;
 
 /// The maximum number of sums, and of listed outcomes, in one report.
 const MARKS: usize = 256;
@@ -44,11 +40,10 @@ const WINDOWS_AGAIN: u64 = 64;
 struct Compared {
     /// Identifies the peer's state that was compared. It changes on each start and each restore.
     state: u64,
-    /// The peer's outcomes are the leader's from this index …
+    /// The first and the last index of the range in which the peer's outcomes equal the leader's. …
     from: u64,
-    /// … up to this index.
     upto: u64,
-    /// The outcomes that the peer has listed are the leader's after the first index, up to the second.
+    /// The range in which the outcomes that the peer has listed equal the leader's, without its first index.
     listed: (u64, u64),
     differs: Option<Difference>,
 }
@@ -106,7 +101,7 @@ pub(crate) struct Divergence {
     /// Identifies the state whose outcomes are reported. It changes on each start and each restore.
     state: u64,
     /// The applied index at which result digest notes were last written.
-    pub(super) notes_upto: u64,
+    notes_upto: u64,
 }
 
 impl Divergence {
@@ -144,17 +139,13 @@ impl Divergence {
 
     /// As a leader: whether this peer's outcomes were compared up to `index` at least, and no
     /// difference is known.
-    pub(crate) fn compared_upto(&self, id: NodeId, index: u64) -> bool {
+    fn compared_upto(&self, id: NodeId, index: u64) -> bool {
         self.peers.get(&id).is_some_and(|peer| peer.differs.is_none() && index <= peer.upto)
     }
 
     /// Forgets what was compared, because a repair makes earlier outcomes irrelevant (S26, repair).
     pub(crate) fn forget_peers(&mut self) {
         self.peers.clear();
-    }
-
-    pub(crate) fn compares_in(&self, term: u64) -> bool {
-        self.term == term
     }
 }
 
@@ -166,6 +157,10 @@ pub(crate) enum Judgement {
     Cleared,
 }
 
+fn majority(half: &[NodeId], of: impl Fn(&NodeId) -> bool) -> bool {
+    half.iter().filter(|id| of(id)).count() > half.len() / 2
+}
+
 fn to_wire(mark: &DigestPoint) -> DigestMark {
     DigestMark { index: mark.index, sum: mark.sum }
 }
@@ -175,6 +170,14 @@ fn send_digest_report(out: &mut Actions, to: NodeId, report: DigestReport) {
 }
 
 impl Divergence {
+    pub(crate) fn write_notes(&mut self, pipeline: &ApplyPipeline, out: &mut Actions) {
+        let applied = pipeline.result_digest.applied();
+        if self.notes_upto != applied {
+            self.notes_upto = applied;
+            out.digest_notes = pipeline.digest_notes();
+        }
+    }
+
     /// As a follower: reports what was applied here since the leader last compared.
     pub(crate) fn report_outcomes(
         &mut self,
@@ -206,7 +209,7 @@ impl Divergence {
 
     /// As a leader: compares a peer's sums with this node's own. Reports from another term are ignored. Sums
     /// for entries that are not applied here yet are skipped, and will be resent.
-    fn compare_report(
+    pub(crate) fn compare_report(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -287,16 +290,34 @@ impl Divergence {
         None
     }
 
+    /// As a leader: ends the suspicion of divergence once a majority of the voters has the same outcomes.
+    /// (A follower learns this from its leader.)
+    pub(crate) fn judge_suspect(
+        &self,
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &ApplyPipeline,
+    ) -> Option<Judgement> {
+        let index = pipeline.suspect?;
+        if !consensus.is_leader() || pipeline.applied() < index {
+            return None;
+        }
+        let compares = self.term == consensus.term();
+        let same = |id: &u64| *id == local.id || (compares && self.compared_upto(*id, index));
+        let halves = [&local.cluster.voters, &local.cluster.voters_outgoing];
+        halves.iter().all(|half| half.is_empty() || majority(half, same)).then_some(Judgement::Cleared)
+    }
+
     /// As a leader: decides whether this node or its peers diverged. The majority of the voters decides,
     /// separately for each command, so members that diverged at different commands do not outvote the leader.
     fn judge_divergence(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions) -> Option<Judgement> {
         if self.term != consensus.term() || self.peers.values().all(|p| p.differs.is_none()) {
             return None;
         }
-        let cluster = std::sync::Arc::clone(&local.cluster);
+        let cluster = &local.cluster;
         self.peers.retain(|id, _| cluster.member(*id).is_some());
         let halves = [&cluster.voters, &cluster.voters_outgoing];
-        let patience = u64::try_from(local.config.election_timeout().as_micros()).unwrap_or(u64::MAX).saturating_mul(2);
+        let patience = micros(local.config.election_timeout()).saturating_mul(2);
         let found = self.peers.values().filter_map(|peer| peer.differs);
         let indexes: BTreeSet<u64> = found.filter(|differs| !differs.settled).map(|differs| differs.index).collect();
         for index in indexes {
@@ -327,7 +348,7 @@ impl Divergence {
 
     /// As a follower: handles the leader's response, which says how far it has compared, which details it
     /// needs, and whether this node is in the minority.
-    fn follow_answer(
+    pub(crate) fn follow_answer(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -368,43 +389,6 @@ impl Divergence {
             return None;
         }
         pipeline.suspect.filter(|index| *index <= compared_upto).map(|_| Judgement::Cleared)
-    }
-}
-
-impl Core {
-    pub fn receive_digest_report(&mut self, from: NodeId, report: &DigestReport) {
-        if self.hears(from) {
-            let Core { local, consensus, pipeline, divergence, out, .. } = self;
-            let judgement = divergence.compare_report(local, consensus, pipeline, out, from, report);
-            self.follow_judgement(judgement);
-        }
-    }
-
-    pub fn receive_digest_answer(&mut self, from: NodeId, answer: &DigestAnswer) {
-        if self.hears(from) {
-            let Core { local, consensus, pipeline, divergence, out, .. } = self;
-            let judgement = divergence.follow_answer(local, consensus, pipeline, out, from, answer);
-            self.follow_judgement(judgement);
-        }
-    }
-
-    pub(crate) fn follow_judgement(&mut self, judgement: Option<Judgement>) {
-        let (index, reason) = match judgement {
-            Some(Judgement::Diverged { index, reason }) => (index, reason),
-            Some(Judgement::Cleared) => return self.clear_suspect(),
-            None => return,
-        };
-        self.consensus.step_down();
-        self.out.events.push(Event::StateDiverged { node_id: self.local.id, index });
-        let languages = languages(&self.local, &self.peers).map_or_else(String::new, |them| {
-            format!(". A possible cause is that {them}: start all members with the same version")
-        });
-        let text = format!(
-            "{reason} for the command at index {index}, so this node's state has diverged. Find out why `apply` \
-             is not deterministic (time, randomness, a file, a version), then {}{languages}",
-            remedy(index, self.consensus.snapshot_index(), self.pipeline.is_durable())
-        );
-        self.fail(Error::new(ErrorCode::StateDiverged, Committed::Unknown, text).with_index(index));
     }
 }
 

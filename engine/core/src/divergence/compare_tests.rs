@@ -3,7 +3,7 @@
 
 use raft::eraftpb::{Message, MessageType};
 
-use crate::divergence::restart::majority;
+use super::majority;
 use crate::test_cores::{chosen, command, follow, message, sent};
 use crate::types::error::ErrorCode;
 use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest};

@@ -4,14 +4,7 @@
 //! which it diverged. It serves no reads and takes no snapshots until the command's new outcome is verified.
 //! It does not start from a state that includes that command.
 
-use super::compare::Judgement;
-use crate::apply::pipeline::ApplyPipeline;
-use crate::consensus::Consensus;
-use crate::divergence::compare::Divergence;
-use crate::local::Local;
-use crate::types::cluster::NodeId;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
-use crate::Core;
 
 /// Whether a node that diverged at `diverged_at` may start. `applied` is the state machine's applied index,
 /// `durable` says whether it keeps its own state, and `snapshot` is the index of the log's snapshot.
@@ -43,39 +36,4 @@ pub(crate) fn remedy(diverged_at: u64, snapshot: u64, durable: bool) -> &'static
         }
         (false, false) => "restart it, which rebuilds its state from its snapshot and log",
     }
-}
-
-impl Divergence {
-    /// As a leader: ends the suspicion of divergence once a majority of the voters has the same outcomes.
-    /// (A follower learns this from its leader.)
-    pub(crate) fn judge_suspect(
-        &self,
-        local: &Local,
-        consensus: &Consensus,
-        pipeline: &ApplyPipeline,
-    ) -> Option<Judgement> {
-        let index = pipeline.suspect?;
-        if !consensus.is_leader() || pipeline.applied() < index {
-            return None;
-        }
-        let compares = self.compares_in(consensus.term());
-        let same = |id: &u64| *id == local.id || (compares && self.compared_upto(*id, index));
-        let halves = [&local.cluster.voters, &local.cluster.voters_outgoing];
-        halves.iter().all(|half| half.is_empty() || majority(half, same)).then_some(Judgement::Cleared)
-    }
-}
-
-impl Core {
-    /// Clears the suspicion of divergence, and answers the reads that waited for it. A state machine that
-    /// starts empty reapplies the command on every start, so it becomes suspect again each time until a
-    /// snapshot covers the command.
-    pub(crate) fn clear_suspect(&mut self) {
-        self.pipeline.suspect = None;
-        self.out.suspicion_ended = self.pipeline.is_durable();
-        self.reads.complete_applied_reads(&self.pipeline, &mut self.requests, &mut self.queries);
-    }
-}
-
-pub(crate) fn majority(half: &[NodeId], of: impl Fn(&NodeId) -> bool) -> bool {
-    half.iter().filter(|id| of(id)).count() > half.len() / 2
 }

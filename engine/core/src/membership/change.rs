@@ -5,6 +5,7 @@
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, ConfState};
 
+use crate::known_bugs::{self, Bug};
 use crate::types::cluster::{ClusterState, Member, NodeId};
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::request::{MemberChange, MAX_CHANGES};
@@ -102,9 +103,7 @@ impl Goal {
             Goal::At(addr) => cluster.member(id).is_some_and(|m| m.addr == *addr),
         }
     }
-}
 
-impl Goal {
     /// Whether another change has superseded this goal, so that there is no point in waiting.
     pub fn overtaken(&self, id: NodeId, cluster: &ClusterState) -> bool {
         let on_its_way =
@@ -164,6 +163,19 @@ pub fn apply(cluster: &mut ClusterState, change: &ConfChangeV2, conf: &ConfState
     for id in gone {
         cluster.drop_member(id);
     }
+}
+
+/// Returns the id of the member at this address, or else uses up the next one (S12, ids are never reused).
+pub(crate) fn reserve_id_in(cluster: &mut ClusterState, addr: &str) -> NodeId {
+    if let Some(member) = cluster.member_at(addr) {
+        return member.id;
+    }
+    let mut id = cluster.next_id;
+    if known_bugs::on(Bug::ReusesIds) {
+        id = cluster.members().iter().map(|m| m.id).max().unwrap_or(0).saturating_add(1);
+    }
+    cluster.next_id = cluster.next_id.max(id.saturating_add(1));
+    id
 }
 
 #[cfg(test)]

@@ -10,6 +10,6 @@ pub(super) mod change;
 mod leave_tests;
 pub(super) mod own_address;
 pub(super) mod plan;
-mod propose;
+pub(super) mod propose;
 #[cfg(test)]
 mod propose_tests;

@@ -2,12 +2,10 @@
 //! because nodes that join later dial the address in the log. If an operator changes the address in the
 //! meantime, the operator's change wins.
 
+use super::change::Change;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::membership::change::Change;
-use crate::requests::operation::Operation;
-use crate::requests::{Requests, INTERNAL_TOKEN};
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::request::MemberChange;
 
@@ -16,7 +14,7 @@ pub(crate) struct OwnAddress {
     /// The address that the log had at startup, while it still needs correcting.
     outdated: Option<String>,
     again_at: Micros,
-    /// The last index that the log held at the start.
+    /// The last index of the log at startup. An address that a later entry sets is never corrected.
     held: u64,
 }
 
@@ -36,24 +34,18 @@ impl OwnAddress {
             self.outdated = recorded.filter(|recorded| !recorded.is_empty() && recorded != addr);
         }
     }
-}
 
-impl OwnAddress {
-    pub(crate) fn correct(&mut self, local: &Local, consensus: &Consensus, requests: &mut Requests) {
-        if self.outdated.is_none() {
-            return;
-        }
-        if local.cluster.member(local.id).map(|member| &member.addr) != self.outdated.as_ref() {
+    /// Returns the change that corrects the address, if it is time to propose it. Called on every tick.
+    pub(crate) fn due_correction(&mut self, local: &Local, consensus: &Consensus) -> Option<Change> {
+        if local.cluster.member(local.id).map(|member| &member.addr) != Some(self.outdated.as_ref()?) {
             self.outdated = None;
-            return;
+            return None;
         }
         if consensus.leader_id() == 0 || local.now < self.again_at {
-            return;
+            return None;
         }
-        let patience = local.grace();
-        self.again_at = local.now.saturating_add(patience);
-        let change = MemberChange::UpdateAddress { id: local.id, addr: local.addr.clone() };
-        requests.accept(local, INTERNAL_TOKEN, Operation::Change(Change::of(&[change])), Some(patience));
+        self.again_at = local.now.saturating_add(local.grace());
+        Some(Change::of(&[MemberChange::UpdateAddress { id: local.id, addr: local.addr.clone() }]))
     }
 }
 
@@ -83,7 +75,7 @@ mod tests {
             core.tick();
             sent(&mut core);
         }
-        assert!(core.is_leader() && core.requests.pending.is_empty());
+        assert!(core.is_leader() && core.requests.is_empty());
         core.cluster().member(1).map(|member| member.addr.clone())
     }
 

@@ -7,6 +7,7 @@ use prost::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
 use super::change::{Change, Step, StepKind};
+use crate::peers::handshake::wiped;
 use crate::types::address;
 use crate::types::cluster::{too_high, ClusterState, Member, NodeId};
 use crate::types::error::{Error, ErrorCode, Result};
@@ -213,18 +214,6 @@ impl Plan<'_> {
             Some((record.addr.as_str(), other, record.id))
         })
     }
-}
-
-/// Advice for a member that cannot continue with its data. It does not mention tickets, which `serve` and `run`
-/// cannot take.
-pub(crate) const REJOIN: &str =
-    "let it join again under a new id: start it with that id and an empty directory, then run raftify_cli member \
-     replace ADDR OLD-ID NEW-ID NEW-ADDR. That needs a leader: if a majority has lost its data, keep all \
-     directories and see raftify_cli recover --help";
-
-/// Returns the advice for a node whose directory differs from the recorded one.
-pub(crate) fn wiped() -> String {
-    format!("its data was wiped or moved. If it was moved, set log_dir to the new location. Otherwise {REJOIN}")
 }
 
 #[cfg(test)]

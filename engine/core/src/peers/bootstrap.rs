@@ -7,18 +7,20 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use raft::eraftpb::HardState;
 
+use super::table::PeerTable;
+use crate::clock::micros;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::machine_versions::founding_version;
 use crate::own_entries::OwnEntries;
-use crate::peers::table::PeerTable;
 use crate::rng::Rng;
 use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::entry::Entry;
-use crate::types::entry_context::{Context, EntryKind, Founding};
+use crate::types::entry_context::{Context, Founding};
+use crate::types::entry_kind::EntryKind;
+use crate::types::log_state::{FOUNDING_INDEX, FOUNDING_TERM};
+use crate::types::machine_version::{knows, numbers, MachineVersion};
 use crate::types::wire::Hello;
-use crate::{FOUNDING_INDEX, FOUNDING_TERM};
 
 /// The directories listed in a bootstrap entry.
 pub(crate) fn founding_of(entry: &Entry) -> Option<BTreeMap<NodeId, Uid>> {
@@ -80,38 +82,38 @@ pub(crate) fn founded_before(local: &Local, hello: &Hello) -> Option<Uid> {
     (alone && born_alike && hello.to == local.id && recorded != local.identity.directory).then_some(theirs)
 }
 
-impl Local {
-    /// Whether the peer belongs to this node's cluster. An initial member that was wiped, or removed before
-    /// it ever participated, recognises its cluster by the bootstrap digest alone.
-    pub(crate) fn is_of_our_cluster(&self, hello: &Hello) -> bool {
-        let Some(theirs) = Uid::from_bytes(&hello.incarnation) else { return false };
-        match self.identity.incarnation {
-            Some(ours) => ours == theirs,
-            None => self.identity.digest != 0 && hello.digest == self.identity.digest,
-        }
-    }
+/// The initial version of a new cluster: the newest one that this node and the other initial members
+/// support. `None` if there is none, in which case the cluster cannot be bootstrapped.
+pub(crate) fn founding_version<'a>(
+    local: &Local,
+    peers: &PeerTable,
+    others: impl Iterator<Item = &'a NodeId> + Clone,
+) -> Option<MachineVersion> {
+    let told = |id: &NodeId| peers.info(*id).map_or(&[][..], |info| &info.versions);
+    let common = |version: &&MachineVersion| others.clone().all(|id| *id == local.id || knows(told(id), version));
+    let own = match local.config.versions.as_slice() {
+        [] => &[MachineVersion::FIRST],
+        known => known,
+    };
+    own.iter().rev().find(common).copied()
+}
 
-    /// The bootstrap digest of the cluster that this node was started to create, or has joined; 0 if unknown.
-    pub(crate) fn digest(&self) -> u64 {
-        match self.identity.digest {
-            0 => self.cluster.founding_digest,
-            own => own,
-        }
+/// Explains why the bootstrap is stuck, if the initial members are connected but have no state machine
+/// version in common.
+pub(crate) fn founders_without_version(local: &Local, peers: &PeerTable) -> Option<String> {
+    let unfounded = !local.initial.is_empty() && local.cluster.incarnation.is_empty();
+    let heard = || peers.founders_heard(local).map(|(id, _)| id);
+    if !unfounded || founding_version(local, peers, heard()).is_some() {
+        return None;
     }
-
-    /// The `cluster_id` that this cluster's initial members were started with, or empty if unknown. This
-    /// node's own setting counts only if it is an initial member, because a joining node may have any.
-    pub(crate) fn cluster_id(&self) -> &str {
-        match self.cluster.cluster_id.as_str() {
-            "" if self.identity.digest != 0 => &self.identity.cluster_id,
-            known => known,
-        }
-    }
-
-    /// Whether both nodes state a `cluster_id`, and the two differ.
-    pub(crate) fn is_named_otherwise(&self, hello: &Hello) -> bool {
-        ![self.cluster_id(), hello.cluster_id.as_str()].contains(&"") && hello.cluster_id != self.cluster_id()
-    }
+    let known = |id: &NodeId| peers.info(*id).map_or(&local.config.versions, |info| &info.versions);
+    let named: Vec<String> = heard().map(|id| format!("node {id} supports version {}", numbers(known(id)))).collect();
+    Some(format!(
+        "cannot bootstrap the cluster: the initial members have no version of the state machine in common \
+         (this node supports version {}, {}); run the same application on all of them",
+        numbers(&local.config.versions),
+        named.join(", ")
+    ))
 }
 
 impl PeerTable {
@@ -159,7 +161,7 @@ impl PeerTable {
             return;
         }
         let since = *self.majority_since.get_or_insert(local.now);
-        let patience = u64::try_from(local.config.founding_wait.as_micros()).unwrap_or(u64::MAX);
+        let patience = micros(local.config.founding_wait);
         if self.silent_founders(local).next().is_none() || local.now >= since.saturating_add(patience) {
             self.founding_open = true;
         }

@@ -4,16 +4,17 @@
 
 use std::collections::BTreeMap;
 
+use super::table::PeerTable;
 use crate::local::Local;
-use crate::machine_versions::nodes;
-use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
+use crate::types::ids::nodes;
 
 /// Describes which members run which language, if they differ. Members that announce none are omitted.
 pub(crate) fn languages(local: &Local, peers: &PeerTable) -> Option<String> {
     let mut spoken: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for id in local.cluster.members().iter().map(|member| member.id) {
-        let language = if id == local.id { Some(&local.config.language) } else { told_language(peers, id) };
+        let language =
+            if id == local.id { Some(&local.config.language) } else { peers.info(id).map(|it| &it.language) };
         if let Some(language) = language.filter(|language| !language.is_empty()) {
             spoken.entry(language).or_default().push(id);
         }
@@ -22,10 +23,6 @@ pub(crate) fn languages(local: &Local, peers: &PeerTable) -> Option<String> {
     let parts: Vec<String> =
         spoken.iter().map(|(language, ids)| format!("{} {} {language}", nodes(ids), run(ids))).collect();
     (parts.len() > 1).then(|| parts.join(" and "))
-}
-
-fn told_language(peers: &PeerTable, id: NodeId) -> Option<&String> {
-    peers.info(id).map(|info| &info.language)
 }
 
 #[cfg(test)]

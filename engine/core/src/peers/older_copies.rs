@@ -33,9 +33,7 @@ impl OlderCopies {
     pub fn settled(&mut self) {
         self.settled_at = 0;
     }
-}
 
-impl OlderCopies {
     /// Whether a node whose log ends at `end` may lead, as far as this node knows.
     pub(crate) fn may_lead_copies(&self, local: &Local, peers: &PeerTable, end: Position) -> bool {
         let not_ahead = |id: &u64| {

@@ -9,43 +9,21 @@
 //!  member ──(another cluster is there)──► there are two clusters, and the members of both say so
 //! ```
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use super::bootstrap::{founding_digest, is_fresh};
-use super::table::PeerTable;
+use super::table::{Elder, PeerTable, Rival};
 use crate::actions::Actions;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::types::cluster::{ClusterState, NodeId, Uid};
+use crate::types::log_state::FOUNDING_INDEX;
 use crate::types::wire::Hello;
-use crate::{Core, FOUNDING_INDEX};
 
 /// How long after its last handshake a node is still reported as present. Running nodes dial each other once
 /// a second.
 const PATIENCE: Micros = 30_000_000;
-
-/// Another cluster, seen at a peer's address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Rival {
-    cluster: Uid,
-    addr: String,
-    /// Whether the node at that address has only discovered the cluster, and is not a member of it.
-    hearsay: bool,
-    /// Whether the cluster is known to have the same `cluster_id`.
-    kin: bool,
-    elder: Option<Elder>,
-    since: Micros,
-    heard_at: Micros,
-}
-
-/// Which cluster existed first. The members of the other one were restarted without their data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Elder {
-    Ours,
-    Theirs,
-}
 
 /// The address at which this node expects another one: from the log, or else from the `peers`
 /// of this start.
@@ -131,11 +109,10 @@ impl PeerTable {
         let (kin, elder) = (is_kin(local, hello), elder(local, place, hello));
         match rival {
             Some(cluster) => {
-                let rivals = &mut self.rivals;
-                let news = !rivals.values().any(|rival| rival.cluster == cluster && !rival.hearsay);
-                let since = rivals.get(&place).map_or(local.now, |rival| rival.since);
+                let news = !self.rivals.values().any(|rival| rival.cluster == cluster && !rival.hearsay);
+                let since = self.rivals.get(&place).map_or(local.now, |rival| rival.since);
                 let hearsay = theirs.is_none();
-                rivals.insert(place, Rival { cluster, addr, hearsay, kin, elder, since, heard_at: local.now });
+                self.rivals.insert(place, Rival { cluster, addr, hearsay, kin, elder, since, heard_at: local.now });
                 if news && !hearsay {
                     self.report_rivals(local, consensus, out, place);
                 }
@@ -255,18 +232,8 @@ impl PeerTable {
              {peer} is permanently gone, remove it from this cluster"
         ))
     }
-}
 
-impl Core {
-    /// Abandons this node's own bootstrap, because a cluster with different initial members has recorded it.
-    /// This node has never voted, and the initial membership in its log is discarded.
-    pub(crate) fn abandon_bootstrap(&mut self) {
-        self.local.identity.digest = 0;
-        self.local.initial.clear();
-        self.peers.rivals.clear();
-        self.local.cluster = Arc::new(ClusterState::default());
-        self.local.cluster_history = VecDeque::from([(self.local.core_applied, Arc::clone(&self.local.cluster))]);
-        self.writes.cluster_changed();
-        self.peers.update_dialled_peers(&self.local, &mut self.out);
+    pub(crate) fn forget_rivals(&mut self) {
+        self.rivals.clear();
     }
 }

@@ -17,22 +17,21 @@ use std::collections::{BTreeSet, VecDeque};
 
 use prost::Message as _;
 
-use super::handshake::Finding;
+use super::handshake::{Finding, REJOIN};
 use super::table::PeerTable;
 use crate::actions::Actions;
-use crate::clock::Micros;
+use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::membership::plan::REJOIN;
 use crate::own_entries::OwnEntries;
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::entry::Entry;
-use crate::types::entry_context::{Context, EntryKind};
-use crate::types::error::{Error, ErrorCode};
+use crate::types::entry_context::Context;
+use crate::types::entry_kind::EntryKind;
+use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::roll_call::{History, Present, RollCall, TermStart};
 use crate::types::wire::{Hello, Verdict};
-use crate::Core;
 
 /// The maximum number of terms that a history lists.
 const MAX_TERMS: usize = 64;
@@ -46,7 +45,7 @@ pub(crate) struct RollCalls {
     /// Whether the leader has to check if a call is due.
     due: bool,
     /// The last term in which this node has checked that as its leader.
-    looked_in: u64,
+    checked_term: u64,
     called_at: Micros,
 }
 
@@ -65,6 +64,12 @@ impl RollCalls {
         let before = self.ahead.len();
         self.ahead.extend(calls_of(entry));
         before < self.ahead.len()
+    }
+
+    /// Returns the calls in this entry, which the core now applies.
+    pub fn applied(&mut self, entry: &Entry) -> Vec<Present> {
+        self.ahead.retain(|present| present.index > entry.index);
+        calls_of(entry)
     }
 
     /// Forgets the roll calls at or after this index, because their entries were removed from the log.
@@ -86,7 +91,7 @@ impl RollCalls {
         self.began_with
     }
 
-    pub fn look(&mut self) {
+    pub fn schedule_check(&mut self) {
         self.due = true;
     }
 }
@@ -123,14 +128,13 @@ fn calls_rolls(local: &Local, consensus: &Consensus) -> bool {
 /// The members that are present now, each with the index up to which it is known to have the
 /// committed log on its disk.
 fn present(local: &Local, consensus: &Consensus, peers: &PeerTable) -> Vec<Present> {
-    let patience = u64::try_from(local.config.election_timeout().as_micros()).unwrap_or(u64::MAX);
     let present = |id: NodeId| {
         if id == local.id {
             let acknowledged = consensus.commit_index().min(consensus.persisted_index());
             let accepted = local.config.accept_older_copy;
             return Some(Present { id, start: local.start, acknowledged, accepted, ..Present::default() });
         }
-        let info = peers.info(id).filter(|info| !info.is_suspect && local.now.saturating_sub(info.at) <= patience)?;
+        let info = peers.info(id).filter(|info| !info.is_suspect && local.is_recent(info.at))?;
         let matched = consensus.match_index(id);
         let past = info.past.as_ref()?;
         let (start, accepted) = (*past.starts.last()?, past.accepted);
@@ -241,13 +245,13 @@ impl RollCalls {
         entries: &mut OwnEntries,
     ) {
         let term = consensus.term();
-        if !calls_rolls(local, consensus) || (!self.due && self.looked_in == term) {
+        if !calls_rolls(local, consensus) || (!self.due && self.checked_term == term) {
             return;
         }
-        (self.due, self.looked_in) = (false, term);
+        (self.due, self.checked_term) = (false, term);
         let present = present(local, consensus, peers);
         let unknown = |here: &Present| self.newest_call(local, here.id).is_none_or(|call| call.start != here.start);
-        let interval = u64::try_from(local.config.roll_call_interval.as_micros()).unwrap_or(u64::MAX);
+        let interval = micros(local.config.roll_call_interval);
         let waited = local.now.saturating_sub(self.called_at) >= interval;
         let grown = || self.newest_call(local, local.id).is_none_or(|call| call.index < consensus.commit_index());
         if !(present.iter().any(unknown) || (waited && grown())) {
@@ -259,42 +263,15 @@ impl RollCalls {
     }
 }
 
-impl Core {
-    /// Stops this node permanently, because its directory is an older copy (S21, older copies). There is no
-    /// way to know what it has forgotten, such as a vote, so it must never participate again, even after a
-    /// restart (S10, stop after a failed write).
-    pub(crate) fn stop_as_older_copy(&mut self, lost: &str) -> String {
-        let text = format!(
-            "{lost}: this is an older copy of its directory, or the disk lost synced data. The node has \
-             forgotten votes and acknowledgements, so it can no longer participate: {REJOIN}. (If no majority \
-             is possible without such members, start all members once with accept_older_copy, within a minute \
-             of each other. Anything missing from the newest of their directories is lost.)"
-        );
-        if self.local.failed.is_none() {
-            self.local.identity.past.went_back.clone_from(&text);
-            let identity = self.local.identity.clone();
-            self.writes.extra().identity = Some(identity);
-            self.writes.write_extra(&self.local, &self.consensus, &mut self.out);
-        }
-        let next = self.consensus.last_index().saturating_add(1);
-        self.fail(Error::unknown(ErrorCode::CorruptData, text.clone()).with_index(next));
-        text
-    }
-
-    /// Separates this node from a member whose committed entries conflict with ours: each log lacks entries
-    /// that the other node knows to be committed. The two ignore each other from now on, and the side with a
-    /// majority continues.
-    ///
-    /// A node that is left without a majority reports what happened and stops, without overwriting anything.
-    /// So does a node that hears from a leader of the other side (`leads`).
-    pub(crate) fn part_from(&mut self, peer: NodeId, leads: bool) -> String {
-        self.peers.parted.insert(peer);
-        let parted = &self.peers.parted;
-        let halves = [&self.local.cluster.voters, &self.local.cluster.voters_outgoing];
-        let left = |half: &&Vec<NodeId>| half.iter().filter(|id| !parted.contains(id)).count();
+impl PeerTable {
+    /// Ignores this member from now on. Fails if that leaves this node without a majority, or if the member `leads`.
+    pub(crate) fn part_from(&mut self, local: &Local, consensus: &Consensus, peer: NodeId, leads: bool) -> Result<()> {
+        self.parted.insert(peer);
+        let halves = [&local.cluster.voters, &local.cluster.voters_outgoing];
+        let left = |half: &&Vec<NodeId>| half.iter().filter(|id| !self.parted.contains(id)).count();
         if leads || halves.iter().any(|half| !half.is_empty() && left(half) <= half.len() / 2) {
-            let (id, last) = (self.local.id, self.consensus.commit_index());
-            let others: Vec<String> = parted.iter().map(NodeId::to_string).collect();
+            let (id, last) = (local.id, consensus.commit_index());
+            let others: Vec<String> = self.parted.iter().map(NodeId::to_string).collect();
             let text = format!(
                 "history was lost: node {id} holds committed entries up to index {last}, but a majority (node \
                  {}) continued without some of them, because members restarted with older copies of their \
@@ -303,36 +280,9 @@ impl Core {
                  {REJOIN}",
                 others.join(", node ")
             );
-            self.fail(Error::unknown(ErrorCode::HistoryLost, text).with_index(last));
+            return Err(Error::unknown(ErrorCode::HistoryLost, text).with_index(last));
         }
-        format!(
-            "the committed entries of node {peer} and node {} conflict: a member restarted with an older copy \
-             of its directory, and history was lost. The two nodes now ignore each other",
-            self.local.id
-        )
-    }
-
-    /// Whether this node is a leader that must record the peer's start in the log before accepting it. A
-    /// start counts once it is durable in the leader's log. As a result, every node that has an entry
-    /// committed with that start's help also knows of the start.
-    ///
-    /// Votes are cast before there is a leader, so a new leader's first roll call accompanies its first
-    /// entry.
-    pub fn is_to_be_called(&self, hello: &Hello) -> bool {
-        self.roll_calls.is_to_be_called(&self.local, &self.consensus, hello)
-    }
-
-    pub(crate) fn apply_roll_call(&mut self, entry: &Entry) {
-        self.roll_calls.ahead.retain(|present| present.index > entry.index);
-        let calls = calls_of(entry);
-        self.change_cluster(entry.index, |cluster| cluster.call(&calls));
-        let names_us = calls.iter().any(|call| (call.id, call.start) == (self.local.id, self.local.start));
-        if names_us && self.local.identity.past.forget_oldest() {
-            // The same write stores a commit index at or above this entry, as requested by `set_cluster`.
-            // Otherwise, earlier roll calls could refer to starts that are dropped here.
-            self.writes.extra().identity = Some(self.local.identity.clone());
-        }
-        self.out.hello_changed = true;
+        Ok(())
     }
 }
 

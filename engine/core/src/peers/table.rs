@@ -5,29 +5,56 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost::Message as _;
 
-use super::rivals::Rival;
-use crate::actions::{Actions, Outbound, PeerMessage};
+use crate::actions::Actions;
 use crate::clock::Micros;
+use crate::compatibility::AnnouncedFormats;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
-use crate::library_format::AnnouncedFormats;
 use crate::local::Local;
 use crate::own_entries::OwnEntries;
-use crate::prepare::quota::AnnouncedQuota;
 use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
 use crate::types::config::{language_name, MAX_CODE_BYTES};
-use crate::types::entry_context::EntryKind;
-use crate::types::machine_version::MachineVersion;
+use crate::types::entry_kind::EntryKind;
+use crate::types::machine_version::{MachineVersion, MAX_KNOWN};
+use crate::types::request::Ticket;
 use crate::types::roll_call::History;
 use crate::types::status::Event;
 use crate::types::wire::Hello;
-use crate::{machine_versions, Core};
 
 /// The maximum number of rejection reasons reported for one peer until it is accepted. Some of them come from
 /// the peer.
 const MAX_REASONS: usize = 8;
 /// The maximum length of a reported reason, in characters.
 const MAX_REASON: usize = 1000;
+
+/// The quota that a member announces in its handshake.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AnnouncedQuota {
+    /// 0 if it has none.
+    pub bytes: u64,
+    pub enforced: bool,
+}
+
+/// Another cluster, seen at a peer's address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rival {
+    pub cluster: Uid,
+    pub addr: String,
+    /// Whether the node at that address has only discovered the cluster, and is not a member of it.
+    pub hearsay: bool,
+    /// Whether the cluster is known to have the same `cluster_id`.
+    pub kin: bool,
+    pub elder: Option<Elder>,
+    pub since: Micros,
+    pub heard_at: Micros,
+}
+
+/// Which cluster existed first. The members of the other one were restarted without their data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Elder {
+    Ours,
+    Theirs,
+}
 
 /// What this node knows about a peer.
 #[derive(Clone, Debug)]
@@ -67,58 +94,50 @@ pub(crate) struct PeerInfo {
     pub listener: Option<u64>,
 }
 
+#[derive(Default)]
 pub(crate) struct PeerTable {
-    pub(crate) infos: BTreeMap<NodeId, PeerInfo>,
+    pub(super) infos: BTreeMap<NodeId, PeerInfo>,
     /// The directories listed in a bootstrap entry that is in the log but not yet applied.
-    pub(crate) founding_directories: Option<BTreeMap<NodeId, Uid>>,
+    pub(super) founding_directories: Option<BTreeMap<NodeId, Uid>>,
     /// The index of that bootstrap entry.
     founding_index: u64,
     /// When each peer was last asked to repeat its handshake. These peers are not listed in this node's
     /// bootstrap entry, but a different bootstrap entry may have been committed.
-    pub(crate) handshake_repeated_at: BTreeMap<NodeId, Micros>,
+    pub(super) handshake_repeated_at: BTreeMap<NodeId, Micros>,
     /// The peers whose directory this node has proposed to record, with the term of the proposal.
-    pub(crate) recording: BTreeMap<NodeId, u64>,
+    pub(super) recording: BTreeMap<NodeId, u64>,
     /// Whether this fresh initial member participates. It does once it has seen a majority and has given the
     /// others time to connect.
-    pub(crate) founding_open: bool,
+    pub(super) founding_open: bool,
     /// When this fresh initial member first saw that majority.
-    pub(crate) majority_since: Option<Micros>,
+    pub(super) majority_since: Option<Micros>,
     /// The initial members that this node has heard from since it started.
-    pub(crate) spoken: BTreeSet<NodeId>,
+    pub(super) spoken: BTreeSet<NodeId>,
     /// Other clusters, keyed by the member or node in `peers` at whose address they were seen.
-    pub(crate) rivals: BTreeMap<NodeId, Rival>,
+    pub(super) rivals: BTreeMap<NodeId, Rival>,
     /// The reasons reported for each rejected peer, and the time of the first. Each is reported once,
     /// although handshakes are retried and run in both directions.
-    pub(crate) refused: BTreeMap<NodeId, (Micros, Vec<String>)>,
+    pub(super) refused: BTreeMap<NodeId, (Micros, Vec<String>)>,
     /// The addresses that members announced for themselves. A node that lags or is waiting to join learns
     /// them before its log does. They are also the only addresses left to dial once all the members that it
     /// started with are gone (seed 140873112).
-    pub(crate) learned_addrs: BTreeMap<NodeId, String>,
+    pub(super) learned_addrs: BTreeMap<NodeId, String>,
     /// The unknown peers in the maps above, oldest first. They were learned from their own handshake or from
     /// a `Welcome`. Peers that have become members are removed lazily.
-    pub(crate) unknown: VecDeque<NodeId>,
+    pub(super) unknown: VecDeque<NodeId>,
     /// The members whose committed entries conflict with ours (S21, older copies).
-    pub(crate) parted: BTreeSet<NodeId>,
+    pub(super) parted: BTreeSet<NodeId>,
 }
 
 impl PeerTable {
     pub fn new(founding: Option<(u64, BTreeMap<NodeId, Uid>)>) -> Self {
-        let (heard_at, heard) = founding.unzip();
-        PeerTable {
-            infos: BTreeMap::new(),
-            founding_directories: heard,
-            founding_index: heard_at.unwrap_or(0),
-            handshake_repeated_at: BTreeMap::new(),
-            recording: BTreeMap::new(),
-            founding_open: false,
-            majority_since: None,
-            spoken: BTreeSet::new(),
-            rivals: BTreeMap::new(),
-            refused: BTreeMap::new(),
-            learned_addrs: BTreeMap::new(),
-            unknown: VecDeque::new(),
-            parted: BTreeSet::new(),
-        }
+        let (index, founding_directories) = founding.unzip();
+        PeerTable { founding_directories, founding_index: index.unwrap_or(0), ..PeerTable::default() }
+    }
+
+    /// Whether the log has a bootstrap entry. One that was applied before this start does not count.
+    pub fn has_founding_entry(&self) -> bool {
+        self.founding_directories.is_some()
     }
 
     pub fn note_founding(&mut self, index: u64, heard: BTreeMap<NodeId, Uid>) {
@@ -151,9 +170,25 @@ impl PeerTable {
     pub(crate) fn accepts_our_stream(&self, id: NodeId) -> bool {
         self.infos.get(&id).is_some_and(|info| info.listener.is_some())
     }
-}
 
-impl PeerTable {
+    /// Records that the peer's process with this start number has accepted our stream.
+    pub fn stream_accepted(&mut self, id: NodeId, start: u64) {
+        if let Some(info) = self.infos.get_mut(&id) {
+            info.listener = Some(start);
+        }
+        self.refused.remove(&id);
+    }
+
+    pub fn is_connected(&self, id: NodeId) -> bool {
+        self.infos.get(&id).is_some_and(|info| info.connected)
+    }
+
+    pub fn set_connected(&mut self, id: NodeId, connected: bool) {
+        if let Some(info) = self.infos.get_mut(&id) {
+            info.connected = connected;
+        }
+    }
+
     /// Returns the members for a `Welcome`, with the newest addresses that this node knows.
     pub(crate) fn members_at_known_addrs(&self, local: &Local) -> Vec<Member> {
         let members = local.cluster.members().iter();
@@ -190,10 +225,33 @@ impl PeerTable {
         }
     }
 
+    /// Dials the nodes that a ticket lists. The cluster itself listed them, so the limit on unknown peers does not apply.
+    pub(crate) fn learn_from_ticket(&mut self, local: &Local, out: &mut Actions, ticket: &Ticket) {
+        self.unknown.retain(|id| !ticket.peers.contains_key(id));
+        self.learned_addrs.extend(ticket.peers.iter().map(|(id, addr)| (*id, addr.clone())));
+        self.update_dialled_peers(local, out);
+    }
+
     /// Closes the streams of all peers, so that a new handshake tells them what has changed. After this
     /// node's removal, that includes the remaining members.
     pub(crate) fn disconnect_all(&self, out: &mut Actions) {
         out.disconnect.extend(self.infos.keys());
+    }
+
+    /// Disconnects peers that lack the active format, so that their next handshake tells them why
+    /// they are rejected.
+    pub(crate) fn disconnect_older_formats(&self, local: &Local, out: &mut Actions) {
+        let active = local.cluster.format().number;
+        let older = self.infos.iter().filter(|(_, info)| info.formats.supported < active);
+        out.disconnect.extend(older.map(|(id, _)| *id));
+    }
+
+    /// Forces a new handshake with peers that announced no versions. They are rejected if they still announce
+    /// none.
+    pub(crate) fn disconnect_without_versions(&self, out: &mut Actions) {
+        let silent = self.infos.iter().filter(|(_, info)| info.versions.is_empty()).map(|(id, _)| *id);
+        out.disconnect.extend(silent);
+        out.hello_changed = true;
     }
 
     pub(crate) fn remember_peer(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions, hello: &Hello) {
@@ -210,7 +268,7 @@ impl PeerTable {
                 && hello.found.is_empty(),
             past: hello.history.as_deref().map(History::without_calls),
             is_suspect: false,
-            versions: newer.map_or_else(|| machine_versions::kept(hello), |info| info.versions.clone()),
+            versions: newer.map_or(&hello.versions, |info| &info.versions).iter().take(MAX_KNOWN).copied().collect(),
             formats: newer.map_or(AnnouncedFormats::new(hello.format, hello.requested_format), |info| info.formats),
             switch_checked_index: newer.map_or(hello.switch_checked_index, |info| info.switch_checked_index),
             switch_revision: newer.map_or((hello.start, hello.switch_revision), |info| info.switch_revision),
@@ -258,9 +316,8 @@ impl PeerTable {
     }
 
     pub(crate) fn note_heard_from(&mut self, local: &Local, peer: NodeId) {
-        let now = local.now;
         if let Some(info) = self.infos.get_mut(&peer) {
-            info.at = now;
+            info.at = local.now;
         }
     }
 
@@ -310,9 +367,8 @@ impl PeerTable {
         if !passed_over || known_bugs::on(Bug::GreetsFoundersOnce) {
             return;
         }
-        let patience = u64::try_from(local.config.election_timeout().as_micros()).unwrap_or(u64::MAX);
-        let asked = self.handshake_repeated_at.get(&peer);
-        if asked.is_none_or(|at| local.now.saturating_sub(*at) > patience) {
+
+        if self.handshake_repeated_at.get(&peer).is_none_or(|at| !local.is_recent(*at)) {
             self.handshake_repeated_at.insert(peer, local.now);
             out.disconnect.push(peer);
         }
@@ -382,32 +438,5 @@ impl PeerTable {
         }
         let info = self.info(id).filter(|info| info.connected && self.listens_to(local, consensus, id))?;
         info.listener.filter(|_| local.now.saturating_sub(info.at) <= local.grace())
-    }
-}
-
-impl Core {
-    /// Notes that the stream to a peer is up, or down. On a new stream, this node repeats what the peer may have
-    /// missed (`requests::resend`).
-    pub fn connected(&mut self, peer: NodeId, connected: bool) {
-        if let Some(info) = self.peers.infos.get_mut(&peer) {
-            info.connected = connected;
-        }
-        let repeats = !known_bugs::on(Bug::WaitsAfterReset);
-        if !connected {
-            if repeats {
-                self.forwards.stream_ended(peer);
-            }
-            self.unreachable(peer);
-            if known_bugs::on(Bug::TakesResetsForDeaths) {
-                self.connection_refused(peer);
-            }
-        } else if repeats {
-            self.forwards.stream_opened(&self.local, &self.consensus, &self.peers, &self.requests, &mut self.out, peer);
-            let digest = self.checks.digest_sent_to(peer).map(PeerMessage::SliceDigest);
-            self.out.messages.extend(digest.map(|body| Outbound { to: peer, body }));
-            if peer == self.consensus.leader_id() {
-                self.reads.restart(&self.requests);
-            }
-        }
     }
 }

@@ -22,13 +22,6 @@ const STRANGER_PATIENCE: Micros = 60_000_000;
 const MAX_REFUSED: usize = 16;
 const REFUSED_PAUSE: Micros = 60_000_000;
 
-impl Local {
-    /// Whether a node is unknown: no entry has added it, and it is not an initial member.
-    pub(crate) fn is_unknown(&self, id: NodeId) -> bool {
-        self.cluster.member(id).is_none() && !self.initial.contains_key(&id)
-    }
-}
-
 impl PeerTable {
     /// Makes room for a new unknown peer. If the table is full, evicts the oldest, preferring one that has
     /// never accepted our stream.
@@ -38,13 +31,11 @@ impl PeerTable {
             return;
         }
         if self.unknown.len() >= MAX_STRANGERS {
-            let cluster = &local.cluster;
-            self.unknown.retain(|id| cluster.member(*id).is_none());
+            self.unknown.retain(|id| local.cluster.member(*id).is_none());
         }
         if self.unknown.len() >= MAX_STRANGERS {
-            let strangers = &self.unknown;
-            let idle = strangers.iter().find(|id| !self.accepts_our_stream(**id));
-            if let Some(oldest) = idle.or(strangers.front()).copied() {
+            let idle = self.unknown.iter().find(|id| !self.accepts_our_stream(**id));
+            if let Some(oldest) = idle.or(self.unknown.front()).copied() {
                 self.forget_unknown(local, out, &[oldest]);
             }
         }
@@ -79,19 +70,10 @@ impl PeerTable {
     }
 
     pub(crate) fn may_report_unknown(&mut self, local: &Local) -> bool {
-        let told = &self.refused;
-        let mut strangers: Vec<NodeId> = told.keys().copied().filter(|id| local.is_unknown(*id)).collect();
-        if strangers.len() >= MAX_REFUSED {
-            let now = local.now;
-            let refused = &mut self.refused;
-            strangers.retain(|id| {
-                let stays = refused.get(id).is_some_and(|(at, _)| at.saturating_add(REFUSED_PAUSE) > now);
-                if !stays {
-                    refused.remove(id);
-                }
-                stays
-            });
+        let count = |table: &Self| table.refused.keys().filter(|id| local.is_unknown(**id)).count();
+        if count(self) >= MAX_REFUSED {
+            self.refused.retain(|id, (at, _)| !local.is_unknown(*id) || at.saturating_add(REFUSED_PAUSE) > local.now);
         }
-        strangers.len() < MAX_REFUSED
+        count(self) < MAX_REFUSED
     }
 }

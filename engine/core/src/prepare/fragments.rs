@@ -10,10 +10,8 @@ use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::local::Local;
 use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::machine_version::FRAGMENT_FORMAT;
 use crate::types::prepare::{PrepareMode, PrepareVerdict};
-
-/// The first library format that has fragments.
-pub const FRAGMENT_FORMAT: u32 = 3;
 
 /// The command whose fragments end the log.
 #[derive(Clone, Copy)]
@@ -67,7 +65,7 @@ impl PrepareStep {
     /// caller must append an empty fragment.
     ///
     /// It continues while no request waits for it, because a client may be between two attempts.
-    pub(super) fn discard_abandoned(&mut self, pipeline: &mut ApplyPipeline, out: &mut Actions) -> bool {
+    pub(crate) fn discard_abandoned(&mut self, pipeline: &mut ApplyPipeline, out: &mut Actions) -> bool {
         let Some(Spanning { ticket, .. }) = self.spanning.filter(|_| self.round.is_none()) else { return false };
         if ticket.is_some_and(|ticket| self.held.get(ticket).is_some()) {
             return false;

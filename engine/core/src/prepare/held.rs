@@ -7,13 +7,14 @@ use bytes::Bytes;
 use crate::apply::sessions::CommandName;
 use crate::clock::Micros;
 use crate::requests::Requests;
-use crate::types::entry_context::{EntryKind, Origin};
+use crate::types::entry_context::Origin;
+use crate::types::entry_kind::EntryKind;
 use crate::types::prepare::Proposal;
 use crate::types::request::InSession;
 
 /// A request that waits for a held command.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Waiter {
+pub(crate) struct Waiter {
     pub origin: Origin,
     /// The number of the forward that carried it. `None` for a request of this node.
     pub forward: Option<u64>,

@@ -17,7 +17,7 @@
 //! - Everything in [`PrepareStep`] belongs to one term of leadership.
 
 mod fragments;
-mod held;
+pub(crate) mod held;
 pub(crate) mod quota;
 mod round;
 mod routes;
@@ -29,33 +29,30 @@ use std::ops::RangeInclusive;
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
+use crate::compatibility::needs_switch;
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::machine_versions::needs_switch;
 use crate::peers::table::PeerTable;
 use crate::requests::Requests;
 use crate::types::entry::Entry;
-use crate::types::entry_context::{is_conf_change, Context, EntryKind};
+use crate::types::entry_context::{is_conf_change, Context};
+use crate::types::entry_kind::EntryKind;
 use crate::types::machine::MachineRequest;
+use crate::types::machine_version::PREPARE_FORMAT;
 use crate::types::prepare::{PrepareBatch, PrepareMode};
 use crate::types::wire::ForwardAnswer;
-use crate::Core;
 use fragments::Spanning;
-pub use fragments::FRAGMENT_FORMAT;
 use held::{Held, HeldCommands, Waiter};
 use quota::{enforced_quota, Growth};
 use round::Round;
 use routes::Unconfirmed;
 use unlogged::{Answer, Unlogged};
 
-/// The first library format that has the step's entries and messages.
-pub const PREPARE_FORMAT: u32 = 2;
-
 #[derive(Default)]
 pub(crate) struct PrepareStep {
     /// The term in which this node leads, or 0.
     term: u64,
-    /// The last index when that term began.
+    /// The log's last index when that term began. Entries up to here may add any amount to the state.
     inherited: u64,
     /// The last entry that may change the state or the session table.
     state_index: u64,
@@ -131,15 +128,18 @@ fn has_prepare_format(local: &Local) -> bool {
 }
 
 impl PrepareStep {
-    /// Returns all held commands, and starts afresh. `term` is 0 if this node does not lead.
-    fn start_term(
+    /// Returns all held commands and starts afresh, if this node has gained or lost leadership. Returns whether it has.
+    pub(crate) fn follow_term(
         &mut self,
         consensus: &Consensus,
         pipeline: &mut ApplyPipeline,
         requests: &mut Requests,
         out: &mut Actions,
-        term: u64,
-    ) {
+    ) -> bool {
+        let term = if consensus.is_leader() { consensus.term() } else { 0 };
+        if term == self.term {
+            return false;
+        }
         self.discard_round(pipeline, out);
         self.return_held(requests);
         let last = consensus.last_index();
@@ -152,6 +152,18 @@ impl PrepareStep {
             outbox,
             ..PrepareStep::default()
         };
+        true
+    }
+
+    /// Catches up with the state machine and the clock: releases confirmed answers, and fails overdue commands.
+    pub(crate) fn settle(&mut self, local: &Local, peers: &PeerTable, pipeline: &ApplyPipeline, requests: &Requests) {
+        self.growth.applied(pipeline.applied_index(), enforced_quota(local, peers).or(local.config.prepare_room));
+        self.release_confirmed(pipeline, requests);
+        self.expire_held(local);
+    }
+
+    pub(crate) fn take_outbox(&mut self) -> Vec<(Waiter, ForwardAnswer)> {
+        std::mem::take(&mut self.outbox)
     }
 
     /// Records entries that this leader has just appended.
@@ -229,56 +241,5 @@ impl PrepareStep {
             let id = pipeline.next_id();
             out.machine.push(MachineRequest::Prepare(PrepareBatch { id, ..PrepareBatch::default() }));
         }
-    }
-}
-
-impl Core {
-    /// Resets the step if this node has gained or lost leadership.
-    pub(crate) fn follow_leadership(&mut self) {
-        let term = if self.consensus.is_leader() { self.consensus.term() } else { 0 };
-        if term != self.prepare.term {
-            self.prepare.start_term(&self.consensus, &mut self.pipeline, &mut self.requests, &mut self.out, term);
-            self.deliver_held_answers();
-        }
-    }
-
-    /// Advances the step as far as it can go without further input.
-    pub(crate) fn run_prepare_step(&mut self) {
-        if self.local.config.prepare == PrepareMode::Never || self.local.failed.is_some() {
-            return;
-        }
-        self.follow_leadership();
-        if self.prepare.term == 0 {
-            return;
-        }
-        let quota = enforced_quota(&self.local, &self.peers).or(self.local.config.prepare_room);
-        self.prepare.growth.applied(self.pipeline.applied_index(), quota);
-        self.prepare.release_confirmed(&self.pipeline, &self.requests);
-        self.prepare.expire_held(&self.local);
-        self.deliver_held_answers();
-        if self.takes_proposals() {
-            self.finish_round();
-            if self.prepare.discard_abandoned(&mut self.pipeline, &mut self.out) {
-                let mut entries = self.own_entries();
-                entries.push(EntryKind::Fragment, Vec::new());
-                self.append_own(entries);
-            }
-            self.prepare.draining = self.transfers.is_draining();
-            if self.prepare.has_round_work()
-                && self.prepare.may_begin_round(
-                    &self.local,
-                    &self.consensus,
-                    &self.peers,
-                    &self.pipeline,
-                    &self.program,
-                )
-            {
-                let Core { local, peers, pipeline, prepare, requests, log_time, out, .. } = self;
-                prepare.begin_round(local, peers, pipeline, requests, log_time, out);
-                self.deliver_held_answers();
-            }
-            self.finish_round();
-        }
-        self.transfers.finish_drain(&self.local, &mut self.consensus, self.prepare.is_busy(&self.pipeline));
     }
 }

@@ -6,28 +6,18 @@ use std::collections::VecDeque;
 use super::{has_prepare_format, PrepareStep};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::local::Local;
-use crate::peers::table::PeerTable;
-use crate::requests::propose::Planned;
+use crate::own_entries::Planned;
+use crate::peers::table::{AnnouncedQuota, PeerTable};
 use crate::types::entry::Entry;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::prepare::PrepareMode;
 use crate::types::rejection::Rejection;
-use crate::types::status::QuotaStatus;
-use crate::Core;
 
 /// The estimated bytes of state for each byte of a command, and for the command itself.
 const STATE_BYTES_PER_BYTE: u64 = 8;
 const STATE_BYTES_PER_COMMAND: u64 = 256;
 /// The number of commands that a new leader lets into the log before it has seen what they add to the state.
 const FIRST_BURST_COMMANDS: u64 = 16;
-
-/// The quota that a member announces in its handshake.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct AnnouncedQuota {
-    /// 0 if it has none.
-    pub bytes: u64,
-    pub enforced: bool,
-}
 
 /// The commands that this leader has appended and not applied, and the growth that recent ones have caused.
 #[derive(Default)]
@@ -78,7 +68,7 @@ impl Growth {
 }
 
 /// The cluster's quota, as far as this node has heard from the members.
-fn quota(local: &Local, peers: &PeerTable) -> Option<AnnouncedQuota> {
+pub(crate) fn quota(local: &Local, peers: &PeerTable) -> Option<AnnouncedQuota> {
     if local.cluster.state_quota > 0 {
         return Some(AnnouncedQuota { bytes: local.cluster.state_quota, enforced: true });
     }
@@ -87,7 +77,7 @@ fn quota(local: &Local, peers: &PeerTable) -> Option<AnnouncedQuota> {
     others.chain([own]).filter(|quota| quota.bytes > 0).min_by_key(|quota| (!quota.enforced, quota.bytes))
 }
 
-pub(super) fn enforced_quota(local: &Local, peers: &PeerTable) -> Option<u64> {
+pub(crate) fn enforced_quota(local: &Local, peers: &PeerTable) -> Option<u64> {
     let can_enforce = local.config.prepare != PrepareMode::Never && has_prepare_format(local);
     quota(local, peers).filter(|quota| quota.enforced && can_enforce).map(|quota| quota.bytes)
 }
@@ -145,15 +135,6 @@ impl PrepareStep {
             );
         }
         Ok(Planned::Entry(bytes.to_le_bytes().to_vec()))
-    }
-}
-
-impl Core {
-    /// `None` if the state machine reports no size.
-    pub fn quota_status(&self) -> Option<QuotaStatus> {
-        let size = self.pipeline.state_size?;
-        let limit = quota(&self.local, &self.peers).map(|quota| quota.bytes);
-        Some(QuotaStatus { size, limit, enforced: enforced_quota(&self.local, &self.peers).is_some() })
     }
 }
 

@@ -10,24 +10,23 @@ use super::{has_prepare_format, PrepareStep};
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::Forecast;
+use crate::compatibility::needs_switch;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::log_time::LogTime;
-use crate::machine_versions::{needs_switch, Program};
+use crate::machine_versions::Program;
 use crate::peers::table::PeerTable;
 use crate::repair::pending_repair;
-use crate::requests::operation::Operation;
-use crate::requests::{Requests, INTERNAL_TOKEN};
-use crate::switch::is_switching;
+use crate::requests::Requests;
 use crate::types::entry::{Entries, Entry};
-use crate::types::entry_context::{note_session, Context, EntryKind};
+use crate::types::entry_context::{note_session, Context};
+use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::MachineRequest;
 use crate::types::prepare::{PrepareBatch, PrepareMode, PrepareVerdict, Proposal, REWRITE_SLACK_BYTES};
 use crate::types::rejection::Rejection;
 use crate::types::wire::ForwardAnswer;
-use crate::Core;
 
 /// The number of rounds whose answers may wait for confirmation. It bounds the memory of a partitioned leader.
 const MAX_UNCONFIRMED_ROUNDS: usize = 8;
@@ -41,7 +40,7 @@ pub(super) struct Round {
 }
 
 /// The proposals that a round logs.
-struct Judged {
+pub(crate) struct Judged {
     proposals: Vec<Held>,
     /// How many of the first ones the state machine has accepted.
     accepted: u64,
@@ -56,7 +55,7 @@ impl Judged {
     }
 
     /// Returns one entry for each waiter, and one for the fragment.
-    fn entries(&self, local: &Local) -> Vec<Entry> {
+    pub(crate) fn entries(&self, local: &Local) -> Vec<Entry> {
         // Copy the data, because the receive buffer of a forward may be much larger and entries are long-lived.
         let bytes = self.waiters().fold(0usize, |bytes, (held, _)| bytes.saturating_add(held.data.len()));
         let mut entries = Entries::with_capacity(self.proposals.len(), bytes);
@@ -77,7 +76,7 @@ impl Judged {
 impl PrepareStep {
     /// Whether the state machine will have applied every earlier command when it gets to the next request. Near the
     /// quota it must have done so already, because the batch depends on the size that it reports.
-    pub(super) fn may_begin_round(
+    pub(crate) fn may_begin_round(
         &self,
         local: &Local,
         consensus: &Consensus,
@@ -93,14 +92,15 @@ impl PrepareStep {
             && !pipeline.restoring()
             && !program.is_held_back()
             && !needs_switch(local)
-            && !is_switching(&local.cluster)
+            && !local.cluster.is_switching()
             && pending_repair(local, consensus).is_none()
             && pipeline.suspect.is_none()
             && self.unconfirmed.len() < MAX_UNCONFIRMED_ROUNDS
     }
 
     /// Whether a new round has something to do. It wakes the waiting commands if the state machine has asked for them.
-    pub(super) fn has_round_work(&mut self) -> bool {
+    pub(crate) fn has_round_work(&mut self, draining: bool) -> bool {
+        self.draining = draining;
         if self.round.is_some() || (self.draining && !self.in_transaction && self.spanning.is_none()) {
             return false;
         }
@@ -110,7 +110,7 @@ impl PrepareStep {
         self.held.has_ready() || !self.extra.is_empty() || !self.answers.is_empty()
     }
 
-    pub(super) fn begin_round(
+    pub(crate) fn begin_round(
         &mut self,
         local: &Local,
         peers: &PeerTable,
@@ -232,7 +232,7 @@ impl PrepareStep {
     }
 
     /// Ends the round if its verdicts are known, and returns the proposals to log.
-    fn take_judged(
+    pub(crate) fn take_judged(
         &mut self,
         local: &Local,
         peers: &PeerTable,
@@ -377,36 +377,12 @@ impl PrepareStep {
     }
 
     /// Records that a round's entries are in the log, from index `first` on.
-    fn round_logged(&mut self, judged: &Judged, first: u64) {
+    pub(crate) fn round_logged(&mut self, judged: &Judged, first: u64) {
         for (index, (_, waiter)) in (first..).zip(judged.waiters()) {
             self.tell(waiter, ForwardAnswer { taken: true, first_index: index, ..ForwardAnswer::default() });
         }
         if let Some(more) = judged.accepted.checked_sub(1) {
             self.accepted = Some(first..=first.saturating_add(more));
-        }
-    }
-}
-
-impl Core {
-    /// Logs the accepted commands and queues the other answers, once the verdicts are known.
-    pub(super) fn finish_round(&mut self) {
-        let Some(judged) = self.prepare.take_judged(&self.local, &self.peers, &mut self.pipeline, &mut self.out) else {
-            return;
-        };
-        let (entries, mut last) = (judged.entries(&self.local), None);
-        if !entries.is_empty() {
-            let Some((first, _)) = self.append(entries) else {
-                // Unreachable: a leader that takes proposals appends them. The state machine is now ahead of the log.
-                let text = "raft rejected prepared commands; please report this bug";
-                return self.fail(Error::unknown(ErrorCode::Internal, text));
-            };
-            self.prepare.round_logged(&judged, first);
-            last = Some(self.consensus.last_index());
-        }
-        self.deliver_held_answers();
-        if self.prepare.confirm_answers(last, self.requests.pending.next()) {
-            self.reads.accept_read(&self.local, &mut self.requests, INTERNAL_TOKEN, Operation::Read, None);
-            self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
         }
     }
 }

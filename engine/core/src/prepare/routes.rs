@@ -17,15 +17,14 @@ use crate::local::Local;
 use crate::peers::table::PeerTable;
 use crate::requests::forward::check_forwarded_size;
 use crate::requests::operation::ProposalPayload;
-use crate::requests::pending::RequestState;
 use crate::requests::Requests;
 use crate::types::cluster::NodeId;
-use crate::types::entry_context::{EntryKind, Origin};
+use crate::types::entry_context::Origin;
+use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::rejection::Rejection;
 use crate::types::request::InSession;
 use crate::types::wire::{Forward, ForwardAnswer};
-use crate::Core;
 
 /// The most time that is reserved for an error to reach its caller before the deadline.
 const MAX_ANSWER_MARGIN_US: Micros = 500_000;
@@ -44,9 +43,9 @@ pub(super) struct Unconfirmed {
 }
 
 impl PrepareStep {
-    fn check_held_limits(&self, local: &Local, requests: &Requests, count: u64, bytes: u64) -> Result<()> {
+    fn check_held_limits(&self, local: &Local, uncommitted_bytes: u64, count: u64, bytes: u64) -> Result<()> {
         let count = count.saturating_add(self.held.len()).saturating_add(self.extra.len() as u64);
-        let bytes = bytes.saturating_add(self.held.bytes()).saturating_add(requests.uncommitted_bytes);
+        let bytes = bytes.saturating_add(self.held.bytes()).saturating_add(uncommitted_bytes);
         if count <= local.config.max_pending_proposals && bytes <= local.config.max_uncommitted_size {
             return Ok(());
         }
@@ -67,21 +66,12 @@ impl PrepareStep {
 
     /// Moves this node's unsent commands into the step. Other requests stay where they are.
     pub(crate) fn hold_unsent(&mut self, local: &Local, requests: &mut Requests) {
-        for request in std::mem::take(&mut requests.unsent) {
-            let Some(pending) = requests.pending.get_mut(request) else { continue };
-            let payload = pending.operation.proposal_payload(&requests.own, |data| data.clone());
-            let Some(payload) = payload.filter(|payload| payload.kind.is_batched()) else {
-                requests.unsent.push_back(request);
-                continue;
-            };
-            let timeout = pending.time_left(local.now);
-            pending.state = RequestState::Forwarded { term: self.term };
-            let origin = local.origin(request);
-            match self.check_held_limits(local, requests, 1, payload.data.len() as u64) {
-                Ok(()) => self.hold(local, payload, timeout, Waiter { origin, forward: None }),
-                Err(error) => requests.complete(request, Err(error)),
-            }
-        }
+        let uncommitted_bytes = requests.uncommitted_bytes();
+        requests.hand_over_unsent(local, self.term, |request, payload, timeout| {
+            self.check_held_limits(local, uncommitted_bytes, 1, payload.data.len() as u64)?;
+            self.hold(local, payload, timeout, Waiter { origin: local.origin(request), forward: None });
+            Ok(())
+        });
     }
 
     /// Whether this forward has to go through the step.
@@ -114,7 +104,7 @@ impl PrepareStep {
         }
         let sizes = || forward.proposals.iter().map(|proposal| proposal.data.len() as u64);
         check_forwarded_size(local, sizes().max().unwrap_or(0))?;
-        self.check_held_limits(local, requests, forward.proposals.len() as u64, sizes().sum())?;
+        self.check_held_limits(local, requests.uncommitted_bytes(), forward.proposals.len() as u64, sizes().sum())?;
         for proposal in forward.proposals {
             let Some(kind) = EntryKind::from_number(proposal.kind) else { continue };
             let place = proposal.place.map(InSession::from).unwrap_or_default();
@@ -146,7 +136,7 @@ impl PrepareStep {
 
     /// Starts the confirmation of this round's answers. `last` is the round's last entry, if it has any. Otherwise a
     /// read confirms them: if this returns true, the caller must submit one as request `next_request`.
-    pub(super) fn confirm_answers(&mut self, last: Option<u64>, next_request: u64) -> bool {
+    pub(crate) fn confirm_answers(&mut self, last: Option<u64>, next_request: u64) -> bool {
         let answers = std::mem::take(&mut self.answers);
         if answers.is_empty() {
             return false;
@@ -161,7 +151,7 @@ impl PrepareStep {
         let applied = pipeline.applied_index();
         while self.unconfirmed.front().is_some_and(|round| match round.by {
             Confirmation::Entry(index) => index <= applied,
-            Confirmation::Read(request) => !requests.pending.contains(request),
+            Confirmation::Read(request) => requests.get(request).is_none(),
         }) {
             let answers = self.unconfirmed.pop_front().map(|round| round.answers);
             self.release(answers.unwrap_or_default(), applied);
@@ -231,27 +221,5 @@ impl PrepareStep {
         let keepalive =
             |(node, start, number)| (node, ForwardAnswer { start, number, held: true, ..Default::default() });
         forwards.collect::<BTreeSet<_>>().into_iter().map(keepalive).collect()
-    }
-}
-
-impl Core {
-    /// Delivers the queued outcomes, the same way to this node as to any other.
-    pub(crate) fn deliver_held_answers(&mut self) {
-        for (Waiter { origin, forward }, answer) in std::mem::take(&mut self.prepare.outbox) {
-            let Some(number) = forward else {
-                self.held_request_answered(origin.sequence, answer.term, answer);
-                continue;
-            };
-            if answer.taken {
-                self.commit_coalescer.note_proposer(&self.consensus, origin.node, answer.first_index);
-            }
-            let (start, sequence) = (origin.start, Some(origin.sequence));
-            self.forwards.answer(
-                &self.local,
-                &mut self.out,
-                origin.node,
-                ForwardAnswer { start, number, sequence, held: true, ..answer },
-            );
-        }
     }
 }

@@ -15,14 +15,11 @@ use std::path::PathBuf;
 use crate::actions::{Actions, Outbound, PeerMessage};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
-use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::peers::table::PeerTable;
-use crate::snapshot::Snapshots;
 use crate::types::cluster::NodeId;
 use crate::types::status::Event;
 use crate::types::verification::{Repair, RepairNotice, RepairPhase, RepairStatus};
-use crate::Core;
 use request::Draining;
 
 #[derive(Default)]
@@ -51,38 +48,18 @@ pub(crate) fn keeps_state(local: &Local, pipeline: &ApplyPipeline, repair: Repai
     repair.source == local.id || pipeline.applied() >= repair.index
 }
 
-/// The index at which the state machine has to wait for a pending repair.
-pub(crate) fn repair_barrier(
-    local: &Local,
-    consensus: &Consensus,
-    pipeline: &ApplyPipeline,
-    snapshots: &Snapshots,
-) -> Option<u64> {
-    let repair = pending_repair(local, consensus)?;
-    // A later repair must not move the state machine past a snapshot that it is about to restore.
-    if snapshots.is_recording_repair_snapshot() {
-        return Some(pipeline.queued());
-    }
-    if !keeps_state(local, pipeline, repair) {
-        return Some(repair.index.saturating_sub(1)).filter(|_| !known_bugs::on(Bug::AppliesPastRepair));
-    }
-    // After a restart, the members are known only from a later index on (S13, members at their index).
-    let members_known = local.cluster_history.front().map_or(0, |(index, _)| *index);
-    Some(repair.index.max(members_known).max(pipeline.applied()))
-}
-
 /// The file in which this node saves its state before the repair at `index`.
 pub(crate) fn backup_path(local: &Local, index: u64) -> PathBuf {
     local.config.log_dir.join(format!("node-{}/backups/before-repair-{index}.snapshot", local.id))
 }
 
 /// The latest repair that is both in the log's snapshot and in the state machine, or 0.
-fn finished_repair(consensus: &Consensus, pipeline: &ApplyPipeline) -> u64 {
+pub(crate) fn finished_repair(consensus: &Consensus, pipeline: &ApplyPipeline) -> u64 {
     let index = consensus.snapshot().map_or(0, |meta| meta.cluster.repair_index());
     Some(index).filter(|index| pipeline.applied_index() >= *index).unwrap_or(0)
 }
 
-fn send_notice(
+pub(crate) fn send_notice(
     local: &Local,
     consensus: &Consensus,
     peers: &PeerTable,
@@ -108,6 +85,10 @@ impl Repairs {
     pub(crate) fn backup_saved(&mut self, local: &Local, out: &mut Actions, index: u64) {
         (self.saved_index, self.failure, self.in_progress) = (index, None, true);
         out.events.push(Event::BackupSaved { index, path: backup_path(local, index).display().to_string() });
+    }
+
+    pub(crate) fn note_finished(&mut self, peer: NodeId, index: u64) {
+        self.finished.insert(peer, index);
     }
 
     /// Reports a repair that this node has to carry out. Called at startup, and for each repair entry.
@@ -158,7 +139,7 @@ impl Repairs {
     }
 
     /// The member to get the snapshot from: the source if possible, and otherwise any that has finished.
-    fn donor(
+    pub(crate) fn donor(
         &self,
         local: &Local,
         consensus: &Consensus,
@@ -175,7 +156,7 @@ impl Repairs {
     }
 
     /// Reports the end of a repair that this process has worked on. Returns whether it has just ended.
-    fn report_finished_repair(
+    pub(crate) fn report_finished_repair(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -192,7 +173,7 @@ impl Repairs {
     }
 
     /// Asks the members that have not finished how far they are, and the donor for its snapshot.
-    fn ask_members(
+    pub(crate) fn ask_members(
         &self,
         local: &Local,
         consensus: &Consensus,
@@ -204,14 +185,8 @@ impl Repairs {
         for peer in local.cluster.members().iter().map(|member| member.id) {
             if Some(peer) == donor || !self.has_finished_repair(local, consensus, pipeline, peer) {
                 let wants = if Some(peer) == donor { local.cluster.repair_index() } else { 0 };
-                send_notice(
-                    local,
-                    consensus,
-                    peers,
-                    out,
-                    peer,
-                    RepairNotice { finished: finished_repair(consensus, pipeline), asks: true, wants },
-                );
+                let notice = RepairNotice { finished: finished_repair(consensus, pipeline), asks: true, wants };
+                send_notice(local, consensus, peers, out, peer, notice);
             }
         }
     }
@@ -268,51 +243,5 @@ impl Repairs {
             backup: saved.then(|| backup_path(local, repair.index).display().to_string()),
             error: self.repair_error(local, consensus, peers, pipeline),
         })
-    }
-}
-
-impl Core {
-    /// Advances the latest repair. Called on every tick, so a lost message costs one tick.
-    pub(crate) fn tick_repair(&mut self) {
-        let Some(repair) = self.local.cluster.repair.filter(|_| self.local.removed.is_none()) else { return };
-        if self.repairs.report_finished_repair(&self.local, &self.consensus, &self.pipeline, &mut self.out, repair)
-            && self.pipeline.suspect.is_some_and(|index| index < repair.index)
-        {
-            self.clear_suspect();
-        }
-        let donor =
-            self.repairs.donor(&self.local, &self.consensus, &self.peers, &self.pipeline, repair).filter(|_| {
-                self.snapshots.awaits_repair_snapshot(&self.local, &self.consensus, &self.pipeline, &self.repairs)
-            });
-        self.repairs.ask_members(&self.local, &self.consensus, &self.peers, &self.pipeline, &mut self.out, donor);
-        // A leader that cannot save its backup applies nothing, so its clients would wait for ever.
-        if self.repairs.failure.is_some() {
-            let voters = self.local.cluster.voters.iter().copied();
-            let unfinished: Vec<NodeId> = voters
-                .filter(|id| !self.repairs.has_finished_repair(&self.local, &self.consensus, &self.pipeline, *id))
-                .collect();
-            self.hand_over(&unfinished);
-        }
-    }
-
-    pub fn receive_repair_notice(&mut self, from: NodeId, notice: RepairNotice) {
-        if !self.hears(from) || self.local.cluster.member(from).is_none() {
-            return;
-        }
-        self.repairs.finished.insert(from, notice.finished);
-        if notice.asks {
-            let Core { local, consensus, peers, pipeline, out, .. } = self;
-            send_notice(
-                local,
-                consensus,
-                peers,
-                out,
-                from,
-                RepairNotice { finished: finished_repair(consensus, pipeline), asks: false, wants: 0 },
-            );
-        }
-        if notice.wants != 0 && notice.wants == finished_repair(&self.consensus, &self.pipeline) {
-            self.snapshots.send_repair_snapshot(&self.local, &self.consensus, &mut self.out, from);
-        }
     }
 }

@@ -6,17 +6,14 @@ use super::Repairs;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::machine_versions::nodes;
+use crate::own_entries::Planned;
 use crate::peers::table::PeerTable;
-use crate::requests::propose::Planned;
-use crate::requests::watches::Changed;
 use crate::types::cluster::NodeId;
-use crate::types::entry::Entry;
 use crate::types::entry_context::Origin;
 use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::ids::nodes;
 use crate::types::verification::Repair;
 use crate::types::wire::{Hello, Verdict};
-use crate::Core;
 
 /// A repair whose entry the leader appends once the source has the whole log. No other proposal is accepted
 /// until then.
@@ -33,7 +30,7 @@ impl Repairs {
     }
 }
 
-fn rejected(source: NodeId, why: &str) -> Error {
+pub(crate) fn repair_rejected(source: NodeId, why: &str) -> Error {
     Error::not_done(ErrorCode::Membership, format!("cannot repair from node {source}: {why}")).lasting()
 }
 
@@ -63,7 +60,7 @@ impl Repairs {
         }
         let members: Vec<NodeId> = local.cluster.members().iter().map(|member| member.id).collect();
         if !members.contains(&source) {
-            return Err(rejected(source, &format!("it is not a member; the cluster has {}", nodes(&members))));
+            return Err(repair_rejected(source, &format!("it is not a member; the cluster has {}", nodes(&members))));
         }
         let lacks = |id: &NodeId| match *id == local.id {
             true => !local.config.repairs,
@@ -73,10 +70,10 @@ impl Repairs {
         if !unable.is_empty() {
             let why =
                 "a raftify release without repairs, or a state machine without snapshots; upgrade or remove it first";
-            return Err(rejected(source, &format!("on {} runs {why}", nodes(&unable))));
+            return Err(repair_rejected(source, &format!("on {} runs {why}", nodes(&unable))));
         }
         if peers.reachable_start(local, consensus, source).is_none() {
-            return Err(rejected(source, "the leader is not connected to it; start it, or choose another node"));
+            return Err(repair_rejected(source, "the leader is not connected to it; start it, or choose another node"));
         }
         let deadline = local.now.saturating_add(local.grace());
         self.draining = Some(Draining { source, origin, term: consensus.term(), deadline });
@@ -100,26 +97,13 @@ impl Repairs {
     }
 }
 
-impl Core {
-    pub(crate) fn apply_repair(&mut self, entry: &Entry) -> Result<()> {
-        let (index, source) = (entry.index, Repair::decode(entry.data.as_ref()).map_or(0, |repair| repair.source));
-        self.local.cluster.member(source).ok_or_else(|| rejected(source, "it was removed from the cluster"))?;
-        self.change_cluster(index, |cluster| cluster.repair = Some(Repair { index, source }));
-        self.divergence.forget_peers();
-        self.checks.cancel_pass();
-        self.repairs.announce(&self.local, &self.consensus, &mut self.out);
-        // The source restores nothing, but its watchers may have read from a state that is now replaced.
-        self.requests.watches.applied(Changed::All);
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::peers::handshake_tests::stranger;
     use crate::test_cores::leader;
     use crate::types::cluster::Uid;
+    use crate::Core;
 
     #[test]
     fn s26_a_repaired_cluster_rejects_a_release_without_repairs() {

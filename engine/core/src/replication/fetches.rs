@@ -15,7 +15,6 @@ use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::log_cache::WantedEntries;
 use crate::types::entry::Entry;
-use crate::Core;
 
 /// The maximum number of concurrent reads.
 const MOST: usize = 64;
@@ -94,26 +93,15 @@ impl Fetches {
     }
 }
 
-impl Core {
-    /// Whether peers are waiting for entries that exceeded the last turn's quota. The messages from that turn
-    /// should be sent first.
-    pub fn owes_entries(&self) -> bool {
-        self.local.failed.is_none() && self.consensus.log().quota().has_waiting()
-    }
-
-    /// Handles entries read from disk. The list is empty if the log no longer holds them.
-    pub fn fetched(&mut self, id: u64, entries: Vec<Entry>) {
-        self.fetches.fetched(&self.local, &mut self.consensus, &mut self.pipeline, id, entries);
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use raft::eraftpb::{Message, MessageType};
+
     use super::*;
     use crate::test_cores::{chosen, command, message};
     use crate::types::cluster::NodeId;
+    use crate::Core;
     use crate::{Actions, PeerMessage};
-    use raft::eraftpb::{Message, MessageType};
 
     /// Returns the reads that the core asks for, and its appends as (peer, index before the entries, number of
     /// entries). Every write is synced immediately.

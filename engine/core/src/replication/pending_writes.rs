@@ -7,14 +7,13 @@ use std::sync::Arc;
 use raft::eraftpb::HardState;
 
 use crate::actions::{Actions, Outbound};
-use crate::clock::Micros;
+use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::types::entry::Entry;
 use crate::types::log_state::{ClusterRecord, LogWrite, SnapshotMeta};
 use crate::types::status::Event;
-use crate::Core;
 
 /// The work that waits for a write.
 #[derive(Default)]
@@ -27,16 +26,17 @@ pub(crate) struct AfterWrite {
 }
 
 /// A write in flight.
-struct InFlight {
+pub(crate) struct InFlight {
     number: u64,
-    after: AfterWrite,
+    pub after: AfterWrite,
     issued: Micros,
     term: u64,
     /// The local snapshot that the log references after this write, and the index up to which it is
     /// compacted.
-    named: Option<(Arc<SnapshotMeta>, u64)>,
+    pub named: Option<(Arc<SnapshotMeta>, u64)>,
 }
 
+#[derive(Default)]
 pub(crate) struct PendingWrites {
     next: u64,
     in_flight: VecDeque<InFlight>,
@@ -58,24 +58,12 @@ pub(crate) struct PendingWrites {
 /// The number of entries by which the stored configuration may lag behind the core. These entries are read
 /// into memory at startup.
 const CLUSTER_INDEX_LAG: u64 = 1024;
-/// The same limit in bytes of entries. A single entry may be larger.
+/// The bytes of entries by which the stored configuration may lag behind the core. A single entry may be larger.
 const CLUSTER_INDEX_BYTES: u64 = 16 << 20;
 
 impl PendingWrites {
     pub fn new(durable_term: u64, saved: HardState, saved_cluster_index: u64) -> Self {
-        PendingWrites {
-            next: 0,
-            in_flight: VecDeque::new(),
-            durable_term,
-            saved,
-            saved_cluster_index,
-            applied_bytes: 0,
-            cluster_dirty: false,
-            extra: None,
-            extra_named: None,
-            hung: false,
-            newest_index: 0,
-        }
+        PendingWrites { durable_term, saved, saved_cluster_index, ..PendingWrites::default() }
     }
 
     pub fn durable_term(&self) -> u64 {
@@ -130,9 +118,7 @@ impl PendingWrites {
         self.extra_named = Some((meta, compact_to));
         self.cluster_dirty = true;
     }
-}
 
-impl PendingWrites {
     pub(crate) fn write_ready(
         &mut self,
         local: &Local,
@@ -206,10 +192,23 @@ impl PendingWrites {
         out.writes.push(write);
     }
 
+    /// Takes the oldest write in flight, if it is among the writes up to `number`, which are now durable.
+    pub(crate) fn take_written(&mut self, number: u64) -> Option<InFlight> {
+        self.in_flight.front().filter(|write| write.number <= number)?;
+        self.in_flight.pop_front().inspect(|write| self.durable_term = self.durable_term.max(write.term))
+    }
+
+    /// Records that the disk has completed a write, and so is not hung.
+    pub(crate) fn disk_responded(&mut self, out: &mut Actions) {
+        if std::mem::take(&mut self.hung) {
+            out.events.push(Event::DiskRecovered);
+        }
+    }
+
     /// Detects a hung disk. A leader with a hung disk steps down, and does not campaign until a write
     /// completes (S4, hung disk).
     pub(crate) fn watch_disk(&mut self, local: &Local, consensus: &mut Consensus, out: &mut Actions) {
-        let limit = u64::try_from(local.config.hung_write_after().as_micros()).unwrap_or(u64::MAX);
+        let limit = micros(local.config.hung_write_after());
         let Some(oldest) = self.in_flight.front() else { return };
         let age = local.now.saturating_sub(oldest.issued);
         if age > limit && !self.hung {
@@ -228,31 +227,6 @@ impl PendingWrites {
     pub(crate) fn must_step_down_for_disk(&self, consensus: &Consensus) -> bool {
         let alone = consensus.is_sole_voter() && self.durable_term == consensus.term();
         self.hung && !alone && !known_bugs::on(Bug::LeadsWithHungDisk)
-    }
-}
-
-impl Core {
-    /// Records that all writes up to `number` are durable, and sends the messages that waited for them, in
-    /// order (S3, wait for the write in flight).
-    pub fn written(&mut self, number: u64) {
-        while self.writes.in_flight.front().is_some_and(|w| w.number <= number) {
-            let Some(done) = self.writes.in_flight.pop_front() else { return };
-            self.writes.durable_term = self.writes.durable_term.max(done.term);
-            if let Some(ready) = done.after.ready {
-                self.consensus.ready_persisted(ready);
-            }
-            self.out.messages.extend(done.after.messages);
-            if let Some(meta) = done.after.installed {
-                self.snapshot_installed(meta);
-            }
-            if let Some((meta, compact_to)) = done.named {
-                self.snapshot_named(meta, compact_to);
-            }
-        }
-        if self.writes.hung {
-            self.writes.hung = false;
-            self.out.events.push(Event::DiskRecovered);
-        }
     }
 }
 

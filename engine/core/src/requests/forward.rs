@@ -17,32 +17,24 @@
 //! forward that reaches another process, gets no response: an earlier process may have accepted it, so no
 //! other can report it as rejected.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use prost::Message as _;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::accepted_forwards::AcceptedForwards;
-use super::operation::{Operation, ProposalPayload};
+use super::lost_leader::overwritten;
+use super::operation::ProposalPayload;
 use super::pending::RequestState;
-use super::propose::Proposed;
-use super::{micros, Requests};
+use super::Requests;
 use crate::actions::{Actions, Outbound, PeerMessage};
-use crate::admin::{number_of, AdminCommand};
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::Micros;
+use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::membership::change::Change;
 use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
-use crate::types::entry::{Entries, Entry};
-use crate::types::entry_context::{note_session, EntryKind, Origin};
-use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::error::{Committed, Error, ErrorCode, Result};
 use crate::types::prepare::PrepareMode;
-use crate::types::request::{InSession, Reply};
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedPlace, ForwardedProposal};
-use crate::Core;
 
 /// The size in bytes at which a forward is split, to keep messages small.
 const FORWARD_BYTES: u64 = 4 << 20;
@@ -57,21 +49,21 @@ pub(crate) struct SentForward {
     /// The bytes of its commands.
     bytes: u64,
     pub(super) to: NodeId,
-    pub(super) message: Forward,
+    pub message: Forward,
     /// Whether it may have been lost with a stream, and has not been repeated since.
     pub(super) needs_resend: bool,
     pub(super) was_resent: bool,
 }
 
 impl SentForward {
-    pub(super) fn requests(&self) -> impl Iterator<Item = u64> + '_ {
+    pub(crate) fn requests(&self) -> impl Iterator<Item = u64> + '_ {
         self.message.proposals.iter().map(|proposal| proposal.sequence)
     }
 }
 
 /// A forward that the leader's prepare step holds.
 pub(crate) struct HeldForward {
-    /// When the leader last said so.
+    /// When the leader last confirmed that it holds the forward.
     at: Micros,
     bytes: u64,
     term: u64,
@@ -99,7 +91,7 @@ impl Forwards {
     }
 
     /// Takes the forward that an answer belongs to, unless it has had an answer before.
-    fn take_answered(&mut self, number: u64, now: Micros) -> Option<SentForward> {
+    pub(crate) fn take_answered(&mut self, number: u64, now: Micros) -> Option<SentForward> {
         let was_oldest = self.sent.keys().next() == Some(&number);
         let sent = self.sent.remove(&number);
         if let Some(mut next) = self.sent.first_entry().filter(|_| was_oldest) {
@@ -150,11 +142,10 @@ impl Forwards {
             let mut proposals = Vec::new();
             let mut bytes = 0u64;
             while let Some(request) = requests.unsent.front().copied() {
-                let Some(pending) = requests.pending.get_mut(request) else {
-                    requests.unsent.pop_front();
-                    continue;
-                };
-                let Some(payload) = pending.operation.proposal_payload(&requests.own, |data| data.clone()) else {
+                let pending = requests.pending.get_mut(request);
+                let found = pending
+                    .and_then(|it| Some((it.operation.proposal_payload(&requests.own, |data| data.clone())?, it)));
+                let Some((payload, pending)) = found else {
                     requests.unsent.pop_front();
                     continue;
                 };
@@ -166,17 +157,10 @@ impl Forwards {
                 }
                 requests.unsent.pop_front();
                 pending.state = RequestState::Forwarded { term };
-                proposals.push(ForwardedProposal {
-                    timeout_ms: if local.config.prepare == PrepareMode::Never {
-                        0
-                    } else {
-                        pending.timeout_ms(local.now)
-                    },
-                    sequence: request,
-                    data,
-                    kind: kind.to_number(),
-                    place: place.map(ForwardedPlace::from),
-                });
+                let is_prepared = local.config.prepare != PrepareMode::Never;
+                let timeout_ms = if is_prepared { pending.timeout_ms(local.now) } else { 0 };
+                let (kind, place) = (kind.to_number(), place.map(ForwardedPlace::from));
+                proposals.push(ForwardedProposal { timeout_ms, sequence: request, data, kind, place });
                 if alone {
                     break;
                 }
@@ -241,23 +225,22 @@ impl Forwards {
 
     /// Handles an answer from the leader's prepare step. `sent` is the forward, if this is its first answer.
     /// Returns the request that it answers, and the term in which that was sent.
-    fn take_held_request(
+    pub(crate) fn take_held_request(
         &mut self,
         local: &Local,
         sent: Option<SentForward>,
         answer: &ForwardAnswer,
     ) -> Option<(u64, u64)> {
-        let held_forwards = &mut self.held;
         if let Some(sent) = sent {
             let (bytes, term, requests) = (sent.bytes, sent.message.term, sent.requests().collect());
-            held_forwards.insert(answer.number, HeldForward { at: local.now, bytes, term, requests });
+            self.held.insert(answer.number, HeldForward { at: local.now, bytes, term, requests });
         }
-        let held = held_forwards.get_mut(&answer.number)?;
+        let held = self.held.get_mut(&answer.number)?;
         held.at = local.now;
         let request = answer.sequence.filter(|request| held.requests.remove(request))?;
         let term = held.term;
         if held.requests.is_empty() {
-            held_forwards.remove(&answer.number);
+            self.held.remove(&answer.number);
         }
         Some((request, term))
     }
@@ -289,10 +272,8 @@ impl Requests {
         if !self.is_forwarded(request, term) || self.own_command_refused(request) {
             return;
         }
-        if let Some(pending) = self.pending.get_mut(request) {
-            pending.state = RequestState::Unsent;
-            self.later.push(request);
-        }
+        self.set_state(request, RequestState::Unsent);
+        self.retry_later(request);
     }
 
     /// Fails or retries a request that the leader of `term` did not log.
@@ -321,7 +302,7 @@ impl Requests {
     }
 
     /// Makes a request wait for the entry that the leader has appended for it.
-    fn await_forwarded_entry(
+    pub(crate) fn await_forwarded_entry(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -337,13 +318,8 @@ impl Requests {
         }
         // The core applied this index before the response arrived, so the entry at that index decides the
         // outcome.
-        let here = consensus.term_at(index);
-        match here {
-            Some(here) if here != term => {
-                let error =
-                    Error::not_done(ErrorCode::LeadershipLost, "a new leader overwrote the entry; retry the request");
-                self.complete(request, Err(error));
-            }
+        match consensus.term_at(index) {
+            Some(here) if here != term => self.complete(request, Err(overwritten())),
             Some(_) => {
                 if let Some(pending) = self.pending.get_mut(request) {
                     let committed = !pending.operation.is_in_session();
@@ -362,16 +338,13 @@ impl Requests {
     /// Fails a request whose result is lost. Either a snapshot overtook its entry, or the result was produced
     /// before this node could match it to the request.
     pub(crate) fn result_lost(&mut self, request: u64, index: u64) {
-        let committed = match self.pending.get(request).map(|p| p.state) {
-            Some(RequestState::Appended { committed: true, .. }) => true,
-            Some(_) | None => false,
-        };
+        let committed = self.is_with_machine(request);
         let error = if known_bugs::on(Bug::OvertakenMeansNotDone) && !committed {
             Error::not_done(ErrorCode::LeadershipLost, "this node skipped it by installing a snapshot")
         } else if committed {
             Error::new(
                 ErrorCode::ResultLost,
-                crate::Committed::Yes,
+                Committed::Yes,
                 "it is committed, but its result is unavailable because this node installed a snapshot",
             )
         } else {
@@ -388,7 +361,7 @@ impl Requests {
         self.own_session_overtaken();
         // The machine will never answer these requests. Their entries were not applied by the core
         // yet, or were applied and are in no batch.
-        let answering = pipeline.answering();
+        let answering: HashSet<u64> = pipeline.answering().chain(self.duplicates.values().flatten().copied()).collect();
         let mut overtaken: Vec<(u64, u64)> = self
             .pending
             .iter()
@@ -401,179 +374,6 @@ impl Requests {
         overtaken.sort_unstable();
         for (index, request) in overtaken {
             self.result_lost(request, index);
-        }
-    }
-}
-
-impl Core {
-    /// Retries the requests of a forward that, according to the transport, never left this process.
-    pub fn forward_not_sent(&mut self, number: u64) {
-        self.forwards.forward_not_sent(&mut self.requests, number);
-    }
-
-    /// Handles proposals from a node that considers this node the leader.
-    pub fn receive_forward(&mut self, from: NodeId, forward: Forward) {
-        self.peers.note_heard_from(&self.local, from);
-        if !self.peers.listens_to(&self.local, &self.consensus, from) {
-            return;
-        }
-        if forward.to_start != self.local.start {
-            // The forward was meant for an earlier process of this node, which may have accepted it. Only
-            // that process could report otherwise (S15, three outcomes; seed 700489).
-            return;
-        }
-        if !self.forwards.accepted.accept(from, &forward) {
-            // A duplicate. It was already answered, and must not be appended twice (S15, three outcomes).
-            return;
-        }
-        let mut answer = ForwardAnswer { start: forward.start, number: forward.number, ..Default::default() };
-        if !self.takes_proposals() || forward.term != self.consensus.term() || self.local.not_serving().is_some() {
-            self.forwards.answer(&self.local, &mut self.out, from, answer);
-            return;
-        }
-        self.follow_leadership();
-        let outcome = match self.prepare.holds_forward(&self.local, &self.peers, &self.pipeline, &forward) {
-            true => match self.prepare.hold_forward(&self.local, &self.requests, from, forward) {
-                Ok(true) => return,
-                refused => refused.map(|_| None),
-            },
-            false => self.append_forwarded(from, forward),
-        };
-        match outcome {
-            Ok(Some((first_index, term))) => {
-                answer.taken = true;
-                answer.first_index = first_index;
-                answer.already_at = if first_index == 0 { self.local.core_applied } else { 0 };
-                answer.term = term;
-            }
-            Ok(None) => {}
-            Err(error) => {
-                answer.code = error.code as i32;
-                answer.lasting = error.lasting;
-                answer.message = error.message;
-                answer.field = error.field.unwrap_or_default();
-            }
-        }
-        self.forwards.answer(&self.local, &mut self.out, from, answer);
-    }
-
-    fn append_forwarded(&mut self, from: NodeId, forward: Forward) -> Result<Option<(u64, u64)>> {
-        // Copy the entries into their own allocation. The receive buffer may be much larger, and log entries
-        // are long-lived.
-        let data_len = forward.proposals.iter().map(|proposal| proposal.data.len()).fold(0usize, usize::saturating_add);
-        let mut entries = Entries::with_capacity(forward.proposals.len(), data_len);
-        let mut bytes = self.requests.uncommitted_bytes;
-        let behind = self.consensus.commit_index().saturating_sub(self.pipeline.applied());
-        for proposal in forward.proposals {
-            bytes = bytes.saturating_add(proposal.data.len() as u64);
-            check_forwarded_size(&self.local, proposal.data.len() as u64)?;
-            if bytes > self.local.config.max_uncommitted_size || behind > self.local.config.max_unapplied_entries {
-                return Err(Error::not_done(
-                    ErrorCode::Overloaded,
-                    "the leader has too many requests in progress; try again later",
-                ));
-            }
-            let origin = Origin { node: from, start: forward.start, sequence: proposal.sequence };
-            match EntryKind::from_number(proposal.kind) {
-                Some(kind) if kind.is_batched() => {
-                    let mut context = self.log_time.context(&self.local, &self.prepare, kind, origin);
-                    if kind == EntryKind::CommandInSession {
-                        note_session(&mut context, proposal.place.map(InSession::from).unwrap_or_default());
-                    }
-                    entries.push(Entry { context, ..Entry::default() }, &proposal.data);
-                }
-                kind => {
-                    return Ok(match self.propose_forwarded(kind, &proposal.data, origin)? {
-                        Proposed::At(index, term) => Some((index, term)),
-                        // Index 0 means that there was nothing to append.
-                        Proposed::Already => Some((0, self.consensus.term())),
-                        Proposed::Later => None,
-                    });
-                }
-            }
-        }
-        let entries = entries.whole();
-        let count = entries.len() as u64;
-        let at = if entries.is_empty() { None } else { self.append(entries) };
-        if let Some((first, _)) = at {
-            self.commit_coalescer.note_proposer(&self.consensus, from, first.saturating_add(count).saturating_sub(1));
-        }
-        Ok(at)
-    }
-
-    /// Proposes a forwarded membership change, admin command or leader transfer.
-    fn propose_forwarded(&mut self, kind: Option<EntryKind>, data: &[u8], origin: Origin) -> Result<Proposed> {
-        let invalid = |text: String| Error::not_done(ErrorCode::InvalidArgument, text);
-        match (kind, kind.and_then(|kind| AdminCommand::decode(kind, data))) {
-            (_, Some(command)) => self.propose_admin(command, origin),
-            (Some(EntryKind::ChangeMembers), _) => {
-                let change = Change::decode(data).map_err(|e| invalid(format!("the change cannot be read: {e}")))?;
-                self.propose_change(&change, origin)
-            }
-            (Some(EntryKind::TransferLeader), _) => self
-                .transfers
-                .transfer_leadership(&self.local, &mut self.consensus, &self.peers, number_of(data))
-                .map(|_| Proposed::Already),
-            _ => Err(invalid("the leader does not support this kind of proposal; upgrade it".into())),
-        }
-    }
-
-    /// Handles the leader's response to one of our forwards.
-    pub fn receive_forward_answer(&mut self, from: NodeId, answer: ForwardAnswer) {
-        self.peers.note_heard_from(&self.local, from);
-        if answer.start != self.local.start {
-            return;
-        }
-        let sent = self.forwards.take_answered(answer.number, self.local.now);
-        if answer.held {
-            if let Some((request, term)) = self.forwards.take_held_request(&self.local, sent, &answer) {
-                self.held_request_answered(request, term, answer);
-            }
-            return;
-        }
-        let Some(sent) = sent else { return };
-        let term = sent.message.term;
-        if !answer.taken {
-            return sent.requests().for_each(|request| {
-                self.requests.forward_rejected(&self.local, &self.consensus, &self.peers, request, term, &answer)
-            });
-        }
-        for (offset, request) in (0u64..).zip(sent.requests()) {
-            if !self.requests.is_forwarded(request, term) {
-                // The request's entry arrived before this response, or the request has since been sent to a
-                // later leader.
-                continue;
-            }
-            let index = if answer.first_index == 0 { 0 } else { answer.first_index.saturating_add(offset) };
-            self.forward_appended_at(request, index, answer.term, answer.already_at);
-        }
-    }
-
-    pub(crate) fn forward_appended_at(&mut self, request: u64, index: u64, term: u64, already_at: u64) {
-        let Some(pending) = self.requests.pending.get(request) else { return };
-        match pending.operation {
-            Operation::Transfer(to) => {
-                self.transfers.await_transfer(&self.local, &self.consensus, &mut self.requests, request, to, true)
-            }
-            _ if index == 0 => self.taken_without_entry(request, term, already_at),
-            _ => {
-                self.requests.await_forwarded_entry(&self.local, &self.consensus, &self.pipeline, request, index, term)
-            }
-        }
-    }
-
-    /// Handles the outcome of a request that the leader of `term` has held.
-    pub(crate) fn held_request_answered(&mut self, request: u64, term: u64, answer: ForwardAnswer) {
-        if !self.requests.is_forwarded(request, term) {
-            return;
-        }
-        if answer.taken {
-            self.forward_appended_at(request, answer.first_index, term, 0);
-        } else if let Some(data) = answer.result {
-            self.requests.complete(request, Ok(Reply::Applied { index: answer.already_at, term, data: data.into() }));
-        } else {
-            self.requests.not_logged(request);
-            self.requests.forward_rejected(&self.local, &self.consensus, &self.peers, request, term, &answer);
         }
     }
 }

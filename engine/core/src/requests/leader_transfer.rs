@@ -16,18 +16,16 @@ use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::micros;
 use super::pending::RequestState;
-use crate::clock::Micros;
+use super::Requests;
+use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
-use crate::requests::Requests;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::prepare::PrepareMode;
 use crate::types::request::Reply;
-use crate::Core;
 
 /// For how many election timeouts the target of a transfer ranks behind the other voters. If this node leads again so
 /// soon, the target has either not taken over or could not serve.
@@ -187,6 +185,27 @@ impl Transfers {
         Some(target)
     }
 
+    /// Begins the transfer of a closing node, unless it first waits for the prepare step, which `is_busy`.
+    pub(crate) fn before_close(
+        &mut self,
+        local: &Local,
+        consensus: &mut Consensus,
+        peers: &PeerTable,
+        is_busy: bool,
+    ) -> BeforeClose {
+        self.is_closing = !drain_time(local).is_zero();
+        if !consensus.is_leader() {
+            BeforeClose::Nothing
+        } else if is_busy && self.is_closing {
+            BeforeClose::Drain
+        } else if consensus.transferee().is_some() || self.transfer_leadership(local, consensus, peers, 0).is_ok() {
+            self.finish_drain(local, consensus, false);
+            BeforeClose::Transfer
+        } else {
+            BeforeClose::Nothing
+        }
+    }
+
     /// Makes a request wait for a transfer that the leader has started. It completes when a new leader is
     /// known or the old one gives up. `elsewhere` means that another node is the leader, so this node cannot
     /// see when the target is told to take over.
@@ -233,9 +252,7 @@ impl Transfers {
         let (leader, now) = (consensus.leader_id(), local.now);
         self.drain = self.drain.filter(|_| consensus.is_leader());
         let decided = |t: &Transfer| (leader != 0 && (leader == t.target || leader != t.from)) || t.until <= now;
-        let (ended, open) = std::mem::take(&mut self.awaited).into_iter().partition(decided);
-        self.awaited = open;
-        let ended: Vec<Transfer> = ended;
+        let ended: Vec<Transfer> = self.awaited.extract_if(.., |transfer| decided(transfer)).collect();
         for transfer in ended {
             // The message that tells the target may still be waiting for the next Ready.
             let told =
@@ -274,32 +291,6 @@ impl Transfers {
     }
 }
 
-impl Core {
-    /// Gives up leadership before this node closes, so that the others need not wait for an election timeout. While
-    /// `may_drain` is set, the open transaction finishes first. Call it at least on every tick.
-    pub fn transfer_before_close(&mut self, may_drain: bool) -> BeforeClose {
-        let Core { local, consensus, peers, transfers, .. } = self;
-        transfers.is_closing = !drain_time(local).is_zero();
-        if !consensus.is_leader() {
-            BeforeClose::Nothing
-        } else if may_drain && transfers.is_closing && self.prepare.is_busy(&self.pipeline) {
-            BeforeClose::Drain
-        } else if consensus.transferee().is_some() || transfers.transfer_leadership(local, consensus, peers, 0).is_ok()
-        {
-            transfers.finish_drain(local, consensus, false);
-            BeforeClose::Transfer
-        } else {
-            BeforeClose::Nothing
-        }
-    }
-
-    /// Transfers leadership to a voter that is not in `excluded`, because this node cannot serve. Call it on every
-    /// tick while that lasts. Returns the target if it has started a transfer.
-    pub fn hand_over(&mut self, excluded: &[NodeId]) -> Option<NodeId> {
-        self.transfers.hand_over(&self.local, &mut self.consensus, &self.peers, excluded)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use raft::eraftpb::{Message, MessageType};
@@ -309,6 +300,7 @@ mod tests {
     use crate::types::error::Committed;
     use crate::types::request::Request;
     use crate::types::wire::ForwardAnswer;
+    use crate::Core;
 
     const HOUR: Micros = 3_600_000_000;
 

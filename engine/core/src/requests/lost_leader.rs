@@ -23,15 +23,17 @@ pub(crate) struct Grace {
     may_reply: bool,
 }
 
+pub(super) fn overwritten() -> Error {
+    Error::not_done(ErrorCode::LeadershipLost, "a new leader overwrote the entry; retry the request")
+}
+
 impl Requests {
     pub(crate) fn expect_no_reply_from(&mut self, peer: NodeId) {
         for grace in self.graces.iter_mut().filter(|grace| grace.leader == peer) {
             grace.may_reply = false;
         }
     }
-}
 
-impl Requests {
     /// Starts a grace period for the lost leader, and releases the requests that wait for a new one. If the leader
     /// reappears in the same term, its grace period is cancelled, so that the requests it has accepted since do not
     /// fail along with the earlier ones.
@@ -84,18 +86,15 @@ impl Requests {
         self.graces.retain(|grace| grace.term > term);
         // The new leader's log may not reach these indexes for a long time.
         let is_overwritten = |request: &u64| match self.pending.get(*request) {
-            // `own_session` retries these.
+            // `own_commands` retries these.
             Some(Pending { operation: Operation::Once(_), .. }) => false,
             Some(&Pending { state: RequestState::Appended { index, term: at, .. }, .. }) => {
                 at <= term && index > local.core_applied
             }
             _ => false,
         };
-        let overwritten: Vec<u64> = self.appended.values().copied().filter(is_overwritten).collect();
-        for request in overwritten {
-            let error =
-                Error::not_done(ErrorCode::LeadershipLost, "a new leader overwrote the entry; retry the request");
-            self.complete(request, Err(error.with_leader(peers.leader_hint(local, consensus))));
+        for request in self.appended.values().copied().filter(is_overwritten).collect::<Vec<_>>() {
+            self.complete(request, Err(overwritten().with_leader(peers.leader_hint(local, consensus))));
         }
         self.give_up_term(local, consensus, peers, term);
     }
@@ -104,18 +103,14 @@ impl Requests {
     /// does not fail here: it is still waiting to take effect. Nor does an at-most-once command, which is retried
     /// with the next leader.
     fn give_up_term(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable, term: u64) {
-        let given_up: Vec<u64> = self
-            .pending
-            .iter()
-            .filter(|(_, p)| !matches!(p.operation, Operation::Once(_)))
-            .filter(|(_, p)| match p.state {
-                RequestState::Forwarded { term: sent } => sent <= term,
-                RequestState::Appended { term: at, committed: false, .. } => at <= term,
-                _ => false,
-            })
-            .map(|(request, _)| request)
-            .collect();
-        for request in given_up {
+        let is_given_up = |pending: &Pending| match pending.state {
+            _ if matches!(pending.operation, Operation::Once(_)) => false,
+            RequestState::Forwarded { term: at } | RequestState::Appended { term: at, committed: false, .. } => {
+                at <= term
+            }
+            _ => false,
+        };
+        for request in self.select(is_given_up) {
             let error = Error::unknown(
                 ErrorCode::LeadershipLost,
                 format!("the leader of term {term} was lost before it replied: the outcome is unknown"),

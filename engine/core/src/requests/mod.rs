@@ -23,6 +23,7 @@ mod forward_tests;
 pub(super) mod leader_transfer;
 mod lost_leader;
 pub(super) mod operation;
+mod own_commands;
 pub(super) mod own_session;
 #[cfg(test)]
 mod own_session_tests;
@@ -33,10 +34,10 @@ pub(super) mod queries;
 mod queries_tests;
 mod query_queue;
 pub(super) mod read_index;
+mod replies;
 mod resend;
 #[cfg(test)]
 mod resend_tests;
-mod submit;
 pub(super) mod tickets;
 mod timeouts;
 pub(super) mod watches;
@@ -44,62 +45,57 @@ pub(super) mod watches;
 mod watches_tests;
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
-use std::time::Duration;
 
-use super::clock::Micros;
-use super::Core;
+use crate::clock::Micros;
+use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::membership::change::{AwaitedGoals, Change};
+use crate::peers::table::PeerTable;
 use crate::types::error::{Committed, Error, ErrorCode, Result};
-use crate::types::request::{Completion, Reply, Token};
+use crate::types::request::{Completion, MemberChange, Reply, Token};
 use deadlines::Deadlines;
 use lost_leader::Grace;
-use operation::Operation;
-use own_session::{OnceCommand, OwnSession};
+use operation::{OnceCommand, Operation};
+use own_session::OwnSession;
 use pending::{Pending, PendingRequests, RequestState};
 use watches::Watches;
 
 /// The token for this node's internal requests, whose completions are discarded.
 pub(crate) const INTERNAL_TOKEN: Token = Token::MAX;
 
-/// The maximum duration of a join with the default deadline, while a leader keeps serving this node. A
-/// snapshot gets the same time.
-const SERVED: Duration = Duration::from_secs(600);
-
-pub(crate) fn micros(span: Duration) -> Micros {
-    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
-}
-
 #[derive(Default)]
 pub(crate) struct Requests {
-    pub pending: PendingRequests,
-    pub deadlines: Deadlines,
-    pub unsent: VecDeque<u64>,
+    pending: PendingRequests,
+    deadlines: Deadlines,
+    unsent: VecDeque<u64>,
     /// The session of this node's own application.
-    pub own: OwnSession,
+    own: OwnSession,
     /// Requests that were temporarily rejected. They are retried on the next tick, or with the next leader.
-    pub later: Vec<u64>,
+    later: Vec<u64>,
     /// Own requests whose entries are in the log: index → request.
-    pub appended: BTreeMap<u64, u64>,
-    pub watches: Watches,
+    appended: BTreeMap<u64, u64>,
+    /// Requests that retried a session command while its first entry is still being applied. The key is the
+    /// index of that first entry, whose outcome answers them all.
+    duplicates: BTreeMap<u64, Vec<u64>>,
+    watches: Watches,
     /// The number of unfinished queries. While it is zero, reads need not be distinguished from queries.
-    pub query_count: usize,
+    query_count: usize,
     /// The completions that the next poll returns.
     completions: Vec<Completion>,
     /// Bytes of the commands that are pending here.
-    pub bytes: u64,
+    bytes: u64,
     /// Bytes of entries that this node appended as the leader and has not yet applied.
-    pub uncommitted_bytes: u64,
+    uncommitted_bytes: u64,
     /// When this node last knew a leader.
-    pub led_at: Micros,
+    led_at: Micros,
     /// Grace periods after leader changes, oldest first.
-    pub graces: VecDeque<Grace>,
+    graces: VecDeque<Grace>,
     /// Membership changes waiting for the cluster to reach the requested state.
-    pub goals: BTreeMap<u64, AwaitedGoals>,
+    goals: BTreeMap<u64, AwaitedGoals>,
     /// Requests that wait until this node is a member.
-    pub joining: Vec<u64>,
+    joining: Vec<u64>,
     /// Whether this node was asked to leave after the newest request in `joining`.
-    pub leaving: bool,
+    leaving: bool,
 }
 
 impl Requests {
@@ -109,6 +105,40 @@ impl Requests {
 
     pub fn take_completions(&mut self) -> Vec<Completion> {
         std::mem::take(&mut self.completions)
+    }
+
+    /// The number that the next request will have.
+    pub fn next_number(&self) -> u64 {
+        self.pending.next()
+    }
+
+    pub fn get(&self, request: u64) -> Option<&Pending> {
+        self.pending.get(request)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub fn count(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub fn set_state(&mut self, request: u64, state: RequestState) {
+        if let Some(pending) = self.pending.get_mut(request) {
+            pending.state = state;
+        }
+    }
+
+    /// Whether the request's entry is committed, so that only the state machine's result is missing.
+    fn is_with_machine(&self, request: u64) -> bool {
+        self.get(request).is_some_and(|it| matches!(it.state, RequestState::Appended { committed: true, .. }))
+    }
+
+    /// Retries a request on the next tick, or with the next leader.
+    pub fn retry_later(&mut self, request: u64) {
+        self.later.push(request);
     }
 
     /// Makes a membership change wait until the cluster has reached its goals, and sets its state if one is given.
@@ -121,20 +151,50 @@ impl Requests {
         }
     }
 
-    /// Returns the pending requests with these tokens.
-    fn of(&self, tokens: &HashSet<Token>) -> Vec<u64> {
-        let of = self.pending.iter().filter(|(_, pending)| tokens.contains(&pending.token));
-        of.map(|(request, _)| request).collect()
+    /// Returns the numbers of the pending requests that match, oldest first.
+    pub fn select(&self, matches: impl Fn(&Pending) -> bool) -> Vec<u64> {
+        self.pending.iter().filter(|(_, pending)| matches(pending)).map(|(request, _)| request).collect()
     }
 
-    /// Returns the queue length above which most of a queue's requests must have finished.
-    fn mostly_ended(&self) -> usize {
-        self.pending.len().saturating_mul(2).saturating_add(64)
+    fn fate_of(&self, request: u64) -> Committed {
+        self.get(request).map_or(Committed::No, fate)
+    }
+
+    /// Drops finished requests from the queues, so that memory use is proportional to what is pending. Queued
+    /// requests can expire while they wait for a leader or the state machine. To amortize the cost, a queue
+    /// is scanned only when at least half of its requests have finished. Returns the queue length above which that is
+    /// certain, for the queues of other features.
+    pub(crate) fn forget_ended(&mut self) -> usize {
+        let limit = self.pending.len().saturating_mul(2).saturating_add(64);
+        let Requests { pending, deadlines, unsent, joining, own, .. } = self;
+        deadlines.forget(|request| pending.contains(request));
+        if unsent.len() > limit {
+            unsent.retain(|request| pending.contains(*request));
+        }
+        if joining.len() > limit {
+            joining.retain(|request| pending.contains(*request));
+        }
+        own.forget(limit, |request| pending.contains(*request));
+        limit
+    }
+
+    /// Releases the requests that were put off, and ends the grace periods that are over. Called on every tick.
+    pub(crate) fn tick(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable) {
+        if consensus.leader_id() != 0 {
+            self.led_at = local.now;
+        }
+        self.unsent.extend(std::mem::take(&mut self.later));
+        self.own.resume();
+        self.end_overdue_graces(local, consensus, peers);
     }
 }
 
+fn leave(local: &Local) -> Change {
+    Change::of(&[MemberChange::Remove { id: local.id }])
+}
+
 /// Returns the error for a join that this node's own leave has overtaken.
-pub(crate) fn left_while_joining(local: &Local) -> Error {
+fn left_while_joining(local: &Local) -> Error {
     Error::unknown(
         ErrorCode::Removed,
         format!("node {} has left: leave() was called while its join() was in progress", local.id),
@@ -143,11 +203,8 @@ pub(crate) fn left_while_joining(local: &Local) -> Error {
 
 impl Requests {
     pub(crate) fn abandon(&mut self, local: &Local, token: Token, error: Error) {
-        let found = self
-            .pending
-            .iter()
-            .find(|(_, p)| p.token == token && matches!(p.operation, Operation::BecomeMember { .. }));
-        if let Some(request) = found.map(|(request, _)| request) {
+        let found = self.select(|it| it.token == token && matches!(it.operation, Operation::BecomeMember { .. }));
+        if let Some(&request) = found.first() {
             let refused = matches!(error.code, ErrorCode::Removed | ErrorCode::Membership);
             let error = if refused && self.leaving { left_while_joining(local) } else { error };
             self.complete(request, Err(error));
@@ -155,9 +212,8 @@ impl Requests {
     }
 
     pub(crate) fn withdraw(&mut self, gone: &HashSet<Token>) {
-        for request in self.of(gone) {
-            let committed = self.pending.get(request).map_or(Committed::No, fate);
-            self.end(request, Err(Error::new(ErrorCode::Closed, committed, "the caller cancelled it")));
+        for request in self.select(|pending| gone.contains(&pending.token)) {
+            self.end(request, Err(Error::new(ErrorCode::Closed, self.fate_of(request), "the caller cancelled it")));
         }
     }
 
@@ -247,21 +303,43 @@ impl Requests {
         Some(pending.token)
     }
 
-    /// Returns the requests that only ask to remove this node.
-    pub(crate) fn requests_to_leave(&self, local: &Local) -> Vec<u64> {
-        let leave = Change::of(&[crate::types::request::MemberChange::Remove { id: local.id }]);
-        let pending = self.pending.iter();
-        pending
-            .filter(|(_, pending)| matches!(&pending.operation, Operation::Change(change) if *change == leave))
-            .map(|(request, _)| request)
-            .collect()
+    /// Accepts a request to remove this node. A join in progress continues, because only a member can leave.
+    pub(crate) fn accept_leave(&mut self, local: &Local, token: Token, timeout: Option<Micros>) {
+        self.leaving = true;
+        self.accept(local, token, Operation::Change(leave(local)), timeout);
     }
 
-    fn end_all(&mut self, error: &Error) {
-        let all: Vec<u64> = self.pending.iter().map(|(request, _)| request).collect();
-        for request in all {
-            let committed = self.pending.get(request).map_or(Committed::No, fate);
-            self.end(request, Err(Error { committed, ..error.clone() }));
+    /// Completes the requests that only ask to remove this node, which has now happened, and fails the joins that they
+    /// have overtaken.
+    pub(crate) fn node_removed(&mut self, local: &Local) {
+        let leave = leave(local);
+        for request in self.select(|it| matches!(&it.operation, Operation::Change(change) if *change == leave)) {
+            self.complete(request, Ok(Reply::Done));
+        }
+        if self.leaving {
+            for request in std::mem::take(&mut self.joining) {
+                self.complete(request, Err(left_while_joining(local)));
+            }
+        }
+    }
+
+    /// Fails the calls that depend on the state machine applying entries at or after index `at`.
+    pub(crate) fn end_calls_from(&mut self, at: u64, error: &Error) {
+        let waits = |pending: &Pending| match (&pending.operation, pending.state) {
+            (Operation::Change(_) | Operation::ReserveId(_) | Operation::Transfer(_), _) => false,
+            (Operation::BecomeMember { .. } | Operation::Snapshot, _) => false,
+            (Operation::Admin(command), _) if !command.needs_machine() => false,
+            (_, RequestState::Appended { index, .. }) => index >= at,
+            _ => true,
+        };
+        for request in self.select(waits) {
+            self.complete(request, Err(Error { committed: self.fate_of(request), ..error.clone() }));
+        }
+    }
+
+    pub(crate) fn end_all(&mut self, error: &Error) {
+        for request in self.select(|_| true) {
+            self.end(request, Err(Error { committed: self.fate_of(request), ..error.clone() }));
         }
         let Requests { pending, watches, completions, .. } = std::mem::take(self);
         *self = Requests { pending, watches, completions, ..Default::default() };
@@ -308,93 +386,8 @@ impl Requests {
     }
 }
 
-impl Local {
-    fn patience_for_leader(&self) -> Micros {
-        micros(self.config.conf_change_request_timeout)
-    }
-
-    /// Returns the time in which a lost leader is usually replaced: two election timeouts.
-    pub(crate) fn grace(&self) -> Micros {
-        let timeouts = self.config.election_timeout().saturating_mul(2);
-        micros(timeouts)
-    }
-
-    /// Returns why this node rejects requests, or `None` if it accepts them.
-    pub(crate) fn not_serving(&self) -> Option<Error> {
-        if let Some(error) = &self.failed {
-            return Some(Error { committed: Committed::No, ..error.clone() });
-        }
-        self.removed.as_ref().map(|reason| Error::not_done(ErrorCode::Removed, reason.clone()))
-    }
-}
-
-impl Core {
-    /// Ends a request to become a member, because the driver has learnt that it cannot succeed.
-    pub fn abandon(&mut self, token: Token, error: Error) {
-        self.requests.abandon(&self.local, token, error);
-    }
-
-    /// Drops requests whose callers are gone. A request that has reached a leader proceeds; any other is
-    /// never sent.
-    pub fn forget_calls(&mut self, gone: &HashSet<Token>) {
-        for request in self.requests.of(gone) {
-            self.requests.forget(request);
-        }
-    }
-
-    /// Completes requests that their callers have cancelled. A request that has reached a leader proceeds;
-    /// any other is never sent. A command in this node's session is not retried, and is never applied after a
-    /// later one.
-    pub fn withdraw(&mut self, gone: &HashSet<Token>) {
-        self.requests.withdraw(gone);
-    }
-
-    /// Drops finished requests from the queues, so that memory use is proportional to what is pending. Queued
-    /// requests can expire while they wait for a leader or the state machine. To amortize the cost, a queue
-    /// is scanned only when at least half of its requests have finished.
-    pub(crate) fn forget_ended(&mut self) {
-        let limit = self.requests.mostly_ended();
-        let Requests { pending, deadlines, unsent, joining, own, .. } = &mut self.requests;
-        deadlines.forget(|request| pending.contains(request));
-        if unsent.len() > limit {
-            unsent.retain(|request| pending.contains(*request));
-        }
-        if joining.len() > limit {
-            joining.retain(|request| pending.contains(*request));
-        }
-        own.forget(limit, |request| pending.contains(*request));
-        self.reads.forget(limit, |request| pending.contains(*request));
-        self.queries.forget(limit, |request| pending.contains(*request));
-        self.snapshots.forget(limit, |request| pending.contains(*request));
-    }
-
-    pub(crate) fn end_requests(&mut self, error: &Error) {
-        self.prepare.return_held(&mut self.requests);
-        self.deliver_held_answers();
-        self.requests.end_all(error);
-        self.forwards.clear();
-        self.transfers = Default::default();
-    }
-
-    pub(crate) fn tick_requests(&mut self) {
-        if self.consensus.leader_id() != 0 {
-            self.requests.led_at = self.local.now;
-        }
-        let later = std::mem::take(&mut self.requests.later);
-        self.requests.unsent.extend(later);
-        self.requests.own.resume();
-        self.requests.end_overdue_graces(&self.local, &self.consensus, &self.peers);
-        self.forwards.give_up_overdue(&self.local, &self.consensus, &self.peers, &mut self.requests);
-        self.forwards.resend(&self.local, &self.consensus, &self.peers, &self.requests, &mut self.out);
-        self.transfers.settle(&self.local, &mut self.consensus, &self.peers, &mut self.requests);
-        self.consensus.remind_transferee();
-        self.requests.answer_known_ids(&self.local, &self.consensus, &self.peers);
-        self.requests.check_goals(&self.local);
-    }
-}
-
 /// Returns the outcome to report if this pending request ended now.
-pub(super) fn fate(pending: &Pending) -> Committed {
+fn fate(pending: &Pending) -> Committed {
     let last = match (&pending.operation, pending.state) {
         (
             Operation::Read
@@ -417,12 +410,12 @@ pub(super) fn fate(pending: &Pending) -> Committed {
 
 #[cfg(test)]
 mod tests {
-    use super::super::test_cores::{follow, founders, leader, log, options, sent};
-    use super::super::CoreOptions;
     use super::*;
+    use crate::test_cores::{follow, founders, leader, log, options, sent};
     use crate::types::cluster::ClusterState;
     use crate::types::request::Request;
-    use crate::Config;
+    use crate::Core;
+    use crate::{Config, CoreOptions};
 
     /// Returns one of three nodes, which has heard of no leader.
     fn alone(config: Config) -> Core {

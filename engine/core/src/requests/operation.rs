@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use super::own_session::{OnceCommand, OwnSession};
-use super::queries::PendingQuery;
-use crate::admin::AdminCommand;
+use super::own_session::OwnSession;
+use crate::apply::sessions::CommandName;
 use crate::clock::Micros;
 use crate::membership::change::Change;
 use crate::types::cluster::NodeId;
-use crate::types::entry_context::EntryKind;
+use crate::types::entry_kind::{AdminCommand, EntryKind};
 use crate::types::error::Committed;
+use crate::types::reply_budget::Account;
 use crate::types::request::{Attempt, InSession};
 
 /// The operation of a request. Its payload is kept until it can no longer need to be resent.
@@ -37,6 +37,36 @@ pub(crate) enum Operation {
         served_until: Micros,
     },
     Snapshot,
+}
+
+/// An at-most-once command from this node's application.
+#[derive(Debug)]
+pub(crate) struct OnceCommand {
+    pub data: Bytes,
+    /// The session and the number of the command, once it has them.
+    pub name: Option<CommandName>,
+    /// Whether an earlier attempt committed the command.
+    pub earlier: Committed,
+    /// Whether this node installed a snapshot during the current attempt, and so may have missed its entry.
+    pub overtaken: bool,
+}
+
+impl OnceCommand {
+    /// Ends the current attempt. Its absence from this node's log proves nothing if a snapshot overtook it.
+    pub fn end_attempt(&mut self) {
+        if std::mem::take(&mut self.overtaken) {
+            self.earlier = self.earlier.and(Committed::Unknown);
+        }
+    }
+}
+
+/// A linearizable or stale query that has no reply yet.
+#[derive(Debug)]
+pub(crate) struct PendingQuery {
+    pub data: Bytes,
+    pub account: Account,
+    /// The size of a result that was dropped, or 0.
+    pub last_size: usize,
 }
 
 /// A request in the form that a leader receives, either locally or in a forward.

@@ -22,66 +22,35 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
-
-use super::operation::Operation;
-use super::pending::{Pending, RequestState};
-use super::{Requests, INTERNAL_TOKEN};
-use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::CommandName;
-use crate::consensus::Consensus;
-use crate::local::Local;
-use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::request::{InSession, SESSION_WINDOW};
-use crate::Core;
-
-/// An at-most-once command from this node's application.
-#[derive(Debug)]
-pub(crate) struct OnceCommand {
-    pub data: Bytes,
-    /// The session and the number of the command, once it has them.
-    pub name: Option<CommandName>,
-    /// Whether an earlier attempt committed the command.
-    pub earlier: Committed,
-    /// Whether this node installed a snapshot during the current attempt, and so may have missed its entry.
-    pub overtaken: bool,
-}
-
-impl OnceCommand {
-    /// Ends the current attempt. Its absence from this node's log proves nothing if a snapshot overtook it.
-    fn end_attempt(&mut self) {
-        if std::mem::take(&mut self.overtaken) {
-            self.earlier = self.earlier.and(Committed::Unknown);
-        }
-    }
-}
 
 /// The session for the commands of this node's application. It ends with the process. If the cluster has
 /// expired it, the next command opens a new one.
 #[derive(Default)]
 pub(crate) struct OwnSession {
     /// The number of the session, once it is open.
-    pub session: Option<u64>,
+    pub(super) session: Option<u64>,
     /// The request that opens the session.
-    opening: Option<u64>,
+    pub(super) opening: Option<u64>,
     /// The lowest sequence number that is still awaited.
-    first_open: u64,
+    pub(super) first_open: u64,
     /// For each sequence number from `first_open` on, whether its command is still awaited.
-    open: VecDeque<bool>,
+    pub(super) open: VecDeque<bool>,
     /// The requests to hand to a leader, oldest first.
-    waiting: VecDeque<u64>,
+    pub(super) waiting: VecDeque<u64>,
     /// Requests to retry. They return to their original positions in `waiting`.
-    again: Vec<u64>,
+    pub(super) again: Vec<u64>,
     /// Whether sending is paused until the next tick, because the last attempt was rejected.
-    paused: bool,
+    pub(super) paused: bool,
     /// The current leader's term, while it is unknown which commands sent to an earlier leader are in the
     /// log.
-    unsettled: Option<u64>,
+    pub(super) unsettled: Option<u64>,
 }
 
 impl OwnSession {
     /// Returns a new number in the session. `None` if the session is not open or has no room.
-    fn take(&mut self) -> Option<CommandName> {
+    pub fn take(&mut self) -> Option<CommandName> {
         let session = self.session?;
         let above = self.open.len() as u64;
         if above >= SESSION_WINDOW {
@@ -117,16 +86,6 @@ impl OwnSession {
         self.waiting.push_back(request);
     }
 
-    /// Queues a command for a retry.
-    fn wait_again(&mut self, request: u64) {
-        self.again.push(request);
-    }
-
-    /// Whether there is nothing to send and no outcome to resolve.
-    fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.again.is_empty() && self.unsettled.is_none()
-    }
-
     /// Allows rejected commands to be retried. Called on every tick.
     pub fn resume(&mut self) {
         self.paused = false;
@@ -137,195 +96,5 @@ impl OwnSession {
         if self.waiting.len() > limit {
             self.waiting.retain(is_pending);
         }
-    }
-}
-
-/// Whether the request was sent to a leader before this term and has not appeared in the log yet.
-fn is_unsettled(pending: &Pending, term: u64) -> bool {
-    match pending.state {
-        RequestState::Forwarded { term: sent } => sent < term,
-        RequestState::Appended { term: at, committed, .. } => at < term && !committed,
-        RequestState::Unsent | RequestState::Queued | RequestState::AwaitingEffect => false,
-    }
-}
-
-impl Requests {
-    /// Records that the leader did not log this request's current attempt, so no snapshot includes it.
-    pub(crate) fn not_logged(&mut self, request: u64) {
-        if let Some(Pending { operation: Operation::Once(command), .. }) = self.pending.get_mut(request) {
-            command.overtaken = false;
-        }
-    }
-
-    /// Returns the commands of this node's session, and the request that opens it, that were handed
-    /// to a leader of an earlier term than this and have not turned up in the log.
-    fn unsettled(&self, term: u64) -> impl Iterator<Item = u64> + '_ {
-        let ours = move |request: &u64, pending: &Pending| {
-            matches!(pending.operation, Operation::Once(_)) || self.own.opening == Some(*request)
-        };
-        let pending = self.pending.iter();
-        pending.filter(move |(request, p)| is_unsettled(p, term) && ours(request, p)).map(|(request, _)| request)
-    }
-}
-
-impl Requests {
-    /// Assigns sequence numbers to waiting commands and queues them for sending, oldest first. The first
-    /// command opens the session. Returns whether there is anything to send.
-    fn release_own_commands(&mut self, local: &Local, consensus: &Consensus, pipeline: &ApplyPipeline) -> bool {
-        self.settle_own_commands(consensus, pipeline);
-        let Requests { own, pending, unsent, .. } = self;
-        if own.paused || own.unsettled.is_some() {
-            return false;
-        }
-        if !own.again.is_empty() {
-            own.waiting.extend(own.again.drain(..));
-            own.waiting.make_contiguous().sort_unstable();
-        }
-        let before = unsent.len();
-        while let Some(request) = own.waiting.front().copied() {
-            // The request may have finished in the meantime, or appeared in the log after all.
-            if let Some(Pending { operation: Operation::Once(command), state: RequestState::Unsent, .. }) =
-                pending.get_mut(request)
-            {
-                if command.name.is_none() {
-                    let Some(name) = own.take() else { break };
-                    command.name = Some(name);
-                }
-                unsent.push_back(request);
-            }
-            own.waiting.pop_front();
-        }
-        if !own.waiting.is_empty() && own.session.is_none() && own.opening.is_none() {
-            own.opening = Some(pending.next());
-            self.accept(local, INTERNAL_TOKEN, Operation::OpenSession, None);
-        }
-        self.unsent.len() > before
-    }
-
-    /// Retries the commands that were sent to an earlier leader but never reached the log. Once an entry from
-    /// the current term is queued for the state machine, no entry from an earlier term can follow. A command
-    /// that has not appeared by then never will.
-    fn settle_own_commands(&mut self, consensus: &Consensus, pipeline: &ApplyPipeline) {
-        let Some(term) = self.own.unsettled else { return };
-        if consensus.log().known_term(pipeline.queued()).is_none_or(|reached| reached < term) {
-            return;
-        }
-        self.own.unsettled = None;
-        let lost: Vec<u64> = self.unsettled(term).collect();
-        for request in lost {
-            if self.own.opening == Some(request) {
-                self.own.opening = None;
-                self.forget(request);
-            } else {
-                self.retry_own_command(request);
-            }
-        }
-    }
-
-    fn retry_own_command(&mut self, request: u64) {
-        if let Some(pending) = self.pending.get_mut(request) {
-            if let Operation::Once(command) = &mut pending.operation {
-                command.end_attempt();
-            }
-            pending.state = RequestState::Unsent;
-            self.own.wait_again(request);
-        }
-    }
-
-    /// Notes that another leader is known.
-    pub(crate) fn own_session_changes_leader(&mut self, consensus: &Consensus) {
-        let (term, leader) = (consensus.term(), consensus.leader_id());
-        if leader != 0 {
-            let unsettled = self.unsettled(term).next().is_some();
-            self.own.unsettled = unsettled.then_some(term);
-        }
-    }
-
-    /// Records that a snapshot replaced entries that this node never saw. They may have included any command
-    /// in flight.
-    pub(crate) fn own_session_overtaken(&mut self) {
-        for pending in self.pending.values_mut() {
-            if let Operation::Once(command) = &mut pending.operation {
-                command.overtaken |= pending.state != RequestState::Unsent;
-            }
-        }
-    }
-
-    /// Records that the session is open. Returns false if the request is not the one that opens this node's
-    /// session.
-    pub(crate) fn own_session_opened(&mut self, request: u64, session: u64) -> bool {
-        let own = &mut self.own;
-        if own.opening != Some(request) {
-            return false;
-        }
-        (own.opening, own.session, own.first_open) = (None, Some(session), 1);
-        own.open.clear();
-        self.forget(request);
-        true
-    }
-
-    /// Requeues a command that the leader definitely rejected. Returns false if the request is not part of
-    /// this node's session.
-    pub(crate) fn own_command_refused(&mut self, request: u64) -> bool {
-        let ours = self.pending.get(request).is_some_and(|p| matches!(p.operation, Operation::Once(_)));
-        if ours {
-            self.retry_own_command(request);
-            self.own.paused = true;
-        }
-        ours
-    }
-
-    /// Handles one failed attempt. Returns `None` if the command will be retried. Otherwise returns the error
-    /// for the caller, whose outcome accounts for all attempts.
-    pub(crate) fn attempt_failed(&mut self, request: u64, mut error: Error) -> Option<Error> {
-        let Requests { own, pending, .. } = self;
-        if own.opening == Some(request) {
-            // The next waiting command opens another session, after a pause.
-            (own.opening, own.paused) = (None, true);
-            return Some(error);
-        }
-        let Some(Pending { operation: Operation::Once(command), .. }) = pending.get_mut(request) else {
-            return Some(error);
-        };
-        command.end_attempt();
-        let all = error.committed_after(command.earlier);
-        let again = match error.code {
-            ErrorCode::LeadershipLost | ErrorCode::ConnectionFailed => true,
-            ErrorCode::ResultLost => !error.lasting,
-            // If the command was definitely not committed, fail immediately, as for any other proposal.
-            ErrorCode::Overloaded => command.earlier != Committed::No,
-            ErrorCode::SessionExpired => {
-                let name = command.name.take_if(|_| all == Committed::No);
-                if own.session.is_some() && own.session == name.map(|(session, _)| session) {
-                    own.session = None;
-                }
-                name.is_some()
-            }
-            _ => false,
-        };
-        if again {
-            command.earlier = all;
-            own.paused |= !matches!(error.code, ErrorCode::LeadershipLost | ErrorCode::ResultLost);
-            self.retry_own_command(request);
-            return None;
-        }
-        if all != error.committed {
-            let more = match all {
-                Committed::Yes => "an earlier attempt was applied",
-                _ => "an earlier attempt may still be applied",
-            };
-            error.message = format!("{}; {more}", error.message);
-            error.committed = all;
-        }
-        Some(error)
-    }
-}
-
-impl Core {
-    /// Queues the waiting commands of this node's session, if a leader takes them. Returns whether there are any.
-    pub(crate) fn send_own_commands(&mut self) -> bool {
-        !self.requests.own.is_idle()
-            && self.reaches_leader()
-            && self.requests.release_own_commands(&self.local, &self.consensus, &self.pipeline)
     }
 }

@@ -7,7 +7,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use crate::test_cores::{command, follower, forwarded, leader, let_in, lone_leader, message};
 use crate::types::entry::Entry;
-use crate::types::entry_context::note_session;
+use crate::types::entry_context::{note_session, opened_session};
 use crate::types::error::{Committed, ErrorCode};
 use crate::types::machine::{ApplyBatch, MachineAnswer, MachineRequest};
 use crate::types::request::{InSession, Reply, Request, Token, SESSION_WINDOW};
@@ -350,7 +350,7 @@ fn the_outcome_of_a_command_is_kept_on_every_node_but_its_own() {
 
     let mut other = Node::following();
     let open = session_of_another();
-    let session = crate::apply::sessions::number(10, Context::of(&open).unwrap().origin);
+    let session = opened_session(10, Context::of(&open).unwrap().origin);
     let origin = Origin { node: 3, start: 5, sequence: 2 };
     let mut context = Context { kind: EntryKind::CommandInSession, time_us: 0, origin }.encode();
     note_session(&mut context, InSession { session, sequence: 1, first_open: 1, attempt: Default::default() });

@@ -36,7 +36,7 @@ impl Pending {
         (self.caller_deadline < Micros::MAX).then(|| self.caller_deadline.saturating_sub(now))
     }
 
-    /// The same time as a forward states it: in milliseconds, and 0 without a deadline.
+    /// The time left in milliseconds, for a forwarded request. 0 means no deadline.
     pub fn timeout_ms(&self, now: Micros) -> u32 {
         self.time_left(now).map_or(0, |left| u32::try_from(left / 1000).map_or(0, |ms| ms.max(1)))
     }

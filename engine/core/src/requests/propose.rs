@@ -1,42 +1,18 @@
 //! Proposals: how a request becomes a log entry on the leader. Other nodes forward their requests to the
 //! leader (`forward`).
 
-use bytes::Bytes;
-use raft::eraftpb::EntryType;
-
-use super::operation::{Operation, ProposalPayload};
+use super::operation::ProposalPayload;
 use super::pending::RequestState;
+use super::Requests;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
-use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::log_time::LogTime;
-use crate::own_entries::OwnEntries;
-use crate::prepare::PrepareStep;
-use crate::requests::Requests;
-use crate::types::entry::{Entry, EntryContext};
-use crate::types::entry_context::{note_session, Context, EntryKind, Origin};
+use crate::peers::table::PeerTable;
+use crate::types::entry::Entry;
+use crate::types::entry_context::note_session;
 use crate::types::error::{Error, ErrorCode, Result};
-use crate::types::request::{Completion, Token};
-use crate::Core;
-
-/// A feature's decision on a membership change or an admin command.
-pub(crate) enum Planned {
-    /// Append an entry with this data.
-    Entry(Vec<u8>),
-    Already,
-    Later,
-}
-
-/// The leader's response to a membership change or an admin command.
-pub(crate) enum Proposed {
-    At(u64, u64),
-    /// There is nothing to append now: the cluster is already in the requested state, or the entry will follow.
-    Already,
-    /// The change has to wait, for example because another one is in progress.
-    Later,
-}
 
 pub(super) fn overloaded(what: String) -> Result<()> {
     Err(Error::not_done(ErrorCode::Overloaded, format!("{what}; try again later")))
@@ -88,12 +64,44 @@ impl Requests {
         Ok(())
     }
 
-    /// Turns the unsent requests into a batch of entries, and rejects any that do not fit. Returns the entries,
-    /// their requests, and the requests that must be proposed on their own.
-    fn take_unsent(
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    /// Returns the number of unsent requests, an upper bound on their total size, and the size of each.
+    pub(crate) fn unsent_sizes(&self) -> (u64, u64, impl Iterator<Item = u64> + '_) {
+        let unsent = self.unsent.iter().filter_map(|request| self.get(*request));
+        (self.unsent.len() as u64, self.bytes, unsent.map(|pending| pending.operation.command_len()))
+    }
+
+    /// Passes each unsent command to `hold`, with its request and its timeout, as if it were forwarded to the leader of
+    /// `term`. An error fails the request. Other requests stay unsent.
+    pub(crate) fn hand_over_unsent(
         &mut self,
         local: &Local,
-        prepare: &PrepareStep,
+        term: u64,
+        mut hold: impl FnMut(u64, ProposalPayload, Option<Micros>) -> Result<()>,
+    ) {
+        for request in std::mem::take(&mut self.unsent) {
+            let Some(pending) = self.pending.get_mut(request) else { continue };
+            let payload = pending.operation.proposal_payload(&self.own, |data| data.clone());
+            let Some(payload) = payload.filter(|payload| payload.kind.is_batched()) else {
+                self.unsent.push_back(request);
+                continue;
+            };
+            pending.state = RequestState::Forwarded { term };
+            if let Err(error) = hold(request, payload, pending.time_left(local.now)) {
+                self.complete(request, Err(error));
+            }
+        }
+    }
+
+    /// Turns the unsent requests into a batch of entries, and rejects any that do not fit. Returns the entries,
+    /// their requests, and the requests that must be proposed on their own.
+    pub(crate) fn take_unsent(
+        &mut self,
+        local: &Local,
+        frozen_time: Option<u64>,
         log_time: &mut LogTime,
     ) -> (Vec<Entry>, Vec<u64>, Vec<u64>) {
         let mut entries = Vec::with_capacity(self.unsent.len());
@@ -116,7 +124,7 @@ impl Requests {
                 continue;
             };
             bytes = bytes.saturating_add(data.len() as u64);
-            let mut context = log_time.context(local, prepare, kind, local.origin(request));
+            let mut context = log_time.context(local, frozen_time, kind, local.origin(request));
             if let Some(place) = place {
                 note_session(&mut context, place);
             }
@@ -143,238 +151,48 @@ impl Requests {
             self.appended.insert(index, request);
         }
     }
-}
 
-impl LogTime {
-    pub(crate) fn context(
-        &mut self,
-        local: &Local,
-        prepare: &PrepareStep,
-        kind: EntryKind,
-        origin: Origin,
-    ) -> EntryContext {
-        // Log time advances immediately, because the next entry may be created before raft appends this one.
-        let newest = prepare.frozen_time().unwrap_or_else(|| self.next(local.wall_us, local.now));
-        let time_us = if known_bugs::on(Bug::ClockGoesBack) { local.wall_us } else { newest };
-        Context { kind, time_us, origin }.encode()
-    }
-}
-
-impl Core {
-    /// Submits commands. Each gets its own completion later.
-    pub fn propose(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
-        self.take_commands(proposals, timeout, Operation::Command);
+    pub(crate) fn uncommitted_bytes(&self) -> u64 {
+        self.uncommitted_bytes
     }
 
-    /// Like [`Core::propose`], but retries each command until its deadline, as long as its outcome can still
-    /// be determined. Each is still applied at most once (`own_session`).
-    pub fn propose_once(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
-        self.take_commands(proposals, timeout, Operation::once);
+    pub(crate) fn bytes_appended(&mut self, bytes: u64) {
+        self.uncommitted_bytes = self.uncommitted_bytes.saturating_add(bytes);
     }
 
-    fn take_commands(
-        &mut self,
-        proposals: Vec<(Token, Bytes)>,
-        timeout: Option<Micros>,
-        operation: impl Fn(Bytes) -> Operation,
-    ) {
-        let not_serving = self.local.not_serving().or_else(|| self.program.held_back(&self.local));
-        for (token, data) in proposals {
-            if let Some(error) = &not_serving {
-                self.requests.completions.push(Completion { token, result: Err(error.clone()) });
-                continue;
-            }
-            let Core { local, consensus, pipeline, requests, .. } = self;
-            requests.accept_within_limits(
-                local,
-                requests.check_proposal_limits(local, consensus, pipeline, data.len() as u64),
-                token,
-                operation(data),
-                timeout,
-            );
-        }
+    pub(crate) fn bytes_committed(&mut self, bytes: u64) {
+        self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(bytes);
     }
 
-    /// Whether this node is a leader that currently accepts proposals. The bootstrap entry must exist,
-    /// because it determines the version in which commands are applied (S22, versions).
-    pub(crate) fn takes_proposals(&self) -> bool {
-        let has_begun = !self.local.cluster.incarnation.is_empty() || self.peers.founding_directories.is_some();
-        has_begun && self.can_append()
-    }
-
-    /// Whether this node is a leader that can append entries now. Its disk must not be hung (S4, hung disk),
-    /// its log must have room, and no leadership transfer may be in progress.
-    pub(crate) fn can_append(&self) -> bool {
-        self.consensus.is_leader()
-            && self.consensus.transferee().is_none()
-            && !self.writes.hung()
-            && !self.snapshots.waits_for_snapshot(&self.local)
-            && !self.repairs.is_draining()
-            && self.local.cluster.is_voter(self.local.id)
-    }
-
-    /// Whether there is a leader that takes proposals from this node now.
-    pub(crate) fn reaches_leader(&self) -> bool {
-        let leader = self.consensus.leader_id();
-        let listens = || self.peers.info(leader).is_some_and(|info| info.listener.is_some());
-        self.takes_proposals()
-            || (!self.consensus.is_leader()
-                && leader != 0
-                && self.peers.listens_to(&self.local, &self.consensus, leader)
-                && listens())
-    }
-
-    /// Passes all waiting proposals to the leader: as one MsgPropose if this node leads, and otherwise as
-    /// forwards.
-    pub(crate) fn flush_proposals(&mut self) {
-        if self.requests.unsent.is_empty() {
-            return;
-        }
-        if self.takes_proposals() {
-            self.append_unsent();
-        } else if !self.consensus.is_leader()
-            && self.consensus.leader_id() != 0
-            && self.peers.listens_to(&self.local, &self.consensus, self.consensus.leader_id())
-        {
-            self.forwards.forward_unsent(&self.local, &self.consensus, &self.peers, &mut self.requests, &mut self.out);
-        }
-    }
-
-    fn append_unsent(&mut self) {
-        self.follow_leadership();
-        let unsent = self.requests.unsent.iter().filter_map(|request| self.requests.pending.get(*request));
-        if self.prepare.holds_commands(
-            &self.local,
-            &self.peers,
-            &self.pipeline,
-            self.requests.unsent.len() as u64,
-            self.requests.bytes,
-            unsent.map(|pending| pending.operation.command_len()),
-        ) {
-            self.prepare.hold_unsent(&self.local, &mut self.requests);
-        }
-        let (entries, requests, others) = self.requests.take_unsent(&self.local, &self.prepare, &mut self.log_time);
-        if !entries.is_empty() {
-            match self.append(entries) {
-                Some((first, term)) => {
-                    for (index, request) in (first..).zip(requests) {
-                        self.requests.mark_appended(request, index, term);
-                    }
+    /// Resolves the requests whose entries were appended at or below `upto`. At each index, either the
+    /// request's entry or another leader's is now committed.
+    pub(crate) fn settle_appended(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable, upto: u64) {
+        while let Some(first) = self.appended.first_entry().filter(|first| *first.key() <= upto) {
+            let (index, request) = first.remove_entry();
+            let here = consensus.log().known_term(index);
+            let Some(pending) = self.pending.get_mut(request) else { continue };
+            if let RequestState::Appended { index: at, term, committed } = &mut pending.state {
+                if *at != index {
+                    // The request has since been retried, and has a different entry.
+                    continue;
                 }
-                None => {
-                    // Unreachable: a leader that accepts proposals accepts these. If it does happen, they
-                    // were definitely not appended, and their payloads are gone.
-                    for request in requests {
-                        let error = Error::not_done(ErrorCode::LeadershipLost, "raft rejected the proposal; retry it");
-                        self.requests.complete(request, Err(error));
-                    }
+                if here == Some(*term) {
+                    // A session's command can be committed without being applied. That is known only once the
+                    // session table reaches it.
+                    *committed = !pending.operation.is_in_session();
+                    continue;
                 }
-            }
-        }
-        for request in others {
-            self.propose_other(request);
-        }
-    }
-
-    /// Appends entries to our own log as its leader. Returns the index of the first one, and the
-    /// term.
-    pub(crate) fn append(&mut self, entries: Vec<Entry>) -> Option<(u64, u64)> {
-        let first = self.consensus.last_index().saturating_add(1);
-        let entries = self.consensus.propose(entries)?;
-        let bytes: u64 = entries.iter().map(|e| e.data.len() as u64).sum();
-        self.follow_leadership();
-        self.prepare.note_own_entries(&self.local, &mut self.pipeline, &mut self.out, &entries);
-        self.consensus.keep_payloads(entries);
-        self.requests.uncommitted_bytes = self.requests.uncommitted_bytes.saturating_add(bytes);
-        Some((first, self.consensus.term()))
-    }
-
-    /// Appends an internal entry on behalf of a request, which completes when its node applies the entry.
-    pub(crate) fn append_request(&mut self, kind: EntryKind, data: Vec<u8>, origin: Origin) -> Proposed {
-        let is_change = kind == EntryKind::ChangeMembers;
-        let entry_type = if is_change { EntryType::EntryConfChangeV2 } else { EntryType::EntryNormal } as i32;
-        let entry = Entry {
-            entry_type,
-            data: data.into(),
-            context: self.log_time.context(&self.local, &self.prepare, kind, origin),
-            ..Entry::default()
-        };
-        let Some((index, term)) = self.append(vec![entry]) else { return Proposed::Later };
-        self.commit_coalescer.note_entry_for_all(&self.consensus, index);
-        Proposed::At(index, term)
-    }
-
-    pub(crate) fn append_planned(&mut self, kind: EntryKind, planned: Planned, origin: Origin) -> Proposed {
-        match planned {
-            Planned::Entry(data) => self.append_request(kind, data, origin),
-            Planned::Already => Proposed::Already,
-            Planned::Later => Proposed::Later,
-        }
-    }
-
-    /// Proposes a membership change, an admin command or a leader transfer. Only a leader can do this, one at a time.
-    fn propose_other(&mut self, request: u64) {
-        let Some(pending) = self.requests.pending.get(request) else { return };
-        let origin = self.local.origin(request);
-        let proposed = match &pending.operation {
-            Operation::Change(change) => self.propose_change(&change.clone(), origin),
-            Operation::Admin(command) => self.propose_admin(*command, origin),
-            Operation::Transfer(to) => {
-                let to = *to;
-                return match self.transfers.transfer_leadership(&self.local, &mut self.consensus, &self.peers, to) {
-                    Ok(target) => self.transfers.await_transfer(
-                        &self.local,
-                        &self.consensus,
-                        &mut self.requests,
-                        request,
-                        target,
-                        false,
-                    ),
-                    Err(error) => self.requests.complete(request, Err(error)),
-                };
-            }
-            _ => return,
-        };
-        match proposed {
-            Ok(Proposed::At(index, term)) => {
-                self.requests.mark_appended(request, index, term);
-                self.requests.await_goals(request, u64::MAX, None);
-            }
-            Ok(Proposed::Already) => self.taken_without_entry(request, self.consensus.term(), self.local.core_applied),
-            Ok(Proposed::Later) => self.requests.later.push(request),
-            Err(error) => self.requests.complete(request, Err(error)),
-        }
-    }
-
-    /// Continues a request that the leader of `term` has accepted without an entry, when it had applied up to `index`.
-    pub(super) fn taken_without_entry(&mut self, request: u64, term: u64, index: u64) {
-        let Some(pending) = self.requests.pending.get_mut(request) else { return };
-        match pending.operation {
-            Operation::Admin(command) if command.needs_machine() => {
-                self.reads.await_machine(&self.pipeline, &mut self.requests, &mut self.queries, request, index)
-            }
-            // The leader appends the entry later. The request completes when this node applies it.
-            Operation::Admin(_) => pending.state = RequestState::Forwarded { term },
-            _ => {
-                self.requests.await_goals(request, index, Some(RequestState::AwaitingEffect));
-                self.requests.check_goals(&self.local);
-            }
-        }
-    }
-
-    /// Returns an empty list for a feature's internal entries.
-    pub(crate) fn own_entries(&self) -> OwnEntries {
-        OwnEntries::new(self.can_append(), self.consensus.last_index())
-    }
-
-    pub(crate) fn append_own(&mut self, entries: OwnEntries) {
-        for (kind, data) in entries.into_entries() {
-            if matches!(self.append_request(kind, data, self.local.origin(u64::MAX)), Proposed::Later) {
-                // Unreachable: a leader that can append does append. The feature now counts on an entry that is missing.
-                self.fail(Error::unknown(
-                    ErrorCode::Internal,
-                    "raft rejected an internal entry; please report this bug",
-                ));
+                if here.is_none() {
+                    // A received snapshot covers the index, so this node cannot tell which entry was there.
+                    self.result_lost(request, index);
+                    continue;
+                }
+                let error = Error::not_done(
+                    ErrorCode::LeadershipLost,
+                    "leadership was lost and the entry was overwritten, so it was not committed; retry the \
+                     request",
+                );
+                self.complete(request, Err(error.with_index(index).with_leader(peers.leader_hint(local, consensus))));
             }
         }
     }

@@ -25,11 +25,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::operation::Operation;
+use super::operation::{Operation, PendingQuery};
 use super::pending::{Pending, RequestState};
 use super::propose::overloaded;
 use super::query_queue::{Admitted, QueryQueue};
-use super::read_index::PendingReads;
 use super::Requests;
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
@@ -41,7 +40,6 @@ use crate::types::machine::{MachineQuery, Outcome};
 use crate::types::reply_budget::{Account, Reservation, ResultKind};
 use crate::types::request::{Query, Reply, Token, MAX_ANSWER};
 use crate::types::status::Role;
-use crate::Core;
 
 /// The limits on the number and total size of outstanding queries. A single query may be larger.
 const ASKED: usize = 1024;
@@ -51,15 +49,6 @@ const ASKED_BYTES: u64 = 64 << 20;
 const LOST: Micros = 30_000_000;
 /// How long room stays reserved for a result. A slower query must not delay the queries of other clients.
 const RESERVATION_US: Micros = 1_000_000;
-
-/// A linearizable or stale query that has no reply yet.
-#[derive(Debug)]
-pub(crate) struct PendingQuery {
-    pub data: Bytes,
-    account: Account,
-    /// The size of a result that was dropped, or 0.
-    last_size: usize,
-}
 
 /// The callers that wait for the answer to a query.
 pub(super) enum Asker {
@@ -122,37 +111,9 @@ impl Queries {
     }
 }
 
-pub(super) fn accept_query(
-    local: &Local,
-    requests: &mut Requests,
-    reads: &mut PendingReads,
-    queries: &Queries,
-    token: Token,
-    query: Query,
-    timeout: Option<Micros>,
-) {
-    if let Err(error) = requests.check_query(local, &query) {
-        return requests.answer(token, Err(error));
-    }
-    let Query { data, not_before, seen, account, .. } = query;
-    let account = account.unwrap_or_else(|| queries.default_account.clone());
-    let Some(seen) = seen else {
-        requests.query_count = requests.query_count.saturating_add(1);
-        return reads.accept_read(
-            local,
-            requests,
-            token,
-            Operation::Query(PendingQuery { data, account, last_size: 0 }),
-            timeout,
-        );
-    };
-    requests.watches.add(&data, requests.pending.next(), account, seen, not_before, local.now);
-    requests.accept(local, token, Operation::Watch(data), timeout);
-}
-
 /// Checks that this node has a state of its cluster to answer a stale query from. The error makes a client try
 /// another node.
-pub(super) fn check_stale_state(local: &Local, role: Role, pipeline: &ApplyPipeline, replay_to: u64) -> Result<()> {
+pub(crate) fn check_stale_state(local: &Local, role: Role, pipeline: &ApplyPipeline, replay_to: u64) -> Result<()> {
     let reason = if role == Role::Waiting || local.cluster.incarnation.is_empty() {
         "it has not joined a cluster yet"
     } else if pipeline.applied_index() < replay_to {
@@ -185,7 +146,7 @@ pub(super) fn charged(account: &Account, answer: Result<Reply>) -> Option<Result
     Some(Ok(Reply::Answered { data: account.hold(data, ResultKind::Query)?, index, digest }))
 }
 
-fn answer_to_query(pipeline: &ApplyPipeline, outcome: Outcome) -> Result<Reply> {
+pub(crate) fn answer_to_query(pipeline: &ApplyPipeline, outcome: Outcome) -> Result<Reply> {
     match outcome {
         Ok(data) if data.len() > MAX_ANSWER => Err(too_large(data.len())),
         Ok(data) => {
@@ -225,8 +186,21 @@ impl Requests {
 }
 
 impl Queries {
+    /// Checks a query, and returns its operation. That must be the next one that `requests` accepts.
+    pub(super) fn operation(&self, local: &Local, requests: &mut Requests, query: Query) -> Result<Operation> {
+        requests.check_query(local, &query)?;
+        let Query { data, not_before, seen, account, stale } = query;
+        let account = account.unwrap_or_else(|| self.default_account.clone());
+        if let Some(seen) = seen.filter(|_| !stale) {
+            requests.watches.add(&data, requests.pending.next(), account, seen, not_before, local.now);
+            return Ok(Operation::Watch(data));
+        }
+        requests.query_count = requests.query_count.saturating_add(1);
+        Ok(Operation::Query(PendingQuery { data, account, last_size: 0 }))
+    }
+
     /// Accepts a stale query, and queues it for the application immediately.
-    pub(super) fn accept_stale(
+    pub(crate) fn accept_stale(
         &mut self,
         local: &Local,
         requests: &mut Requests,
@@ -234,19 +208,14 @@ impl Queries {
         query: Query,
         timeout: Option<Micros>,
     ) {
-        if let Err(error) = requests.check_query(local, &query) {
-            return requests.answer(token, Err(error));
+        match self.operation(local, requests, query) {
+            Ok(query) => {
+                let request = requests.pending.next();
+                requests.accept(local, token, query, timeout);
+                self.queue_query(requests, request);
+            }
+            Err(error) => requests.answer(token, Err(error)),
         }
-        let (request, account) =
-            (requests.pending.next(), query.account.unwrap_or_else(|| self.default_account.clone()));
-        requests.query_count = requests.query_count.saturating_add(1);
-        requests.accept(
-            local,
-            token,
-            Operation::Query(PendingQuery { data: query.data, account, last_size: 0 }),
-            timeout,
-        );
-        self.queue_query(requests, request);
     }
 
     /// Queues a query for the application once its read has completed. Returns false if the request is not a
@@ -304,7 +273,7 @@ impl Queries {
         }
     }
 
-    fn deliver(
+    pub(crate) fn deliver(
         &mut self,
         local: &Local,
         pipeline: &ApplyPipeline,
@@ -382,19 +351,5 @@ impl Queries {
                 requests.watches.ask_again(&query);
             }
         }
-    }
-}
-
-impl Core {
-    /// Handles the application's result for this query. The result is dropped if no caller is waiting for it.
-    pub fn query_answered(&mut self, id: u64, outcome: Outcome) {
-        let answer = answer_to_query(&self.pipeline, outcome);
-        self.queries.deliver(&self.local, &self.pipeline, &mut self.requests, id, answer);
-    }
-
-    /// Records that the application has received everything sent to it. Cancelled queries no longer use
-    /// memory in transit, and watched queries that have been outstanding for too long are treated as lost.
-    pub fn queries_taken(&mut self) {
-        self.queries.queries_taken(&self.local, &mut self.requests);
     }
 }

@@ -2,8 +2,8 @@ use super::*;
 use crate::test_cores::{leader, lone_leader, sent};
 use crate::types::machine::{MachineAnswer, MachineQuery, MachineRequest, Outcome};
 use crate::types::reply_budget::{Account, ReplyBudget};
-use crate::types::request::Request;
-use crate::types::request::{Query, MAX_ANSWER};
+use crate::types::request::{Query, Request, MAX_ANSWER};
+use crate::Core;
 
 /// Everything that a core has said, with every write synced at once.
 #[derive(Default)]

@@ -20,15 +20,15 @@ use raft::ReadState;
 
 use super::operation::Operation;
 use super::pending::RequestState;
+use super::queries::Queries;
+use super::Requests;
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::Micros;
+use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::replication::pending_writes::PendingWrites;
-use crate::requests::queries::Queries;
-use crate::requests::Requests;
-use crate::types::request::{Reply, Token};
+use crate::types::request::{Query, Reply, Token};
 
 struct Round {
     counter: u64,
@@ -116,6 +116,23 @@ impl PendingReads {
         requests.accept(local, token, operation, timeout);
     }
 
+    /// Accepts a linearizable query, or a watch.
+    pub(crate) fn accept_query(
+        &mut self,
+        local: &Local,
+        requests: &mut Requests,
+        queries: &Queries,
+        token: Token,
+        query: Query,
+        timeout: Option<Micros>,
+    ) {
+        match queries.operation(local, requests, query) {
+            Ok(watch @ Operation::Watch(_)) => requests.accept(local, token, watch, timeout),
+            Ok(query) => self.accept_read(local, requests, token, query, timeout),
+            Err(error) => requests.answer(token, Err(error)),
+        }
+    }
+
     pub(crate) fn begin_round(
         &mut self,
         local: &Local,
@@ -148,19 +165,15 @@ impl PendingReads {
             }
             return;
         }
-        let context = read_context(local, counter);
-        consensus.read_index(context);
+        consensus.read_index(read_context(local, counter));
     }
 
     /// Retries rounds that timed out, with a new context (S16, reads).
     pub(crate) fn retry_overdue(&mut self, local: &Local, requests: &Requests) {
-        let least = u64::try_from(local.config.tick_interval.as_micros()).unwrap_or(u64::MAX).saturating_mul(2);
+        let least = micros(local.config.tick_interval).saturating_mul(2);
         let patience = self.patience.clamp(least, local.grace().max(least));
-        let now = local.now;
-        let (old, young) = std::mem::take(&mut self.rounds)
-            .into_iter()
-            .partition(|r: &Round| now.saturating_sub(r.started) >= patience);
-        self.rounds = young;
+        let old: Vec<Round> =
+            self.rounds.extract_if(.., |it| local.now.saturating_sub(it.started) >= patience).collect();
         if !old.is_empty() {
             // On a slow connection, the response may still be in flight and arrive after its round was
             // replaced. Give the next round more time.
@@ -179,8 +192,7 @@ impl PendingReads {
 
     fn retry_rounds(&mut self, requests: &Requests, rounds: Vec<Round>) {
         for round in rounds {
-            let pending = &requests.pending;
-            self.waiting.extend(round.requests.into_iter().filter(|r| pending.contains(*r)));
+            self.waiting.extend(round.requests.into_iter().filter(|r| requests.pending.contains(*r)));
         }
     }
 
@@ -193,11 +205,7 @@ impl PendingReads {
         states: Vec<ReadState>,
     ) {
         for state in states {
-            let counter = match self.rounds.iter().find(|r| read_context(local, r.counter) == state.request_ctx) {
-                Some(round) => round.counter,
-                None => continue,
-            };
-            let at = self.rounds.iter().position(|r| r.counter == counter);
+            let at = self.rounds.iter().position(|round| read_context(local, round.counter) == state.request_ctx);
             if let Some(round) = at.map(|i| self.rounds.remove(i)) {
                 self.patience = local.now.saturating_sub(round.started).saturating_mul(2);
                 self.confirm(state.index, round.requests);

@@ -4,7 +4,7 @@
 //! A forward is repeated with its original number and proposals. The leader accepts each number once, so this is safe
 //! for every kind of request, with or without a session. Raft repeats its own messages.
 
-use super::forward::{Forwards, SentForward};
+use super::forward::Forwards;
 use super::Requests;
 use crate::actions::{Actions, Outbound, PeerMessage};
 use crate::consensus::Consensus;
@@ -14,7 +14,7 @@ use crate::types::cluster::NodeId;
 
 impl Forwards {
     /// Repeats the forwards that may have been lost, in order, if their leader is connected.
-    pub(super) fn resend(
+    pub(crate) fn resend(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -23,9 +23,8 @@ impl Forwards {
         out: &mut Actions,
     ) {
         let term = consensus.term();
-        let mut forwards = std::mem::take(&mut self.sent);
-        let is_connected = |sent: &SentForward| peers.info(sent.to).is_some_and(|info| info.connected);
-        for sent in forwards.values_mut().filter(|sent| sent.needs_resend && is_connected(sent)) {
+
+        for sent in self.sent.values_mut().filter(|sent| sent.needs_resend && peers.is_connected(sent.to)) {
             sent.needs_resend = false;
             let is_awaited = sent.requests().any(|request| requests.is_forwarded(request, term));
             if sent.message.term != term || !is_awaited {
@@ -40,7 +39,6 @@ impl Forwards {
             }
             out.messages.push(Outbound { to: sent.to, body: PeerMessage::Forward(message) });
         }
-        self.sent = forwards;
     }
 
     pub(crate) fn stream_ended(&mut self, peer: NodeId) {

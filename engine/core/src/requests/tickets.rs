@@ -29,7 +29,7 @@ impl Requests {
     /// Reserves an id for a node at `addr`. If a member already has this address, returns that member's id
     /// instead of allocating one. Only an up-to-date leader answers from local state. A follower may not have
     /// seen the member's removal yet, so it goes through the log.
-    pub(super) fn reserve_id(
+    pub(crate) fn reserve_id(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -47,7 +47,7 @@ impl Requests {
     /// While there is no leader, answers id requests for known members from local state. The log is
     /// unavailable without a leader, and the missing vote may belong to the very member that needs its ticket
     /// in order to restart.
-    pub(super) fn answer_known_ids(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable) {
+    pub(crate) fn answer_known_ids(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable) {
         if consensus.leader_id() != 0 {
             return;
         }

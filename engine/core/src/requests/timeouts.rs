@@ -1,18 +1,17 @@
 //! Fails the requests that are overdue, with an error that says what each was waiting for.
 
+use super::operation::Operation;
+use super::pending::{Pending, RequestState};
 use super::{fate, Requests};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::machine_versions::founders_without_version;
+use crate::peers::bootstrap::founders_without_version;
 use crate::peers::table::PeerTable;
 use crate::replication::pending_writes::PendingWrites;
-use crate::requests::operation::Operation;
-use crate::requests::pending::{Pending, RequestState};
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::request::Token;
-use crate::Core;
 
 /// Returns how far to extend a join with the default deadline, if a leader is serving this node.
 fn still_served(local: &Local, consensus: &Consensus, peers: &PeerTable, pending: &Pending) -> Option<Micros> {
@@ -75,7 +74,7 @@ fn why_late(pending: &Pending, committed: Committed) -> &'static str {
 }
 
 impl Requests {
-    fn refuse_unsent_calls(
+    pub(crate) fn refuse_unsent_calls(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -89,15 +88,13 @@ impl Requests {
             pending.state == RequestState::Unsent
                 && !matches!(pending.operation, Operation::Snapshot | Operation::BecomeMember { .. })
         };
-        let calls = self.pending.iter().filter(|(_, pending)| is_call(pending.token) && waits(pending));
-        let calls: Vec<u64> = calls.map(|(request, _)| request).collect();
-        for request in calls {
+        for request in self.select(|pending| is_call(pending.token) && waits(pending)) {
             let message = format!("node {} has no leader; {}", local.id, why_no_leader(local, consensus, peers));
             self.complete(request, Err(Error::not_done(ErrorCode::NoLeader, message)));
         }
     }
 
-    fn end_overdue(
+    pub(crate) fn end_overdue(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -141,21 +138,5 @@ impl Requests {
             };
             self.end(request, Err(error.with_leader(peers.leader_hint(local, consensus))));
         }
-    }
-}
-
-impl Core {
-    /// Rejects client calls that have waited two election timeouts for a leader, since another node may know
-    /// one. Local callers have no other node to try, so they wait until their deadline.
-    pub fn refuse_calls_without_leader(&mut self, is_call: impl Fn(Token) -> bool) {
-        let follows_log = self.follows_log();
-        self.requests.refuse_watches(&self.local, follows_log, &is_call);
-        self.requests.refuse_unsent_calls(&self.local, &self.consensus, &self.peers, is_call);
-    }
-
-    /// Completes the requests whose deadline has passed.
-    pub fn expire(&mut self) {
-        let follows_log = self.follows_log();
-        self.requests.end_overdue(&self.local, &self.consensus, &self.peers, &self.writes, &self.pipeline, follows_log);
     }
 }

@@ -34,14 +34,13 @@ use super::operation::Operation;
 use super::propose::overloaded;
 use super::queries::{charged, size_of_result, Asked};
 use super::query_queue::QueryQueue;
+use super::Requests;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::local::Local;
-use crate::requests::Requests;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::reply_budget::Account;
 use crate::types::request::{Reply, Token};
-use crate::Core;
 
 /// The minimum interval between two results for a query's watchers, and the maximum pause between two scans.
 const PACE: Micros = 50_000;
@@ -139,7 +138,7 @@ impl Watched {
     }
 
     /// Invalidates the last result, and any outstanding one.
-    fn is_old(&mut self) {
+    fn invalidate(&mut self) {
         self.overtaken = self.asked.is_some();
         self.known = self.known.map(|(digest, _)| (digest, OLD));
     }
@@ -281,7 +280,7 @@ impl Watches {
         let Some(looked_at) = self.looked_at else { return 0 };
         let took = match self.asked {
             0 => self.answered_at.saturating_sub(looked_at),
-            _ => PACE, // it is still at work
+            _ => PACE, // the application is still running the last scan's queries
         };
         let passed = if self.all { self.queries.len() } else { self.suspects.len() };
         if !self.was_heavy && took <= LIGHT_US && passed <= LIGHT_QUERIES {
@@ -301,7 +300,7 @@ impl Watches {
             Changed::Answers(ids) => {
                 for query in ids.iter().filter_map(|id| self.by_id.get(id)) {
                     if let Some(watched) = self.queries.get_mut(query) {
-                        watched.is_old();
+                        watched.invalidate();
                         self.suspects.insert(query.clone());
                     }
                 }
@@ -380,6 +379,15 @@ impl Watches {
 }
 
 impl Requests {
+    /// Notes that the state has changed, so that watched queries may have other results.
+    pub(crate) fn state_changed(&mut self, changed: Changed) {
+        self.watches.applied(changed);
+    }
+
+    pub(crate) fn next_watch_scan(&self) -> Option<Micros> {
+        self.watches.next_poll()
+    }
+
     /// Delivers a query result to the watchers that have a different one.
     pub(super) fn tell_watchers(
         &mut self,
@@ -391,7 +399,7 @@ impl Requests {
         answer: Result<Reply>,
     ) {
         if self.watches.queries.get(query).is_none_or(|watched| watched.id != id) {
-            return; // the query was forgotten meanwhile, and changes of this answer with it
+            return; // the query was dropped meanwhile, so this result may be out of date
         }
         self.watches.answer_came(query);
         self.watches.answered_at = local.now;
@@ -445,7 +453,7 @@ impl Requests {
 
     /// Rejects clients' watches if this node has not followed the log for two election timeouts, so that they
     /// try another node.
-    pub(super) fn refuse_watches(&mut self, local: &Local, follows_log: bool, is_call: impl Fn(Token) -> bool) {
+    pub(crate) fn refuse_watches(&mut self, local: &Local, follows_log: bool, is_call: impl Fn(Token) -> bool) {
         if self.watches.len() == 0 || follows_log {
             self.watches.current_at = local.now;
             return;
@@ -460,20 +468,5 @@ impl Requests {
         for request in calls {
             self.complete(request, Err(Error::not_done(ErrorCode::NoLeader, text.clone())));
         }
-    }
-}
-
-impl Core {
-    /// Whether this node is in contact with its leader and applying what it commits. A known leader is not
-    /// enough: a partitioned follower keeps its leader until its next campaign, and a learner keeps it
-    /// forever.
-    pub(crate) fn follows_log(&self) -> bool {
-        let silent = self.consensus.election_elapsed();
-        let heard = silent <= self.local.config.election_tick.saturating_mul(2);
-        self.consensus.leader_id() != 0
-            && (self.consensus.is_leader() || heard)
-            && !self.writes.hung()
-            && !self.program.is_held_back()
-            && self.pipeline.suspect.is_none()
     }
 }

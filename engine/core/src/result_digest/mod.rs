@@ -19,7 +19,6 @@ mod recent_outcomes;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::types::checksum;
 use notes::{DigestNotes, DigestPoint};
 use recent_outcomes::RecentOutcomes;
 
@@ -57,15 +56,6 @@ fn mix(sum: u64, index: u64, digest: u64) -> u64 {
     }
     // 0 is the sum of a window without events.
     (word ^ (word >> 31)).max(1)
-}
-
-/// Returns the digest of one outcome. For a command that raised, only that fact counts, because messages may
-/// contain addresses. Otherwise the result bytes count.
-pub(crate) fn digest(outcome: Result<&[u8], ()>) -> u64 {
-    match outcome {
-        Err(()) => 1,
-        Ok(bytes) => 1 << 63 | (bytes.len() as u64) << 32 | u64::from(checksum::crc32c(bytes)),
-    }
 }
 
 impl ResultDigest {
@@ -268,6 +258,7 @@ impl ResultDigest {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::types::machine::outcome_digest;
 
     pub const RAISED: u64 = 1;
 
@@ -342,9 +333,9 @@ pub(super) mod tests {
 
     #[test]
     fn results_count_by_their_bytes() {
-        assert_ne!(digest(Ok(b"a")), digest(Ok(b"b")));
-        assert_ne!(digest(Ok(b"")), digest(Err(())));
-        assert_eq!(digest(Ok(b"a")), digest(Ok(&[97])));
+        assert_ne!(outcome_digest(Ok(b"a")), outcome_digest(Ok(b"b")));
+        assert_ne!(outcome_digest(Ok(b"")), outcome_digest(Err(())));
+        assert_eq!(outcome_digest(Ok(b"a")), outcome_digest(Ok(&[97])));
     }
 
     #[test]

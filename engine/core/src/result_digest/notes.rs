@@ -6,26 +6,20 @@
 //! machine's current state: they make no claim about entries after their end, and at startup they are durably
 //! truncated to the state machine's starting index before it receives anything.
 
-use crate::actions::Actions;
-use crate::apply::pipeline::ApplyPipeline;
-use crate::divergence::compare::Divergence;
-use crate::Core;
-
 /// The number of bytes that a node's directory has for the notes.
 pub const MAX_NOTES: usize = 4088;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DigestNotes {
-    /// The notes are complete from this index …
+    /// The first and the last index that the notes cover completely.
     pub known_from: u64,
-    /// … to this index.
     pub applied: u64,
     /// The sums after each event, ascending by index.
     pub events: Vec<DigestPoint>,
 }
 
 impl DigestNotes {
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let events = self.events.iter().flat_map(|mark| [mark.index, mark.sum]);
         [self.known_from, self.applied].into_iter().chain(events).flat_map(u64::to_le_bytes).collect()
     }
@@ -47,29 +41,6 @@ impl DigestNotes {
 /// notes; 0 if they do not say it.
 pub fn noted_applied(notes: &[u8]) -> u64 {
     DigestNotes::decode(notes).applied
-}
-
-impl ApplyPipeline {
-    pub(crate) fn digest_notes(&self) -> Option<Vec<u8>> {
-        self.is_durable().then(|| self.result_digest.notes().encode())
-    }
-}
-
-impl Divergence {
-    pub(crate) fn write_notes(&mut self, pipeline: &ApplyPipeline, out: &mut Actions) {
-        let applied = pipeline.result_digest.applied();
-        if self.notes_upto != applied {
-            self.notes_upto = applied;
-            out.digest_notes = pipeline.digest_notes();
-        }
-    }
-}
-
-impl Core {
-    /// Returns the notes to be kept for the next start, or `None` for a machine that starts empty.
-    pub fn digest_notes(&self) -> Option<Vec<u8>> {
-        self.pipeline.digest_notes()
-    }
 }
 
 /// The sum after the entry at this index.

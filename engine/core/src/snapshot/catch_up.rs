@@ -24,7 +24,7 @@ pub(crate) struct CatchUpBackups {
 
 /// Whether an alarm leaves open that two members have different states. A member that was not compared is in no
 /// group, so it may differ from all others. Differences from before a repair no longer count.
-pub(super) fn may_differ(cluster: &ClusterState, repair_index: u64, members: [NodeId; 2]) -> bool {
+pub(crate) fn may_differ(cluster: &ClusterState, repair_index: u64, members: [NodeId; 2]) -> bool {
     let differences = cluster.checks.iter().flat_map(|record| &record.differences);
     differences
         .filter(|difference| difference.index > repair_index)
@@ -39,7 +39,7 @@ impl CatchUpBackups {
 
     /// Whether the state at `applied` is saved, so that the snapshot at `index` may replace it. If not, a backup
     /// becomes due.
-    pub(super) fn admits(&mut self, from: NodeId, index: u64, applied: u64) -> bool {
+    pub(crate) fn admits(&mut self, from: NodeId, index: u64, applied: u64) -> bool {
         let saved = self.replaced.iter().any(|state| state.index >= applied);
         self.offer = (!saved).then_some((from, index));
         saved
@@ -50,7 +50,7 @@ impl CatchUpBackups {
         self.offer.filter(|(_, index)| applied < *index).map(|(from, _)| from)
     }
 
-    pub(super) fn saved(&mut self, state: ReplacedState) {
+    pub(crate) fn saved(&mut self, state: ReplacedState) {
         (self.offer, self.failure) = (None, None);
         self.replaced.push(state);
     }

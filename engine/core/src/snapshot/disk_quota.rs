@@ -53,4 +53,9 @@ impl Snapshots {
         }
         entries.len()
     }
+
+    /// Records that the log cache now has the entries that were admitted in this turn.
+    pub(crate) fn end_turn(&mut self) {
+        self.admitted_bytes = 0;
+    }
 }

@@ -10,12 +10,10 @@
 //!   may vote, and may receive the snapshot from a leader that jumped first.
 //! - All nodes start from the same committed log, so their snapshots hold the same state.
 
-use std::sync::Arc;
-
+use super::Snapshots;
 use crate::apply::sessions::Sessions;
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::snapshot::Snapshots;
 use crate::types::log_state::SnapshotMeta;
 
 /// Returns the index that the log still has to jump to, if any.
@@ -34,7 +32,7 @@ impl Snapshots {
     ) {
         if pending_jump(local, consensus).is_some() && consensus.restore(&meta) {
             sessions.advance(meta.index);
-            self.received = Some((Arc::new(meta), sessions));
+            self.keep_received(meta, sessions);
         }
     }
 

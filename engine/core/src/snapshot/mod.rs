@@ -1,37 +1,45 @@
 //! Snapshots: when one is taken, what it contains, and how much of the log can be
 //! compacted afterwards (S6 snapshot before log, S13 members at their index, S19 snapshot pace).
 
+pub(crate) mod catch_up;
+mod disk_quota;
+pub(crate) mod index_jump;
+pub(crate) mod repair;
+mod send_retries;
+mod stagger;
+#[cfg(test)]
+mod tests;
+pub(crate) mod transfer;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::{CommandName, Sessions};
-use crate::clock::Micros;
+use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::repair::pending_repair;
 use crate::replication::pending_writes::PendingWrites;
 use crate::requests::Requests;
-use crate::switch::obsolete_index;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::error::{Error, ErrorCode};
 use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::{MachineRequest, Outcome};
 use crate::types::request::{Reply, SnapshotInfo};
 use crate::types::status::Event;
-use crate::types::verification::ReplacedState;
-use crate::Core;
 use catch_up::CatchUpBackups;
 use disk_quota::takes_snapshots;
 use index_jump::pending_jump;
-use repair::{backup_file, BackupFor};
+use repair::BackupFor;
 use send_retries::SendRetries;
 use stagger::{ByteStagger, SnapshotStagger};
 
 /// The approximate overhead of a log entry, in bytes.
-const BYTES_BESIDE: u64 = 64;
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
+
+const RETRY_PAUSE_US: Micros = 10_000_000;
 
 /// Describes a complete snapshot file: its total size, the size of its session table, and its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,23 +49,33 @@ pub struct SnapshotFile {
     pub crc: u32,
 }
 
-struct SnapshotInProgress {
+pub(crate) struct SnapshotInProgress {
     id: u64,
-    index: u64,
+    pub index: u64,
     /// The index that the snapshot is labelled with instead, in a recovered cluster (see `index_jump`).
-    jump_to: Option<u64>,
+    pub jump_to: Option<u64>,
     /// Set if this is a backup. The log never references a backup (see `repair`).
-    backup_for: Option<BackupFor>,
-    term: u64,
-    cluster: ClusterState,
-    asked: Vec<u64>,
+    pub backup_for: Option<BackupFor>,
+    pub term: u64,
+    pub cluster: ClusterState,
+    pub asked: Vec<u64>,
     /// The result digest at `index`, once the state machine has reached it (S17 divergence).
     result_digest: Option<u64>,
     /// The client session table at `index`. Outcomes of commands that are still being applied are added as
     /// they arrive.
-    sessions: Sessions,
+    pub sessions: Sessions,
 }
 
+impl SnapshotInProgress {
+    /// Asks the state machine for its state at `index`.
+    fn request(pipeline: &mut ApplyPipeline, out: &mut Actions, index: u64, term: u64, cluster: ClusterState) -> Self {
+        let (id, sessions) = (pipeline.next_id(), pipeline.sessions.clone());
+        out.machine.push(MachineRequest::Snapshot { id, index, term });
+        Self { id, index, jump_to: None, backup_for: None, term, cluster, asked: vec![], result_digest: None, sessions }
+    }
+}
+
+#[derive(Default)]
 pub(crate) struct Snapshots {
     making: Option<SnapshotInProgress>,
     /// The requests waiting for the write that records the snapshot in the log to become durable.
@@ -88,7 +106,7 @@ pub(crate) struct Snapshots {
     received: Option<(Arc<SnapshotMeta>, Sessions)>,
     /// The received snapshot that the log is about to reference, as (index, client session table).
     installing: Option<(u64, Sessions)>,
-    /// The same for a snapshot that was received for a repair.
+    /// The snapshot that was received for a repair and is being recorded, as (index, client session table).
     repairing: Option<(u64, Sessions)>,
     pub catch_up: CatchUpBackups,
     /// The snapshot that the log references, set while older snapshot files await deletion. They are deleted
@@ -99,27 +117,10 @@ pub(crate) struct Snapshots {
 impl Snapshots {
     pub fn new(now: Micros, log_bytes: u64) -> Self {
         Snapshots {
-            making: None,
-            naming: Vec::new(),
-            naming_index: 0,
-            asked: Vec::new(),
-            wanted: false,
             bytes_since: log_bytes,
-            bytes_at_making: 0,
-            admitted_bytes: 0,
-            out_of_room: false,
             byte_stagger: ByteStagger::started(),
-            put_off: false,
             taken_at: now,
-            not_before: 0,
-            last_failure: None,
-            sending: BTreeMap::new(),
-            retries: SendRetries::default(),
-            received: None,
-            installing: None,
-            repairing: None,
-            catch_up: CatchUpBackups::default(),
-            prune: None,
+            ..Snapshots::default()
         }
     }
 
@@ -136,19 +137,38 @@ impl Snapshots {
 
     /// Notes the outcome of a command for the snapshot being made, if that snapshot contains the
     /// command.
-    pub fn record_result(&mut self, index: u64, name: CommandName, outcome: Option<&Outcome>) {
+    pub fn record_result<'a>(&mut self, index: u64, name: CommandName, outcome: impl FnOnce() -> Option<&'a Outcome>) {
         if let Some(making) = self.making.as_mut().filter(|making| index <= making.index) {
-            making.sessions.record_result(index, name, outcome);
+            making.sessions.record_result(index, name, outcome());
         }
     }
 
     /// Whether no snapshot is being made or recorded.
-    fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.making.is_none() && self.naming_index == 0
     }
 
     pub fn grew(&mut self, bytes: u64) {
         self.bytes_since = self.bytes_since.saturating_add(bytes);
+    }
+
+    /// Schedules a snapshot. Returns false if one is already scheduled.
+    pub fn schedule(&mut self) -> bool {
+        !std::mem::replace(&mut self.wanted, true)
+    }
+
+    pub fn in_progress(&self, id: u64) -> Option<&SnapshotInProgress> {
+        self.making.as_ref().filter(|making| making.id == id)
+    }
+
+    pub fn take_in_progress(&mut self, id: u64) -> Option<SnapshotInProgress> {
+        self.making.take_if(|making| making.id == id)
+    }
+
+    /// Delays the next automatic snapshot, because one has failed.
+    pub fn note_failure(&mut self, local: &Local, reason: &str) {
+        self.not_before = local.now.saturating_add(RETRY_PAUSE_US);
+        self.last_failure = Some(reason.to_owned());
     }
 }
 
@@ -156,7 +176,7 @@ impl Snapshots {
 /// Reaching the quota stops the node, and all members have logs of about the same size. Does not apply if
 /// automatic snapshots are disabled.
 fn fills_quota(local: &Local, entries: u64, bytes: u64) -> bool {
-    let on_disk = bytes.saturating_add(entries.saturating_mul(BYTES_BESIDE));
+    let on_disk = bytes.saturating_add(entries.saturating_mul(ENTRY_OVERHEAD_BYTES));
     takes_snapshots(local) && local.config.disk_quota.is_some_and(|quota| on_disk >= quota / 4)
 }
 
@@ -176,7 +196,7 @@ fn position(local: &Local, id: NodeId) -> u64 {
 }
 
 impl Snapshots {
-    fn snapshot_if_due(
+    pub(crate) fn snapshot_if_due(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -218,7 +238,7 @@ impl Snapshots {
         let by_entries = stagger.is_due(config.snapshot_entries, present_index, at);
         let by_bytes = config.snapshot_bytes > 0 && bytes >= config.snapshot_bytes;
         let by_time = config.snapshot_interval.is_some_and(|every| {
-            let every = u64::try_from(every.as_micros()).unwrap_or(u64::MAX);
+            let every = micros(every);
             stagger.is_due(every, self.taken_at, local.now)
         });
         let due = by_entries || by_bytes || by_time;
@@ -240,7 +260,7 @@ impl Snapshots {
     fn answer_present(&mut self, requests: &mut Requests, present: Option<Arc<SnapshotMeta>>) {
         for request in std::mem::take(&mut self.asked) {
             let result = match &present {
-                Some(meta) => Ok(Reply::Snapshot(info(meta))),
+                Some(meta) => Ok(Reply::Snapshot(snapshot_info(meta))),
                 None => Err(Error::not_done(
                     ErrorCode::SnapshotFailed,
                     "cannot take a snapshot: nothing has been applied yet",
@@ -261,36 +281,24 @@ impl Snapshots {
         let Some(term) = consensus.log().known_term(index) else { return };
         // During replay, the membership is unknown until the index at which it was stored. A snapshot must
         // contain the membership at exactly its own index (S13 members at their index).
-        let Some(cluster) =
+        let Some(mut cluster) =
             local.cluster_history.iter().rev().find(|(since, _)| *since <= index).map(|(_, c)| (**c).clone())
         else {
             return;
         };
-        let mut cluster = cluster;
         cluster.time_us = local.time_us;
         cluster.resume_index = 0;
         if known_bugs::on(Bug::SnapshotForgetsIds) {
             cluster.next_id = cluster.members().iter().map(|m| m.id).max().unwrap_or(0).saturating_add(1);
             cluster.removed.clear();
         }
-        let id = pipeline.next_id();
-        let asked = std::mem::take(&mut self.asked);
+        let mut making = SnapshotInProgress::request(pipeline, out, index, term, cluster);
+        (making.asked, making.jump_to) = (std::mem::take(&mut self.asked), pending_jump(local, consensus));
+        self.making = Some(making);
         self.wanted = false;
         self.bytes_at_making = self.bytes_since.saturating_sub(pipeline.staged_bytes());
         self.put_off = false;
-        self.making = Some(SnapshotInProgress {
-            id,
-            index,
-            jump_to: pending_jump(local, consensus),
-            backup_for: None,
-            term,
-            cluster,
-            asked,
-            result_digest: None,
-            sessions: pipeline.sessions.clone(),
-        });
         self.note_snapshot_digest(pipeline);
-        out.machine.push(MachineRequest::Snapshot { id, index, term });
     }
 
     /// Captures the result digest for the snapshot in progress once the state machine reaches its index,
@@ -300,7 +308,7 @@ impl Snapshots {
         making.result_digest = pipeline.result_digest.sum_at(making.index);
     }
 
-    fn record_snapshot(
+    pub(crate) fn record_snapshot(
         &mut self,
         local: &Local,
         consensus: &mut Consensus,
@@ -352,7 +360,7 @@ impl Snapshots {
             // snapshot pace).
             compact_to = compact_to.min((*oldest).max(by_bytes));
         }
-        let compact_to = compact_to.max(obsolete_index(&meta.cluster)).max(consensus.log().first().saturating_sub(1));
+        let compact_to = compact_to.max(meta.cluster.obsolete_index()).max(consensus.log().first().saturating_sub(1));
         self.naming = asked;
         self.naming_index = meta.index;
         if known_bugs::on(Bug::PrunesBeforeTheLogNamesIt) {
@@ -360,132 +368,35 @@ impl Snapshots {
         }
         writes.name_snapshot(meta, compact_to);
     }
-}
 
-impl Core {
-    /// The snapshot that the log references, if any.
-    pub fn snapshot(&self) -> Option<Arc<SnapshotMeta>> {
-        self.consensus.snapshot()
+    /// Ends the wait for the write that records a snapshot, and returns the requests that waited.
+    pub(crate) fn finish_naming(&mut self) -> Vec<u64> {
+        self.naming_index = 0;
+        std::mem::take(&mut self.naming)
     }
 
-    /// Takes a snapshot if one is due: by entry count, size or time, because a member needs one, or on
-    /// request.
-    pub(crate) fn consider_snapshot(&mut self) {
-        self.snapshots.admitted_bytes = 0;
-        if !self.snapshots.is_idle() || self.local.removed.is_some() {
-            return;
-        }
-        // Raft keeps asking while a snapshot is being made, which must not cause a second one.
-        if self.consensus.log_mut().take_wanted_snapshot().is_some() {
-            self.snapshots.wanted = true;
-        }
-        let is_machine_waiting = self.pipeline.queued() == self.applicable() && !self.program.is_held_back();
-        if !self.snapshots.snapshot_for_repair(
-            &self.local,
-            &self.consensus,
-            &mut self.pipeline,
-            &self.repairs,
-            &mut self.out,
-            is_machine_waiting,
-        ) && self.pipeline.suspect.is_none()
-        {
-            let Core { local, consensus, pipeline, snapshots, requests, out, .. } = self;
-            snapshots.snapshot_if_due(local, consensus, pipeline, requests, out);
-        }
-    }
-
-    /// Returns the header of the snapshot in progress: index, term and cluster.
-    pub fn snapshot_header(&self, id: u64) -> Option<(u64, u64, ClusterState)> {
-        let making = self.snapshots.making.as_ref().filter(|m| m.id == id)?;
-        Some((making.jump_to.unwrap_or(making.index), making.term, making.cluster.clone()))
-    }
-
-    /// Returns the client session table, which follows the state at the end of the file. Called once the
-    /// state machine has answered all earlier requests.
-    pub fn snapshot_sessions(&self, id: u64) -> Option<Vec<u8>> {
-        self.snapshots.making.as_ref().filter(|m| m.id == id).map(|m| m.sessions.encode())
-    }
-
-    /// Records a snapshot in the log, once its file is complete and synced.
-    pub fn snapshot_made(&mut self, id: u64, file: SnapshotFile) {
-        let Some(making) = self.snapshots.making.take_if(|m| m.id == id) else { return };
-        match making.backup_for {
-            Some(BackupFor::Repair(index)) => self.repairs.backup_saved(&self.local, &mut self.out, index),
-            Some(reason @ BackupFor::CatchUp(source)) => {
-                let backup = backup_file(&self.local, reason, making.index).display().to_string();
-                self.report_replaced_state(ReplacedState { index: making.index, source, backup });
-            }
-            None => self.snapshots.record_snapshot(
-                &self.local,
-                &mut self.consensus,
-                &mut self.writes,
-                &mut self.requests,
-                making,
-                file,
-            ),
-        }
-    }
-
-    /// Schedules a new snapshot because the file at `index` is corrupt; the state machine still has its
-    /// contents. Returns false if the log already references another snapshot, or one is already scheduled.
-    pub fn snapshot_damaged(&mut self, index: u64) -> bool {
-        let present = self.consensus.snapshot_index() == index;
-        present && !std::mem::replace(&mut self.snapshots.wanted, true)
-    }
-
-    pub fn snapshot_failed(&mut self, id: u64, reason: String) {
-        let Some(making) = self.snapshots.making.take_if(|m| m.id == id) else { return };
-        self.snapshots.not_before = self.local.now.saturating_add(10_000_000);
-        self.snapshots.last_failure = Some(reason.clone());
-        if let Some(BackupFor::CatchUp(_)) = making.backup_for {
-            self.snapshots.catch_up.failure = Some(reason.clone());
-        } else if making.backup_for.is_some()
-            || pending_repair(&self.local, &self.consensus).is_some_and(|repair| repair.index <= making.index)
-        {
-            self.repairs.failure = Some(reason.clone());
-        }
-        for request in making.asked {
-            let error = Error::not_done(ErrorCode::SnapshotFailed, reason.clone());
-            self.requests.complete(request, Err(error.with_index(making.index)));
-        }
-        self.out.events.push(Event::SnapshotFailed { index: making.index, reason });
-    }
-
-    /// Deletes old log entries and files, now that the write that records the snapshot is durable (S6
-    /// snapshot before log).
-    pub(crate) fn snapshot_named(&mut self, meta: Arc<SnapshotMeta>, compact_to: u64) {
-        self.snapshots.naming_index = 0;
-        let asked = std::mem::take(&mut self.snapshots.naming);
-        if meta.index > self.consensus.snapshot_index() {
-            let store = self.consensus.log_mut();
-            store.set_snapshot_meta(Arc::clone(&meta));
-            store.compact(compact_to);
-            self.snapshots.prune = Some(Arc::clone(&meta));
-            self.snapshots.end_useless_sends(&mut self.out, compact_to);
-            if let Some(received) = self.snapshots.repairing.take_if(|(index, _)| *index == meta.index) {
-                self.snapshots.installing = Some(received);
-                self.snapshot_installed(Arc::clone(&meta));
-            } else {
-                self.out.events.push(Event::SnapshotTaken { index: meta.index, size: meta.state_size() });
-            }
-        }
-        for request in asked {
-            self.requests.complete(request, Ok(Reply::Snapshot(info(&meta))));
-        }
+    /// Makes the log reference this snapshot, and compacts it. Returns whether the snapshot was received for a repair,
+    /// so that the state machine must restore it.
+    pub(crate) fn compact(
+        &mut self,
+        consensus: &mut Consensus,
+        out: &mut Actions,
+        meta: &Arc<SnapshotMeta>,
+        compact_to: u64,
+    ) -> bool {
+        consensus.log_mut().set_snapshot_meta(Arc::clone(meta));
+        consensus.log_mut().compact(compact_to);
+        self.prune = Some(Arc::clone(meta));
+        self.end_useless_sends(out, compact_to);
+        let Some(received) = self.repairing.take_if(|(index, _)| *index == meta.index) else {
+            out.events.push(Event::SnapshotTaken { index: meta.index, size: meta.state_size() });
+            return false;
+        };
+        self.installing = Some(received);
+        true
     }
 }
 
-fn info(meta: &SnapshotMeta) -> SnapshotInfo {
+pub(crate) fn snapshot_info(meta: &SnapshotMeta) -> SnapshotInfo {
     SnapshotInfo { index: meta.index, term: meta.term, size: meta.state_size(), path: String::new() }
 }
-
-mod catch_up;
-mod disk_quota;
-pub(crate) mod index_jump;
-mod repair;
-mod send_retries;
-mod stagger;
-#[cfg(test)]
-#[path = "tests.rs"]
-mod tests;
-mod transfer;

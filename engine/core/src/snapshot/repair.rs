@@ -8,7 +8,6 @@ use std::sync::Arc;
 use raft::eraftpb::Message;
 
 use super::catch_up::may_differ;
-use super::transfer::accepts_snapshot;
 use super::{SnapshotInProgress, Snapshots};
 use crate::actions::{Actions, SnapshotSend};
 use crate::apply::pipeline::ApplyPipeline;
@@ -17,23 +16,21 @@ use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::repair::{backup_path, keeps_state, pending_repair, Repairs};
-use crate::types::cluster::{ClusterState, NodeId};
+use crate::replication::pending_writes::PendingWrites;
+use crate::types::cluster::NodeId;
 use crate::types::log_state::SnapshotMeta;
-use crate::types::machine::MachineRequest;
-use crate::types::status::Event;
 use crate::types::verification::{Alarm, ReplacedState, TransferPurpose};
-use crate::{Core, FOUNDING_INDEX};
 
 /// The reason for a backup.
 #[derive(Clone, Copy)]
-pub(super) enum BackupFor {
+pub(crate) enum BackupFor {
     /// The repair at this index.
     Repair(u64),
     /// A snapshot from this member, whose state may differ.
     CatchUp(NodeId),
 }
 
-pub(super) fn backup_file(local: &Local, reason: BackupFor, index: u64) -> PathBuf {
+pub(crate) fn backup_file(local: &Local, reason: BackupFor, index: u64) -> PathBuf {
     match reason {
         BackupFor::Repair(repair_index) => backup_path(local, repair_index),
         BackupFor::CatchUp(source) => backup_path(local, index).with_file_name(ReplacedState::file_name(index, source)),
@@ -48,7 +45,7 @@ impl Snapshots {
     /// Begins a due backup, or the snapshot that a repair needs, if it is time. Returns whether either is pending,
     /// in which case no other snapshot may be taken. `is_machine_waiting` means that the state machine has been given
     /// every entry that it may apply.
-    pub(super) fn snapshot_for_repair(
+    pub(crate) fn snapshot_for_repair(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -92,19 +89,8 @@ impl Snapshots {
         let Some(term) = consensus.log().known_term(index) else { return };
         let mut cluster = local.cluster.for_backup_at(index);
         cluster.time_us = local.time_us;
-        let id = pipeline.next_id();
-        self.making = Some(SnapshotInProgress {
-            id,
-            index,
-            jump_to: None,
-            backup_for: Some(reason),
-            term,
-            cluster,
-            asked: Vec::new(),
-            result_digest: None,
-            sessions: pipeline.sessions.clone(),
-        });
-        out.machine.push(MachineRequest::Snapshot { id, index, term });
+        let making = SnapshotInProgress::request(pipeline, out, index, term, cluster);
+        self.making = Some(SnapshotInProgress { backup_for: Some(reason), ..making });
     }
 
     /// Whether this node has saved its backup, and now needs the source's state.
@@ -120,9 +106,33 @@ impl Snapshots {
             && pending_repair(local, consensus).is_some_and(|repair| !keeps_state(local, pipeline, repair))
     }
 
-    /// Whether a received snapshot will be restored as soon as the log's write is durable.
-    pub(crate) fn is_recording_repair_snapshot(&self) -> bool {
-        self.repairing.as_ref().is_some_and(|(index, _)| *index == self.naming_index)
+    /// Issues the write that records the received snapshot of a repair in the log.
+    pub(crate) fn record_repair(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        writes: &mut PendingWrites,
+        meta: SnapshotMeta,
+        sessions: Sessions,
+    ) {
+        self.repairing = Some((meta.index, sessions));
+        self.bytes_at_making = self.bytes_since;
+        self.name_snapshot(local, consensus, writes, Arc::new(meta), Vec::new());
+    }
+
+    /// The index at which the state machine has to wait for a pending repair.
+    pub(crate) fn repair_barrier(&self, local: &Local, consensus: &Consensus, pipeline: &ApplyPipeline) -> Option<u64> {
+        let repair = pending_repair(local, consensus)?;
+        // A later repair must not move the state machine past a snapshot that it is about to restore.
+        if self.repairing.as_ref().is_some_and(|(index, _)| *index == self.naming_index) {
+            return Some(pipeline.queued());
+        }
+        if !keeps_state(local, pipeline, repair) {
+            return Some(repair.index.saturating_sub(1)).filter(|_| !known_bugs::on(Bug::AppliesPastRepair));
+        }
+        // After a restart, the members are known only from a later index on (S13, members at their index).
+        let members_known = local.cluster_history.front().map_or(0, |(index, _)| *index);
+        Some(repair.index.max(members_known).max(pipeline.applied()))
     }
 
     /// The purpose of the snapshot at `index` that raft sends to a peer. It announces an alarm, because the peer
@@ -157,95 +167,6 @@ impl Snapshots {
             self.sending.insert(to, meta.index);
             let purpose = transfer_purpose(local, true);
             out.snapshot_sends.push(SnapshotSend { to, meta, message: Message::default(), purpose });
-        }
-    }
-}
-
-impl Core {
-    /// If snapshot request `id` is a backup, returns the path of its file. An existing file must be kept.
-    pub fn backup_destination(&self, id: u64) -> Option<PathBuf> {
-        let making = self.snapshots.making.as_ref().filter(|making| making.id == id)?;
-        making.backup_for.map(|reason| backup_file(&self.local, reason, making.index))
-    }
-
-    /// Reports a catch-up backup until it is acknowledged. At startup, call this for each unacknowledged one.
-    pub fn report_replaced_state(&mut self, state: ReplacedState) {
-        self.out.events.push(Event::StateReplaced(state.clone()));
-        self.snapshots.catch_up.saved(state);
-    }
-
-    /// Whether to accept the snapshot at `index` that a peer offers. This is decided before any data is sent.
-    /// `cluster` is from the snapshot's header.
-    pub fn accepts_transfer(
-        &mut self,
-        from: NodeId,
-        index: u64,
-        cluster: Option<&ClusterState>,
-        purpose: Option<TransferPurpose>,
-    ) -> Result<(), String> {
-        let TransferPurpose { repair_index, requested, alarm } = purpose.unwrap_or_default();
-        let repair_index = alarm.map_or(repair_index, |alarm| alarm.repair_index);
-        if requested {
-            return self.accepts_repair_snapshot(from, index);
-        }
-        accepts_snapshot(&self.local, &mut self.consensus, &self.peers, from, index)?;
-        // A node that has applied nothing has no state to save.
-        let has_state = self.local.core_applied > FOUNDING_INDEX;
-        if has_state && !known_bugs::on(Bug::ReplacesStateWithoutBackup) {
-            self.repairs.offered_index = self.repairs.offered_index.max(repair_index);
-        }
-        if let Some(index) = self.repairs.backup_due(&self.local, &self.consensus, &self.pipeline) {
-            return Err(format!("it first saves its state as a backup, for the repair at index {index}"));
-        }
-        // A repair that this node has yet to finish has its own backup.
-        let repair_index = repair_index.max(self.local.cluster.repair_index());
-        let needs_saving = has_state && self.local.config.repairs && repair_index <= self.consensus.snapshot_index();
-        let mut known = cluster.into_iter().chain([&*self.local.cluster]);
-        let differs = alarm.is_some() || known.any(|cluster| may_differ(cluster, repair_index, [self.local.id, from]));
-        let state_index = self.pipeline.snapshot_index_within(self.local.core_applied);
-        if needs_saving && differs && !self.snapshots.catch_up.admits(from, index, state_index) {
-            return Err("it first saves its state as a backup, because the members' states differ".into());
-        }
-        Ok(())
-    }
-
-    fn accepts_repair_snapshot(&self, from: NodeId, index: u64) -> Result<(), String> {
-        if self.local.failed.is_some()
-            || !self.peers.listens_to(&self.local, &self.consensus, from)
-            || !self.snapshots.awaits_repair_snapshot(&self.local, &self.consensus, &self.pipeline, &self.repairs)
-        {
-            return Err("it is not waiting for the snapshot of a repair".into());
-        }
-        match (self.local.cluster.repair_index()..=self.local.core_applied).contains(&index) {
-            true => Ok(()),
-            false => Err(format!(
-                "it needs a snapshot between index {} and {}",
-                self.local.cluster.repair_index(),
-                self.local.core_applied
-            )),
-        }
-    }
-
-    /// Records the snapshot of a repair in the log. Its file is already verified, synced and in place (S6,
-    /// snapshot before log). The state machine restores it once that write is durable.
-    pub fn receive_repair_snapshot(&mut self, from: NodeId, meta: SnapshotMeta, sessions: &[u8]) {
-        self.peers.note_heard_from(&self.local, from);
-        let fits = meta.has_file
-            && meta.cluster.repair == self.local.cluster.repair
-            && self.consensus.log().known_term(meta.index) == Some(meta.term);
-        if !fits || self.accepts_repair_snapshot(from, meta.index).is_err() {
-            return;
-        }
-        match Sessions::decode(sessions, self.local.config.max_sessions, meta.index) {
-            Ok(sessions) => {
-                self.snapshots.repairing = Some((meta.index, sessions));
-                self.snapshots.bytes_at_making = self.snapshots.bytes_since;
-                let Core { local, consensus, writes, snapshots, .. } = self;
-                snapshots.name_snapshot(local, consensus, writes, Arc::new(meta), Vec::new());
-            }
-            Err(reason) => {
-                self.peers.refuse_peer(&self.local, &mut self.out, from, format!("a snapshot was dropped: {reason}"))
-            }
         }
     }
 }

@@ -633,7 +633,7 @@ fn the_leaders_clock_does_not_go_back_behind_a_received_snapshot() {
     let records = settle(&mut core).writes.into_iter().filter_map(|write| write.cluster);
     assert_eq!(records.last().map(|record| record.cluster.time_us), Some(1 << 50), "nor after the next start");
     // The node's own clock says that it is 1970.
-    let context = core.log_time.context(&core.local, &core.prepare, EntryKind::Command, core.local.origin(1));
+    let context = core.log_time.context(&core.local, None, EntryKind::Command, core.local.origin(1));
     let next = Context::of(&Entry { context, ..command(31) }).unwrap();
     assert!(next.time_us >= 1 << 50, "{}", next.time_us);
 }

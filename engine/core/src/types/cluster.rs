@@ -389,6 +389,20 @@ impl ClusterState {
     pub fn recorded_directory(&self, id: NodeId) -> Option<Uid> {
         Uid::from_bytes(&self.member(id)?.directory)
     }
+
+    /// Whether commands must wait, because the members may have different bytes (S35, switch).
+    pub(crate) fn is_switching(&self) -> bool {
+        self.copy_index == Some(0)
+    }
+
+    /// The index up to which a snapshot with this cluster state replaces the log, so that no new member replays
+    /// commands from before the switch.
+    pub(crate) fn obsolete_index(&self) -> u64 {
+        match self.copy_index {
+            Some(0) => self.repair_index(),
+            index => index.unwrap_or(0),
+        }
+    }
 }
 
 /// Returns the last of these changes that precedes `index`.
@@ -398,6 +412,7 @@ fn active_at(changes: &[MachineVersion], index: u64) -> MachineVersion {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

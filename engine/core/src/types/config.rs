@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::types::cluster::NodeId;
-use crate::types::error::{Error, Result};
-use crate::types::key_text;
-use crate::types::machine_version::{self, MachineVersion};
-use crate::types::prepare::PrepareMode;
-use crate::{PREPARE_FORMAT, SWITCH_FORMAT};
+use super::cluster::NodeId;
+use super::error::{Error, Result};
+use super::key_text;
+use super::machine_version::{self, MachineVersion, PREPARE_FORMAT, SWITCH_FORMAT};
+use super::prepare::PrepareMode;
 
 /// The default of `max_proposal_size`: payloads of up to 16 MiB are accepted.
 pub const DEFAULT_MAX_PROPOSAL_SIZE: u64 = 16 << 20;
@@ -597,6 +596,7 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

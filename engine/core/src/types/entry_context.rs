@@ -1,10 +1,12 @@
 //! The context of a raft entry: the metadata that the library stores next to a command. It records who
 //! proposed the entry, when, and its kind.
 
-use raft::eraftpb::EntryType;
+use prost_raft::Message as _;
+use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, EntryType};
 
 use crate::types::cluster::NodeId;
 use crate::types::entry::{Entry, EntryContext};
+use crate::types::entry_kind::EntryKind;
 use crate::types::request::InSession;
 
 /// Identifies a proposal, uniquely across all nodes and restarts (P3 results by name).
@@ -14,174 +16,6 @@ pub struct Origin {
     /// A random number, chosen each time that node starts.
     pub start: u64,
     pub sequence: u64,
-}
-
-/// The purpose of a normal entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EntryKind {
-    /// A command for the state machine.
-    Command,
-    /// The first entry of a cluster, with its incarnation and directories (S11 cluster bootstrap). Data:
-    /// [`Founding`].
-    Founding,
-    /// The directory of a member that first connects after the bootstrap (S11 cluster bootstrap). Data:
-    /// [`crate::types::cluster::Member`] with id and directory.
-    RecordDirectory,
-    /// Uses up the next id (S12 ids are never reused). Data: the address that the id is for.
-    ReserveId,
-    /// A membership change on its way to the leader, which turns it into a conf change. Never stored in the
-    /// log. Data: [`crate::membership::change::Change`].
-    ChangeMembers,
-    /// A leadership transfer request on its way to the leader. Never stored in the log. Data: u64, the
-    /// target.
-    TransferLeader,
-    /// A command for the state machine that is applied once within its client's session
-    /// ([`in_session`]).
-    CommandInSession,
-    /// Opens a client's session.
-    OpenSession,
-    /// Closes a client's session. Data: u64, the session.
-    CloseSession,
-    /// Activates a state machine version (S22 versions). Data:
-    /// [`crate::types::machine_version::MachineVersion`].
-    SetVersion,
-    /// Activates a library format (S24, library format). Data:
-    /// [`crate::types::machine_version::MachineVersion`].
-    SetFormat,
-    /// Stands in for a session command that the prepare step did not log (S27, prepare step). Data: its error, which
-    /// counts unless the session table already has an outcome.
-    Rejection,
-    /// A part of a command that spans entries (S34, fragments). Without data, it drops the parts before it.
-    Fragment,
-    /// Sets the state quota (S28, state quota). Data: u64, the bytes.
-    SetQuota,
-    /// A roll call: the members' latest starts, as recorded by the leader (S21 older copies). Data:
-    /// [`crate::types::roll_call::RollCall`].
-    RollCall,
-    /// Replaces the members' states with that of one member (S26, repair). Data:
-    /// [`crate::types::verification::Repair`].
-    Repair,
-    /// Names a slice of the state that every node hashes (S25, state digests). Data:
-    /// [`crate::types::verification::Slice`].
-    Slice,
-    /// The results of comparing states. Data: [`crate::types::verification::CheckRecord`].
-    CheckReport,
-    /// Requests a full comparison of the states. It has no data.
-    Verify,
-}
-
-impl EntryKind {
-    pub fn to_number(self) -> u32 {
-        match self {
-            EntryKind::Command => 0,
-            EntryKind::Founding => 1,
-            EntryKind::RecordDirectory => 2,
-            EntryKind::ReserveId => 3,
-            EntryKind::ChangeMembers => 4,
-            EntryKind::TransferLeader => 5,
-            EntryKind::CommandInSession => 6,
-            EntryKind::OpenSession => 7,
-            EntryKind::CloseSession => 8,
-            EntryKind::SetVersion => 9,
-            EntryKind::SetFormat => 10,
-            EntryKind::Rejection => 16,
-            EntryKind::SetQuota => 17,
-            EntryKind::Fragment => 18,
-            EntryKind::Repair => 11,
-            EntryKind::RollCall => 128,
-            EntryKind::Slice => 129,
-            EntryKind::CheckReport => 130,
-            EntryKind::Verify => 131,
-        }
-    }
-
-    pub fn from_number(number: u32) -> Option<EntryKind> {
-        Some(match number {
-            0 => EntryKind::Command,
-            1 => EntryKind::Founding,
-            2 => EntryKind::RecordDirectory,
-            3 => EntryKind::ReserveId,
-            4 => EntryKind::ChangeMembers,
-            5 => EntryKind::TransferLeader,
-            6 => EntryKind::CommandInSession,
-            7 => EntryKind::OpenSession,
-            8 => EntryKind::CloseSession,
-            9 => EntryKind::SetVersion,
-            10 => EntryKind::SetFormat,
-            16 => EntryKind::Rejection,
-            17 => EntryKind::SetQuota,
-            18 => EntryKind::Fragment,
-            11 => EntryKind::Repair,
-            128 => EntryKind::RollCall,
-            129 => EntryKind::Slice,
-            130 => EntryKind::CheckReport,
-            131 => EntryKind::Verify,
-            _ => return None,
-        })
-    }
-
-    /// The name under which `raftify_cli debug entries` shows it.
-    pub fn name(self) -> &'static str {
-        match self {
-            EntryKind::Command | EntryKind::CommandInSession => "command",
-            EntryKind::Founding => "founding",
-            EntryKind::RecordDirectory => "record_directory",
-            EntryKind::ReserveId => "reserve_id",
-            EntryKind::ChangeMembers => "change_members",
-            EntryKind::TransferLeader => "transfer_leader",
-            EntryKind::OpenSession => "open_session",
-            EntryKind::CloseSession => "close_session",
-            EntryKind::SetVersion => "set_version",
-            EntryKind::SetFormat => "set_format",
-            EntryKind::Rejection => "rejection",
-            EntryKind::Fragment => "fragment",
-            EntryKind::SetQuota => "set_quota",
-            EntryKind::Repair => "repair",
-            EntryKind::RollCall => "roll_call",
-            EntryKind::Slice => "check_slice",
-            EntryKind::CheckReport => "check_report",
-            EntryKind::Verify => "verify",
-        }
-    }
-
-    /// Whether a leader appends proposals of this kind as they come, many at a time.
-    pub fn is_batched(self) -> bool {
-        let is_of_leader = matches!(self, EntryKind::Rejection | EntryKind::Fragment);
-        (self.is_of_machine() && !is_of_leader) || self == EntryKind::ReserveId
-    }
-
-    /// Whether it may be appended while a batch is being prepared (S27, prepare step).
-    pub fn keeps_state(self) -> bool {
-        matches!(
-            self,
-            EntryKind::RollCall
-                | EntryKind::RecordDirectory
-                | EntryKind::ReserveId
-                | EntryKind::SetQuota
-                | EntryKind::Slice
-                | EntryKind::CheckReport
-                | EntryKind::Verify
-        )
-    }
-
-    /// Whether a recovered cluster keeps it (S23, rebuilt clusters). The other kinds describe the lost members.
-    pub fn survives_recovery(self) -> bool {
-        self.is_of_machine() || matches!(self, EntryKind::SetVersion | EntryKind::SetFormat | EntryKind::SetQuota)
-    }
-
-    /// Whether the entry takes effect in order with the state machine's commands, rather than earlier in the
-    /// core like a membership change.
-    pub fn is_of_machine(self) -> bool {
-        matches!(
-            self,
-            EntryKind::Command
-                | EntryKind::CommandInSession
-                | EntryKind::OpenSession
-                | EntryKind::CloseSession
-                | EntryKind::Rejection
-                | EntryKind::Fragment
-        )
-    }
 }
 
 /// The data of a cluster's first entry.
@@ -296,6 +130,28 @@ pub(crate) fn place_in_session(context: &[u8]) -> Option<InSession> {
 /// Whether the entry is a configuration change, in either of raft's forms.
 pub fn is_conf_change(entry: &Entry) -> bool {
     entry.entry_type == EntryType::EntryConfChange as i32 || entry.entry_type == EntryType::EntryConfChangeV2 as i32
+}
+
+/// Returns an entry's membership change in raft's V2 form. Returns `None` if it is malformed or of an unknown
+/// kind, since raft would panic on it.
+pub(crate) fn conf_change_of(entry: &Entry) -> Option<ConfChangeV2> {
+    let change = if entry.entry_type == EntryType::EntryConfChange as i32 {
+        let one = ConfChange::decode(entry.data.as_ref()).ok()?;
+        let single = ConfChangeSingle { change_type: one.change_type, node_id: one.node_id };
+        ConfChangeV2 { changes: vec![single], context: one.context, ..ConfChangeV2::default() }
+    } else {
+        ConfChangeV2::decode(entry.data.as_ref()).ok()?
+    };
+    let known = ConfChangeTransition::from_i32(change.transition).is_some()
+        && change.changes.iter().all(|one| ConfChangeType::from_i32(one.change_type).is_some());
+    known.then_some(change)
+}
+
+/// Returns the id of the session that the entry at `index` opens. The index alone is not enough: if a new
+/// cluster were bootstrapped at the same addresses, it could match another client's session. So the id also
+/// depends on the proposing node's random start number.
+pub(crate) fn opened_session(index: u64, origin: Origin) -> u64 {
+    origin.start ^ index.wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
 #[cfg(test)]

@@ -9,6 +9,11 @@ use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::entry::Entry;
 use crate::types::roll_call::Past;
 
+/// The index of the bootstrap snapshot. A new cluster's log starts after it, so a node that joins later
+/// always learns the membership from a snapshot, never by replay.
+pub const FOUNDING_INDEX: u64 = 1;
+pub const FOUNDING_TERM: u64 = 1;
+
 /// The identity of a directory, written when it is created. Later, `incarnation` changes once, from `None` to
 /// a cluster (S11, cluster bootstrap), and `past` changes with each start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,9 +128,7 @@ impl LogState {
         let begun = self.terms.iter().take_while(|(start, _)| *start <= index).last();
         begun.filter(|_| held).map(|(_, term)| *term)
     }
-}
 
-impl LogState {
     /// Whether this older snapshot can substitute for the one that the log references (S6, snapshot before
     /// log). It can if the log continues from it without a gap, so that together they hold everything.
     pub fn goes_on_from(&self, older: &SnapshotMeta) -> bool {

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::types::entry::Entry;
-use crate::types::error::Error;
-use crate::types::prepare::{PrepareBatch, PrepareVerdict};
-use crate::types::request::Token;
-use crate::types::verification::SliceDigest;
+use super::checksum::crc32c;
+use super::entry::Entry;
+use super::error::Error;
+use super::prepare::{PrepareBatch, PrepareVerdict};
+use super::request::Token;
+use super::verification::SliceDigest;
 
 /// A command of an [`ApplyBatch`]. [`ApplyBatch::command`] returns its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +179,7 @@ pub enum EarlyResult {
 
 impl EarlyResult {
     pub fn dropped(result: &[u8]) -> Self {
-        EarlyResult::Dropped { bytes: result.len(), digest: crate::result_digest::digest(Ok(result)) }
+        EarlyResult::Dropped { bytes: result.len(), digest: outcome_digest(Ok(result)) }
     }
 }
 
@@ -241,6 +242,15 @@ pub enum MachineAnswer {
         index: u64,
         error: Error,
     },
+}
+
+/// Returns the digest of one outcome. For a command that raised, only that fact counts, because messages may
+/// contain addresses. Otherwise the result bytes count.
+pub(crate) fn outcome_digest(outcome: Result<&[u8], ()>) -> u64 {
+    match outcome {
+        Err(()) => 1,
+        Ok(bytes) => 1 << 63 | (bytes.len() as u64) << 32 | u64::from(crc32c(bytes)),
+    }
 }
 
 #[cfg(test)]

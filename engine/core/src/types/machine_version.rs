@@ -6,6 +6,13 @@ use crate::types::error::{Error, Result};
 /// The maximum number of versions that one application may support.
 pub const MAX_KNOWN: usize = 64;
 
+/// The first library format that has the prepare step's entries and messages.
+pub const PREPARE_FORMAT: u32 = 2;
+/// The first library format that has fragments.
+pub const FRAGMENT_FORMAT: u32 = 3;
+/// The first library format that permits the switch.
+pub const SWITCH_FORMAT: u32 = 3;
+
 /// A version of the state machine, or a library format (S24, library format).
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct MachineVersion {

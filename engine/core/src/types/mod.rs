@@ -10,6 +10,7 @@ pub mod config;
 pub mod counting_allocator;
 pub mod entry;
 pub(crate) mod entry_context;
+pub(crate) mod entry_kind;
 pub mod error;
 pub mod ids;
 pub mod incoming_message;

@@ -10,8 +10,8 @@ use prost_raft::Message as _;
 use raft::eraftpb::Message;
 use smallvec::SmallVec;
 
-use crate::types::entry::{Entries, Entry, EntryContext, APART};
-use crate::IncomingMessage;
+use super::entry::{Entries, Entry, EntryContext, APART};
+use super::incoming_message::IncomingMessage;
 
 /// The field numbers: `ENTRIES` is a field of a message, the others are fields of an entry.
 const ENTRIES: u32 = 7;

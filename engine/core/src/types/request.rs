@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use crate::types::cluster::{ClusterState, NodeId};
+pub use crate::types::entry_kind::AdminCommand;
 use crate::types::error::Error;
 use crate::types::machine_version::MachineVersion;
 use crate::types::reply_budget::Account;
-pub use crate::AdminCommand;
 
 /// Identifies a pending request. The caller chooses it, and the completion carries it.
 pub type Token = u64;

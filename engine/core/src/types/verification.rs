@@ -6,7 +6,7 @@ use std::path::Path;
 
 use prost::Message as _;
 
-use crate::types::cluster::NodeId;
+use crate::types::ids::NodeId;
 use crate::types::protobuf_fields::walk;
 
 /// The maximum number of parts in the digest of one slice.

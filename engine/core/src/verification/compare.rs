@@ -11,7 +11,7 @@ pub(super) const MAX_DIFFERENCES: usize = 16;
 const MAX_TEXT_CHARS: usize = 256;
 
 /// Makes a state machine's text safe for logs and terminals, and limits its length.
-pub(super) fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let escaped = |c: char| if c.is_control() { c.escape_default().collect() } else { vec![c] };
     text.chars().flat_map(escaped).take(MAX_TEXT_CHARS).collect()
 }

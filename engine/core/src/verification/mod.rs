@@ -8,29 +8,31 @@
 //!    difference, or the end ► report entry ──────► cluster state ─► status, events
 //! ```
 
-mod compare;
+pub(crate) mod compare;
 pub(crate) mod pass;
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use crate::actions::{Actions, Outbound, PeerMessage};
+use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
-use crate::machine_versions::nodes;
+use crate::own_entries::Planned;
 use crate::peers::table::PeerTable;
-use crate::requests::propose::Planned;
-use crate::snapshot::Snapshots;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::entry::Entry;
-use crate::types::entry_context::{Context, EntryKind};
+use crate::types::entry_context::Context;
+use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::ids::nodes;
 use crate::types::machine::MachineRequest;
 use crate::types::status::Event;
-use crate::types::verification::{CheckRecord, Difference, PassProgress, Slice, SliceDigest, VerificationStatus};
-use crate::Core;
-use compare::{printable, MAX_DIFFERENCES};
+use crate::types::verification::{
+    CheckRecord, Difference, PassProgress, ReplacedState, Slice, SliceDigest, VerificationStatus,
+};
+use compare::MAX_DIFFERENCES;
 use pass::Schedule;
 
 /// A slice that this node has yet to hash.
@@ -87,7 +89,7 @@ fn differences(cluster: &ClusterState) -> &[Difference] {
 }
 
 /// The members that are known not to hash like this node. All of them, if this node has no digests.
-fn members_without_digests(local: &Local, peers: &PeerTable) -> Vec<NodeId> {
+pub(crate) fn members_without_digests(local: &Local, peers: &PeerTable) -> Vec<NodeId> {
     let own = local.config.digest_version;
     let lacks = |id: &NodeId| match peers.info(*id) {
         _ if *id == local.id => own == 0,
@@ -124,6 +126,30 @@ impl Checks {
         });
     }
 
+    /// Asks the state machine for the due slice, once it has been given exactly the entries up to there. Returns the
+    /// slice's index instead if this node cannot hash it.
+    pub(crate) fn request_digest(
+        &mut self,
+        pipeline: &mut ApplyPipeline,
+        out: &mut Actions,
+        is_held_back: bool,
+    ) -> Option<u64> {
+        let queued = pipeline.queued();
+        let DueSlice { index, term, cursor } = self.due.take_if(|due| due.index <= queued)?;
+        let overtaken = index < queued && !known_bugs::on(Bug::HashesAtAnyIndex);
+        if overtaken || pipeline.is_replaced() || is_held_back {
+            return Some(index);
+        }
+        out.machine.push(MachineRequest::Digest { id: pipeline.digest(index), index, term, cursor });
+        None
+    }
+
+    pub(crate) fn send_digest(&mut self, out: &mut Actions, leader: NodeId, digest: &SliceDigest) {
+        let encoded = Bytes::from(digest.encode_to_vec());
+        self.sent = Some((leader, encoded.clone()));
+        out.messages.push(Outbound { to: leader, body: PeerMessage::SliceDigest(encoded) });
+    }
+
     /// Returns the cluster's record of results with this report added.
     pub(crate) fn apply_check_report(&mut self, local: &Local, entry: &Entry) -> Option<CheckRecord> {
         let report = CheckRecord::decode(entry.data.as_ref()).ok()?;
@@ -155,7 +181,7 @@ impl Checks {
         local: &Local,
         consensus: &Consensus,
         peers: &PeerTable,
-        snapshots: &Snapshots,
+        replaced_states: &[ReplacedState],
     ) -> Option<VerificationStatus> {
         let hashes = |id: NodeId| peers.info(id).is_some_and(|info| info.digest_version != 0);
         let used = local.config.digest_version != 0 || local.cluster.members().iter().any(|member| hashes(member.id));
@@ -164,45 +190,7 @@ impl Checks {
             running: self.running.filter(|(term, _)| *term == consensus.term()).map(|(_, progress)| progress),
             last: local.cluster.checks.as_ref().and_then(|record| record.last.clone()),
             differences: differences(&local.cluster).to_vec(),
-            replaced_states: snapshots.catch_up.replaced.clone(),
+            replaced_states: replaced_states.to_vec(),
         })
-    }
-}
-
-impl Core {
-    /// Asks the state machine for the due slice, once it has been given exactly the entries up to there.
-    pub(crate) fn request_digest(&mut self) {
-        let queued = self.pipeline.queued();
-        let Some(DueSlice { index, term, cursor }) = self.checks.due.take_if(|due| due.index <= queued) else { return };
-        let overtaken = index < queued && !known_bugs::on(Bug::HashesAtAnyIndex);
-        if overtaken || self.pipeline.is_replaced() || self.program.is_held_back() {
-            return self.slice_hashed(index, SliceDigest { abstains: true, ..SliceDigest::default() });
-        }
-        let id = self.pipeline.digest(index);
-        self.out.machine.push(MachineRequest::Digest { id, index, term, cursor });
-    }
-
-    /// Passes this node's digest of the slice at `index` to the leader.
-    pub(crate) fn slice_hashed(&mut self, index: u64, digest: SliceDigest) {
-        let failure = digest.failure.as_deref().map(printable).or_else(|| digest.exceeded_limit());
-        let cost_us = digest.cost_us;
-        let digest = SliceDigest { index, cost_us, ..failure.map_or(digest, SliceDigest::failed) };
-        let leader = self.consensus.leader_id();
-        if self.consensus.is_leader() {
-            self.collect_digest(self.local.id, digest);
-        } else if leader != 0 && self.peers.listens_to(&self.local, &self.consensus, leader) {
-            let encoded = Bytes::from(digest.encode_to_vec());
-            self.checks.sent = Some((leader, encoded.clone()));
-            self.out.messages.push(Outbound { to: leader, body: PeerMessage::SliceDigest(encoded) });
-        }
-    }
-
-    /// Handles a peer's encoded [`SliceDigest`].
-    pub fn receive_slice_digest(&mut self, from: NodeId, bytes: &[u8]) {
-        if self.hears(from) {
-            if let Some(digest) = SliceDigest::from_peer(bytes) {
-                self.collect_digest(from, digest);
-            }
-        }
     }
 }

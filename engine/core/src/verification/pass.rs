@@ -7,19 +7,17 @@ use prost::Message as _;
 use raft::ProgressState;
 
 use super::compare::{first_difference, merged, printable, MAX_DIFFERENCES};
-use super::differences;
+use super::{differences, Checks};
 use crate::apply::pipeline::ApplyPipeline;
-use crate::clock::Micros;
+use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::own_entries::OwnEntries;
 use crate::peers::table::PeerTable;
 use crate::repair::Repairs;
 use crate::types::cluster::NodeId;
-use crate::types::entry_context::EntryKind;
+use crate::types::entry_kind::EntryKind;
 use crate::types::verification::{CheckRecord, Difference, DigestPart, PassResult, Slice, SliceDigest};
-use crate::verification::{members_without_digests, Checks};
-use crate::Core;
 
 /// The rest after a slice, as a multiple of its cost. Background checks then take 1.7% of a node's time.
 const REST_FACTOR: u64 = 60;
@@ -147,7 +145,7 @@ pub(super) struct Schedule {
 }
 
 /// Returns the start number of a member that can take part in a pass, or the reason why it cannot.
-fn available_start(
+pub(crate) fn available_start(
     local: &Local,
     consensus: &Consensus,
     peers: &PeerTable,
@@ -181,7 +179,7 @@ impl Checks {
     }
 
     /// Returns whether the digest is that of the awaited slice.
-    fn record_digest(&mut self, local: &Local, from: NodeId, digest: SliceDigest) -> bool {
+    pub(crate) fn record_digest(&mut self, local: &Local, from: NodeId, digest: SliceDigest) -> bool {
         let patience = local.grace().saturating_mul(PATIENCE_GRACES).saturating_add(digest.cost_us.saturating_mul(4));
         let Some(pass) = self.schedule.pass.as_mut() else { return false };
         let takes_part = pass.participants().any(|id| id == from);
@@ -196,7 +194,7 @@ impl Checks {
     }
 
     /// Starts or continues a pass. A leader that is not ready for one drops it.
-    fn advance_pass(
+    pub(crate) fn advance_pass(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -243,7 +241,7 @@ impl Checks {
             }
         }
         let schedule = &self.schedule;
-        let interval = u64::try_from(local.config.verify_interval.as_micros()).unwrap_or(u64::MAX);
+        let interval = micros(local.config.verify_interval);
         let is_time = interval > 0 && local.now >= schedule.began_at.saturating_add(interval).max(schedule.rested_at);
         let changed = self.changed_index > schedule.covered_index
             || pass.starts.iter().any(|(id, start)| schedule.checked.get(id) != Some(start));
@@ -320,28 +318,5 @@ impl Checks {
         schedule.checked = pass.starts.iter().filter(|(id, _)| is_done(id)).map(|(id, start)| (*id, *start)).collect();
         schedule.covered_index = pass.started_index;
         true
-    }
-}
-
-impl Core {
-    /// Records a member's digest of the awaited slice.
-    pub(super) fn collect_digest(&mut self, from: NodeId, digest: SliceDigest) {
-        if self.checks.record_digest(&self.local, from, digest) {
-            self.drive_checks();
-        }
-    }
-
-    /// Takes the next step of the comparison. Called on every tick, and for every digest.
-    pub(crate) fn drive_checks(&mut self) {
-        let is_ready = self.consensus.is_established_leader()
-            && !self.local.cluster.incarnation.is_empty()
-            && !self.program.is_held_back()
-            && self.repairs.has_finished_repair(&self.local, &self.consensus, &self.pipeline, self.local.id)
-            && members_without_digests(&self.local, &self.peers).is_empty();
-        let mut entries = self.own_entries();
-        let availability =
-            |id| available_start(&self.local, &self.consensus, &self.peers, &self.pipeline, &self.repairs, id);
-        self.checks.advance_pass(&self.local, &self.consensus, is_ready, &availability, &mut entries);
-        self.append_own(entries);
     }
 }

@@ -1,33 +1,31 @@
 //! Routes each request to its feature.
 
-use super::{micros, SERVED};
-use crate::clock::Micros;
-use crate::consensus::Consensus;
-use crate::library_format::check_peer_format;
-use crate::local::Local;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::status::role;
+use super::Core;
+use crate::clock::{micros, Micros};
+use crate::compatibility::check_peer_format;
 use crate::machine_versions::check_joiner;
 use crate::membership::change::Change;
-use crate::peers::table::PeerTable;
 use crate::requests::operation::Operation;
-use crate::requests::queries::{accept_query, check_stale_state};
-use crate::status::role;
+use crate::requests::queries::check_stale_state;
 use crate::types::address;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::raft_message::decode_message;
-use crate::types::request::{Completion, Reply, Request, Ticket, Timeout, Token};
-use crate::Core;
+use crate::types::request::{Reply, Request, Ticket, Timeout, Token};
 
-pub(crate) fn not_leader(local: &Local, consensus: &Consensus, peers: &PeerTable, message: &str) -> Error {
-    Error::not_done(ErrorCode::NotLeader, format!("node {}: {message}", local.id))
-        .with_leader(peers.leader_hint(local, consensus))
-}
+/// The maximum duration of a join with the default deadline, while a leader keeps serving this node.
+const SERVED: Duration = Duration::from_secs(600);
 
 impl Core {
     /// Submits a request. A later [`Core::poll`] returns its completion. `timeout` is in microseconds; `None`
     /// means no deadline.
     pub fn submit(&mut self, token: Token, request: Request, timeout: Option<Micros>) {
         if let Some(error) = self.local.not_serving() {
-            self.requests.completions.push(Completion { token, result: Err(error) });
+            self.requests.answer(token, Err(error));
             return;
         }
         match request {
@@ -42,33 +40,18 @@ impl Core {
             }
             Request::Propose(data) => self.propose(vec![(token, data)], timeout),
             Request::ProposeInSession(place, data) => {
-                self.requests.accept_within_limits(
-                    &self.local,
-                    self.requests.check_proposal_limits(
-                        &self.local,
-                        &self.consensus,
-                        &self.pipeline,
-                        data.len() as u64,
-                    ),
-                    token,
-                    Operation::InSession(place, data),
-                    timeout,
-                );
+                let Core { local, consensus, pipeline, requests, .. } = self;
+                let limits = requests.check_proposal_limits(local, consensus, pipeline, data.len() as u64);
+                requests.accept_within_limits(local, limits, token, Operation::InSession(place, data), timeout);
             }
-            Request::OpenSession => self.requests.accept_within_limits(
-                &self.local,
-                self.requests.check_pending_limit(&self.local),
-                token,
-                Operation::OpenSession,
-                timeout,
-            ),
-            Request::CloseSession(session) => self.requests.accept_within_limits(
-                &self.local,
-                self.requests.check_pending_limit(&self.local),
-                token,
-                Operation::CloseSession(session),
-                timeout,
-            ),
+            Request::OpenSession => {
+                let limits = self.requests.check_pending_limit(&self.local);
+                self.requests.accept_within_limits(&self.local, limits, token, Operation::OpenSession, timeout);
+            }
+            Request::CloseSession(id) => {
+                let limits = self.requests.check_pending_limit(&self.local);
+                self.requests.accept_within_limits(&self.local, limits, token, Operation::CloseSession(id), timeout);
+            }
             Request::Read => match self.requests.check_pending_limit(&self.local) {
                 Ok(()) => self.reads.accept_read(&self.local, &mut self.requests, token, Operation::Read, timeout),
                 Err(error) => self.requests.answer(token, Err(error)),
@@ -81,7 +64,7 @@ impl Core {
                 }
             }
             Request::Query(query) => {
-                accept_query(&self.local, &mut self.requests, &mut self.reads, &self.queries, token, query, timeout)
+                self.reads.accept_query(&self.local, &mut self.requests, &self.queries, token, query, timeout)
             }
             Request::ReserveId { addr } => match (!addr.is_empty()).then(|| address::dialable("addr", &addr, false)) {
                 Some(Err(error)) => self.requests.answer(token, Err(error)),
@@ -107,12 +90,7 @@ impl Core {
             Request::ChangeMembers(changes) => {
                 self.requests.accept(&self.local, token, Operation::Change(Change::of(&changes)), timeout)
             }
-            Request::Leave => {
-                // A join in progress continues until this node is a member, because only a member can leave.
-                self.requests.leaving = true;
-                let change = Change::of(&[crate::types::request::MemberChange::Remove { id: self.local.id }]);
-                self.requests.accept(&self.local, token, Operation::Change(change), timeout);
-            }
+            Request::Leave => self.requests.accept_leave(&self.local, token, timeout),
             Request::TransferLeader(to) => {
                 self.requests.accept(&self.local, token, Operation::Transfer(to.unwrap_or(0)), timeout)
             }
@@ -121,12 +99,14 @@ impl Core {
                     self.consensus.step_down();
                     Ok(Reply::Done)
                 } else {
-                    Err(not_leader(&self.local, &self.consensus, &self.peers, "only the leader can step down"))
+                    let text = format!("node {}: only the leader can step down", self.local.id);
+                    let leader = self.peers.leader_hint(&self.local, &self.consensus);
+                    Err(Error::not_done(ErrorCode::NotLeader, text).with_leader(leader))
                 };
                 self.requests.answer(token, result);
             }
             Request::Snapshot => {
-                self.snapshots.ask(self.requests.pending.next());
+                self.snapshots.ask(self.requests.next_number());
                 self.requests.accept(&self.local, token, Operation::Snapshot, timeout);
             }
             Request::Message(bytes) => {
@@ -149,6 +129,35 @@ impl Core {
                     .map_err(|e| Error::unknown(ErrorCode::Internal, format!("cannot encode the status: {e}")));
                 self.requests.answer(token, text.map(Reply::Text));
             }
+        }
+    }
+
+    /// Submits commands. Each gets its own completion later.
+    pub fn propose(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
+        self.take_commands(proposals, timeout, Operation::Command);
+    }
+
+    /// Like [`Core::propose`], but retries each command until its deadline, as long as its outcome can still
+    /// be determined. Each is still applied at most once (`own_session`).
+    pub fn propose_once(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
+        self.take_commands(proposals, timeout, Operation::once);
+    }
+
+    pub(super) fn take_commands(
+        &mut self,
+        proposals: Vec<(Token, Bytes)>,
+        timeout: Option<Micros>,
+        operation: impl Fn(Bytes) -> Operation,
+    ) {
+        let not_serving = self.local.not_serving().or_else(|| self.program.held_back(&self.local));
+        for (token, data) in proposals {
+            if let Some(error) = &not_serving {
+                self.requests.answer(token, Err(error.clone()));
+                continue;
+            }
+            let limits =
+                self.requests.check_proposal_limits(&self.local, &self.consensus, &self.pipeline, data.len() as u64);
+            self.requests.accept_within_limits(&self.local, limits, token, operation(data), timeout);
         }
     }
 

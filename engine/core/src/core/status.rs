@@ -5,19 +5,20 @@ use std::collections::BTreeMap;
 use raft::StateRole;
 
 use super::Core;
+use crate::compatibility::{switch_blocker, switch_check_index};
 use crate::consensus::Consensus;
 use crate::library_format::format_status;
 use crate::local::Local;
-use crate::machine_versions::founders_without_version;
+use crate::peers::bootstrap::founders_without_version;
 use crate::peers::code::other_code;
 use crate::peers::languages::languages;
 use crate::peers::table::PeerTable;
-use crate::switch;
+use crate::prepare::quota::{enforced_quota, quota};
 use crate::types::cluster::NodeId;
-use crate::types::status::{PeerStatus, Role, Status};
+use crate::types::status::{PeerStatus, QuotaStatus, Role, Status};
 
 /// The version of this library.
-pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// The indexes that the node has reached. `snapshot <= core_applied` and
 /// `applied <= core_applied <= commit <= last`, except while a received snapshot is being installed.
@@ -97,6 +98,7 @@ impl Core {
                 (m.id, status)
             })
             .collect();
+        let replaced = &self.snapshots.catch_up.replaced;
         Status {
             node_id: self.local.id,
             addr: self.local.addr.clone(),
@@ -130,15 +132,22 @@ impl Core {
             quota: self.quota_status(),
             code_notice: self.local.config.code_notice.clone(),
             store_notice: self.local.config.store_notice.clone(),
-            switch_blocker: switch::blocker(&self.local).cloned(),
-            switch_check_index: switch::check_index(&self.local),
+            switch_blocker: switch_blocker(&self.local).cloned(),
+            switch_check_index: switch_check_index(&self.local),
             other_code: other_code(&self.local, &self.peers),
-            verification: self.checks.verification_status(&self.local, &self.consensus, &self.peers, &self.snapshots),
+            verification: self.checks.verification_status(&self.local, &self.consensus, &self.peers, replaced),
             repair: self.repairs.repair_status(&self.local, &self.consensus, &self.peers, &self.pipeline),
             release: Some(RELEASE.to_owned()),
             certificate_expires: self.certificate_expires,
             certificate_renewal_due: self.certificate_renewal_due,
             replies: self.reply_budget.as_ref().map(|budget| budget.status()),
         }
+    }
+
+    /// `None` if the state machine reports no size.
+    pub fn quota_status(&self) -> Option<QuotaStatus> {
+        let size = self.pipeline.state_size?;
+        let limit = quota(&self.local, &self.peers).map(|quota| quota.bytes);
+        Some(QuotaStatus { size, limit, enforced: enforced_quota(&self.local, &self.peers).is_some() })
     }
 }

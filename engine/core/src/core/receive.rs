@@ -2,11 +2,13 @@
 
 use raft::eraftpb::{Message, MessageType};
 
+use super::Core;
+use crate::actions::{Outbound, PeerMessage};
 use crate::consensus::validate;
+use crate::known_bugs::{self, Bug};
 use crate::peers::rivals::lacks_membership;
 use crate::types::cluster::NodeId;
 use crate::types::incoming_message::IncomingMessage;
-use crate::Core;
 
 impl Core {
     /// Handles a message from a peer's stream. Invalid messages are dropped and reported (S16, checked
@@ -37,13 +39,8 @@ impl Core {
                 let text = self.part_from(from, true);
                 return self.peers.refuse_peer(&self.local, &mut self.out, from, text);
             }
-            self.peers.refuse_peer(
-                &self.local,
-                &mut self.out,
-                from,
-                format!("a message of kind {kind} was dropped: {reason}"),
-            );
-            return;
+            let text = format!("a message of kind {kind} was dropped: {reason}");
+            return self.peers.refuse_peer(&self.local, &mut self.out, from, text);
         }
         if let Some(index) = self.consensus.with_position(|at| validate::acknowledged_and_lost(&received.head, at)) {
             if self.local.identity.incarnation.is_some() && self.peers.may_take_part(&self.local, &self.consensus) {
@@ -56,12 +53,9 @@ impl Core {
             }
             // This node's directory was wiped, which its handshakes will reveal (S11, cluster bootstrap). The
             // message was already in flight before that (seed 228012079).
-            return self.peers.refuse_peer(
-                &self.local,
-                &mut self.out,
-                from,
-                format!("a message of kind {kind} was dropped: its commit index is beyond the end of the local log"),
-            );
+            let text =
+                format!("a message of kind {kind} was dropped: its commit index is beyond the end of the local log");
+            return self.peers.refuse_peer(&self.local, &mut self.out, from, text);
         }
         if !self.peers.may_take_part(&self.local, &self.consensus)
             && !matches!(MessageType::from_i32(kind), Some(MessageType::MsgAppend | MessageType::MsgHeartbeat))
@@ -107,7 +101,7 @@ impl Core {
 
     /// Sends a rejection in raft's place, if `term` is the current one and is durable (S1, persist before send).
     /// Otherwise the peer asks again.
-    fn reject(&mut self, kind: MessageType, to: NodeId, term: u64, index: u64) {
+    pub(super) fn reject(&mut self, kind: MessageType, to: NodeId, term: u64, index: u64) {
         if self.consensus.term() == term && self.writes.durable_term() == term {
             let (msg_type, from) = (kind as i32, self.local.id);
             self.send_now(Message { msg_type, from, to, term, index, reject: true, ..Message::default() });
@@ -115,8 +109,36 @@ impl Core {
     }
 
     /// Notes that a message has come from a peer, and returns whether this node handles it.
-    pub(crate) fn hears(&mut self, from: NodeId) -> bool {
+    pub(super) fn hears(&mut self, from: NodeId) -> bool {
         self.peers.note_heard_from(&self.local, from);
         self.local.failed.is_none() && self.peers.listens_to(&self.local, &self.consensus, from)
+    }
+
+    /// Notes that the stream to a peer is up, or down. On a new stream, this node repeats what the peer may have
+    /// missed (`requests::resend`).
+    pub fn connected(&mut self, peer: NodeId, connected: bool) {
+        self.peers.set_connected(peer, connected);
+        let repeats = !known_bugs::on(Bug::WaitsAfterReset);
+        if !connected {
+            if repeats {
+                self.forwards.stream_ended(peer);
+            }
+            self.unreachable(peer);
+            if known_bugs::on(Bug::TakesResetsForDeaths) {
+                self.connection_refused(peer);
+            }
+        } else if repeats {
+            self.forwards.stream_opened(&self.local, &self.consensus, &self.peers, &self.requests, &mut self.out, peer);
+            let digest = self.checks.digest_sent_to(peer).map(PeerMessage::SliceDigest);
+            self.out.messages.extend(digest.map(|body| Outbound { to: peer, body }));
+            if peer == self.consensus.leader_id() {
+                self.reads.restart(&self.requests);
+            }
+        }
+    }
+
+    /// Tells raft that a peer is unreachable. Raft then switches from streaming entries to probing.
+    pub fn unreachable(&mut self, peer: NodeId) {
+        self.consensus.report_unreachable(peer);
     }
 }

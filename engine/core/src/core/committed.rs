@@ -4,83 +4,23 @@
 
 use prost::Message as _;
 
-use crate::consensus::Consensus;
+use super::Core;
+use crate::compatibility::{entry_too_new, format_too_new};
 use crate::known_bugs::{self, Bug};
-use crate::library_format::{self, format_of};
-use crate::local::Local;
-use crate::membership::change::{self};
-use crate::peers::table::PeerTable;
+use crate::library_format::format_of;
+use crate::membership::change::{self, reserve_id_in};
 use crate::requests::pending::RequestState;
 use crate::requests::tickets::ticket;
-use crate::requests::Requests;
-use crate::types::cluster::{ClusterState, Member, NodeId, Uid};
+use crate::types::cluster::{ClusterState, Member, Uid};
 use crate::types::entry::Entry;
-use crate::types::entry_context::{is_conf_change, is_too_new, Context, EntryKind, Founding};
+use crate::types::entry_context::{conf_change_of, is_conf_change, is_too_new, Context, Founding};
+use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::machine_version::MachineVersion;
 use crate::types::request::Reply;
-use crate::{conf_change_of, Core};
-
-/// The error that stops this node at an entry that only a newer release can apply. Nothing from that entry on counts
-/// as applied, so the node resumes there after an upgrade.
-pub(super) fn entry_too_new(index: u64) -> Error {
-    let message = format!(
-        "the entry at index {index} was written by a newer version of raftify, and this version cannot \
-         apply it; upgrade this node and restart it"
-    );
-    Error::unknown(ErrorCode::FormatTooNew, message).with_index(index)
-}
-
-/// Returns the id of the member at this address, or else uses up the next one (S12, ids are never reused).
-fn reserve_id_in(cluster: &mut ClusterState, addr: &str) -> NodeId {
-    if let Some(member) = cluster.member_at(addr) {
-        return member.id;
-    }
-    let mut id = cluster.next_id;
-    if known_bugs::on(Bug::ReusesIds) {
-        id = cluster.members().iter().map(|m| m.id).max().unwrap_or(0).saturating_add(1);
-    }
-    cluster.next_id = cluster.next_id.max(id.saturating_add(1));
-    id
-}
-
-impl Requests {
-    /// Resolves the requests whose entries were appended at or below `upto`. At each index, either the
-    /// request's entry or another leader's is now committed.
-    fn settle_appended(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable, upto: u64) {
-        while let Some(first) = self.appended.first_entry().filter(|first| *first.key() <= upto) {
-            let (index, request) = first.remove_entry();
-            let here = consensus.log().known_term(index);
-            let Some(pending) = self.pending.get_mut(request) else { continue };
-            if let RequestState::Appended { index: at, term, committed } = &mut pending.state {
-                if *at != index {
-                    // The request has since been retried, and has a different entry.
-                    continue;
-                }
-                if here == Some(*term) {
-                    // A session's command can be committed without being applied. That is known only once the
-                    // session table reaches it.
-                    *committed = !pending.operation.is_in_session();
-                    continue;
-                }
-                if here.is_none() {
-                    // A received snapshot covers the index, so this node cannot tell which entry was there.
-                    self.result_lost(request, index);
-                    continue;
-                }
-                let error = Error::not_done(
-                    ErrorCode::LeadershipLost,
-                    "leadership was lost and the entry was overwritten, so it was not committed; retry the \
-                     request",
-                );
-                self.complete(request, Err(error.with_index(index).with_leader(peers.leader_hint(local, consensus))));
-            }
-        }
-    }
-}
 
 impl Core {
-    pub(crate) fn apply_committed(&mut self, upto: u64) {
+    pub(super) fn apply_committed(&mut self, upto: u64) {
         let from = self.local.core_applied.saturating_add(1);
         let mut ours: Vec<Entry> = Vec::new();
         let mut bytes = 0u64;
@@ -110,14 +50,13 @@ impl Core {
             too_new.is_none() && unsupported.is_none()
         });
         if let Some((index, format)) = unsupported {
-            return self
-                .fail(library_format::too_new(self.local.id, self.local.config.format, format).with_index(index));
+            return self.fail(format_too_new(self.local.id, self.local.config.format, format).with_index(index));
         }
         if let Some(index) = too_new {
             return self.fail(entry_too_new(index));
         }
         self.local.time_us = newest_time;
-        self.requests.uncommitted_bytes = self.requests.uncommitted_bytes.saturating_sub(bytes);
+        self.requests.bytes_committed(bytes);
         self.snapshots.grew(bytes);
         self.writes.note_applied(bytes);
         self.requests.settle_appended(&self.local, &self.consensus, &self.peers, upto);
@@ -188,7 +127,7 @@ impl Core {
         }
     }
 
-    fn apply_membership(&mut self, entry: &Entry, request: Option<u64>) {
+    pub(super) fn apply_membership(&mut self, entry: &Entry, request: Option<u64>) {
         // Changes are validated before they enter the log. A malformed one is ignored by every node.
         let Some(change) = conf_change_of(entry) else { return };
         match self.consensus.apply_conf_change(&change) {
@@ -216,7 +155,7 @@ impl Core {
         }
     }
 
-    fn apply_founding(&mut self, entry: &Entry) {
+    pub(super) fn apply_founding(&mut self, entry: &Entry) {
         let Ok(founding) = Founding::decode(entry.data.as_ref()) else { return };
         let Some(incarnation) = Uid::from_bytes(&founding.incarnation) else { return };
         if !self.local.cluster.incarnation.is_empty() {
@@ -239,6 +178,18 @@ impl Core {
         }
         self.set_cluster(entry.index, cluster);
         self.adopt(incarnation);
+    }
+
+    pub(super) fn apply_roll_call(&mut self, entry: &Entry) {
+        let calls = self.roll_calls.applied(entry);
+        self.change_cluster(entry.index, |cluster| cluster.call(&calls));
+        let names_us = calls.iter().any(|call| (call.id, call.start) == (self.local.id, self.local.start));
+        if names_us && self.local.identity.past.forget_oldest() {
+            // The same write stores a commit index at or above this entry, as requested by `set_cluster`.
+            // Otherwise, earlier roll calls could refer to starts that are dropped here.
+            self.writes.extra().identity = Some(self.local.identity.clone());
+        }
+        self.out.hello_changed = true;
     }
 }
 

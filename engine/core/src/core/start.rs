@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use raft::eraftpb::HardState;
 
+use super::Core;
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::session_notes::SessionNotes;
 use crate::apply::sessions::Sessions;
 use crate::clock::Micros;
+use crate::compatibility::check_own_format;
 use crate::consensus::election_timer::ElectionTimer;
 use crate::consensus::Consensus;
 use crate::divergence::compare::Divergence;
@@ -33,12 +35,12 @@ use crate::switch::AnnouncedChecks;
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::config::Config;
 use crate::types::entry::Entry;
-use crate::types::entry_context::{Context, EntryKind};
+use crate::types::entry_context::Context;
+use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode, Result};
-use crate::types::log_state::{ClusterRecord, LogState, SnapshotMeta};
+use crate::types::log_state::{ClusterRecord, LogState, SnapshotMeta, FOUNDING_INDEX, FOUNDING_TERM};
 use crate::types::status::Role;
 use crate::verification::Checks;
-use crate::{Core, FOUNDING_INDEX, FOUNDING_TERM};
 
 /// Returns the initial log state for a new directory. An initial member gets the bootstrap snapshot; a node
 /// that will join later gets an empty log.
@@ -143,24 +145,8 @@ fn committed(log: &LogState, entries: &[Entry], machine_applied: Option<u64>) ->
 impl Core {
     /// Builds the core from the stored log. The first [`Core::poll`] may already request a restore.
     pub fn new(options: CoreOptions) -> Result<Self> {
-        let CoreOptions {
-            config,
-            node_id,
-            addr,
-            initial,
-            given,
-            start,
-            seed,
-            log,
-            entries,
-            sessions,
-            session_notes,
-            machine_applied,
-            diverged_at,
-            suspect,
-            digest_notes,
-            now,
-        } = options;
+        let CoreOptions { config, node_id, addr, initial, given, start, log, entries, machine_applied, now, .. } =
+            options;
         let hard_state = committed(&log, &entries, machine_applied)?;
         let newest_time_us = entries
             .iter()
@@ -172,7 +158,7 @@ impl Core {
         let cluster = Arc::new(log.cluster.cluster.clone());
         let own_address = OwnAddress::new(node_id, &addr, &cluster, log.last_index);
         let opens = |entry: &Entry| Context::of(entry).is_some_and(|context| context.kind == EntryKind::OpenSession);
-        let looks = cluster.sessions || entries.iter().any(opens);
+        let may_use_sessions = cluster.sessions || entries.iter().any(opens);
         let founding = entries.iter().rev().find_map(|entry| Some((entry.index, bootstrap::founding_of(entry)?)));
         let timer = ElectionTimer::new(&log, &entries, &given);
         let roll_calls = RollCalls::new(&entries, hard_state.commit, now);
@@ -184,22 +170,23 @@ impl Core {
         log_cache.withhold_through(config.code_changed_at.min(log.last_index));
         let consensus = Consensus::new(node_id, &config, log_cache, log.cluster.index, timer)?;
         let snapshot_index = log.snapshot.as_ref().map_or(0, |s| s.index);
-        let mut sessions = Sessions::decode(&sessions, config.max_sessions, snapshot_index)
+        let mut sessions = Sessions::decode(&options.sessions, config.max_sessions, snapshot_index)
             .map_err(|reason| corrupt(format!("the snapshot at index {snapshot_index} is damaged: {reason}")))?;
-        if let Some(notes) = session_notes.filter(|_| !known_bugs::on(Bug::SkipsSessions)) {
+        if let Some(notes) = options.session_notes.filter(|_| !known_bugs::on(Bug::SkipsSessions)) {
             sessions.follow(&notes, |index| consensus.log().known_term(index));
         }
         let snapshot = log.snapshot.as_ref();
-        let (window, notes) = (config.outcomes_window.max(1), DigestNotes::decode(&digest_notes));
+        let (window, notes) = (config.outcomes_window.max(1), DigestNotes::decode(&options.digest_notes));
         let mut pipeline =
-            ApplyPipeline::new(snapshot, log.first_index, machine_applied, sessions, looks, window, &notes);
-        diverged_at.map_or(Ok(()), |index| {
+            ApplyPipeline::new(snapshot, log.first_index, machine_applied, sessions, may_use_sessions, window, &notes);
+        options.diverged_at.map_or(Ok(()), |index| {
             restart::may_restart(index, (pipeline.applied(), pipeline.is_durable()), snapshot_index)
         })?;
         // A snapshot that covers the suspect command clears the suspicion: it was either taken after the
         // outcome matched the other nodes', or received from another node.
         let comparable = pipeline.result_digest.sum_at(pipeline.result_digest.applied()).is_some();
-        pipeline.suspect = diverged_at.or(suspect).filter(|index| snapshot_index < *index && comparable);
+        pipeline.suspect =
+            options.diverged_at.or(options.suspect).filter(|index| snapshot_index < *index && comparable);
         let replayed =
             log.snapshot.clone().filter(|s| known_bugs::on(Bug::SnapshotWithOldMembers) && s.index < log.cluster.index);
         let local = Local {
@@ -224,7 +211,7 @@ impl Core {
             announced_checks: AnnouncedChecks::of(&local),
             local,
             consensus,
-            rng: Rng::new(seed),
+            rng: Rng::new(options.seed),
             log_time: LogTime::new(newest_time_us, now),
             last_role: Role::Waiting,
             last_leader: (0, 0),
@@ -256,9 +243,8 @@ impl Core {
             storage_error: None,
             out: Actions::default(),
         };
-        crate::library_format::check_own_format(&core.local, &core.local.cluster)?;
-        core.snapshot()
-            .map_or(Ok(()), |snapshot| crate::library_format::check_own_format(&core.local, &snapshot.cluster))?;
+        check_own_format(&core.local, &core.local.cluster)?;
+        core.snapshot().map_or(Ok(()), |snapshot| check_own_format(&core.local, &snapshot.cluster))?;
         if let Some(snapshot) = replayed {
             core.local.cluster_history.push_front((snapshot.index, Arc::new(snapshot.cluster)));
         }
@@ -272,8 +258,9 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use super::super::test_cores::{command, founders, log, options, snapshot};
     use super::*;
+
+    use crate::test_cores::{command, founders, log, options, snapshot};
 
     /// The indexes of the snapshot and the stored membership are committed, even if the hard state lags
     /// behind (S7, commit at start).

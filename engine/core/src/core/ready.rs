@@ -1,5 +1,5 @@
 //! Processes raft's Ready: which messages are sent immediately, what is written, and which messages wait for
-//! that write. See `pending_writes` for what happens when a write completes.
+//! that write. `Core::written` continues when a write completes.
 //!
 //! Invariants:
 //! - On a non-leader, a message waits for the write that it acknowledges (S1, persist before send).
@@ -12,16 +12,17 @@ use std::sync::Arc;
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::pending_writes::AfterWrite;
+use super::Core;
 use crate::actions::{Outbound, PeerMessage};
 use crate::known_bugs::{self, Bug};
 use crate::peers::bootstrap;
+use crate::replication::pending_writes::AfterWrite;
 use crate::types::entry::Entry;
-use crate::types::entry_context::{self, Context, EntryKind};
-use crate::Core;
+use crate::types::entry_context::{self, Context};
+use crate::types::entry_kind::EntryKind;
 
 impl Core {
-    pub(crate) fn handle_ready(&mut self) {
+    pub(super) fn handle_ready(&mut self) {
         let leads = self.consensus.is_leader();
         let mut ready = self.consensus.ready();
         let number = ready.number();
@@ -88,13 +89,8 @@ impl Core {
         self.consensus.advance(ready);
         if must_write {
             let entries = (!entries.is_empty()).then_some(entries);
-            self.writes.write_ready(
-                &self.local,
-                &mut self.out,
-                hard_state,
-                entries,
-                AfterWrite { ready: Some(number), messages: after_write, installed },
-            );
+            let after = AfterWrite { ready: Some(number), messages: after_write, installed };
+            self.writes.write_ready(&self.local, &mut self.out, hard_state, entries, after);
         } else if known_bugs::on(Bug::ReadyWithoutWriteDoesNotWait) {
             self.out.messages.extend(after_write);
             self.consensus.ready_persisted(number);
@@ -109,14 +105,14 @@ impl Core {
         }
     }
 
-    pub(crate) fn send_now(&mut self, message: Message) {
+    pub(super) fn send_now(&mut self, message: Message) {
         let mut now = Vec::new();
         self.queue_message(&mut now, message);
         self.out.messages.append(&mut now);
     }
 
     /// Converts a raft message to its outgoing form and queues it. Snapshots are sent separately.
-    fn queue_message(&mut self, after_write: &mut Vec<Outbound>, message: Message) {
+    pub(super) fn queue_message(&mut self, after_write: &mut Vec<Outbound>, message: Message) {
         let to = message.to;
         if message.msg_type == MessageType::MsgSnapshot as i32 {
             self.snapshots.send_snapshot(&self.local, &mut self.consensus, &self.peers, &mut self.out, message);
@@ -132,7 +128,7 @@ impl Core {
 
     /// Processes entries that raft has just appended. Their timestamps and bootstrap data take effect
     /// immediately.
-    fn note_appended(&mut self, entries: &[Entry]) {
+    pub(super) fn note_appended(&mut self, entries: &[Entry]) {
         if let Some(first) = entries.first() {
             self.peers.overwritten_from(first.index);
             self.roll_calls.overwritten_from(first.index);
@@ -159,6 +155,35 @@ impl Core {
         if called {
             self.roll_calls.disconnect_older_copies(&self.local, &mut self.peers, &mut self.out);
         }
+    }
+
+    /// Records that all writes up to `number` are durable, and sends the messages that waited for them, in
+    /// order (S3, wait for the write in flight).
+    pub fn written(&mut self, number: u64) {
+        while let Some(done) = self.writes.take_written(number) {
+            if let Some(ready) = done.after.ready {
+                self.consensus.ready_persisted(ready);
+            }
+            self.out.messages.extend(done.after.messages);
+            if let Some(meta) = done.after.installed {
+                self.snapshot_installed(meta);
+            }
+            if let Some((meta, compact_to)) = done.named {
+                self.snapshot_named(meta, compact_to);
+            }
+        }
+        self.writes.disk_responded(&mut self.out);
+    }
+
+    /// Whether peers are waiting for entries that exceeded the last turn's quota. The messages from that turn
+    /// should be sent first.
+    pub fn owes_entries(&self) -> bool {
+        self.local.failed.is_none() && self.consensus.log().quota().has_waiting()
+    }
+
+    /// Handles entries read from disk. The list is empty if the log no longer holds them.
+    pub fn fetched(&mut self, id: u64, entries: Vec<Entry>) {
+        self.fetches.fetched(&self.local, &mut self.consensus, &mut self.pipeline, id, entries);
     }
 }
 

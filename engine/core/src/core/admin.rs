@@ -1,0 +1,104 @@
+//! Admin commands: the feature that checks each one on the leader, and what its entry does on every node.
+
+use prost::Message as _;
+
+use super::propose::Proposed;
+use super::Core;
+use crate::machine_versions::refused;
+use crate::own_entries::Planned;
+use crate::repair::request::repair_rejected;
+use crate::requests::watches::Changed;
+use crate::switch::SwitchEntry;
+use crate::types::entry::Entry;
+use crate::types::entry_context::Origin;
+use crate::types::entry_kind::{number_of, AdminCommand, EntryKind};
+use crate::types::error::Result;
+use crate::types::machine_version::MachineVersion;
+use crate::types::request::Reply;
+use crate::types::status::Event;
+use crate::types::verification::Repair;
+use crate::verification::plan_verify;
+
+impl Core {
+    /// On the leader, lets the command's feature check it, and appends its entry.
+    pub(super) fn propose_admin(&mut self, command: AdminCommand, origin: Origin) -> Result<Proposed> {
+        let planned = match command {
+            AdminCommand::SetVersion(_) | AdminCommand::Repair(_) if self.prepare.has_open_fragments() => {
+                Planned::Later
+            }
+            AdminCommand::SetVersion(number) => {
+                self.program.plan_version(&self.local, &self.consensus, &self.peers, number)?
+            }
+            AdminCommand::SetQuota(bytes) => {
+                self.follow_leadership();
+                self.prepare.plan_quota(&self.local, bytes)?
+            }
+            AdminCommand::Verify => plan_verify(&self.local, &self.peers)?,
+            AdminCommand::Repair(_) if !self.takes_proposals() => Planned::Later,
+            AdminCommand::Repair(source) => {
+                let finished = self.repairs.finished_index(&self.local, &self.consensus, &self.pipeline, source);
+                match self.switch.check_source(&self.local, &self.consensus, source, finished)? {
+                    Some(later) => later,
+                    None => self.repairs.plan_repair(&self.local, &self.consensus, &self.peers, source, origin)?,
+                }
+            }
+        };
+        Ok(self.append_planned(command.encode().0, planned, origin))
+    }
+
+    /// Applies the entry of an admin command. Returns the reply, unless it comes from the state machine.
+    pub(super) fn apply_admin(&mut self, kind: EntryKind, entry: &Entry) -> Option<Result<Reply>> {
+        let index = entry.index;
+        match kind {
+            EntryKind::SetVersion => self.apply_version(entry).err().map(Err),
+            EntryKind::SetQuota => {
+                self.change_cluster(index, |cluster| cluster.state_quota = number_of(&entry.data));
+                Some(Ok(Reply::Done))
+            }
+            EntryKind::Verify => {
+                self.change_cluster(index, |cluster| cluster.checks.get_or_insert_default().requested_index = index);
+                Some(Ok(Reply::committed_at(index)))
+            }
+            EntryKind::Repair => Some(self.apply_repair(entry).map(|()| Reply::committed_at(index))),
+            _ => None,
+        }
+    }
+
+    /// Activates the entry's version. If another change came first and made the entry obsolete, it has no
+    /// effect on any node. The caller gets its reply once the state machine has switched to the version.
+    pub(super) fn apply_version(&mut self, entry: &Entry) -> Result<()> {
+        let Ok(version) = MachineVersion::decode(entry.data.as_ref()) else { return Ok(()) };
+        let (index, present) = (entry.index, self.local.cluster.machine_version().number);
+        let copy_index = SwitchEntry::decode(entry.data.as_ref()).ok().and_then(|switch| switch.copy_index);
+        if let Some(copied @ 1..) = copy_index {
+            // A later repair has superseded the copy, unless this holds.
+            if self.local.cluster.is_switching() && copied == self.local.cluster.repair_index() {
+                self.change_cluster(index, |cluster| cluster.copy_index = copy_index);
+            }
+        } else if version.number == present.saturating_add(1) || (copy_index.is_some() && version.number > present) {
+            self.change_cluster(index, |cluster| {
+                cluster.set_machine_version(MachineVersion { since: index, ..version });
+                cluster.copy_index = copy_index.or(cluster.copy_index);
+            });
+            self.out.events.push(Event::VersionChanged { index, version: version.number });
+            self.peers.disconnect_without_versions(&mut self.out);
+        } else if version.number != present {
+            return Err(refused(format!(
+                "another change was committed first, so version {present} of the state machine stays active"
+            )));
+        }
+        Ok(())
+    }
+
+    pub(super) fn apply_repair(&mut self, entry: &Entry) -> Result<()> {
+        let (index, source) = (entry.index, Repair::decode(entry.data.as_ref()).map_or(0, |repair| repair.source));
+        self.local.cluster.member(source).ok_or_else(|| repair_rejected(source, "it was removed from the cluster"))?;
+        self.change_cluster(index, |cluster| cluster.repair = Some(Repair { index, source }));
+        self.divergence.forget_peers();
+        self.checks.cancel_pass();
+        self.repairs.announce(&self.local, &self.consensus, &mut self.out);
+        // The source restores nothing, but its watchers may have read from a state that is now replaced.
+        self.requests.state_changed(Changed::All);
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! When this node may campaign, and what happens when the leader changes.
+
+use super::status::role;
+use super::Core;
+use crate::requests::leader_transfer::BeforeClose;
+use crate::snapshot::index_jump::pending_jump;
+use crate::types::cluster::NodeId;
+use crate::types::status::Event;
+
+impl Core {
+    /// Whether raft's clock, and so the election timer, is running. It always runs on a leader and never on a
+    /// removed node. Any other node first waits for five things:
+    /// - a responsive disk (S4, hung disk);
+    /// - a majority of initial members with fresh directories (S11, cluster bootstrap);
+    /// - its entire log to be durable, because a voter that wins immediately must not lead with entries that
+    ///   a crash could lose;
+    /// - a newer copy of its directory, where there may be one (S21, older copies);
+    /// - the index jump of a recovered cluster (S23, rebuilt clusters).
+    pub(crate) fn may_tick(&self) -> bool {
+        if self.consensus.is_leader() {
+            return true;
+        }
+        self.local.removed.is_none()
+            && !self.writes.hung()
+            && self.consensus.is_log_durable()
+            && self.peers.may_take_part(&self.local, &self.consensus)
+            && pending_jump(&self.local, &self.consensus).is_none()
+            && self.older_copies.may_lead_copies(
+                &self.local,
+                &self.peers,
+                (self.consensus.last_term(), self.consensus.last_index()),
+            )
+    }
+
+    /// Whether this node may campaign ahead of its election timeout (S31, fast failover).
+    pub(super) fn may_campaign(&self) -> bool {
+        self.local.failed.is_none()
+            && self.consensus.is_promotable()
+            && self.may_tick()
+            && self.writes.durable_term() == self.consensus.term()
+    }
+
+    pub(super) fn note_role(&mut self) {
+        self.follow_leadership();
+        let role = role(&self.local, &self.consensus, &self.peers);
+        let leader = (self.consensus.term(), self.consensus.leader_id());
+        if leader != self.last_leader {
+            let lost = self.last_leader;
+            self.last_leader = leader;
+            self.requests.leader_changed(&self.local, &self.consensus, lost);
+            self.transfers.settle(&self.local, &mut self.consensus, &self.peers, &mut self.requests);
+            self.reads.restart(&self.requests);
+            if lost.1 != leader.1 || leader.1 != 0 {
+                self.out
+                    .events
+                    .push(Event::LeaderChanged { term: leader.0, leader_id: (leader.1 != 0).then_some(leader.1) });
+            }
+        }
+        if role != self.last_role {
+            self.last_role = role;
+            self.out.events.push(Event::RoleChanged { term: leader.0, role });
+        }
+    }
+
+    /// Reports that all streams to and from `peer` have closed, and that its address refused a new connection.
+    pub fn connection_refused(&mut self, peer: NodeId) {
+        if self.local.failed.is_some() || peer == self.local.id {
+            return;
+        }
+        // Without `check_quorum` the other voters have no lease, so they would follow a single mistaken node.
+        if peer == self.consensus.leader_id() && self.local.config.check_quorum {
+            self.note_role();
+            self.failover.drop_lease(&self.local, &mut self.consensus, &self.peers, &self.program);
+        }
+        self.note_role();
+        self.requests.expect_no_reply_from(peer);
+    }
+
+    /// Gives up leadership before this node closes, so that the others need not wait for an election timeout. While
+    /// `may_drain` is set, the open transaction finishes first. Call it at least on every tick.
+    pub fn transfer_before_close(&mut self, may_drain: bool) -> BeforeClose {
+        let is_busy = may_drain && self.prepare.is_busy(&self.pipeline);
+        self.transfers.before_close(&self.local, &mut self.consensus, &self.peers, is_busy)
+    }
+
+    /// Transfers leadership to a voter that is not in `excluded`, because this node cannot serve. Call it on every
+    /// tick while that lasts. Returns the target if it has started a transfer.
+    pub fn hand_over(&mut self, excluded: &[NodeId]) -> Option<NodeId> {
+        self.transfers.hand_over(&self.local, &mut self.consensus, &self.peers, excluded)
+    }
+}

@@ -1,0 +1,171 @@
+//! [`Core`], the top layer. Its methods are in these files, by job. No feature imports it.
+
+mod admin;
+mod cluster;
+mod committed;
+mod divergence;
+mod forward;
+mod handshake;
+mod leadership;
+mod machine;
+mod prepare;
+mod propose;
+mod ready;
+mod receive;
+#[cfg(test)]
+mod receive_tests;
+mod requests;
+mod snapshot_transfer;
+mod snapshots;
+pub(crate) mod start;
+pub(crate) mod status;
+mod submit;
+mod turn;
+mod upkeep;
+mod verification;
+
+use crate::actions::Actions;
+use crate::apply::pipeline::ApplyPipeline;
+use crate::consensus::Consensus;
+use crate::divergence::compare::Divergence;
+use crate::failover::Failover;
+use crate::library_format::FormatProposal;
+use crate::local::Local;
+use crate::log_time::LogTime;
+use crate::machine_versions::Program;
+use crate::membership::own_address::OwnAddress;
+use crate::peers::older_copies::OlderCopies;
+use crate::peers::roll_calls::RollCalls;
+use crate::peers::table::PeerTable;
+use crate::prepare::PrepareStep;
+use crate::repair::Repairs;
+use crate::replication::commit_coalescer::CommitCoalescer;
+use crate::replication::fetches::Fetches;
+use crate::replication::pending_writes::PendingWrites;
+use crate::requests::forward::Forwards;
+use crate::requests::leader_transfer::Transfers;
+use crate::requests::queries::Queries;
+use crate::requests::read_index::PendingReads;
+use crate::requests::Requests;
+use crate::rng::Rng;
+use crate::snapshot::Snapshots;
+use crate::switch::{AnnouncedChecks, Switch};
+use crate::types::cluster::{ClusterState, NodeId, Uid};
+use crate::types::config::Config;
+use crate::types::error::{Error, ErrorCode};
+use crate::types::reply_budget::ReplyBudget;
+use crate::types::status::Role;
+use crate::verification::Checks;
+
+/// Routes inputs to the features, and orders their steps. Each feature owns its state, and gets the other parts that it
+/// needs as arguments.
+pub struct Core {
+    pub(crate) local: Local,
+    pub(crate) consensus: Consensus,
+    pub(crate) rng: Rng,
+    /// The time of the newest entry in the log, committed or not.
+    pub(crate) log_time: LogTime,
+    pub(crate) last_role: Role,
+    pub(crate) last_leader: (u64, NodeId),
+
+    pub(crate) failover: Failover,
+    pub(crate) writes: PendingWrites,
+    pub(crate) fetches: Fetches,
+    pub(crate) commit_coalescer: CommitCoalescer,
+
+    pub(crate) requests: Requests,
+    pub(crate) forwards: Forwards,
+    pub(crate) transfers: Transfers,
+    pub(crate) reads: PendingReads,
+    pub(crate) queries: Queries,
+    pub(crate) prepare: PrepareStep,
+
+    pub(crate) pipeline: ApplyPipeline,
+    pub(crate) program: Program,
+    pub(crate) format_proposal: FormatProposal,
+    pub(crate) divergence: Divergence,
+    pub(crate) checks: Checks,
+    pub(crate) repairs: Repairs,
+    pub(crate) switch: Switch,
+    pub(crate) announced_checks: AnnouncedChecks,
+    pub(crate) snapshots: Snapshots,
+
+    pub(crate) peers: PeerTable,
+    pub(crate) roll_calls: RollCalls,
+    pub(crate) older_copies: OlderCopies,
+    pub(crate) own_address: OwnAddress,
+
+    /// Set by the driver, and only shown in the status.
+    pub certificate_expires: Option<u64>,
+    /// Set by the driver, and only shown in the status.
+    pub certificate_renewal_due: Option<u64>,
+    /// Set by the driver, and only shown in the status.
+    pub reply_budget: Option<ReplyBudget>,
+    /// A non-fatal storage problem that the driver has reported.
+    pub(crate) storage_error: Option<String>,
+    pub(crate) out: Actions,
+}
+
+impl Core {
+    /// Changes settings while the node runs: those that [`Config::change`] allows.
+    pub fn set_config(&mut self, config: Config) {
+        self.local.config = config;
+    }
+
+    pub fn id(&self) -> NodeId {
+        self.local.id
+    }
+
+    pub fn term(&self) -> u64 {
+        self.consensus.term()
+    }
+
+    pub fn cluster(&self) -> &ClusterState {
+        &self.local.cluster
+    }
+
+    /// Returns the incarnation of this node's cluster, once it is known.
+    pub fn incarnation(&self) -> Option<Uid> {
+        self.local.identity.incarnation
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.consensus.is_leader()
+    }
+
+    /// Returns the first index that the log holds.
+    pub fn first_index(&self) -> u64 {
+        self.consensus.log().first()
+    }
+
+    /// Returns the state machine's applied index. After a restart, a durable state machine may be ahead of
+    /// the core, so the result is capped at the index that the core has processed.
+    pub fn applied(&self) -> u64 {
+        self.pipeline.applied_index().min(self.local.core_applied)
+    }
+
+    /// Stops the node after a fatal error. All pending requests fail with this error, and the node no longer
+    /// responds (P7, a node survives its input).
+    pub fn fail(&mut self, error: Error) {
+        if self.local.failed.is_none() {
+            self.end_requests(&error);
+            self.local.failed = Some(error.clone());
+            self.out.stop = Some(Err(error));
+        }
+    }
+
+    pub(super) fn stop_on_error(&mut self, result: Result<(), Error>) {
+        if let Err(error) = result {
+            self.fail(error);
+        }
+    }
+
+    /// Fails all pending requests. Call [`Core::poll`] once more, then drop the core.
+    pub fn close(&mut self) {
+        if self.local.failed.is_none() {
+            let error = Error::unknown(ErrorCode::Closed, "the node was closed");
+            self.end_requests(&error);
+            self.local.failed = Some(error);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Taking this node's own snapshots and backups (S6, snapshot before log).
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::Core;
+use crate::repair::pending_repair;
+use crate::snapshot::repair::{backup_file, BackupFor};
+use crate::snapshot::{snapshot_info, SnapshotFile};
+use crate::types::cluster::ClusterState;
+use crate::types::error::{Error, ErrorCode};
+use crate::types::log_state::SnapshotMeta;
+use crate::types::request::Reply;
+use crate::types::status::Event;
+use crate::types::verification::ReplacedState;
+
+impl Core {
+    /// The snapshot that the log references, if any.
+    pub fn snapshot(&self) -> Option<Arc<SnapshotMeta>> {
+        self.consensus.snapshot()
+    }
+
+    /// Takes a snapshot if one is due: by entry count, size or time, because a member needs one, or on
+    /// request.
+    pub(crate) fn consider_snapshot(&mut self) {
+        self.snapshots.end_turn();
+        if !self.snapshots.is_idle() || self.local.removed.is_some() {
+            return;
+        }
+        // Raft keeps asking while a snapshot is being made, which must not cause a second one.
+        if self.consensus.log_mut().take_wanted_snapshot().is_some() {
+            self.snapshots.schedule();
+        }
+        let is_machine_waiting = self.pipeline.queued() == self.applicable() && !self.program.is_held_back();
+        let Core { local, consensus, pipeline, snapshots, repairs, requests, out, .. } = self;
+        if !snapshots.snapshot_for_repair(local, consensus, pipeline, repairs, out, is_machine_waiting)
+            && pipeline.suspect.is_none()
+        {
+            snapshots.snapshot_if_due(local, consensus, pipeline, requests, out);
+        }
+    }
+
+    /// Returns the header of the snapshot in progress: index, term and cluster.
+    pub fn snapshot_header(&self, id: u64) -> Option<(u64, u64, ClusterState)> {
+        let making = self.snapshots.in_progress(id)?;
+        Some((making.jump_to.unwrap_or(making.index), making.term, making.cluster.clone()))
+    }
+
+    /// Returns the client session table, which follows the state at the end of the file. Called once the
+    /// state machine has answered all earlier requests.
+    pub fn snapshot_sessions(&self, id: u64) -> Option<Vec<u8>> {
+        self.snapshots.in_progress(id).map(|m| m.sessions.encode())
+    }
+
+    /// Records a snapshot in the log, once its file is complete and synced.
+    pub fn snapshot_made(&mut self, id: u64, file: SnapshotFile) {
+        let Some(making) = self.snapshots.take_in_progress(id) else { return };
+        match making.backup_for {
+            Some(BackupFor::Repair(index)) => self.repairs.backup_saved(&self.local, &mut self.out, index),
+            Some(reason @ BackupFor::CatchUp(source)) => {
+                let backup = backup_file(&self.local, reason, making.index).display().to_string();
+                self.report_replaced_state(ReplacedState { index: making.index, source, backup });
+            }
+            None => {
+                let Core { local, consensus, writes, requests, snapshots, .. } = self;
+                snapshots.record_snapshot(local, consensus, writes, requests, making, file);
+            }
+        }
+    }
+
+    /// Schedules a new snapshot because the file at `index` is corrupt; the state machine still has its
+    /// contents. Returns false if the log already references another snapshot, or one is already scheduled.
+    pub fn snapshot_damaged(&mut self, index: u64) -> bool {
+        self.consensus.snapshot_index() == index && self.snapshots.schedule()
+    }
+
+    pub fn snapshot_failed(&mut self, id: u64, reason: String) {
+        let Some(making) = self.snapshots.take_in_progress(id) else { return };
+        self.snapshots.note_failure(&self.local, &reason);
+        if let Some(BackupFor::CatchUp(_)) = making.backup_for {
+            self.snapshots.catch_up.failure = Some(reason.clone());
+        } else if making.backup_for.is_some()
+            || pending_repair(&self.local, &self.consensus).is_some_and(|repair| repair.index <= making.index)
+        {
+            self.repairs.failure = Some(reason.clone());
+        }
+        for request in making.asked {
+            let error = Error::not_done(ErrorCode::SnapshotFailed, reason.clone());
+            self.requests.complete(request, Err(error.with_index(making.index)));
+        }
+        self.out.events.push(Event::SnapshotFailed { index: making.index, reason });
+    }
+
+    /// Deletes old log entries and files, now that the write that records the snapshot is durable (S6
+    /// snapshot before log).
+    pub(crate) fn snapshot_named(&mut self, meta: Arc<SnapshotMeta>, compact_to: u64) {
+        let asked = self.snapshots.finish_naming();
+        if meta.index > self.consensus.snapshot_index()
+            && self.snapshots.compact(&mut self.consensus, &mut self.out, &meta, compact_to)
+        {
+            self.snapshot_installed(Arc::clone(&meta));
+        }
+        for request in asked {
+            self.requests.complete(request, Ok(Reply::Snapshot(snapshot_info(&meta))));
+        }
+    }
+
+    /// If snapshot request `id` is a backup, returns the path of its file. An existing file must be kept.
+    pub fn backup_destination(&self, id: u64) -> Option<PathBuf> {
+        let making = self.snapshots.in_progress(id)?;
+        making.backup_for.map(|reason| backup_file(&self.local, reason, making.index))
+    }
+
+    /// Reports a catch-up backup until it is acknowledged. At startup, call this for each unacknowledged one.
+    pub fn report_replaced_state(&mut self, state: ReplacedState) {
+        self.out.events.push(Event::StateReplaced(state.clone()));
+        self.snapshots.catch_up.saved(state);
+    }
+}

@@ -1,0 +1,147 @@
+//! The order of the features' steps in a turn and in a tick.
+
+use super::Core;
+use crate::actions::Actions;
+use crate::clock::Micros;
+use crate::known_bugs::{self, Bug};
+use crate::replication::fetches::resume_sending;
+use crate::requests::operation::Operation;
+use crate::requests::INTERNAL_TOKEN;
+use crate::types::entry_kind::EntryKind;
+
+impl Core {
+    /// Begins a turn at the present moment. `now` is the monotonic clock in microseconds. `wall_us`
+    /// is the wall clock (microseconds since 1970), from which new entries get their time.
+    pub fn begin_turn(&mut self, now: Micros, wall_us: u64) {
+        self.local.now = self.local.now.max(now);
+        self.local.wall_us = wall_us;
+        resume_sending(&self.local, &mut self.consensus);
+    }
+
+    /// Returns when to call [`Core::expire`] and then [`Core::poll`], even if no input arrives. A core that
+    /// [owes entries](Core::owes_entries) must be called immediately, regardless of this value.
+    pub fn next_deadline(&self) -> Option<Micros> {
+        if self.local.failed.is_some() {
+            return self.requests.next_deadline();
+        }
+        let deadlines = [
+            self.requests.next_deadline(),
+            self.prepare.next_deadline(),
+            self.commit_coalescer.next_due(),
+            self.consensus.log().quota().throttled_until(),
+            self.pipeline.delay.next_due(),
+            self.requests.next_watch_scan().filter(|_| self.follows_log()),
+            self.failover.next_campaign().filter(|_| self.may_campaign()),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Handles one tick of the configured interval: elections, heartbeats, and the node's own
+    /// housekeeping.
+    pub fn tick(&mut self) {
+        self.writes.watch_disk(&self.local, &mut self.consensus, &mut self.out);
+        if self.local.removed.is_some() && self.consensus.leader_id() != 0 {
+            // A removed node does not tick, so it would trust its last leader forever and never grant a vote.
+            // Forget that leader: a member that lost the removal in a crash needs this vote.
+            self.consensus.become_follower();
+        }
+        if self.may_tick() {
+            // A node that could not serve requests waits longer, so that others win (S22, versions).
+            self.consensus.tick(&self.local.config, self.program.is_held_back(), &mut self.rng);
+        }
+        self.tick_requests();
+        self.queries.tick(&self.local, &mut self.requests, &mut self.out);
+        for (node, answer) in self.prepare.keepalives(&self.local) {
+            self.forwards.answer(&self.local, &mut self.out, node, answer);
+        }
+        self.reads.retry_overdue(&self.local, &self.requests);
+        let mut entries = self.own_entries();
+        self.peers.record_known_directories(&self.local, &self.consensus, &mut entries);
+        self.append_own(entries);
+        if let Some(change) = self.own_address.due_correction(&self.local, &self.consensus) {
+            self.requests.accept(&self.local, INTERNAL_TOKEN, Operation::Change(change), Some(self.local.grace()));
+        }
+        self.peers.forget_idle_unknown(&self.local, &mut self.out);
+        self.peers.report_hearsay(&self.local, &self.consensus, &mut self.out);
+        self.promote_learners();
+        let judgement =
+            self.divergence.report_outcomes(&self.local, &self.consensus, &self.peers, &self.pipeline, &mut self.out);
+        self.follow_judgement(judgement);
+        self.snapshots.retry_transfers(&self.local, &mut self.consensus);
+        let judgement = self.divergence.judge_suspect(&self.local, &self.consensus, &self.pipeline);
+        self.follow_judgement(judgement);
+        self.divergence.write_notes(&self.pipeline, &mut self.out);
+        self.roll_calls.schedule_check();
+        self.tick_versions();
+        self.tick_repair();
+        self.tick_switch();
+        self.drive_checks();
+    }
+
+    /// Returns all actions that result from the inputs since the last call.
+    pub fn poll(&mut self) -> Actions {
+        if self.local.failed.is_none() {
+            if known_bugs::on(Bug::CommitsEntriesOfOldTerms) && self.consensus.is_leader() {
+                self.consensus.commit_too_much();
+            }
+            if self.consensus.must_campaign_alone() && self.may_tick() {
+                self.consensus.campaign_alone();
+            }
+            if self.failover.is_turn_to_campaign(&self.local, &self.consensus, &self.writes) && self.may_campaign() {
+                self.failover.campaign(self.local.now, &mut self.consensus);
+            }
+            self.note_role();
+            self.set_up_cluster();
+            if let Some((data, origin)) = self.repairs.take_drained_repair(&self.local, &self.consensus) {
+                self.append_request(EntryKind::Repair, data, origin);
+            }
+            let mut entries = self.own_entries();
+            self.roll_calls.append_if_due(&self.local, &self.consensus, &self.peers, &mut entries);
+            self.append_own(entries);
+            self.send_own_commands();
+            self.flush_proposals();
+            self.run_prepare_step();
+            self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
+            // A Ready that was cut by size, or that changed the membership, is followed by another.
+            // The number of rounds is bounded.
+            for _ in 0..64 {
+                if !self.consensus.has_ready() {
+                    break;
+                }
+                self.handle_ready();
+                self.note_role();
+            }
+            self.consensus.release_payloads();
+            self.set_up_cluster();
+            self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
+            self.feed_machine();
+            self.requests.end_graces_early(&self.local, &self.consensus, &self.peers, &self.pipeline);
+            let follows_log = self.follows_log();
+            self.queries.ask_machine(&self.local, &self.pipeline, &mut self.requests, &mut self.out, follows_log);
+            if self.send_own_commands() {
+                self.flush_proposals();
+            }
+            self.run_prepare_step();
+            self.consider_snapshot();
+            self.writes.write_extra(&self.local, &self.consensus, &mut self.out);
+            self.fetches.fetch_wanted(&mut self.consensus, &mut self.pipeline, &mut self.out);
+            for message in self.commit_coalescer.take_due_commits(&self.local, &self.consensus) {
+                self.send_now(message);
+            }
+            self.consensus.report_unsent();
+            self.announced_checks.update(&self.local, &self.peers, &mut self.out);
+            let limit = self.requests.forget_ended();
+            let is_pending = |request: &u64| self.requests.get(*request).is_some();
+            self.reads.forget(limit, is_pending);
+            self.queries.forget(limit, is_pending);
+            self.snapshots.forget(limit, is_pending);
+            self.consensus.log_mut().free_some();
+        }
+        Actions { completions: self.requests.take_completions(), ..std::mem::take(&mut self.out) }
+    }
+
+    /// Whether there is more work to do without further input.
+    pub fn has_more(&self) -> bool {
+        self.local.failed.is_none() && self.consensus.has_ready()
+    }
+}
