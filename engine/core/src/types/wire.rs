@@ -217,7 +217,7 @@ pub struct ForwardedProposal {
     pub sequence: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub data: Bytes,
-    /// The kind of the entry: 0 is a command, for others see `types::entry_context::EntryKind`.
+    /// The kind of the entry: 0 is a command, for others see `types::entry_kind::EntryKind`.
     #[prost(uint32, tag = "3")]
     pub kind: u32,
     /// The command's position in its client session, if it belongs to one.
