@@ -110,3 +110,9 @@ pub struct Actions {
     /// Set when the node stops: `Ok` after its removal, or the error that it failed with.
     pub stop: Option<crate::types::error::Result<()>>,
 }
+
+impl Actions {
+    pub(crate) fn send(&mut self, to: NodeId, body: PeerMessage) {
+        self.messages.push(Outbound { to, body });
+    }
+}

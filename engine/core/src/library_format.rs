@@ -73,7 +73,7 @@ pub(crate) fn is_format_due(local: &Local, peers: &PeerTable) -> bool {
 
 /// `None` if no member is known to support a format above 1.
 pub(crate) fn format_status(local: &Local, peers: &PeerTable) -> Option<FormatStatus> {
-    let members = || local.cluster.members().iter().map(|member| member.id);
+    let members = || local.cluster.member_ids();
     let announced = || members().chain([local.id]).filter_map(|id| Some((id, announced_formats(local, peers, id)?)));
     announced().find(|(_, formats)| formats.supported > 1)?;
     let supported = announced().map(|(id, formats)| (id, formats.supported)).collect();
@@ -113,7 +113,7 @@ impl FormatProposal {
         let inherited = consensus.pending_conf_index();
         let is_absent =
             |id| is_bootstrap && announced_formats(local, peers, id).is_none() && peers.missed_founding(id, inherited);
-        let present = local.cluster.members().iter().map(|member| member.id).filter(|id| !is_absent(*id));
+        let present = local.cluster.member_ids().filter(|id| !is_absent(*id));
         let common = present.map(|id| reliable_format(local, peers, id)).min().unwrap_or(1);
         let proposal = (consensus.term(), common);
         if common > active && proposal > self.newest {

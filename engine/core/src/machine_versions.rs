@@ -31,7 +31,7 @@ use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::ids::nodes;
 use crate::types::machine_version::{knows, numbers, MachineVersion};
 use crate::types::status::{Event, VersionStatus};
-use crate::types::wire::{Hello, Verdict};
+use crate::types::wire::Hello;
 
 /// Tracks how this node's application relates to the cluster's state machine versions.
 #[derive(Default)]
@@ -156,7 +156,7 @@ pub(crate) fn check_members(local: &Local, peers: &PeerTable, number: u32) -> Re
     }
 
     let (mut away, mut older, mut others) = (Vec::new(), Vec::new(), Vec::new());
-    for id in local.cluster.members().iter().map(|member| member.id) {
+    for id in local.cluster.member_ids() {
         let info = peers.info(id).filter(|info| local.is_recent(info.at));
         let theirs = match info {
             _ if id == local.id => own,
@@ -300,16 +300,13 @@ impl Program {
 
     /// Rejects a peer that announces no versions while the log contains one. It may run a release that would
     /// ignore the versions in the log and in snapshots.
-    pub(crate) fn check_versions(&self, local: &Local, hello: &Hello) -> (Verdict, String) {
-        let Some(number) = self.named_version(local).filter(|_| hello.versions.is_empty()) else {
-            return (Verdict::Accepted, String::new());
-        };
+    pub(crate) fn check_versions(&self, local: &Local, hello: &Hello) -> Option<String> {
+        let number = self.named_version(local).filter(|_| hello.versions.is_empty())?;
         let peer = hello.node_id;
-        let text = format!(
+        Some(format!(
             "version {number} of the state machine is active, but node {peer} announces no versions, because \
              its application or raftify release is older; run the new application on that node"
-        );
-        (Verdict::Version, text)
+        ))
     }
 
     /// Records whether the state machine rejected the version that the log activated.

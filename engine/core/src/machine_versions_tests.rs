@@ -10,9 +10,8 @@ use crate::types::error::Committed;
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::machine_version::parse;
 use crate::types::request::{Reply, Request};
-use crate::types::wire::PROTOCOL_VERSION;
-use crate::Core;
-use crate::{Config, CoreOptions};
+use crate::types::wire::{Verdict, PROTOCOL_VERSION};
+use crate::{Config, Core, CoreOptions};
 
 /// Lets a member greet whose program names these versions. Returns the verdict.
 fn greet(core: &mut Core, id: NodeId, versions: &str) -> Verdict {

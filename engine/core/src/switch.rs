@@ -84,8 +84,7 @@ impl AnnouncedChecks {
         *self = AnnouncedChecks { state, revision: self.revision.saturating_add(1) };
         out.hello_changed = true;
         let is_older = |id| peers.info(id).is_some_and(|info| info.connected && info.formats.supported < SWITCH_FORMAT);
-        let members = local.cluster.members().iter().map(|member| member.id);
-        out.disconnect.extend(members.filter(|id| *id != local.id && !is_older(*id)));
+        out.disconnect.extend(local.cluster.member_ids().filter(|id| *id != local.id && !is_older(*id)));
     }
 }
 
@@ -161,7 +160,7 @@ impl Switch {
         if known_bugs::on(Bug::SwitchesUnverified) {
             return Some(begin);
         }
-        let mut members = local.cluster.members().iter().map(|member| member.id);
+        let mut members = local.cluster.member_ids();
         let Some(requested) = self.verify_index else {
             let is_connected = members.all(|id| peers.reachable_start(local, consensus, id).is_some());
             self.ready_since = self.ready_since.or(Some(local.now)).filter(|_| is_connected);
@@ -211,7 +210,7 @@ impl Switch {
             return Some(Step::Admin(AdminCommand::Repair(local.id)));
         }
         let voters = &local.cluster.voters;
-        let finished = voters.iter().filter(|id| repairs.has_finished_repair(local, consensus, pipeline, **id)).count();
+        let finished = voters.iter().filter(|id| repairs.has_finished(local, consensus, pipeline, **id)).count();
         let is_safe = finished > voters.len() / 2 || known_bugs::on(Bug::ConfirmsCopyEarly);
         is_safe.then_some(Step::Append(SwitchEntry { number, hash, copy_index: Some(index) }))
     }

@@ -36,7 +36,7 @@ impl Core {
             AdminCommand::Verify => plan_verify(&self.local, &self.peers)?,
             AdminCommand::Repair(_) if !self.takes_proposals() => Planned::Later,
             AdminCommand::Repair(source) => {
-                let finished = self.repairs.finished_index(&self.local, &self.consensus, &self.pipeline, source);
+                let finished = self.repairs.last_finished(&self.local, &self.consensus, &self.pipeline, source);
                 match self.switch.check_source(&self.local, &self.consensus, source, finished)? {
                     Some(later) => later,
                     None => self.repairs.plan_repair(&self.local, &self.consensus, &self.peers, source, origin)?,

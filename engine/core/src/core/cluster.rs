@@ -35,8 +35,7 @@ impl Core {
                 addresses: self.local.cluster.members().iter().map(|m| (m.id, m.addr.clone())).collect(),
             });
         }
-        let gone: Vec<NodeId> =
-            before.members().iter().map(|m| m.id).filter(|id| self.local.cluster.is_removed(*id)).collect();
+        let gone: Vec<NodeId> = before.member_ids().filter(|id| self.local.cluster.is_removed(*id)).collect();
         for gone in gone {
             if gone == self.local.id {
                 self.note_removed(was_removed(self.local.id));

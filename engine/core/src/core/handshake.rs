@@ -60,13 +60,10 @@ impl Core {
                 finding => verdict = self.act_on(hello, finding),
             }
         }
-        let others = [
-            check_store(&self.local, hello),
-            check_repairs(&self.local, hello),
-            self.program.check_versions(&self.local, hello),
-        ];
-        let refusal = [verdict].into_iter().chain(others).find(|(verdict, _)| *verdict != Verdict::Accepted);
-        refusal.unwrap_or((Verdict::Accepted, String::new()))
+        let unsupported = check_store(&self.local, hello)
+            .or_else(|| check_repairs(&self.local, hello))
+            .or_else(|| self.program.check_versions(&self.local, hello));
+        unsupported.filter(|_| verdict.0 == Verdict::Accepted).map_or(verdict, |reason| (Verdict::Version, reason))
     }
 
     /// Acts on what a peer's `Hello` has revealed, and returns the verdict for it.
@@ -82,8 +79,8 @@ impl Core {
             Finding::Unrecorded => {
                 // A late initial member with the wrong store or release stays unrecorded, so that it can
                 // return with any directory (S24, library format).
-                if let rejection @ (Verdict::Version, _) = check_store(&self.local, hello) {
-                    return rejection;
+                if let Some(reason) = check_store(&self.local, hello) {
+                    return (Verdict::Version, reason);
                 }
                 if !self.format_proposal.excludes(self.consensus.term(), hello.format) {
                     let mut entries = self.own_entries();

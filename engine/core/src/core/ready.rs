@@ -183,7 +183,9 @@ impl Core {
 
     /// Handles entries read from disk. The list is empty if the log no longer holds them.
     pub fn fetched(&mut self, id: u64, entries: Vec<Entry>) {
-        self.fetches.fetched(&self.local, &mut self.consensus, &mut self.pipeline, id, entries);
+        if self.local.failed.is_none() {
+            self.fetches.finish(&mut self.consensus, &mut self.pipeline, id, entries);
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use raft::eraftpb::{Message, MessageType};
 
 use super::Core;
-use crate::actions::{Outbound, PeerMessage};
+use crate::actions::PeerMessage;
 use crate::consensus::validate;
 use crate::known_bugs::{self, Bug};
 use crate::peers::rivals::lacks_membership;
@@ -128,9 +128,11 @@ impl Core {
                 self.connection_refused(peer);
             }
         } else if repeats {
-            self.forwards.stream_opened(&self.local, &self.consensus, &self.peers, &self.requests, &mut self.out, peer);
-            let digest = self.checks.digest_sent_to(peer).map(PeerMessage::SliceDigest);
-            self.out.messages.extend(digest.map(|body| Outbound { to: peer, body }));
+            self.forwards.resend(&self.local, &self.consensus, &self.peers, &self.requests, &mut self.out);
+            self.forwards.resend_answers(&mut self.out, peer);
+            if let Some(digest) = self.checks.digest_sent_to(peer) {
+                self.out.send(peer, PeerMessage::SliceDigest(digest));
+            }
             if peer == self.consensus.leader_id() {
                 self.reads.restart(&self.requests);
             }

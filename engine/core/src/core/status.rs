@@ -119,7 +119,7 @@ impl Core {
                 .map(ToString::to_string)
                 .or_else(|| self.program.held_back_because(&self.local))
                 .or_else(|| self.snapshots.jump_error(&self.local, &self.consensus))
-                .or_else(|| self.repairs.repair_error(&self.local, &self.consensus, &self.peers, &self.pipeline))
+                .or_else(|| self.repairs.error(&self.local, &self.consensus, &self.peers, &self.pipeline))
                 .or_else(|| self.snapshots.catch_up.error(self.local.core_applied))
                 .or_else(|| self.storage_error.clone())
                 .or_else(|| self.peers.rivals(&self.local, &self.consensus))
@@ -135,8 +135,8 @@ impl Core {
             switch_blocker: switch_blocker(&self.local).cloned(),
             switch_check_index: switch_check_index(&self.local),
             other_code: other_code(&self.local, &self.peers),
-            verification: self.checks.verification_status(&self.local, &self.consensus, &self.peers, replaced),
-            repair: self.repairs.repair_status(&self.local, &self.consensus, &self.peers, &self.pipeline),
+            verification: self.checks.status(&self.local, &self.consensus, &self.peers, replaced),
+            repair: self.repairs.status(&self.local, &self.consensus, &self.peers, &self.pipeline),
             release: Some(RELEASE.to_owned()),
             certificate_expires: self.certificate_expires,
             certificate_renewal_due: self.certificate_renewal_due,

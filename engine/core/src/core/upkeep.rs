@@ -2,6 +2,7 @@
 
 use prost::Message as _;
 
+use super::propose::Proposed;
 use super::Core;
 use crate::compatibility::needs_switch;
 use crate::machine_versions::voters_without_version;

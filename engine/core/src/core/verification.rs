@@ -50,7 +50,7 @@ impl Core {
         let is_ready = self.consensus.is_established_leader()
             && !self.local.cluster.incarnation.is_empty()
             && !self.program.is_held_back()
-            && self.repairs.has_finished_repair(&self.local, &self.consensus, &self.pipeline, self.local.id)
+            && self.repairs.has_finished(&self.local, &self.consensus, &self.pipeline, self.local.id)
             && members_without_digests(&self.local, &self.peers).is_empty();
         let mut entries = self.own_entries();
         let availability =
@@ -62,7 +62,7 @@ impl Core {
     /// Advances the latest repair. Called on every tick, so a lost message costs one tick.
     pub(super) fn tick_repair(&mut self) {
         let Some(repair) = self.local.cluster.repair.filter(|_| self.local.removed.is_none()) else { return };
-        if self.repairs.report_finished_repair(&self.local, &self.consensus, &self.pipeline, &mut self.out, repair)
+        if self.repairs.report_finished(&self.local, &self.consensus, &self.pipeline, &mut self.out, repair)
             && self.pipeline.suspect.is_some_and(|index| index < repair.index)
         {
             self.clear_suspect();
@@ -76,7 +76,7 @@ impl Core {
         if self.repairs.failure.is_some() {
             let voters = self.local.cluster.voters.iter().copied();
             let unfinished: Vec<NodeId> = voters
-                .filter(|id| !self.repairs.has_finished_repair(&self.local, &self.consensus, &self.pipeline, *id))
+                .filter(|id| !self.repairs.has_finished(&self.local, &self.consensus, &self.pipeline, *id))
                 .collect();
             self.hand_over(&unfinished);
         }

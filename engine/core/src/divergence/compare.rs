@@ -18,7 +18,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::actions::{Actions, Outbound, PeerMessage};
+use crate::actions::{Actions, PeerMessage};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
@@ -165,10 +165,6 @@ fn to_wire(mark: &DigestPoint) -> DigestMark {
     DigestMark { index: mark.index, sum: mark.sum }
 }
 
-fn send_digest_report(out: &mut Actions, to: NodeId, report: DigestReport) {
-    out.messages.push(Outbound { to, body: PeerMessage::DigestReport(report) });
-}
-
 impl Divergence {
     pub(crate) fn write_notes(&mut self, pipeline: &ApplyPipeline, out: &mut Actions) {
         let applied = pipeline.result_digest.applied();
@@ -202,7 +198,7 @@ impl Divergence {
             self.upto = pipeline.result_digest.window_start(from).saturating_sub(1);
         }
         if let Some(report) = self.next_report(&pipeline.result_digest) {
-            send_digest_report(out, leader, report);
+            out.send(leader, PeerMessage::DigestReport(report));
         }
         None
     }
@@ -286,7 +282,7 @@ impl Divergence {
         }
         let differs = self.peers.get(&from).and_then(|peer| peer.differs);
         answer.diverged_at = differs.filter(|differs| differs.told).map_or(0, |differs| differs.index);
-        out.messages.push(Outbound { to: from, body: PeerMessage::DigestAnswer(answer) });
+        out.send(from, PeerMessage::DigestAnswer(answer));
         None
     }
 
@@ -385,7 +381,7 @@ impl Divergence {
                 state,
                 ..Default::default()
             };
-            send_digest_report(out, from, report);
+            out.send(from, PeerMessage::DigestReport(report));
             return None;
         }
         pipeline.suspect.filter(|index| *index <= compared_upto).map(|_| Judgement::Cleared)

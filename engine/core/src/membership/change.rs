@@ -155,9 +155,7 @@ pub fn apply(cluster: &mut ClusterState, change: &ConfChangeV2, conf: &ConfState
     // A member that is no longer in any set is removed permanently. A member that is only in the outgoing
     // half of a joint configuration is removed along with that half.
     let gone: Vec<NodeId> = cluster
-        .members()
-        .iter()
-        .map(|m| m.id)
+        .member_ids()
         .filter(|id| !cluster.is_voter(*id) && !cluster.is_learner(*id) && !cluster.voters_outgoing.contains(id))
         .collect();
     for id in gone {
@@ -172,7 +170,7 @@ pub(crate) fn reserve_id_in(cluster: &mut ClusterState, addr: &str) -> NodeId {
     }
     let mut id = cluster.next_id;
     if known_bugs::on(Bug::ReusesIds) {
-        id = cluster.members().iter().map(|m| m.id).max().unwrap_or(0).saturating_add(1);
+        id = cluster.member_ids().max().unwrap_or(0).saturating_add(1);
     }
     cluster.next_id = cluster.next_id.max(id.saturating_add(1));
     id

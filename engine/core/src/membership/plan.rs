@@ -82,7 +82,7 @@ impl Plan<'_> {
                 self.put(id, ConfChangeType::AddNode);
             }
             (StepKind::Demote | StepKind::UpdateAddress, None) => {
-                let members: Vec<NodeId> = cluster.members().iter().map(|member| member.id).collect();
+                let members: Vec<NodeId> = cluster.member_ids().collect();
                 return no_member(&format!("; the members are {members:?}"));
             }
             (StepKind::Demote, Some(member)) if cluster.is_learner(id) && !member.promote => {}

@@ -86,12 +86,10 @@ fn other_founding(local: &Local) -> String {
     )
 }
 
-/// Checks that the peer's state machine can apply this cluster's commands.
-pub(crate) fn check_store(local: &Local, hello: &Hello) -> (Verdict, String) {
-    match (store_kind::check(&local.config, hello), check_peer_format(local, hello.node_id, hello.format)) {
-        ((Verdict::Accepted, _), Err(error)) => (Verdict::Version, error.message),
-        (verdict, _) => verdict,
-    }
+/// Returns the reason why the peer's state machine cannot apply this cluster's commands, if there is one.
+pub(crate) fn check_store(local: &Local, hello: &Hello) -> Option<String> {
+    let format = || check_peer_format(local, hello.node_id, hello.format).err().map(|error| error.message);
+    store_kind::check(&local.config, hello).or_else(format)
 }
 
 /// Whether to ignore the responding node, because it is at a member's old address from this start's
@@ -118,6 +116,9 @@ impl PeerTable {
         let peer = hello.node_id;
         let theirs = Uid::from_bytes(&hello.incarnation);
         let directory = Uid::from_bytes(&hello.directory);
+        let mismatch = |text| Finding::NotAccepted(Verdict::ClusterMismatch, text);
+        let later = |text| Finding::NotAccepted(Verdict::Later, text);
+        let wrong_node = |text| Finding::NotAccepted(Verdict::WrongNode, text);
         if hello.version < PROTOCOL_VERSION {
             let text = format!(
                 "protocol version {} is older than {PROTOCOL_VERSION}, the oldest that this node supports",
@@ -126,16 +127,10 @@ impl PeerTable {
             return Finding::NotAccepted(Verdict::Version, text);
         }
         if hello.to != local.id {
-            return Finding::NotAccepted(
-                Verdict::WrongNode,
-                format!("this is node {}, not node {}", local.id, hello.to),
-            );
+            return wrong_node(format!("this is node {}, not node {}", local.id, hello.to));
         }
         if peer == 0 || peer == local.id {
-            return Finding::NotAccepted(
-                Verdict::WrongNode,
-                format!("node {peer} has the same id as this node; every node needs a unique id"),
-            );
+            return wrong_node(format!("node {peer} has the same id as this node; every node needs a unique id"));
         }
         if theirs.is_some_and(|theirs| local.cluster.was_recovered_from(theirs)) {
             let text = format!(
@@ -171,19 +166,16 @@ impl PeerTable {
             return Finding::WrongDirectory(text);
         }
         match (local.identity.incarnation, theirs) {
-            (Some(ours), Some(theirs)) if ours != theirs => Finding::NotAccepted(
-                Verdict::ClusterMismatch,
-                format!("this node belongs to cluster {ours}, node {peer} to cluster {theirs}"),
-            ),
+            (Some(ours), Some(theirs)) if ours != theirs => {
+                mismatch(format!("this node belongs to cluster {ours}, node {peer} to cluster {theirs}"))
+            }
             (Some(_), theirs) => match (local.cluster.member(peer), local.cluster.recorded_directory(peer)) {
                 (Some(_), Some(recorded)) if Some(recorded) != directory => Finding::NotAccepted(
                     Verdict::WrongDirectory,
                     format!("node {peer} is recorded with a different directory: {}", wiped()),
                 ),
                 (Some(_), Some(_)) if theirs.is_some() => Finding::Accepted,
-                (Some(_), Some(_)) => {
-                    Finding::NotAccepted(Verdict::Later, "recorded; adopt the cluster's id first".into())
-                }
+                (Some(_), Some(_)) => later("recorded; adopt the cluster's id first".into()),
                 // The bootstrap entry is in our log but not applied yet. Accept the nodes that it lists now:
                 // no directory can be recorded until they have elected a leader and committed the entry. (The
                 // peer may have lost that entry in a crash.)
@@ -191,7 +183,7 @@ impl PeerTable {
                 // Never record a node that was started to bootstrap another cluster, or it would count as one
                 // of our members (S11, cluster bootstrap).
                 (Some(_), None) if theirs.is_none() && local.is_named_otherwise(hello) => {
-                    Finding::NotAccepted(Verdict::ClusterMismatch, other_name(local, hello))
+                    mismatch(other_name(local, hello))
                 }
                 (Some(_), None)
                     if theirs.is_none()
@@ -199,25 +191,20 @@ impl PeerTable {
                         && local.digest() != 0
                         && hello.digest != local.digest() =>
                 {
-                    Finding::NotAccepted(
-                        Verdict::ClusterMismatch,
-                        format!(
-                            "node {peer} was started as an initial member with different peers or a different \
+                    mismatch(format!(
+                        "node {peer} was started as an initial member with different peers or a different \
                              cluster_id; empty its directory, and start it with the same cluster_id and with the \
                              cluster's current members in its peers"
-                        ),
-                    )
+                    ))
                 }
                 // The peer was recorded by an entry that this node has not received yet.
                 (Some(_), None) if theirs.is_some() && !consensus.is_leader() => Finding::Accepted,
                 (Some(_), None) => Finding::Unrecorded,
                 // This node may not have received the entry that adds the peer yet.
                 (None, _) if theirs.is_some() => Finding::Accepted,
-                (None, _) => Finding::NotAccepted(Verdict::Later, format!("node {peer} is not a member")),
+                (None, _) => later(format!("node {peer} is not a member")),
             },
-            (None, Some(_)) if local.is_named_otherwise(hello) => {
-                Finding::NotAccepted(Verdict::ClusterMismatch, other_name(local, hello))
-            }
+            (None, Some(_)) if local.is_named_otherwise(hello) => mismatch(other_name(local, hello)),
             (None, Some(theirs)) => {
                 let other_founding = local.identity.digest != 0 && hello.digest != local.identity.digest;
                 if Uid::from_bytes(&hello.recorded) == Some(local.identity.directory) {
@@ -228,32 +215,20 @@ impl PeerTable {
                             "node {id} has voted to bootstrap another cluster since it was recorded; remove \
                              node {id}, and let it join again under a new id, with an empty directory"
                         );
-                        return Finding::NotAccepted(Verdict::ClusterMismatch, text);
+                        return mismatch(text);
                     }
                     Finding::Recorded { incarnation: theirs, abandons_bootstrap }
                 } else if other_founding && hello.digest != 0 && !self.is_barred(local, consensus) {
-                    Finding::NotAccepted(
-                        Verdict::ClusterMismatch,
-                        "the initial members, their roles or the cluster_id differ".into(),
-                    )
+                    mismatch("the initial members, their roles or the cluster_id differ".into())
                 } else if local.identity.digest != 0 && !is_fresh(local, consensus) {
                     Finding::Accepted
                 } else {
-                    Finding::NotAccepted(
-                        Verdict::Later,
-                        format!("node {} is not a member of that cluster yet", local.id),
-                    )
+                    later(format!("node {} is not a member of that cluster yet", local.id))
                 }
             }
-            (None, None) if local.identity.digest == 0 => {
-                Finding::NotAccepted(Verdict::Later, format!("node {} is waiting to be added", local.id))
-            }
-            (None, None) if hello.digest == 0 => {
-                Finding::NotAccepted(Verdict::Later, format!("node {peer} is waiting to be added"))
-            }
-            (None, None) if hello.digest != local.identity.digest => {
-                Finding::NotAccepted(Verdict::ClusterMismatch, other_founding(local))
-            }
+            (None, None) if local.identity.digest == 0 => later(format!("node {} is waiting to be added", local.id)),
+            (None, None) if hello.digest == 0 => later(format!("node {peer} is waiting to be added")),
+            (None, None) if hello.digest != local.identity.digest => mismatch(other_founding(local)),
             (None, None) => Finding::Accepted,
         }
     }

@@ -12,7 +12,7 @@ use crate::types::ids::nodes;
 /// Describes which members run which language, if they differ. Members that announce none are omitted.
 pub(crate) fn languages(local: &Local, peers: &PeerTable) -> Option<String> {
     let mut spoken: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    for id in local.cluster.members().iter().map(|member| member.id) {
+    for id in local.cluster.member_ids() {
         let language =
             if id == local.id { Some(&local.config.language) } else { peers.info(id).map(|it| &it.language) };
         if let Some(language) = language.filter(|language| !language.is_empty()) {

@@ -35,8 +35,11 @@ fn expected_at(local: &Local, id: NodeId) -> Option<&String> {
 /// The peer whose address the sender claims to have. The sender's id is not enough: every cluster has a
 /// node 1.
 pub(crate) fn place_of(local: &Local, hello: &Hello) -> Option<NodeId> {
-    let ids = local.cluster.members().iter().map(|member| member.id).chain(local.given.keys().copied());
-    ids.into_iter().find(|id| expected_at(local, *id) == Some(&hello.addr))
+    local
+        .cluster
+        .member_ids()
+        .chain(local.given.keys().copied())
+        .find(|id| expected_at(local, *id) == Some(&hello.addr))
 }
 
 /// Whether the sender's cluster has this initial member's `cluster_id`. Earlier releases do not send it.

@@ -12,7 +12,7 @@ pub(crate) mod request;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::actions::{Actions, Outbound, PeerMessage};
+use crate::actions::{Actions, PeerMessage};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::local::Local;
@@ -68,7 +68,7 @@ pub(crate) fn send_notice(
     notice: RepairNotice,
 ) {
     if peers.listens_to(local, consensus, to) && peers.info(to).is_some_and(|info| info.connected && info.repairs) {
-        out.messages.push(Outbound { to, body: PeerMessage::RepairNotice(notice) });
+        out.send(to, PeerMessage::RepairNotice(notice));
     }
 }
 
@@ -100,18 +100,18 @@ impl Repairs {
     }
 
     /// Whether this member is known to have finished the latest repair. True if there has been none.
-    pub(crate) fn has_finished_repair(
+    pub(crate) fn has_finished(
         &self,
         local: &Local,
         consensus: &Consensus,
         pipeline: &ApplyPipeline,
         id: NodeId,
     ) -> bool {
-        self.finished_index(local, consensus, pipeline, id) >= local.cluster.repair_index()
+        self.last_finished(local, consensus, pipeline, id) >= local.cluster.repair_index()
     }
 
     /// The latest repair that this member is known to have finished, or 0.
-    pub(crate) fn finished_index(
+    pub(crate) fn last_finished(
         &self,
         local: &Local,
         consensus: &Consensus,
@@ -147,16 +147,14 @@ impl Repairs {
         pipeline: &ApplyPipeline,
         repair: Repair,
     ) -> Option<NodeId> {
-        let members = local.cluster.members().iter().map(|member| member.id);
-        let able = members.filter(|id| {
-            self.has_finished_repair(local, consensus, pipeline, *id)
-                && peers.reachable_start(local, consensus, *id).is_some()
+        let able = local.cluster.member_ids().filter(|id| {
+            self.has_finished(local, consensus, pipeline, *id) && peers.reachable_start(local, consensus, *id).is_some()
         });
         able.min_by_key(|id| *id != repair.source)
     }
 
     /// Reports the end of a repair that this process has worked on. Returns whether it has just ended.
-    pub(crate) fn report_finished_repair(
+    pub(crate) fn report_finished(
         &mut self,
         local: &Local,
         consensus: &Consensus,
@@ -164,7 +162,7 @@ impl Repairs {
         out: &mut Actions,
         Repair { index, source }: Repair,
     ) -> bool {
-        let has_ended = self.in_progress && self.has_finished_repair(local, consensus, pipeline, local.id);
+        let has_ended = self.in_progress && self.has_finished(local, consensus, pipeline, local.id);
         if has_ended {
             (self.failure, self.in_progress) = (None, false);
             out.events.push(Event::RepairFinished { index, source });
@@ -182,8 +180,8 @@ impl Repairs {
         out: &mut Actions,
         donor: Option<NodeId>,
     ) {
-        for peer in local.cluster.members().iter().map(|member| member.id) {
-            if Some(peer) == donor || !self.has_finished_repair(local, consensus, pipeline, peer) {
+        for peer in local.cluster.member_ids() {
+            if Some(peer) == donor || !self.has_finished(local, consensus, pipeline, peer) {
                 let wants = if Some(peer) == donor { local.cluster.repair_index() } else { 0 };
                 let notice = RepairNotice { finished: finished_repair(consensus, pipeline), asks: true, wants };
                 send_notice(local, consensus, peers, out, peer, notice);
@@ -192,7 +190,7 @@ impl Repairs {
     }
 
     /// Explains why this node cannot continue a repair, if it cannot.
-    pub(crate) fn repair_error(
+    pub(crate) fn error(
         &self,
         local: &Local,
         consensus: &Consensus,
@@ -219,7 +217,7 @@ impl Repairs {
         })
     }
 
-    pub(crate) fn repair_status(
+    pub(crate) fn status(
         &self,
         local: &Local,
         consensus: &Consensus,
@@ -228,20 +226,24 @@ impl Repairs {
     ) -> Option<RepairStatus> {
         let repair = local.cluster.repair?;
         let phase = match pending_repair(local, consensus) {
-            _ if self.has_finished_repair(local, consensus, pipeline, local.id) => RepairPhase::Done,
+            _ if self.has_finished(local, consensus, pipeline, local.id) => RepairPhase::Done,
             Some(_) if keeps_state(local, pipeline, repair) => RepairPhase::Snapshot,
             Some(_) if self.backup_due(local, consensus, pipeline).is_some() => RepairPhase::Backup,
             _ => RepairPhase::Transfer,
         };
-        let members = local.cluster.members().iter().map(|member| member.id);
+
         let saved = self.saved_index == repair.index;
         Some(RepairStatus {
             index: repair.index,
             source: repair.source,
-            waiting_for: members.filter(|id| !self.has_finished_repair(local, consensus, pipeline, *id)).collect(),
+            waiting_for: local
+                .cluster
+                .member_ids()
+                .filter(|id| !self.has_finished(local, consensus, pipeline, *id))
+                .collect(),
             phase,
             backup: saved.then(|| backup_path(local, repair.index).display().to_string()),
-            error: self.repair_error(local, consensus, peers, pipeline),
+            error: self.error(local, consensus, peers, pipeline),
         })
     }
 }

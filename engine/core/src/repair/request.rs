@@ -13,7 +13,7 @@ use crate::types::entry_context::Origin;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::ids::nodes;
 use crate::types::verification::Repair;
-use crate::types::wire::{Hello, Verdict};
+use crate::types::wire::Hello;
 
 /// A repair whose entry the leader appends once the source has the whole log. No other proposal is accepted
 /// until then.
@@ -36,13 +36,11 @@ pub(crate) fn repair_rejected(source: NodeId, why: &str) -> Error {
 
 /// Rejects a release without repairs once the cluster has had one. If such a member was absent then, it would
 /// install the repaired state without saving its own as a backup.
-pub(crate) fn check_repairs(local: &Local, hello: &Hello) -> (Verdict, String) {
-    if hello.repairs || local.cluster.repair.is_none() {
-        return (Verdict::Accepted, String::new());
-    }
+pub(crate) fn check_repairs(local: &Local, hello: &Hello) -> Option<String> {
+    local.cluster.repair.filter(|_| !hello.repairs)?;
     let id = hello.node_id;
     let why = format!("the cluster's state has been repaired, but node {id} runs a release without repairs");
-    (Verdict::Version, format!("{why}; upgrade node {id}"))
+    Some(format!("{why}; upgrade node {id}"))
 }
 
 impl Repairs {
@@ -58,7 +56,7 @@ impl Repairs {
         if consensus.has_pending_conf() || !consensus.is_established_leader() {
             return Ok(Planned::Later);
         }
-        let members: Vec<NodeId> = local.cluster.members().iter().map(|member| member.id).collect();
+        let members: Vec<NodeId> = local.cluster.member_ids().collect();
         if !members.contains(&source) {
             return Err(repair_rejected(source, &format!("it is not a member; the cluster has {}", nodes(&members))));
         }
@@ -103,6 +101,7 @@ mod tests {
     use crate::peers::handshake_tests::stranger;
     use crate::test_cores::leader;
     use crate::types::cluster::Uid;
+    use crate::types::wire::Verdict;
     use crate::Core;
 
     #[test]

@@ -30,15 +30,6 @@ struct PendingFetch {
     waiting: Vec<GetEntriesContext>,
 }
 
-impl PendingFetch {
-    fn finish(self, consensus: &mut Consensus, entries: Vec<Entry>) {
-        if entries.iter().all(|entry| consensus.log().known_term(entry.index) == Some(entry.term)) {
-            consensus.log_mut().put_fetched(entries);
-        }
-        self.waiting.into_iter().for_each(|context| consensus.entries_fetched(context));
-    }
-}
-
 #[derive(Default)]
 pub(crate) struct Fetches {
     under_way: Vec<PendingFetch>,
@@ -75,21 +66,21 @@ impl Fetches {
         }
     }
 
-    pub(crate) fn fetched(
+    /// Passes the entries of a finished read to raft, or to the state machine's pipeline if the read was its own.
+    pub(crate) fn finish(
         &mut self,
-        local: &Local,
         consensus: &mut Consensus,
         pipeline: &mut ApplyPipeline,
         id: u64,
         entries: Vec<Entry>,
     ) {
-        if local.failed.is_some() {
-            return;
+        let Some(at) = self.under_way.iter().position(|fetch| fetch.id == id) else {
+            return pipeline.machine_fetched(id, entries);
+        };
+        if entries.iter().all(|entry| consensus.log().known_term(entry.index) == Some(entry.term)) {
+            consensus.log_mut().put_fetched(entries);
         }
-        match self.under_way.iter().position(|fetch| fetch.id == id) {
-            Some(at) => self.under_way.swap_remove(at).finish(consensus, entries),
-            None => pipeline.machine_fetched(id, entries),
-        }
+        self.under_way.swap_remove(at).waiting.into_iter().for_each(|context| consensus.entries_fetched(context));
     }
 }
 

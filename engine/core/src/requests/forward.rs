@@ -24,7 +24,7 @@ use super::lost_leader::overwritten;
 use super::operation::ProposalPayload;
 use super::pending::RequestState;
 use super::Requests;
-use crate::actions::{Actions, Outbound, PeerMessage};
+use crate::actions::{Actions, PeerMessage};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
@@ -172,7 +172,7 @@ impl Forwards {
             let number = self.last_number;
             let bytes = proposals.iter().map(|proposal| proposal.data.len() as u64).sum();
             let message = Forward { term, start: local.start, number, proposals, to_start };
-            out.messages.push(Outbound { to: leader, body: PeerMessage::Forward(message.clone()) });
+            out.send(leader, PeerMessage::Forward(message.clone()));
             let sent =
                 SentForward { at: local.now, bytes, to: leader, message, needs_resend: false, was_resent: false };
             self.sent.insert(number, sent);
@@ -220,7 +220,7 @@ impl Forwards {
 
     pub(crate) fn answer(&mut self, local: &Local, out: &mut Actions, to: NodeId, answer: ForwardAnswer) {
         self.accepted.keep_answer(to, &answer, local.now);
-        out.messages.push(Outbound { to, body: PeerMessage::ForwardAnswer(answer) });
+        out.send(to, PeerMessage::ForwardAnswer(answer));
     }
 
     /// Handles an answer from the leader's prepare step. `sent` is the forward, if this is its first answer.

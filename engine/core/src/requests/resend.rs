@@ -6,7 +6,7 @@
 
 use super::forward::Forwards;
 use super::Requests;
-use crate::actions::{Actions, Outbound, PeerMessage};
+use crate::actions::{Actions, PeerMessage};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
@@ -37,7 +37,7 @@ impl Forwards {
                 let pending = requests.pending.get(proposal.sequence);
                 proposal.timeout_ms = pending.map_or(1, |pending| pending.timeout_ms(local.now));
             }
-            out.messages.push(Outbound { to: sent.to, body: PeerMessage::Forward(message) });
+            out.send(sent.to, PeerMessage::Forward(message));
         }
     }
 
@@ -45,18 +45,8 @@ impl Forwards {
         self.sent.values_mut().filter(|sent| sent.to == peer).for_each(|sent| sent.needs_resend = true);
     }
 
-    /// Repeats the forwards and the answers to forwards that the peer may have missed.
-    pub(crate) fn stream_opened(
-        &mut self,
-        local: &Local,
-        consensus: &Consensus,
-        peers: &PeerTable,
-        requests: &Requests,
-        out: &mut Actions,
-        peer: NodeId,
-    ) {
-        self.resend(local, consensus, peers, requests, out);
-        let answers = self.accepted.answers_to(peer).cloned().map(PeerMessage::ForwardAnswer);
-        out.messages.extend(answers.map(|body| Outbound { to: peer, body }));
+    /// Repeats the answers to forwards that the peer may have missed.
+    pub(crate) fn resend_answers(&self, out: &mut Actions, peer: NodeId) {
+        self.accepted.answers_to(peer).for_each(|answer| out.send(peer, PeerMessage::ForwardAnswer(answer.clone())));
     }
 }

@@ -116,12 +116,7 @@ pub(crate) struct Snapshots {
 
 impl Snapshots {
     pub fn new(now: Micros, log_bytes: u64) -> Self {
-        Snapshots {
-            bytes_since: log_bytes,
-            byte_stagger: ByteStagger::started(),
-            taken_at: now,
-            ..Snapshots::default()
-        }
+        Snapshots { bytes_since: log_bytes, taken_at: now, ..Snapshots::default() }
     }
 
     pub fn ask(&mut self, request: u64) {
@@ -289,7 +284,7 @@ impl Snapshots {
         cluster.time_us = local.time_us;
         cluster.resume_index = 0;
         if known_bugs::on(Bug::SnapshotForgetsIds) {
-            cluster.next_id = cluster.members().iter().map(|m| m.id).max().unwrap_or(0).saturating_add(1);
+            cluster.next_id = cluster.member_ids().max().unwrap_or(0).saturating_add(1);
             cluster.removed.clear();
         }
         let mut making = SnapshotInProgress::request(pipeline, out, index, term, cluster);

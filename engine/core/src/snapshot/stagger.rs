@@ -53,7 +53,8 @@ impl SnapshotStagger {
     }
 }
 
-/// A member's offset relative to the others, for size-based snapshots.
+/// A member's offset relative to the others, for size-based snapshots. The default is for startup, when all members may
+/// take their first snapshot together.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ByteStagger {
     /// The position of the member whose snapshots would coincide with ours without any delay.
@@ -65,11 +66,6 @@ pub(crate) struct ByteStagger {
 }
 
 impl ByteStagger {
-    /// The state after startup, when all members may take their first snapshot together.
-    pub fn started() -> Self {
-        ByteStagger::default()
-    }
-
     /// The state after receiving a snapshot taken by the member at position `with`.
     pub fn received(with: u64) -> Self {
         ByteStagger { with, ..ByteStagger::default() }
@@ -176,10 +172,10 @@ mod tests {
     #[test]
     fn who_is_late_once_by_bytes_is_not_together_with_the_others_again() {
         for (stagger, place, expected) in [
-            (of(0, 3), ByteStagger::started(), [100, 200, 300]),
-            (of(1, 3), ByteStagger::started(), [133, 233, 333]),
-            (of(2, 3), ByteStagger::started(), [166, 266, 366]),
-            (of(0, 1), ByteStagger::started(), [100, 200, 300]),
+            (of(0, 3), ByteStagger::default(), [100, 200, 300]),
+            (of(1, 3), ByteStagger::default(), [133, 233, 333]),
+            (of(2, 3), ByteStagger::default(), [166, 266, 366]),
+            (of(0, 1), ByteStagger::default(), [100, 200, 300]),
             // The snapshot is from a leader in second position. Each member goes from there to its
             // own place.
             (of(0, 3), ByteStagger::received(1), [166, 266, 366]),
@@ -196,7 +192,7 @@ mod tests {
     #[test]
     fn whose_interval_grows_with_the_state_is_late_by_as_much_more() {
         let all: Vec<Vec<u64>> =
-            (0..3).map(|i| taken_by_bytes(of(i, 3), ByteStagger::started(), |state| 100 + state / 4, 20_000)).collect();
+            (0..3).map(|i| taken_by_bytes(of(i, 3), ByteStagger::default(), |state| 100 + state / 4, 20_000)).collect();
         for mine in &all {
             let &[.., before, at, _] = mine.as_slice() else { panic!("{all:?}") };
             for theirs in all.iter().filter(|theirs| *theirs != mine) {
@@ -208,7 +204,7 @@ mod tests {
 
     #[test]
     fn one_that_was_asked_for_is_no_step_to_its_place() {
-        let mut place = ByteStagger::started();
+        let mut place = ByteStagger::default();
         assert!(!place.is_time(of(1, 2), 100));
         place.taken(true);
         assert!(!place.is_time(of(1, 2), 100));
@@ -225,6 +221,6 @@ mod tests {
         assert!(!of(0, 3).is_due(1, 5, 5));
         assert!(!of(2, 3).is_due(10, 9, 5), "a machine behind the snapshot");
         assert!(ByteStagger::received(u64::MAX).is_time(of(0, 0), u64::MAX));
-        assert!(ByteStagger::started().is_time(of(2, 3), u64::MAX));
+        assert!(ByteStagger::default().is_time(of(2, 3), u64::MAX));
     }
 }

@@ -256,6 +256,10 @@ impl ClusterState {
         &self.members
     }
 
+    pub(crate) fn member_ids(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.members().iter().map(|member| member.id)
+    }
+
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.members.iter().find(|m| m.id == id)
     }

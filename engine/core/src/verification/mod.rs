@@ -14,7 +14,7 @@ pub(crate) mod pass;
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::actions::{Actions, Outbound, PeerMessage};
+use crate::actions::{Actions, PeerMessage};
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
@@ -96,7 +96,7 @@ pub(crate) fn members_without_digests(local: &Local, peers: &PeerTable) -> Vec<N
         Some(info) => info.digest_version == 0 || (own != 0 && info.digest_version != own),
         None => false,
     };
-    local.cluster.members().iter().map(|member| member.id).filter(lacks).collect()
+    local.cluster.member_ids().filter(lacks).collect()
 }
 
 /// On the leader, checks a request to verify.
@@ -147,7 +147,7 @@ impl Checks {
     pub(crate) fn send_digest(&mut self, out: &mut Actions, leader: NodeId, digest: &SliceDigest) {
         let encoded = Bytes::from(digest.encode_to_vec());
         self.sent = Some((leader, encoded.clone()));
-        out.messages.push(Outbound { to: leader, body: PeerMessage::SliceDigest(encoded) });
+        out.send(leader, PeerMessage::SliceDigest(encoded));
     }
 
     /// Returns the cluster's record of results with this report added.
@@ -176,7 +176,7 @@ impl Checks {
     }
 
     /// `None` if no member is known to compute digests, and none ever has.
-    pub(crate) fn verification_status(
+    pub(crate) fn status(
         &self,
         local: &Local,
         consensus: &Consensus,

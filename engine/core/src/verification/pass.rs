@@ -157,9 +157,7 @@ pub(crate) fn available_start(
     match consensus.progress(id) {
         None => Err("it was removed"),
         Some(progress) if progress.state == ProgressState::Snapshot => Err("it is receiving a snapshot"),
-        Some(_) if !repairs.has_finished_repair(local, consensus, pipeline, id) => {
-            Err("it has not finished the repair")
-        }
+        Some(_) if !repairs.has_finished(local, consensus, pipeline, id) => Err("it has not finished the repair"),
         Some(_) => Ok(start),
     }
 }
