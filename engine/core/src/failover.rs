@@ -58,6 +58,15 @@ impl Schedule {
     }
 }
 
+/// Returns how many voters campaign before this one: the connected ones with lower ids. A node that could not
+/// serve requests comes after all others (S22, versions).
+fn rank_after(local: &Local, peers: &PeerTable, program: &Program, leader: NodeId) -> u64 {
+    let voters = &local.cluster.voters;
+
+    let before = voters.iter().filter(|id| **id < local.id && **id != leader && peers.is_connected(**id)).count();
+    before.saturating_add(if program.is_held_back() { voters.len() } else { 0 }) as u64
+}
+
 impl Failover {
     pub fn next_campaign(&self) -> Option<Micros> {
         Some(self.schedule.as_ref()?.next_campaign)
@@ -69,18 +78,7 @@ impl Failover {
         schedule.round = schedule.round.saturating_mul(2);
         consensus.campaign_with_pre_vote();
     }
-}
 
-/// Returns how many voters campaign before this one: the connected ones with lower ids. A node that could not
-/// serve requests comes after all others (S22, versions).
-fn rank_after(local: &Local, peers: &PeerTable, program: &Program, leader: NodeId) -> u64 {
-    let voters = &local.cluster.voters;
-
-    let before = voters.iter().filter(|id| **id < local.id && **id != leader && peers.is_connected(**id)).count();
-    before.saturating_add(if program.is_held_back() { voters.len() } else { 0 }) as u64
-}
-
-impl Failover {
     pub(crate) fn drop_lease(
         &mut self,
         local: &Local,

@@ -36,13 +36,6 @@ pub(crate) struct FormatProposal {
     pub newest: (u64, u32),
 }
 
-impl FormatProposal {
-    /// Whether this leader has proposed a format that a node with formats up to `supported` lacks.
-    pub fn excludes(&self, term: u64, supported: u32) -> bool {
-        self.newest > (term, supported.max(1))
-    }
-}
-
 /// Returns the format that an [`EntryKind::SetFormat`] entry activates, or 0 if it is malformed.
 pub(crate) fn format_of(entry: &Entry) -> u32 {
     MachineVersion::decode(entry.data.as_ref()).map_or(0, |format| format.number)
@@ -84,6 +77,11 @@ pub(crate) fn format_status(local: &Local, peers: &PeerTable) -> Option<FormatSt
 }
 
 impl FormatProposal {
+    /// Whether this leader has proposed a format that a node with formats up to `supported` lacks.
+    pub fn excludes(&self, term: u64, supported: u32) -> bool {
+        self.newest > (term, supported.max(1))
+    }
+
     /// On the leader, appends an entry for the newest format that all members request. In a new cluster it
     /// directly follows the bootstrap entry, so it precedes the first command, and absent members do not count.
     pub(crate) fn raise(

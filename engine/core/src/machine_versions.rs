@@ -52,19 +52,6 @@ pub(crate) struct Program {
     machine_refused: bool,
 }
 
-impl Program {
-    /// Starts with the versions that appear in these log entries.
-    pub fn new(entries: &[Entry]) -> Self {
-        let ahead = entries.iter().filter_map(|entry| Some((entry.index, named_by(entry)?))).collect();
-        Program { ahead, ..Program::default() }
-    }
-
-    /// Forgets versions at or after this index, because their entries were removed from the log.
-    pub fn overwritten_from(&mut self, index: u64) {
-        self.ahead.retain(|(at, _)| *at < index);
-    }
-}
-
 /// The version number that this entry activates, or bootstraps a cluster with.
 fn named_by(entry: &Entry) -> Option<u32> {
     let version = match Context::of(entry)?.kind {
@@ -207,6 +194,17 @@ pub(crate) fn voters_without_version(local: &Local, peers: &PeerTable) -> Vec<No
 }
 
 impl Program {
+    /// Starts with the versions that appear in these log entries.
+    pub fn new(entries: &[Entry]) -> Self {
+        let ahead = entries.iter().filter_map(|entry| Some((entry.index, named_by(entry)?))).collect();
+        Program { ahead, ..Program::default() }
+    }
+
+    /// Forgets versions at or after this index, because their entries were removed from the log.
+    pub fn overwritten_from(&mut self, index: u64) {
+        self.ahead.retain(|(at, _)| *at < index);
+    }
+
     pub(crate) fn is_held_back(&self) -> bool {
         self.held.is_some()
     }

@@ -198,7 +198,7 @@ pub fn append_of(entries: Vec<Entry>, head: Message) -> Append {
 
 /// Returns the numbers of pending requests and of forwards without an answer.
 pub fn pending(core: &Core) -> (usize, usize) {
-    (core.requests.count(), core.forwards.sent.len())
+    (core.requests.select(|_| true).len(), core.forwards.sent.len())
 }
 
 /// Whether raft pipelines appends to this peer without waiting for responses.

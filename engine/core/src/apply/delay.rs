@@ -37,8 +37,8 @@ impl ApplyDelay {
         self.due
     }
 
-    /// Notes that no entry waits.
-    pub fn none(&mut self) {
+    /// Ends the delay, because no entry waits.
+    pub fn reset(&mut self) {
         self.due = None;
     }
 

@@ -163,13 +163,6 @@ impl ApplyPipeline {
         self.next_index.max(self.applied_before.saturating_add(1))
     }
 
-    /// Skips a snapshot whose version the application does not support. The state machine is left unchanged.
-    fn pass_over(&mut self, meta: Arc<SnapshotMeta>) {
-        self.next_index = meta.index.saturating_add(1);
-        self.staged = None;
-        self.start_from = Some(meta);
-    }
-
     pub fn is_at_unsupported_command(&self) -> bool {
         self.unsupported_index == Some(self.next_index)
     }
@@ -313,12 +306,15 @@ impl ApplyPipeline {
         }
     }
 
-    /// Lets the machine restore a received snapshot, if it can.
+    /// Has the state machine restore a received snapshot. If the application does not support its version, the pipeline
+    /// skips to it, and leaves the state machine unchanged.
     pub(crate) fn restore_received(&mut self, local: &Local, out: &mut Actions, meta: &Arc<SnapshotMeta>) {
-        match can_restore(local, meta) {
-            true => self.restore(out, Arc::clone(meta)),
-            false => self.pass_over(Arc::clone(meta)),
+        if can_restore(local, meta) {
+            return self.restore(out, Arc::clone(meta));
         }
+        self.next_index = meta.index.saturating_add(1);
+        self.staged = None;
+        self.start_from = Some(Arc::clone(meta));
     }
 
     pub(crate) fn snapshot_to_restore(&self, request: u64) -> Option<Arc<SnapshotMeta>> {

@@ -66,7 +66,7 @@ impl Core {
 
     /// Activates the entry's version. If another change came first and made the entry obsolete, it has no
     /// effect on any node. The caller gets its reply once the state machine has switched to the version.
-    pub(super) fn apply_version(&mut self, entry: &Entry) -> Result<()> {
+    fn apply_version(&mut self, entry: &Entry) -> Result<()> {
         let Ok(version) = MachineVersion::decode(entry.data.as_ref()) else { return Ok(()) };
         let (index, present) = (entry.index, self.local.cluster.machine_version().number);
         let copy_index = SwitchEntry::decode(entry.data.as_ref()).ok().and_then(|switch| switch.copy_index);
@@ -90,7 +90,7 @@ impl Core {
         Ok(())
     }
 
-    pub(super) fn apply_repair(&mut self, entry: &Entry) -> Result<()> {
+    fn apply_repair(&mut self, entry: &Entry) -> Result<()> {
         let (index, source) = (entry.index, Repair::decode(entry.data.as_ref()).map_or(0, |repair| repair.source));
         self.local.cluster.member(source).ok_or_else(|| repair_rejected(source, "it was removed from the cluster"))?;
         self.change_cluster(index, |cluster| cluster.repair = Some(Repair { index, source }));

@@ -127,7 +127,7 @@ impl Core {
         }
     }
 
-    pub(super) fn apply_membership(&mut self, entry: &Entry, request: Option<u64>) {
+    fn apply_membership(&mut self, entry: &Entry, request: Option<u64>) {
         // Changes are validated before they enter the log. A malformed one is ignored by every node.
         let Some(change) = conf_change_of(entry) else { return };
         match self.consensus.apply_conf_change(&change) {
@@ -155,7 +155,7 @@ impl Core {
         }
     }
 
-    pub(super) fn apply_founding(&mut self, entry: &Entry) {
+    fn apply_founding(&mut self, entry: &Entry) {
         let Ok(founding) = Founding::decode(entry.data.as_ref()) else { return };
         let Some(incarnation) = Uid::from_bytes(&founding.incarnation) else { return };
         if !self.local.cluster.incarnation.is_empty() {
@@ -180,7 +180,7 @@ impl Core {
         self.adopt(incarnation);
     }
 
-    pub(super) fn apply_roll_call(&mut self, entry: &Entry) {
+    fn apply_roll_call(&mut self, entry: &Entry) {
         let calls = self.roll_calls.applied(entry);
         self.change_cluster(entry.index, |cluster| cluster.call(&calls));
         let names_us = calls.iter().any(|call| (call.id, call.start) == (self.local.id, self.local.start));

@@ -67,7 +67,7 @@ impl Core {
         self.forwards.answer(&self.local, &mut self.out, from, answer);
     }
 
-    pub(super) fn append_forwarded(&mut self, from: NodeId, forward: Forward) -> Result<Option<(u64, u64)>> {
+    fn append_forwarded(&mut self, from: NodeId, forward: Forward) -> Result<Option<(u64, u64)>> {
         // Copy the entries into their own allocation. The receive buffer may be much larger, and log entries
         // are long-lived.
         let data_len = forward.proposals.iter().map(|proposal| proposal.data.len()).fold(0usize, usize::saturating_add);
@@ -112,12 +112,7 @@ impl Core {
     }
 
     /// Proposes a forwarded membership change, admin command or leader transfer.
-    pub(super) fn propose_forwarded(
-        &mut self,
-        kind: Option<EntryKind>,
-        data: &[u8],
-        origin: Origin,
-    ) -> Result<Proposed> {
+    fn propose_forwarded(&mut self, kind: Option<EntryKind>, data: &[u8], origin: Origin) -> Result<Proposed> {
         let invalid = |text: String| Error::not_done(ErrorCode::InvalidArgument, text);
         match (kind, kind.and_then(|kind| AdminCommand::decode(kind, data))) {
             (_, Some(command)) => self.propose_admin(command, origin),
@@ -164,7 +159,7 @@ impl Core {
         }
     }
 
-    pub(super) fn forward_appended_at(&mut self, request: u64, index: u64, term: u64, already_at: u64) {
+    fn forward_appended_at(&mut self, request: u64, index: u64, term: u64, already_at: u64) {
         let Some(pending) = self.requests.get(request) else { return };
         match pending.operation {
             Operation::Transfer(to) => {

@@ -48,7 +48,7 @@ impl Core {
         }
     }
 
-    pub(super) fn check_hello(&mut self, hello: &Hello) -> (Verdict, String) {
+    fn check_hello(&mut self, hello: &Hello) -> (Verdict, String) {
         let identity = self.peers.identify(&self.local, &self.consensus, hello);
         let mut verdict = self.act_on(hello, identity);
         // A member that must retry is checked too. A roll call would otherwise record the start of an older copy,
@@ -67,7 +67,7 @@ impl Core {
     }
 
     /// Acts on what a peer's `Hello` has revealed, and returns the verdict for it.
-    pub(super) fn act_on(&mut self, hello: &Hello, finding: Finding) -> (Verdict, String) {
+    fn act_on(&mut self, hello: &Hello, finding: Finding) -> (Verdict, String) {
         let peer = hello.node_id;
         match finding {
             Finding::Accepted => (Verdict::Accepted, String::new()),

@@ -46,7 +46,7 @@ impl Core {
             self.program.check_support(&self.local, &self.pipeline, &mut self.requests, &mut self.out);
         }
         if !delays {
-            self.pipeline.delay.none();
+            self.pipeline.delay.reset();
         }
         self.pass_skips();
         self.pipeline.report_restored(&mut self.out);
@@ -66,7 +66,7 @@ impl Core {
     }
 
     /// Counts the entries that the state machine need not see as applied, and completes the reads that waited for them.
-    pub(super) fn pass_skips(&mut self) {
+    fn pass_skips(&mut self) {
         while self.pipeline.pass_skip() {
             self.requests.state_changed(Changed::Answers(&[]));
             self.reads.complete_applied_reads(&self.pipeline, &mut self.requests, &mut self.queries);

@@ -48,7 +48,7 @@ impl Core {
     }
 
     /// Logs the accepted commands and queues the other answers, once the verdicts are known.
-    pub(super) fn finish_round(&mut self) {
+    fn finish_round(&mut self) {
         let Some(judged) = self.prepare.take_judged(&self.local, &self.peers, &mut self.pipeline, &mut self.out) else {
             return;
         };

@@ -39,7 +39,7 @@ impl Core {
 
     /// Whether this node is a leader that can append entries now. Its disk must not be hung (S4, hung disk),
     /// its log must have room, and no leadership transfer may be in progress.
-    pub(super) fn can_append(&self) -> bool {
+    fn can_append(&self) -> bool {
         self.consensus.is_leader()
             && self.consensus.transferee().is_none()
             && !self.writes.hung()
@@ -49,9 +49,8 @@ impl Core {
     }
 
     /// Whether there is a leader that takes proposals from this node now.
-    pub(super) fn reaches_leader(&self) -> bool {
+    fn reaches_leader(&self) -> bool {
         let leader = self.consensus.leader_id();
-
         self.takes_proposals()
             || (!self.consensus.is_leader()
                 && leader != 0
@@ -72,7 +71,7 @@ impl Core {
         }
     }
 
-    pub(super) fn append_unsent(&mut self) {
+    fn append_unsent(&mut self) {
         self.follow_leadership();
         let (count, bytes, sizes) = self.requests.unsent_sizes();
         if self.prepare.holds_commands(&self.local, &self.peers, &self.pipeline, count, bytes, sizes) {
@@ -139,7 +138,7 @@ impl Core {
     }
 
     /// Proposes a membership change, an admin command or a leader transfer. Only a leader can do this, one at a time.
-    pub(super) fn propose_other(&mut self, request: u64) {
+    fn propose_other(&mut self, request: u64) {
         let Some(pending) = self.requests.get(request) else { return };
         let origin = self.local.origin(request);
         let proposed = match &pending.operation {
@@ -192,10 +191,8 @@ impl Core {
         for (kind, data) in entries.into_entries() {
             if matches!(self.append_request(kind, data, self.local.origin(u64::MAX)), Proposed::Later) {
                 // Unreachable: a leader that can append does append. The feature now counts on an entry that is missing.
-                self.fail(Error::unknown(
-                    ErrorCode::Internal,
-                    "raft rejected an internal entry; please report this bug",
-                ));
+                let text = "raft rejected an internal entry; please report this bug";
+                self.fail(Error::unknown(ErrorCode::Internal, text));
             }
         }
     }

@@ -112,7 +112,7 @@ impl Core {
     }
 
     /// Converts a raft message to its outgoing form and queues it. Snapshots are sent separately.
-    pub(super) fn queue_message(&mut self, after_write: &mut Vec<Outbound>, message: Message) {
+    fn queue_message(&mut self, after_write: &mut Vec<Outbound>, message: Message) {
         let to = message.to;
         if message.msg_type == MessageType::MsgSnapshot as i32 {
             self.snapshots.send_snapshot(&self.local, &mut self.consensus, &self.peers, &mut self.out, message);
@@ -128,7 +128,7 @@ impl Core {
 
     /// Processes entries that raft has just appended. Their timestamps and bootstrap data take effect
     /// immediately.
-    pub(super) fn note_appended(&mut self, entries: &[Entry]) {
+    fn note_appended(&mut self, entries: &[Entry]) {
         if let Some(first) = entries.first() {
             self.peers.overwritten_from(first.index);
             self.roll_calls.overwritten_from(first.index);

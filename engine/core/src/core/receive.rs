@@ -101,7 +101,7 @@ impl Core {
 
     /// Sends a rejection in raft's place, if `term` is the current one and is durable (S1, persist before send).
     /// Otherwise the peer asks again.
-    pub(super) fn reject(&mut self, kind: MessageType, to: NodeId, term: u64, index: u64) {
+    fn reject(&mut self, kind: MessageType, to: NodeId, term: u64, index: u64) {
         if self.consensus.term() == term && self.writes.durable_term() == term {
             let (msg_type, from) = (kind as i32, self.local.id);
             self.send_now(Message { msg_type, from, to, term, index, reject: true, ..Message::default() });

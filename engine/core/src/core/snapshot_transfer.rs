@@ -54,7 +54,7 @@ impl Core {
         Ok(())
     }
 
-    pub(super) fn accepts_repair_snapshot(&self, from: NodeId, index: u64) -> Result<(), String> {
+    fn accepts_repair_snapshot(&self, from: NodeId, index: u64) -> Result<(), String> {
         if self.local.failed.is_some()
             || !self.peers.listens_to(&self.local, &self.consensus, from)
             || !self.snapshots.awaits_repair_snapshot(&self.local, &self.consensus, &self.pipeline, &self.repairs)
@@ -152,7 +152,6 @@ impl Core {
         self.log_time.observe(meta.cluster.time_us, self.local.now);
         self.local.cluster_history.clear();
         self.pipeline.overtake();
-
         self.set_cluster(meta.index, meta.cluster.clone());
         self.roll_calls.overwritten_from(0);
         self.program.overwritten_from(0);

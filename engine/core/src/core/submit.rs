@@ -1,7 +1,5 @@
 //! Routes each request to its feature.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use super::status::role;
@@ -18,15 +16,14 @@ use crate::types::raft_message::decode_message;
 use crate::types::request::{Reply, Request, Ticket, Timeout, Token};
 
 /// The maximum duration of a join with the default deadline, while a leader keeps serving this node.
-const SERVED: Duration = Duration::from_secs(600);
+const MAX_JOIN_US: Micros = 600_000_000;
 
 impl Core {
     /// Submits a request. A later [`Core::poll`] returns its completion. `timeout` is in microseconds; `None`
     /// means no deadline.
     pub fn submit(&mut self, token: Token, request: Request, timeout: Option<Micros>) {
         if let Some(error) = self.local.not_serving() {
-            self.requests.answer(token, Err(error));
-            return;
+            return self.requests.answer(token, Err(error));
         }
         match request {
             Request::ProposeInSession(..)
@@ -143,7 +140,7 @@ impl Core {
         self.take_commands(proposals, timeout, Operation::once);
     }
 
-    pub(super) fn take_commands(
+    fn take_commands(
         &mut self,
         proposals: Vec<(Token, Bytes)>,
         timeout: Option<Micros>,
@@ -165,11 +162,10 @@ impl Core {
     /// default deadline only limits the wait for a leader, since transferring a large state can take longer.
     pub fn become_member(&mut self, token: Token, ticket: &Ticket, timeout: Timeout) {
         if let Err(error) = self.local.not_serving().map_or(Ok(()), Err).and_then(|()| self.use_ticket(ticket)) {
-            self.requests.answer(token, Err(error));
-            return;
+            return self.requests.answer(token, Err(error));
         }
         let (timeout, served_until) = match timeout {
-            Timeout::Default => (Some(self.local.patience_for_leader()), self.local.now.saturating_add(micros(SERVED))),
+            Timeout::Default => (Some(self.local.patience_for_leader()), self.local.now.saturating_add(MAX_JOIN_US)),
             Timeout::None => (None, 0),
             Timeout::After(span) => (Some(micros(span)), 0),
         };

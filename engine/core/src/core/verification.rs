@@ -39,7 +39,7 @@ impl Core {
     }
 
     /// Records a member's digest of the awaited slice.
-    pub(super) fn collect_digest(&mut self, from: NodeId, digest: SliceDigest) {
+    fn collect_digest(&mut self, from: NodeId, digest: SliceDigest) {
         if self.checks.record_digest(&self.local, from, digest) {
             self.drive_checks();
         }

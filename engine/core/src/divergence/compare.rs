@@ -104,6 +104,22 @@ pub(crate) struct Divergence {
     notes_upto: u64,
 }
 
+/// A conclusion about this node's own state.
+pub(crate) enum Judgement {
+    /// Its outcome for the command at this index differs from the majority's.
+    Diverged { index: u64, reason: &'static str },
+    /// Its outcome for the suspect command is the majority's this time.
+    Cleared,
+}
+
+fn majority(half: &[NodeId], of: impl Fn(&NodeId) -> bool) -> bool {
+    half.iter().filter(|id| of(id)).count() > half.len() / 2
+}
+
+fn to_wire(mark: &DigestPoint) -> DigestMark {
+    DigestMark { index: mark.index, sum: mark.sum }
+}
+
 impl Divergence {
     /// `start` is a random number, chosen at each start.
     pub fn new(start: u64) -> Self {
@@ -147,25 +163,7 @@ impl Divergence {
     pub(crate) fn forget_peers(&mut self) {
         self.peers.clear();
     }
-}
 
-/// A conclusion about this node's own state.
-pub(crate) enum Judgement {
-    /// Its outcome for the command at this index differs from the majority's.
-    Diverged { index: u64, reason: &'static str },
-    /// Its outcome for the suspect command is the majority's this time.
-    Cleared,
-}
-
-fn majority(half: &[NodeId], of: impl Fn(&NodeId) -> bool) -> bool {
-    half.iter().filter(|id| of(id)).count() > half.len() / 2
-}
-
-fn to_wire(mark: &DigestPoint) -> DigestMark {
-    DigestMark { index: mark.index, sum: mark.sum }
-}
-
-impl Divergence {
     pub(crate) fn write_notes(&mut self, pipeline: &ApplyPipeline, out: &mut Actions) {
         let applied = pipeline.result_digest.applied();
         if self.notes_upto != applied {

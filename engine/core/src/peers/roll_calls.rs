@@ -49,53 +49,6 @@ pub(crate) struct RollCalls {
     called_at: Micros,
 }
 
-impl RollCalls {
-    /// Starts with the roll calls in these unapplied entries, and with the commit index.
-    pub fn new(entries: &[Entry], committed: u64, now: Micros) -> Self {
-        let mut calls = RollCalls { began_with: committed, called_at: now, ..RollCalls::default() };
-        for entry in entries {
-            calls.appended(entry);
-        }
-        calls
-    }
-
-    /// Notes the calls in this entry. Returns whether there are any.
-    pub fn appended(&mut self, entry: &Entry) -> bool {
-        let before = self.ahead.len();
-        self.ahead.extend(calls_of(entry));
-        before < self.ahead.len()
-    }
-
-    /// Returns the calls in this entry, which the core now applies.
-    pub fn applied(&mut self, entry: &Entry) -> Vec<Present> {
-        self.ahead.retain(|present| present.index > entry.index);
-        calls_of(entry)
-    }
-
-    /// Forgets the roll calls at or after this index, because their entries were removed from the log.
-    pub fn overwritten_from(&mut self, index: u64) {
-        self.ahead.retain(|present| present.index < index);
-    }
-
-    /// For each member, the newest call that is not applied, and the newest one with which it was
-    /// accepted as an older copy.
-    fn newest(&self) -> Vec<Present> {
-        let mut known = BTreeSet::new();
-        let mut newest: Vec<Present> =
-            self.ahead.iter().rev().filter(|call| known.insert((call.id, call.accepted))).copied().collect();
-        newest.reverse();
-        newest
-    }
-
-    pub fn commit_index_at_start(&self) -> u64 {
-        self.began_with
-    }
-
-    pub fn schedule_check(&mut self) {
-        self.due = true;
-    }
-}
-
 /// The members listed in this roll call, each with the entry's term and index. Empty if the entry is not a
 /// roll call.
 fn calls_of(entry: &Entry) -> Vec<Present> {
@@ -144,6 +97,51 @@ fn present(local: &Local, consensus: &Consensus, peers: &PeerTable) -> Vec<Prese
 }
 
 impl RollCalls {
+    /// Starts with the roll calls in these unapplied entries, and with the commit index.
+    pub fn new(entries: &[Entry], committed: u64, now: Micros) -> Self {
+        let mut calls = RollCalls { began_with: committed, called_at: now, ..RollCalls::default() };
+        for entry in entries {
+            calls.appended(entry);
+        }
+        calls
+    }
+
+    /// Notes the calls in this entry. Returns whether there are any.
+    pub fn appended(&mut self, entry: &Entry) -> bool {
+        let before = self.ahead.len();
+        self.ahead.extend(calls_of(entry));
+        before < self.ahead.len()
+    }
+
+    /// Returns the calls in this entry, which the core now applies.
+    pub fn applied(&mut self, entry: &Entry) -> Vec<Present> {
+        self.ahead.retain(|present| present.index > entry.index);
+        calls_of(entry)
+    }
+
+    /// Forgets the roll calls at or after this index, because their entries were removed from the log.
+    pub fn overwritten_from(&mut self, index: u64) {
+        self.ahead.retain(|present| present.index < index);
+    }
+
+    /// For each member, the newest call that is not applied, and the newest one with which it was
+    /// accepted as an older copy.
+    fn newest(&self) -> Vec<Present> {
+        let mut known = BTreeSet::new();
+        let mut newest: Vec<Present> =
+            self.ahead.iter().rev().filter(|call| known.insert((call.id, call.accepted))).copied().collect();
+        newest.reverse();
+        newest
+    }
+
+    pub fn commit_index_at_start(&self) -> u64 {
+        self.began_with
+    }
+
+    pub fn schedule_check(&mut self) {
+        self.due = true;
+    }
+
     /// This node's history, for its `Hello`; `None` if its directory keeps none.
     pub(crate) fn history(&self, local: &Local, consensus: &Consensus) -> Option<History> {
         let starts = local.identity.past.starts.clone();

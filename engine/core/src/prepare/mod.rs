@@ -84,6 +84,10 @@ pub(crate) struct PrepareStep {
     outbox: Vec<(Waiter, ForwardAnswer)>,
 }
 
+fn has_prepare_format(local: &Local) -> bool {
+    local.cluster.format().number >= PREPARE_FORMAT
+}
+
 impl PrepareStep {
     pub fn next_deadline(&self) -> Option<Micros> {
         self.held.next_deadline()
@@ -121,13 +125,7 @@ impl PrepareStep {
     pub fn has_accepted_from(&self, index: u64) -> bool {
         self.accepted.as_ref().is_some_and(|batch| index <= *batch.end())
     }
-}
 
-fn has_prepare_format(local: &Local) -> bool {
-    local.cluster.format().number >= PREPARE_FORMAT
-}
-
-impl PrepareStep {
     /// Returns all held commands and starts afresh, if this node has gained or lost leadership. Returns whether it has.
     pub(crate) fn follow_term(
         &mut self,

@@ -231,7 +231,6 @@ impl Repairs {
             Some(_) if self.backup_due(local, consensus, pipeline).is_some() => RepairPhase::Backup,
             _ => RepairPhase::Transfer,
         };
-
         let saved = self.saved_index == repair.index;
         Some(RepairStatus {
             index: repair.index,

@@ -24,12 +24,6 @@ pub(super) struct Draining {
     deadline: Micros,
 }
 
-impl Repairs {
-    pub fn is_draining(&self) -> bool {
-        self.draining.is_some()
-    }
-}
-
 pub(crate) fn repair_rejected(source: NodeId, why: &str) -> Error {
     Error::not_done(ErrorCode::Membership, format!("cannot repair from node {source}: {why}")).lasting()
 }
@@ -44,6 +38,10 @@ pub(crate) fn check_repairs(local: &Local, hello: &Hello) -> Option<String> {
 }
 
 impl Repairs {
+    pub fn is_draining(&self) -> bool {
+        self.draining.is_some()
+    }
+
     /// On the leader, starts a repair. `Already` means that the entry follows once the source has caught up.
     pub(crate) fn plan_repair(
         &mut self,

@@ -41,6 +41,14 @@ pub(crate) struct CommitCoalescer {
     for_all: u64,
 }
 
+/// Whether the later append makes the earlier one, which has no entries, superfluous.
+fn carries(later: &Message, earlier: &Message) -> bool {
+    later.msg_type == MessageType::MsgAppend as i32
+        && later.term == earlier.term
+        && later.index >= earlier.index
+        && later.commit >= earlier.commit
+}
+
 impl CommitCoalescer {
     pub fn next_due(&self) -> Option<Micros> {
         self.waiting.values().map(|(due, _)| *due).min()
@@ -51,17 +59,7 @@ impl CommitCoalescer {
         let told = self.told.get(&peer).copied().unwrap_or(0);
         self.for_all > told || self.proposed.get(&peer).is_some_and(|index| *index > told)
     }
-}
 
-/// Whether the later append makes the earlier one, which has no entries, superfluous.
-fn carries(later: &Message, earlier: &Message) -> bool {
-    later.msg_type == MessageType::MsgAppend as i32
-        && later.term == earlier.term
-        && later.index >= earlier.index
-        && later.commit >= earlier.commit
-}
-
-impl CommitCoalescer {
     fn enter_term(&mut self, consensus: &Consensus) {
         let term = consensus.term();
         if self.term != term {

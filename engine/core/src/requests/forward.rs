@@ -82,6 +82,19 @@ pub(crate) struct Forwards {
     pub accepted: AcceptedForwards,
 }
 
+pub(crate) fn check_forwarded_size(local: &Local, size: u64) -> Result<()> {
+    if size > local.config.max_proposal_size {
+        return Err(Error::not_done(
+            ErrorCode::ProposalTooLarge,
+            format!(
+                "the command is {size} bytes, which exceeds the leader's max_proposal_size ({})",
+                local.config.max_proposal_size
+            ),
+        ));
+    }
+    Ok(())
+}
+
 impl Forwards {
     /// Forgets this node's own forwards. One that it has accepted must still be recognised when it is repeated, or it
     /// would be rejected although it was appended.
@@ -100,29 +113,7 @@ impl Forwards {
         }
         sent
     }
-}
 
-impl Requests {
-    /// Whether the request is on its way to the leader of this term.
-    pub(crate) fn is_forwarded(&self, request: u64, term: u64) -> bool {
-        self.pending.get(request).is_some_and(|pending| pending.state == RequestState::Forwarded { term })
-    }
-}
-
-pub(crate) fn check_forwarded_size(local: &Local, size: u64) -> Result<()> {
-    if size > local.config.max_proposal_size {
-        return Err(Error::not_done(
-            ErrorCode::ProposalTooLarge,
-            format!(
-                "the command is {size} bytes, which exceeds the leader's max_proposal_size ({})",
-                local.config.max_proposal_size
-            ),
-        ));
-    }
-    Ok(())
-}
-
-impl Forwards {
     pub(crate) fn forward_unsent(
         &mut self,
         local: &Local,
@@ -247,6 +238,11 @@ impl Forwards {
 }
 
 impl Requests {
+    /// Whether the request is on its way to the leader of this term.
+    pub(crate) fn is_forwarded(&self, request: u64, term: u64) -> bool {
+        self.pending.get(request).is_some_and(|pending| pending.state == RequestState::Forwarded { term })
+    }
+
     fn give_up_forward(
         &mut self,
         local: &Local,
@@ -362,16 +358,11 @@ impl Requests {
         // The machine will never answer these requests. Their entries were not applied by the core
         // yet, or were applied and are in no batch.
         let answering: HashSet<u64> = pipeline.answering().chain(self.duplicates.values().flatten().copied()).collect();
-        let mut overtaken: Vec<(u64, u64)> = self
-            .pending
-            .iter()
-            .filter_map(|(request, p)| match p.state {
-                RequestState::Appended { index, .. } if index <= snapshot_index => Some((index, request)),
-                _ => None,
-            })
-            .filter(|(_, request)| !answering.contains(request))
-            .collect();
-        overtaken.sort_unstable();
+        let overtaken = self.pending.iter().filter_map(|(request, pending)| match pending.state {
+            RequestState::Appended { index, .. } if index <= snapshot_index => Some((index, request)),
+            _ => None,
+        });
+        let overtaken: BTreeSet<(u64, u64)> = overtaken.filter(|(_, request)| !answering.contains(request)).collect();
         for (index, request) in overtaken {
             self.result_lost(request, index);
         }

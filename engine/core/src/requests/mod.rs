@@ -98,6 +98,18 @@ pub(crate) struct Requests {
     leaving: bool,
 }
 
+fn leave(local: &Local) -> Change {
+    Change::of(&[MemberChange::Remove { id: local.id }])
+}
+
+/// Returns the error for a join that this node's own leave has overtaken.
+fn left_while_joining(local: &Local) -> Error {
+    Error::unknown(
+        ErrorCode::Removed,
+        format!("node {} has left: leave() was called while its join() was in progress", local.id),
+    )
+}
+
 impl Requests {
     pub fn next_deadline(&self) -> Option<Micros> {
         self.deadlines.next()
@@ -118,11 +130,6 @@ impl Requests {
 
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty()
-    }
-
-    #[cfg(any(test, feature = "fuzzing"))]
-    pub fn count(&self) -> usize {
-        self.pending.len()
     }
 
     pub fn set_state(&mut self, request: u64, state: RequestState) {
@@ -187,21 +194,7 @@ impl Requests {
         self.own.resume();
         self.end_overdue_graces(local, consensus, peers);
     }
-}
 
-fn leave(local: &Local) -> Change {
-    Change::of(&[MemberChange::Remove { id: local.id }])
-}
-
-/// Returns the error for a join that this node's own leave has overtaken.
-fn left_while_joining(local: &Local) -> Error {
-    Error::unknown(
-        ErrorCode::Removed,
-        format!("node {} has left: leave() was called while its join() was in progress", local.id),
-    )
-}
-
-impl Requests {
     pub(crate) fn abandon(&mut self, local: &Local, token: Token, error: Error) {
         let found = self.select(|it| it.token == token && matches!(it.operation, Operation::BecomeMember { .. }));
         if let Some(&request) = found.first() {
@@ -352,19 +345,14 @@ impl Requests {
             return;
         }
         let cluster = &local.cluster;
-        let mut reached: Vec<u64> = self
-            .goals
-            .iter()
-            .filter(|(_, awaited)| awaited.goals.iter().all(|(id, goal)| goal.reached(*id, cluster)))
-            .map(|(request, _)| *request)
-            .collect();
-        let overtaken: Vec<u64> = self
-            .goals
-            .iter()
-            .filter(|(_, awaited)| awaited.since <= local.core_applied)
-            .filter(|(_, awaited)| awaited.goals.iter().any(|(id, goal)| goal.overtaken(*id, cluster)))
-            .map(|(request, _)| *request)
-            .collect();
+        let (mut reached, mut overtaken) = (Vec::new(), Vec::new());
+        for (request, AwaitedGoals { since, goals }) in &self.goals {
+            if goals.iter().all(|(id, goal)| goal.reached(*id, cluster)) {
+                reached.push(*request);
+            } else if *since <= local.core_applied && goals.iter().any(|(id, goal)| goal.overtaken(*id, cluster)) {
+                overtaken.push(*request);
+            }
+        }
         let promised = cluster.member(local.id).is_some_and(|m| m.promote);
         if cluster.is_voter(local.id) || (cluster.is_learner(local.id) && !promised) {
             reached.append(&mut self.joining);

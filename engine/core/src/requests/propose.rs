@@ -1,5 +1,5 @@
-//! Proposals: how a request becomes a log entry on the leader. Other nodes forward their requests to the
-//! leader (`forward`).
+//! This node's proposals: their limits, the batch that a leader appends, and whether their entries are committed.
+//! A node that does not lead forwards them instead (`forward`).
 
 use super::operation::ProposalPayload;
 use super::pending::RequestState;
@@ -169,30 +169,22 @@ impl Requests {
     pub(crate) fn settle_appended(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable, upto: u64) {
         while let Some(first) = self.appended.first_entry().filter(|first| *first.key() <= upto) {
             let (index, request) = first.remove_entry();
-            let here = consensus.log().known_term(index);
             let Some(pending) = self.pending.get_mut(request) else { continue };
-            if let RequestState::Appended { index: at, term, committed } = &mut pending.state {
-                if *at != index {
-                    // The request has since been retried, and has a different entry.
-                    continue;
+            let RequestState::Appended { index: at, term, committed } = &mut pending.state else { continue };
+            match consensus.log().known_term(index) {
+                // The request has since been retried, and has a different entry.
+                _ if *at != index => {}
+                // A session's command can be committed without being applied. That is known only once the
+                // session table reaches it.
+                Some(here) if here == *term => *committed = !pending.operation.is_in_session(),
+                Some(_) => {
+                    let text =
+                        "leadership was lost and the entry was overwritten, so it was not committed; retry the request";
+                    let error = Error::not_done(ErrorCode::LeadershipLost, text).with_index(index);
+                    self.complete(request, Err(error.with_leader(peers.leader_hint(local, consensus))));
                 }
-                if here == Some(*term) {
-                    // A session's command can be committed without being applied. That is known only once the
-                    // session table reaches it.
-                    *committed = !pending.operation.is_in_session();
-                    continue;
-                }
-                if here.is_none() {
-                    // A received snapshot covers the index, so this node cannot tell which entry was there.
-                    self.result_lost(request, index);
-                    continue;
-                }
-                let error = Error::not_done(
-                    ErrorCode::LeadershipLost,
-                    "leadership was lost and the entry was overwritten, so it was not committed; retry the \
-                     request",
-                );
-                self.complete(request, Err(error.with_index(index).with_leader(peers.leader_hint(local, consensus))));
+                // A received snapshot covers the index, so this node cannot tell which entry was there.
+                None => self.result_lost(request, index),
             }
         }
     }

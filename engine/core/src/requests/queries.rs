@@ -87,30 +87,6 @@ pub(crate) struct Queries {
     bytes: u64,
 }
 
-impl Queries {
-    fn has_room(&self) -> bool {
-        self.asked.len() < ASKED && self.bytes < ASKED_BYTES
-    }
-
-    fn remove(&mut self, id: u64) -> Option<Asked> {
-        let asked = self.asked.remove(&id)?;
-        self.bytes = self.bytes.saturating_sub(asked.bytes);
-        self.ready.finished(&asked.account);
-        Some(asked)
-    }
-
-    /// Drops ended requests if more than `limit` wait.
-    pub fn forget(&mut self, limit: usize, pending: impl Fn(&u64) -> bool) {
-        self.ready.forget(limit, pending);
-    }
-
-    /// Returns the number of outstanding queries.
-    #[cfg(test)]
-    pub fn asked(&self) -> usize {
-        self.asked.len()
-    }
-}
-
 /// Checks that this node has a state of its cluster to answer a stale query from. The error makes a client try
 /// another node.
 pub(crate) fn check_stale_state(local: &Local, role: Role, pipeline: &ApplyPipeline, replay_to: u64) -> Result<()> {
@@ -186,6 +162,28 @@ impl Requests {
 }
 
 impl Queries {
+    fn has_room(&self) -> bool {
+        self.asked.len() < ASKED && self.bytes < ASKED_BYTES
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Asked> {
+        let asked = self.asked.remove(&id)?;
+        self.bytes = self.bytes.saturating_sub(asked.bytes);
+        self.ready.finished(&asked.account);
+        Some(asked)
+    }
+
+    /// Drops ended requests if more than `limit` wait.
+    pub fn forget(&mut self, limit: usize, pending: impl Fn(&u64) -> bool) {
+        self.ready.forget(limit, pending);
+    }
+
+    /// Returns the number of outstanding queries.
+    #[cfg(test)]
+    pub fn asked(&self) -> usize {
+        self.asked.len()
+    }
+
     /// Checks a query, and returns its operation. That must be the next one that `requests` accepts.
     pub(super) fn operation(&self, local: &Local, requests: &mut Requests, query: Query) -> Result<Operation> {
         requests.check_query(local, &query)?;

@@ -54,6 +54,15 @@ pub(crate) struct PendingReads {
 /// The maximum number of concurrent rounds. Further reads share the next round.
 const ROUNDS: usize = 4;
 
+fn read_context(local: &Local, counter: u64) -> Vec<u8> {
+    let mut context = Vec::with_capacity(24);
+    let counter = if known_bugs::on(Bug::ReusesReadContext) { 1 } else { counter };
+    for number in [local.id, local.start, counter] {
+        context.extend_from_slice(&number.to_le_bytes());
+    }
+    context
+}
+
 impl PendingReads {
     pub fn confirm(&mut self, index: u64, requests: Vec<u64>) {
         self.unapplied = self.unapplied.saturating_add(requests.len());
@@ -91,18 +100,7 @@ impl PendingReads {
     pub fn unapplied(&self) -> usize {
         self.confirmed.values().map(Vec::len).sum()
     }
-}
 
-fn read_context(local: &Local, counter: u64) -> Vec<u8> {
-    let mut context = Vec::with_capacity(24);
-    let counter = if known_bugs::on(Bug::ReusesReadContext) { 1 } else { counter };
-    for number in [local.id, local.start, counter] {
-        context.extend_from_slice(&number.to_le_bytes());
-    }
-    context
-}
-
-impl PendingReads {
     /// Accepts a read or a linearizable query.
     pub(crate) fn accept_read(
         &mut self,

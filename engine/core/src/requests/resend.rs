@@ -23,7 +23,6 @@ impl Forwards {
         out: &mut Actions,
     ) {
         let term = consensus.term();
-
         for sent in self.sent.values_mut().filter(|sent| sent.needs_resend && peers.is_connected(sent.to)) {
             sent.needs_resend = false;
             let is_awaited = sent.requests().any(|request| requests.is_forwarded(request, term));

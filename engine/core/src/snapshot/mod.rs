@@ -114,6 +114,29 @@ pub(crate) struct Snapshots {
     pub prune: Option<Arc<SnapshotMeta>>,
 }
 
+/// Whether the log uses so much of its disk quota that a snapshot is due, regardless of the other rules.
+/// Reaching the quota stops the node, and all members have logs of about the same size. Does not apply if
+/// automatic snapshots are disabled.
+fn fills_quota(local: &Local, entries: u64, bytes: u64) -> bool {
+    let on_disk = bytes.saturating_add(entries.saturating_mul(ENTRY_OVERHEAD_BYTES));
+    takes_snapshots(local) && local.config.disk_quota.is_some_and(|quota| on_disk >= quota / 4)
+}
+
+/// The maximum bytes of log to keep after compaction, for followers that lag or are receiving the
+/// snapshot.
+fn trailing_bytes(local: &Local) -> u64 {
+    let usual = local.config.snapshot_bytes.max(local.config.tail_bytes);
+    local.config.disk_quota.map_or(usual, |quota| usual.min(quota / 8))
+}
+
+fn stagger(local: &Local) -> SnapshotStagger {
+    SnapshotStagger { position: position(local, local.id), members: local.cluster.members().len() as u64 }
+}
+
+fn position(local: &Local, id: NodeId) -> u64 {
+    local.cluster.members().iter().filter(|m| m.id < id).count() as u64
+}
+
 impl Snapshots {
     pub fn new(now: Micros, log_bytes: u64) -> Self {
         Snapshots { bytes_since: log_bytes, taken_at: now, ..Snapshots::default() }
@@ -165,32 +188,7 @@ impl Snapshots {
         self.not_before = local.now.saturating_add(RETRY_PAUSE_US);
         self.last_failure = Some(reason.to_owned());
     }
-}
 
-/// Whether the log uses so much of its disk quota that a snapshot is due, regardless of the other rules.
-/// Reaching the quota stops the node, and all members have logs of about the same size. Does not apply if
-/// automatic snapshots are disabled.
-fn fills_quota(local: &Local, entries: u64, bytes: u64) -> bool {
-    let on_disk = bytes.saturating_add(entries.saturating_mul(ENTRY_OVERHEAD_BYTES));
-    takes_snapshots(local) && local.config.disk_quota.is_some_and(|quota| on_disk >= quota / 4)
-}
-
-/// The maximum bytes of log to keep after compaction, for followers that lag or are receiving the
-/// snapshot.
-fn trailing_bytes(local: &Local) -> u64 {
-    let usual = local.config.snapshot_bytes.max(local.config.tail_bytes);
-    local.config.disk_quota.map_or(usual, |quota| usual.min(quota / 8))
-}
-
-fn stagger(local: &Local) -> SnapshotStagger {
-    SnapshotStagger { position: position(local, local.id), members: local.cluster.members().len() as u64 }
-}
-
-fn position(local: &Local, id: NodeId) -> u64 {
-    local.cluster.members().iter().filter(|m| m.id < id).count() as u64
-}
-
-impl Snapshots {
     pub(crate) fn snapshot_if_due(
         &mut self,
         local: &Local,

@@ -58,32 +58,6 @@ pub(crate) struct Checks {
     schedule: Schedule,
 }
 
-impl Checks {
-    pub fn new(commit_index: u64) -> Self {
-        Checks { replayed_index: commit_index, ..Checks::default() }
-    }
-
-    /// The index at which the state machine's next batch must end, so that a slice is hashed there.
-    pub fn due_index(&self) -> Option<u64> {
-        self.due.as_ref().map(|due| due.index).filter(|_| !known_bugs::on(Bug::HashesAtAnyIndex))
-    }
-
-    /// The digest that this peer may have lost with a stream. It ignores one that it no longer waits for.
-    pub fn digest_sent_to(&self, peer: NodeId) -> Option<Bytes> {
-        self.sent.as_ref().filter(|(to, _)| *to == peer).map(|(_, digest)| digest.clone())
-    }
-
-    /// Notes that the entries in `from..=upto` were committed. `internal` are those that the core applies itself.
-    pub fn note_committed(&mut self, from: u64, upto: u64, internal: &[Entry]) {
-        let kinds = internal.iter().filter_map(Context::of).map(|context| context.kind);
-        let inert =
-            kinds.filter(|kind| matches!(kind, EntryKind::Slice | EntryKind::CheckReport | EntryKind::RollCall));
-        if from.saturating_add(inert.count() as u64) <= upto {
-            self.changed_index = upto;
-        }
-    }
-}
-
 fn differences(cluster: &ClusterState) -> &[Difference] {
     cluster.checks.as_ref().map_or(&[], |record| &record.differences)
 }
@@ -114,6 +88,30 @@ pub(crate) fn plan_verify(local: &Local, peers: &PeerTable) -> Result<Planned> {
 }
 
 impl Checks {
+    pub fn new(commit_index: u64) -> Self {
+        Checks { replayed_index: commit_index, ..Checks::default() }
+    }
+
+    /// The index at which the state machine's next batch must end, so that a slice is hashed there.
+    pub fn due_index(&self) -> Option<u64> {
+        self.due.as_ref().map(|due| due.index).filter(|_| !known_bugs::on(Bug::HashesAtAnyIndex))
+    }
+
+    /// The digest that this peer may have lost with a stream. It ignores one that it no longer waits for.
+    pub fn digest_sent_to(&self, peer: NodeId) -> Option<Bytes> {
+        self.sent.as_ref().filter(|(to, _)| *to == peer).map(|(_, digest)| digest.clone())
+    }
+
+    /// Notes that the entries in `from..=upto` were committed. `internal` are those that the core applies itself.
+    pub fn note_committed(&mut self, from: u64, upto: u64, internal: &[Entry]) {
+        let kinds = internal.iter().filter_map(Context::of).map(|context| context.kind);
+        let inert =
+            kinds.filter(|kind| matches!(kind, EntryKind::Slice | EntryKind::CheckReport | EntryKind::RollCall));
+        if from.saturating_add(inert.count() as u64) <= upto {
+            self.changed_index = upto;
+        }
+    }
+
     pub(crate) fn apply_slice(&mut self, local: &Local, consensus: &Consensus, entry: &Entry) {
         let Ok(Slice { cursor, started_index, slices, permille }) = Slice::decode(entry.data.as_ref()) else { return };
         let progress = PassProgress { started_index, slices, progress: f64::from(permille.min(1000)) / 1000.0 };
