@@ -211,18 +211,18 @@ class RaftifyStorage(
 
 
 #: A process id, an event loop, a URL, and whether calls fail fast.
-_Place = tuple[int, asyncio.AbstractEventLoop, str, bool]
+_Owner = tuple[int, asyncio.AbstractEventLoop, str, bool]
 #: The connections of the async storages. A forked child keeps its parent's, so that no finalizer touches them.
-_connections: dict[_Place, tuple[kit.Shared, AsyncIterator[None]]] = {}
+_connections: dict[_Owner, tuple[kit.Shared, AsyncIterator[None]]] = {}
 
 
-async def _own_connection(place: _Place) -> AsyncIterator[None]:
+async def _own_connection(owner: _Owner) -> AsyncIterator[None]:
     """Closes a connection when its event loop shuts down and finalizes async generators. Storages have no `close`."""
     try:
         yield
     finally:
-        if place[0] == os.getpid():
-            await _connections.pop(place)[0].close()
+        if owner[0] == os.getpid():
+            await _connections.pop(owner)[0].close()
 
 
 class AsyncRaftifyStorage(
@@ -241,11 +241,11 @@ class AsyncRaftifyStorage(
         _check_url(self._url)
 
     async def _dict(self) -> kit.Dict[Any]:
-        place = os.getpid(), asyncio.get_running_loop(), self._url, self._fail_fast
-        if place not in _connections:
-            _connections[place] = kit.connect(self._url, fail_fast=self._fail_fast), _own_connection(place)
-            await anext(_connections[place][1])
-        return _connections[place][0].dict(self._name)
+        owner = os.getpid(), asyncio.get_running_loop(), self._url, self._fail_fast
+        if owner not in _connections:
+            _connections[owner] = kit.connect(self._url, fail_fast=self._fail_fast), _own_connection(owner)
+            await anext(_connections[owner][1])
+        return _connections[owner][0].dict(self._name)
 
     @property
     def base_exceptions(self) -> type[Exception]:

@@ -3,13 +3,18 @@
 import ast
 import re
 from collections import Counter
+from functools import cache
 from pathlib import Path
 
 import pytest
 from locations import ROOT
 from rust_source import CORE, RUST_TEST_FILE, end_of_item, module_imports, production_code, rust_files
+from test_layers import HEIGHT, files_of
 
 import raftify_ffi
+from raftify_ffi._replicated.methods import Method
+from raftify_ffi._replicated.replicated import interface_of, layout_of
+from raftify_ffi.kit import SharedState
 
 MAX_CORE_METHODS = 141
 
@@ -18,6 +23,8 @@ MAX_FILES_EXTENDING_CORE = 0
 MAX_MUTUAL_CORE_IMPORTS = 0
 
 MAX_FILES_USING_RAW_NODE = 1
+
+MAX_KIT_NAMES_BELOW_THE_KIT = 25
 
 MAX_PRIVATE_ATTRIBUTE_USES = 210
 
@@ -51,6 +58,9 @@ FRAME_ACCESS = re.compile(
     r"_getframe|_current_frames|currentframe|get(inner|outer)frames|set(trace|profile)|walk_(stack|tb)|get_stack"
     r"|(ag|cr|gi|tb)_frame|f_(back|code|globals|locals)"
 )
+#: Members of the kit whose names other code uses with another meaning.
+AMBIGUOUS_KIT_MEMBERS = {"changed_at", "put_all", "take_all"}
+KIT_WORD = re.compile(r"(^|_)(kit|KIT)(_|$)|Kit(?![a-z])")
 LIBRARY_FORMAT = re.compile(r"(\b|_)format(\.active|'\]|\['active'\])?$")
 
 
@@ -116,6 +126,38 @@ def python_files() -> dict[str, tuple[list[str], set[str]]]:
         file.relative_to(PACKAGE).as_posix(): (private_attribute_uses(tree), internals_used(tree))
         for file, tree in trees
     }
+
+
+@cache
+def kit_vocabulary() -> tuple[set[str], set[str], set[str]]:
+    """Returns the names of the kit's classes, of their fields, commands and queries, and of the commands' arguments."""
+    interface = interface_of(SharedState)
+    classes = [SharedState, *(part.cls for name, part in interface.parts.items() if "." not in name)]
+    members = {name for cls in classes for name in layout_of(cls).attributes}
+    members |= {name for cls in classes for name, value in vars(cls).items() if isinstance(value, Method)}
+    arguments = {name for signature in interface.part_commands.values() for name in signature.kinds}
+    return {cls.__name__ for cls in classes}, members - {*dir(raftify_ffi.Timed), *AMBIGUOUS_KIT_MEMBERS}, arguments
+
+
+def kit_names(tree: ast.AST) -> list[str]:
+    """Returns the names of the kit in identifiers and strings. Comments and docstrings do not count.
+
+    Ordinary words are ambiguous. So a member counts only if its name has several words, a class with a one-word name
+    only in a string, and arguments only as the fields of a Struct that has no others, which is there to decode them.
+    """
+    classes, members, arguments = kit_vocabulary()
+    anywhere = {name for name in classes | members if re.search("[a-z][_A-Z]", name)}
+    found, docstrings = [], set()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
+            docstrings.add(node.value)
+        for text in () if node in docstrings else (one for one in vars(node).values() if type(one) is str):
+            known = anywhere | classes if isinstance(node, ast.Constant) else anywhere
+            found += [word for word in re.findall(r"\w+", text) if word in known or KIT_WORD.search(word)]
+        if isinstance(node, ast.ClassDef) and any(ast.unparse(base).endswith("Struct") for base in node.bases):
+            fields = [ast.unparse(line.target) for line in node.body if isinstance(line, ast.AnnAssign)]
+            found += fields if len(fields) > 1 and arguments.issuperset(fields) else []
+    return found
 
 
 def by_file(names: dict[str, list[str]]) -> str:
@@ -192,6 +234,33 @@ def test_only_the_listed_modules_use_interpreter_internals(python_files, kind):
         "update MODULES_USING."
     )
     assert listed <= found, f"{sorted(listed - found)} no longer use {kind}. Remove them from MODULES_USING."
+
+
+def test_the_layers_below_the_kit_gain_no_names_of_it():
+    files = (file for layer, height in HEIGHT.items() if height < HEIGHT["kit"] for file in files_of(layer))
+    names = {file.relative_to(PACKAGE).as_posix(): kit_names(ast.parse(file.read_bytes())) for file in files}
+    count = sum(map(len, names.values()))
+    assert count <= MAX_KIT_NAMES_BELOW_THE_KIT, (
+        f"The layers below the kit name it {count} times, and the limit is {MAX_KIT_NAMES_BELOW_THE_KIT}. Let the kit "
+        f"declare what they need to know, through an interface that they define.\n{by_file(names)}"
+    )
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        ('module.startswith("raftify_ffi.kit.")', ["kit"]),
+        ("from .kit_growth import KIT_STORE as is_kit", ["KIT_STORE", "is_kit", "kit_growth"]),
+        ("class KitStore: ...", ["KitStore"]),
+        ('f"{prefix}SharedState has no Dicts"', ["Dicts", "SharedState"]),
+        ('part.evict_cached_keys(hasattr(part, "_throttled_timers"))', ["_throttled_timers", "evict_cached_keys"]),
+        ("class Arguments(msgspec.Struct):\n    queue: str\n    ttls: Raw", ["queue", "ttls"]),
+        ("class Header(msgspec.Struct):\n    name: str\n    checksum: int", []),
+        ('"""Used by the kit."""\nLimits(toolkit, Kitchen).take(Timed.pass_time)  # kit', []),
+    ],
+)
+def test_names_of_the_kit_are_recognised(source, expected):
+    assert sorted(kit_names(ast.parse(source))) == expected
 
 
 def test_library_formats_are_compared_only_with_named_constants():
