@@ -83,9 +83,9 @@ class Machine(Store, Digests, Quota):
         #: The interface of the active version, or of the newest version until there is a state.
         self.interface = self.interfaces[max(self.interfaces)]
         check_marks(self.interface)
-        check_fields(state, self.interface)
         lost: dict[str, str] = {}
         try:
+            check_fields(state, self.interface)
             #: The paths to the parts that set alarms, by version.
             self.timed = {version: timed_parts(one) for version, one in self.declared.items()}
             #: The first log entry, in case this node bootstraps the cluster.

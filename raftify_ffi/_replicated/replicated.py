@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 
 from msgspec import msgpack
 
-from .._errors import InvalidConfig
 from .._legacy.format_1_messages import message_in
 from .codec import additions
 from .codec.annotations import Kind
@@ -552,32 +551,22 @@ def _home_that_sets(cls: type[Any], field: str) -> str:
 
 
 def check_fields(state: Any, interface: Interface) -> None:
-    """Raises `InvalidConfig` unless `__init__` set exactly the declared fields."""
+    """Raises `TypeError` unless `__init__` set exactly the declared fields."""
     have, want = state.__dict__.keys() - {RESERVED_ATTRIBUTE}, interface.attributes
     kind = interface.cls.__name__
     if more := sorted(have - want):
-        raise InvalidConfig(
-            f"store: {kind}.{more[0]} is set but not declared, so snapshots would not include it; add "
-            f"`{more[0]}: <type>` to the class",
-            field="store",
-            value=state,
+        raise TypeError(
+            f"{kind}.{more[0]} is set but not declared, so snapshots would not include it; add `{more[0]}: <type>` to "
+            "the class"
         )
     if missing := sorted(want - have):
         shared = getattr(interface.cls, missing[0], None)
         if isinstance(shared, types.MemberDescriptorType):
-            raise InvalidConfig(
-                f"store: {kind} uses __slots__ or slots=True, which is not supported; remove it",
-                field="store",
-                value=state,
-            )
+            raise TypeError(f"{kind} uses __slots__ or slots=True, which is not supported; remove it")
         has = "no value" if shared is None else "only a class-level value, which all instances share"
         cure = "set it in __init__, or decorate the class with @dataclass"
         if shared is not None:
             cure += f"; for a constant, write `{missing[0]}: ClassVar[…] = …`"
         if home := _home_that_sets(interface.cls, missing[0]):
             cure = f"{home} sets it, so call super().__init__() at the start of {kind}.__init__"
-        raise InvalidConfig(
-            f"store: {kind}.{missing[0]} is declared but has {has}; {cure}",
-            field="store",
-            value=state,
-        )
+        raise TypeError(f"{kind}.{missing[0]} is declared but has {has}; {cure}")

@@ -10,7 +10,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from types import FrameType, TracebackType
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from ..._client.blocking_watch import BlockingWatch
 from ..._errors import InvalidArgument, RaftError
@@ -160,13 +160,8 @@ class BlockingLease(BlockingHandle[L]):
         return self._run("holders()", lambda lease: lease.holders())
 
 
-class BlockingReadWriteLock:
+class BlockingReadWriteLock(BlockingHandle[ReadWriteLock]):
     """A lock that admits any number of readers, or one writer."""
-
-    def __init__(self, runner: Runner[S], make: Callable[[S], ReadWriteLock]) -> None:
-        make(runner.checker)  # raises if an argument is wrong
-        self._runner: Runner[Any] = runner
-        self._make: Callable[[Any], ReadWriteLock] = make
 
     def read(self) -> BlockingLease[Lease]:
         """Returns the read lock, for `with`."""
