@@ -394,7 +394,7 @@ class Machine(Store, Digests, Quota):
     def _warn_once(self, key: str, text: str) -> None:
         if key not in self._warned:
             self._warned.add(key)
-            raft_log.warning("%s", text, extra={"node_id": None, "term": None})
+            raft_log.warning("%s", text)
 
     def restore(self, data: bytes) -> None:
         """Restores a state in a single step."""

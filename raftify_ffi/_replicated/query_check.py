@@ -31,7 +31,7 @@ class QueryCheck:
             self.calls_left = 0
             raft_log.error(
                 "%s is a query, but it changed %s on this node only, so the nodes have diverged; mark it with @command",
-                self._where, ", ".join(changed), extra={"node_id": None, "term": None},
+                self._where, ", ".join(changed),
             )  # fmt: skip
         return answer
 

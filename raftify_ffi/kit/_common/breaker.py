@@ -38,7 +38,6 @@ _PAUSE_S: Final = 0.25
 _OUTAGE_TTL_S: Final = 1.0
 #: How often a connection in use asks for the members' addresses.
 _MEMBERS_TTL_S: Final = 30.0
-_NO_NODE: Final = {"node_id": None, "term": None}
 
 
 @dataclass
@@ -125,7 +124,7 @@ class CircuitBreaker:
             )
         outage.renew()
         if not was_active:
-            raft_log.warning("%s", outage.message, extra=_NO_NODE)
+            raft_log.warning("%s", outage.message)
 
     async def _probe_while_slow(self) -> None:
         while self._slow_calls:
@@ -147,7 +146,7 @@ class CircuitBreaker:
             try:
                 await self._probe()
                 if self._outage.is_active:
-                    raft_log.info("the cluster at %s answers again", ", ".join(self._caller.addrs), extra=_NO_NODE)
+                    raft_log.info("the cluster at %s answers again", ", ".join(self._caller.addrs))
                 break
             except RaftError as error:
                 if not _is_outage(error):

@@ -66,4 +66,4 @@ def log_failure(what: str, error: RaftError, outcome: str = "it is retried") -> 
     """Logs a failure that no caller sees. It is a warning, unless the cause is an outage or a closed client."""
     is_expected = is_transient(error) or isinstance(error, CLOSED)
     level = logging.DEBUG if is_expected else logging.WARNING
-    raft_log.log(level, "%s failed, so %s: %s", what, outcome, error, extra={"node_id": None, "term": None})
+    raft_log.log(level, "%s failed, so %s: %s", what, outcome, error)

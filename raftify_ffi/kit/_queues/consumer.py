@@ -34,8 +34,6 @@ T = TypeVar("T")
 _PACKAGE_DIR: Final = str(Path(__file__).parents[2])
 #: The default lease: how many seconds a worker has a job without renewal.
 DEFAULT_LEASE_S: Final = 30.0
-#: The `extra` fields of a client's log records, which have no node or term.
-_CLIENT_LOG_FIELDS: Final = {"node_id": None, "term": None}
 #: How often a waiting worker checks its `until` event.
 _POLL_INTERVAL_S: Final = 0.1
 _MAX_SHOWN_QUEUES: Final = 5
@@ -234,7 +232,7 @@ class Consumer(Generic[V]):
                 try:
                     job = await with_retries(partial(patient.take, lease=lease, max_stall=max_stall))
                 except LeaseLost as error:
-                    raft_log.warning("%s", error, extra=_CLIENT_LOG_FIELDS)
+                    raft_log.warning("%s", error)
                     await asyncio.sleep(MAX_BACKOFF_S)
                 else:
                     scope.ends(None)
@@ -291,7 +289,7 @@ def warn(job: Job[Any], error: BaseException) -> None:
     shown = error if any(not file.startswith(_PACKAGE_DIR) for file in files) and _can_be_written(error) else None
     text = "%s failed on attempt %d: %s: %s"
     reason = printable(str(error))
-    raft_log.warning(text, job, job.attempt, type(error).__name__, reason, exc_info=shown, extra=_CLIENT_LOG_FIELDS)
+    raft_log.warning(text, job, job.attempt, type(error).__name__, reason, exc_info=shown)
 
 
 def _can_be_written(error: BaseException) -> bool:

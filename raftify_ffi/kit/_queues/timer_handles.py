@@ -99,7 +99,7 @@ class Timers:
         if date.timestamp() >= time.time() - DAY_S:
             return False
         text = "timer %r was not set, because its date %s is more than a day ago; use a later date or remove the call"
-        raft_log.warning(text, name, date.isoformat(), extra={"node_id": None, "term": None})
+        raft_log.warning(text, name, date.isoformat())
         return None
 
     async def cron(
