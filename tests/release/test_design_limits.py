@@ -26,7 +26,7 @@ MAX_FILES_USING_RAW_NODE = 1
 
 MAX_KIT_NAMES_BELOW_THE_KIT = 25
 
-MAX_PRIVATE_ATTRIBUTE_USES = 210
+MAX_PRIVATE_ATTRIBUTE_USES = 206
 
 #: The modules that may use each kind of interpreter internals.
 MODULES_USING = {

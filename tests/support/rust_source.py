@@ -1,6 +1,7 @@
 """Reads the Rust source of the core, for the tests of its design."""
 
 import re
+import runpy
 from collections.abc import Iterator
 from functools import cache
 
@@ -8,31 +9,10 @@ from locations import ROOT
 
 CORE = ROOT / "engine" / "core" / "src"
 
-RUST_TEST_FILE = re.compile(r"(\w+_)?tests|test_cores|fuzzing")
-RUST_TEST_ATTRIBUTE = re.compile(r"#\[cfg\((test|any\(test, feature = \))\)\]")
-RUST_COMMENT_OR_LITERAL = re.compile(
-    r"""//[^\n]*|/\*.*?\*/|\bb?r(#*)".*?"\1|"(\\.|[^"\\])*"|'(\\.|[^'\\])\'""", re.DOTALL
-)
-
-
-def end_of_item(code: str, start: int) -> int:
-    """Returns the position after the Rust item at `start`, which ends with a block or a semicolon."""
-    depth = 0
-    for token in re.compile(r"[][(){};]").finditer(code, start):
-        depth += (token[0] in "[({") - (token[0] in "])}")
-        if depth < 0:  # the item is a field, and this bracket ends its struct
-            return token.start()
-        if depth == 0 and token[0] in "};":
-            return token.end()
-    return len(code)
-
-
-def production_code(source: str) -> str:
-    """Returns Rust source without comments, literals and items that only tests compile."""
-    code = RUST_COMMENT_OR_LITERAL.sub("", source)
-    while attribute := RUST_TEST_ATTRIBUTE.search(code):
-        code = code[: attribute.start()] + code[end_of_item(code, attribute.end()) :]
-    return code
+_COUNTER = runpy.run_path(str(ROOT / "tools" / "count_lines.py"))
+RUST_TEST_FILE = _COUNTER["RUST_TEST_NAME"]
+end_of_item = _COUNTER["end_of_item"]
+production_code = _COUNTER["production_code"]
 
 
 @cache
