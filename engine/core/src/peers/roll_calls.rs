@@ -200,7 +200,8 @@ impl RollCalls {
             };
             return Finding::OlderCopy(format!("node {id} {lost}"));
         }
-        if ours.newest_call(peer).is_some_and(|call| theirs.has_lost(call)) {
+        // A call of the peer's present start can be newer than its handshake, which other connections may overtake.
+        if ours.newest_call(peer).is_some_and(|call| call.start != hello.start && theirs.has_lost(call)) {
             let text = format!(
                 "node {peer} restarted with an older copy of its directory, or its disk lost synced data. It \
                  has forgotten votes and acknowledgements, so it can no longer participate; {REJOIN}"

@@ -89,6 +89,28 @@ fn s21_what_members_have_acknowledged_is_noted_now_and_then_while_there_is_more_
     assert_eq!(later(&mut core), [(1, 7, 12), (2, 20, 12)]);
 }
 
+#[test]
+fn s21_a_handshake_that_a_roll_call_overtakes_does_not_look_like_an_older_copy() {
+    let mut core = founded(2);
+    let delayed = greeting(2, 20, vec![]);
+    core.receive_hello(&delayed);
+    sent(&mut core);
+    core.propose(vec![(1, "x".into())], None);
+    sent(&mut core);
+    core.receive(2, Message { index: 12, ..message(MessageType::MsgAppendResponse, 2, 3) });
+    sent(&mut core);
+    core.begin_turn(core.local.now + 61_000_000, 1);
+    core.peers.note_heard_from(&core.local, 2);
+    core.tick();
+    assert_eq!(calls(&core.poll().writes), [(1, 7, 12), (2, 20, 12)]);
+    let welcome = Welcome { verdict: Verdict::Accepted as i32, hello: Some(delayed), ..Welcome::default() };
+    assert!(core.receive_welcome(2, &welcome));
+    // After a restart, the same log is too short.
+    let mut restarted = greeting(2, 21, vec![]);
+    restarted.history.as_mut().unwrap().starts = vec![20, 21];
+    assert_eq!(core.receive_hello(&restarted).verdict, Verdict::WentBack as i32);
+}
+
 /// A roll call that listed the copy would replace the record that exposes it.
 #[test]
 fn s21_no_roll_call_lists_an_older_copy() {
