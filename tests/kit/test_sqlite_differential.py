@@ -260,7 +260,7 @@ async def compare_steps(db: Database, plain: PlainSqlite, generator: Generator, 
             for name, count in functions[number - 1 :: STEPS]:
                 call = generator.call(name, count)
                 if name.startswith(VOLATILE):
-                    await copy_result(db, plain, call)
+                    await copy_result(db, plain, f"hex({call})")  # the result may be text that is not UTF-8
                 else:
                     await compare_command(db, plain, [(f"INSERT INTO log SELECT ?, {call} RETURNING y", [call])])
             if number % 10 == 0:
