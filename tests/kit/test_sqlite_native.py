@@ -14,13 +14,11 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 from native_sql import NativeSql, command, native_sql
+from plain_sqlite import PlainSqlite, bundled_version_environment
 
 from raftify_ffi import Refused
 from raftify_ffi._sql.dumps import TableRows, dump_steps, literal
-from raftify_ffi._sql.flags import (
-    BATCH_FLAG,
-    OLD_BATCH_FLAG,
-)
+from raftify_ffi._sql.flags import BATCH_FLAG, OLD_BATCH_FLAG
 from raftify_ffi._sql.format import join_commands, read_answers, write_statement
 from raftify_ffi._sql.legacy.regexp import regexp
 from raftify_ffi._sql.node.pages.library import NeedsThread
@@ -39,6 +37,13 @@ SCHEMA = (
 @pytest.fixture
 def db(tmp_path: Path) -> Iterator[NativeSql]:
     with native_sql(tmp_path) as opened:
+        yield opened
+
+
+@pytest.fixture(scope="module")
+def plain() -> Iterator[PlainSqlite]:
+    """SQLite of the bundled version. Versions differ in when they report a deferred foreign key."""
+    with closing(PlainSqlite(bundled_version_environment())) as opened:
         yield opened
 
 
@@ -81,7 +86,7 @@ def outcome(run: Callable[[], Any]) -> Any:
         return f"sqlite3.{type(error).__name__}", str(error), getattr(error, "sqlite_errorname", False)
 
 
-def expected_answers(plain: sqlite3.Connection, statements: list[tuple[str, Any]]) -> list[Any]:
+def expected_answers(plain: PlainSqlite, statements: list[tuple[str, Any]]) -> list[Any]:
     answers = []
     for sql, parameters in statements:
         cursor = plain.execute(sql, parameters)
@@ -98,7 +103,9 @@ def answers_of(run: Callable[..., Any], statements: list[tuple[str, Any]]) -> li
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_each_transaction_behaves_as_on_a_new_sqlite3_connection(db: NativeSql, tmp_path: Path, seed: int) -> None:
+def test_each_transaction_behaves_as_on_a_new_sqlite3_connection(
+    db: NativeSql, plain: PlainSqlite, tmp_path: Path, seed: int
+) -> None:
     choices = random.Random(seed)
 
     def write(*statements: Any, foreign_keys: bool) -> Any:
@@ -106,7 +113,7 @@ def test_each_transaction_behaves_as_on_a_new_sqlite3_connection(db: NativeSql, 
             return db.write(*statements, foreign_keys=foreign_keys, quick=True)
         return db.write(*statements, foreign_keys=foreign_keys)
 
-    def committed(plain: sqlite3.Connection, statements: list[tuple[str, Any]]) -> Any:
+    def committed(statements: list[tuple[str, Any]]) -> Any:
         answers = expected_answers(plain, statements)
         plain.execute("COMMIT")
         return answers
@@ -115,32 +122,33 @@ def test_each_transaction_behaves_as_on_a_new_sqlite3_connection(db: NativeSql, 
         foreign_keys = choices.random() < 0.9
         statements = [generated(choices) for _ in range(choices.choice([1, 1, 2, 5]))]
         statements = statements if number else [(sql, ()) for sql in SCHEMA]
-        with closing(sqlite3.connect(tmp_path / "plain.db", isolation_level=None)) as plain:
-            plain.executescript(f"PRAGMA synchronous = OFF; PRAGMA foreign_keys = {foreign_keys}; BEGIN")
-            if number and choices.random() < 0.05:  # a write that never reaches the log
-                with suppress(Refused):
-                    db.writer.write(command(*statements))
-            elif not number or choices.random() < 0.6:
-                found = outcome(partial(answers_of, partial(write, foreign_keys=foreign_keys), statements))
-                assert found == outcome(partial(committed, plain, statements)), statements
+        plain.connect(tmp_path / "plain.db")
+        plain.execute(f"PRAGMA foreign_keys = {foreign_keys}")
+        plain.execute("BEGIN")
+        if number and choices.random() < 0.05:  # a write that never reaches the log
+            with suppress(Refused):
+                db.writer.write(command(*statements))
+        elif not number or choices.random() < 0.6:
+            found = outcome(partial(answers_of, partial(write, foreign_keys=foreign_keys), statements))
+            assert found == outcome(partial(committed, statements)), statements
+        else:
+            db.writer.start_round()
+            db.writer.begin(foreign_keys)
+            for one in statements:
+                found = outcome(partial(answers_of, db.run, [one]))
+                assert found == outcome(partial(expected_answers, plain, [one])), (statements, one)
+                assert db.writer.in_transaction == plain.in_transaction
+                if not plain.in_transaction:
+                    break
             else:
-                db.writer.start_round()
-                db.writer.begin(foreign_keys)
-                for one in statements:
-                    found = outcome(partial(answers_of, db.run, [one]))
-                    assert found == outcome(partial(expected_answers, plain, [one])), (statements, one)
-                    assert db.writer.in_transaction == plain.in_transaction
-                    if not plain.in_transaction:
-                        break
-                else:
-                    assert outcome(db.commit) == outcome(plain.commit), statements
-                    assert db.writer.in_transaction == plain.in_transaction
-                db.writer.rollback()
-            plain.rollback()
-            query = f"SELECT * FROM {choices.choice(['a', 'b', 'c', 'log', 'words'])}"
-            assert repr(list(db.query(query))) == repr(plain.execute(query).fetchall())
-            if number % 50 == 49:
-                assert db.query("PRAGMA integrity_check") == [("ok",)]
+                assert outcome(db.commit) == outcome(plain.commit), statements
+                assert db.writer.in_transaction == plain.in_transaction
+            db.writer.rollback()
+        plain.rollback()
+        query = f"SELECT * FROM {choices.choice(['a', 'b', 'c', 'log', 'words'])}"
+        assert repr(list(db.query(query))) == repr(plain.execute(query).fetchall())
+        if number % 50 == 49:
+            assert db.query("PRAGMA integrity_check") == [("ok",)]
 
 
 BINDINGS = "Incorrect number of bindings supplied. The current statement uses"

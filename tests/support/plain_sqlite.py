@@ -27,8 +27,12 @@ import pickle, sqlite3, sys
 
 db = sqlite3.connect(":memory:", isolation_level=None, cached_statements=0)
 while sys.stdin.buffer.peek():
+    path, sql, parameters = pickle.load(sys.stdin.buffer)
+    if path:
+        db.close()
+        db = sqlite3.connect(path, isolation_level=None, cached_statements=0)
     try:
-        cursor = db.execute(*pickle.load(sys.stdin.buffer))
+        cursor = db.execute(sql, parameters)
         reply = cursor.fetchall(), cursor.description, cursor.lastrowid
     except sqlite3.Error as error:
         reply = error
@@ -69,20 +73,30 @@ class Cursor(list[Any]):
 
 
 class PlainSqlite:
-    """An in-memory database in autocommit mode, with a few of the methods of `sqlite3.Connection`."""
+    """A connection in autocommit mode, with a few of the methods of `sqlite3.Connection`. It starts in memory."""
 
     def __init__(self, environment: dict[str, str] | None = None) -> None:
         command = [sys.executable, "-c", _SERVER]
         self._process: Any = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         self.in_transaction = False
 
+    def connect(self, path: Path) -> None:
+        """Replaces the connection with a new one to this file."""
+        self._call(str(path), "PRAGMA synchronous = OFF", ())
+
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Cursor:
-        pickle.dump((sql, parameters), self._process.stdin)
+        return self._call(None, sql, parameters)
+
+    def _call(self, path: str | None, sql: str, parameters: Sequence[Any]) -> Cursor:
+        pickle.dump((path, sql, parameters), self._process.stdin)
         self._process.stdin.flush()
         reply, self.in_transaction = pickle.load(self._process.stdout)
         if isinstance(reply, Exception):
             raise reply
         return Cursor(*reply)
+
+    def commit(self) -> None:
+        self.execute("COMMIT")
 
     def rollback(self) -> None:
         if self.in_transaction:
