@@ -130,7 +130,7 @@ impl Asker {
     }
 
     /// Returns the error of a command that the nodes reject until its deadline. On a busy machine a node may still owe
-    /// its reply at that time. The outcome is then unknown, and the command is sent again.
+    /// its reply at that time. The outcome is then unknown, so this retries the command.
     async fn rejection(&mut self) -> Error {
         loop {
             let error = self.ask(propose(), soon()).await.unwrap_err();

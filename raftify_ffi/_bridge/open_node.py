@@ -49,7 +49,7 @@ class Opening:
         store: Store,
         settings: Mapping[str, object],
     ) -> None:
-        """`settings` are those that follow from neither `config` nor `store`."""
+        """`settings` holds the engine settings that come from neither `config` nor `store`."""
         self._runtime = runtime
         self._queue = queue
         self._config = config

@@ -19,7 +19,7 @@ from .versions.history import Versions
 
 
 class Dispatcher:
-    """The commands of one class version in one library format. `part_methods` caches those of the parts."""
+    """The commands of one class version in one library format. `part_methods` caches the methods of its parts."""
 
     def __init__(self, interface: Interface, versions: Versions, moment: Moment, part_methods: Recent) -> None:
         self._interface, self._versions, self._moment, self._part_methods = interface, versions, moment, part_methods
