@@ -371,7 +371,8 @@ async def test_transactions_stay_strictly_serializable_while_leaders_change(
     async def network(request: Request, send: Send) -> bytes:
         if planned and all(fault.done() for fault in faults) and request.number > 2 and choices.random() < 0.12:
             faults.add(fault := asyncio.create_task(change_leader(planned.pop())))
-            await asyncio.wait([fault], timeout=choices.choice([0, 0.001, 0.003, TIMEOUT_S]))
+            longest = 2 if failure.is_silent else TIMEOUT_S  # a silent leader returns only after the next commit
+            await asyncio.wait([fault], timeout=choices.choice([0, 0.001, 0.003, longest]))
         if request.action is Action.RUN and choices.random() < 0.1:  # the request is delayed, or its reply is lost
             delayed.append(send)
             if choices.random() < 0.5:
