@@ -27,10 +27,10 @@ from raftify_ffi import (
     command,
     query,
 )
-from raftify_ffi._replicated import machine
 from raftify_ffi._replicated.codec.validation import contents
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import interface_of
+from raftify_ffi._replicated.snapshot import rows
 from raftify_ffi._replicated.snapshot.chunks import BATCH_OBJECTS
 from raftify_ffi._replicated.snapshot.columns import Columns
 from raftify_ffi._replicated.snapshot.parts import PartValues
@@ -149,7 +149,7 @@ class WorkClock:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.objects = self.most_in_a_turn = 0
         self._patch = monkeypatch.setattr
-        self._patch(machine, "time", self)
+        self._patch(rows, "time", self)
         self._count(PartValues, "_values_of", lambda _, parts: len(parts))
         self._count(Columns, "_scalars", lambda _, kind, values, path: len(values))
         self._count(ReadBack, "encode", lambda _, field, codec, value, check: sum(len(o) for _, o in contents(value)))

@@ -78,8 +78,14 @@ class World:
         client.calls.append(task := asyncio.ensure_future(call))
         try:
             await asyncio.wait([task])
+        except asyncio.CancelledError:  # the call continues without its caller
+            task.add_done_callback(lambda _: self._check_outcome(client, task))
+            raise
         finally:
             client.calls.remove(task)
+        self._check_outcome(client, task)
+
+    def _check_outcome(self, client: Client, task: asyncio.Task) -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self.trace("%s gets %r", client.name, error)
