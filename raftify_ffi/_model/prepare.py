@@ -20,6 +20,17 @@ class Proposal(NamedTuple):
     deadline: float | None
 
 
+class DiskRoom(NamedTuple):
+    """How many bytes of log entries a node, or a cluster, still has disk space for (S37, disk space)."""
+
+    #: For commands that add data.
+    for_growth: int
+    #: For commands that free space. They may use a part of the reserve, so this is never less.
+    for_freeing: int
+    #: What limits the room, and how to get more.
+    reason: str
+
+
 class PrepareBatch(NamedTuple):
     """Commands for the leader's store to judge, on the state that all earlier commands have produced."""
 
@@ -28,7 +39,7 @@ class PrepareBatch(NamedTuple):
     time: float
     version: int
     format: int
-    #: Whether the state has reached an enforced quota.
+    #: Whether the state has reached an enforced quota, or the disks have no room for more data.
     full: bool
     #: The number of older commands that got `WAIT`, and are not in this batch.
     waiting: int
@@ -36,6 +47,8 @@ class PrepareBatch(NamedTuple):
     wake: Callable[[], None]
     #: Whether the leader waits for the open transaction to end, so that all other commands must get `WAIT`.
     draining: bool = False
+    #: The room that the leader and a majority have, or None if it is unknown.
+    disk: DiskRoom | None = None
 
 
 class Reply(NamedTuple):

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Protocol
 
 from .buffer_sizes import DEFAULT_MAX_PROPOSAL_BYTES
 from .digests import StateDigest
-from .prepare import FULL, PrepareBatch, Verdict
+from .prepare import FULL, DiskRoom, PrepareBatch, Verdict
 from .store import Answer, Applied, Buffer, SnapshotData, placed
 from .store_kind import BYTE_STORE
 from .store_requests import ENTRY, ENTRY_POSITION, table_of
@@ -131,7 +131,7 @@ class WatchIndex(Protocol):
 
 
 class Host(NamedTuple):
-    """What a store may use of its node. The functions must be called on the node's event loop, except `state_quota`."""
+    """What a store may use of its node. Only `state_quota` and `is_disk_low` may be called outside the node's loop."""
 
     max_proposal_size: int = DEFAULT_MAX_PROPOSAL_BYTES
     #: Logs a warning.
@@ -142,6 +142,10 @@ class Host(NamedTuple):
     fail: Callable[[Exception], None] = lambda error: None
     #: Returns the cluster's quota, if one is enforced.
     state_quota: Callable[[], int | None] = lambda: None
+    #: Limits the node's room to what the store can apply, until it is called with None. Without any, the node pauses.
+    set_disk_room: Callable[[DiskRoom | None], None] = lambda room: None
+    #: Returns whether the node is low on disk space, so that the store should free what it can.
+    is_disk_low: Callable[[], bool] = lambda: False
 
 
 class SwitchRequest(NamedTuple):
