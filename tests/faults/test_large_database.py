@@ -8,7 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from limited_nodes import LimitedNodes
+from limited_nodes import SERVE_SQL, LimitedNodes
 
 from raftify_ffi import dbapi
 
@@ -17,7 +17,6 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux"),
 ]
 
-SERVE_SQL = ["-m", "raftify_ffi.cli", "serve", "--sql", "--config", "node.toml", "--id"]
 TIMEOUT_S = 600
 ROWS, BATCH_ROWS = 1_000_000, 50_000
 FILL = """

@@ -111,7 +111,7 @@ def test_a_node_at_its_quota_survives_a_snapshot_a_catch_up_and_a_restart(
     tmp_path: Path, memory_mb: int, write: Write
 ) -> None:
     with ExitStack() as stack:
-        nodes = LimitedNodes(tmp_path, memory_mb, ["-c", SHOP] if write is records else SERVE, stack)
+        nodes = LimitedNodes(tmp_path, memory_mb, ["-c", SHOP] if write is records else SERVE, stack, rlimit=True)
         client = stack.enter_context(connect_blocking(*nodes.addrs.values()))
         with nodes.phase("idle"):
             eventually("the initial state", lambda: accepts_writes(client), TIMEOUT_S)
@@ -139,7 +139,7 @@ def test_a_node_at_its_quota_survives_a_snapshot_a_catch_up_and_a_restart(
             assert installed == nodes.wait_for_index(leader, 0).snapshot_index
         with nodes.phase("restart"):
             churn(direct, 20)
-            nodes.processes[other].kill()
+            nodes.stop(other)
             nodes.start(other)
             nodes.wait_for_index(other, direct.status().applied_index)
 
@@ -159,7 +159,7 @@ async def flood(addrs: list[str], value: bytes) -> None:
 @pytest.mark.parametrize("memory_mb", sorted({*MEMORY_MB, 400}))
 def test_a_node_at_its_quota_survives_a_flood_of_its_largest_commands(tmp_path: Path, memory_mb: int) -> None:
     with ExitStack() as stack:
-        nodes = LimitedNodes(tmp_path, memory_mb, SERVE, stack)
+        nodes = LimitedNodes(tmp_path, memory_mb, SERVE, stack, rlimit=True)
         client = stack.enter_context(connect_blocking(*nodes.addrs.values()))
         eventually("the initial state", lambda: accepts_writes(client), TIMEOUT_S)
         files = kit.on(client).within(TIMEOUT_S).dict("files")
@@ -176,7 +176,7 @@ def test_a_node_at_its_quota_survives_a_flood_of_its_largest_commands(tmp_path: 
 
 def test_no_node_keeps_the_buffers_of_large_commands(tmp_path: Path) -> None:
     with ExitStack() as stack:
-        nodes = LimitedNodes(tmp_path, 512, SERVE, stack)
+        nodes = LimitedNodes(tmp_path, 512, SERVE, stack, rlimit=True)
         clients = [stack.enter_context(connect_blocking(addr)) for addr in nodes.addrs.values()]
         eventually("the initial state", lambda: accepts_writes(clients[0]), TIMEOUT_S)
 

@@ -1,76 +1,154 @@
-"""Node processes under a hard memory limit, on Linux."""
+"""Node processes with the memory limit and the volume of a container, on Linux."""
 
 from __future__ import annotations
 
 import re
+import signal
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+import pytest
 from polling import eventually
-from processes import Process, free_ports
+from processes import Process, free_ports, run_command
+from skips import need
 
 from raftify_ffi import RaftError, Status, connect_blocking
 
 TIMEOUT_S = 120
 SERVE = ["-m", "raftify_ffi.cli", "serve", "--config", "node.toml", "--id"]
+SERVE_SQL = ["-m", "raftify_ffi.cli", "serve", "--sql", "--config", "node.toml", "--id"]
+_UNSHARE = ["unshare", "--map-root-user", "--mount"]
+
+
+class _Container:
+    """A mount namespace that outlives its node. Its cgroup files state a memory limit, but do not enforce it."""
+
+    def __init__(self, directory: Path, memory_mb: int, disk_mb: int | None, stack: ExitStack) -> None:
+        need("unshare", "nsenter")
+        if run_command([*_UNSHARE, "mount", "-t", "tmpfs", "none", "/sys/fs/cgroup"], directory).returncode:
+            pytest.skip("mounting file systems in a new namespace is not permitted")
+        script = f"""
+            mount -t tmpfs none /sys/fs/cgroup
+            mkdir -p /sys/fs/cgroup/memory logs
+            echo {memory_mb << 20} | tee /sys/fs/cgroup/memory.max > /sys/fs/cgroup/memory/memory.limit_in_bytes
+            {f"mount -t tmpfs -o size={disk_mb}m none logs" if disk_mb else ""}
+            echo created
+            exec cat
+        """
+        holder = stack.enter_context(Process([*_UNSHARE, "sh", "-ec", script], directory))
+        holder.wait_for_line("created", TIMEOUT_S)
+        self.enter = ["nsenter", f"--target={holder.pid}", "--user", "--mount", "--preserve-credentials", "--wd"]
+        self.volume = Path(f"/proc/{holder.pid}/cwd/logs")
 
 
 class LimitedNodes:
-    """Three processes, each with a limit on its private memory. They run `program` with their id."""
+    """Three processes that run `program` with their id. Each is killed if its resident memory exceeds `memory_mb`.
 
-    def __init__(self, directory: Path, memory_mb: int, program: list[str], stack: ExitStack) -> None:
-        self.addrs = {node_id: f"127.0.0.1:{port}" for node_id, port in enumerate(free_ports(3), 1)}
+    The kernel's high-water mark decides that, so no peak is missed. It includes the pages of shared libraries, which a
+    real container could evict.
+
+    Args:
+        disk_mb: Gives each node its own volume of this size, at `logs`.
+        rlimit: Also sets `RLIMIT_DATA`, which makes allocations fail once that much memory is mapped.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        memory_mb: int,
+        program: list[str],
+        stack: ExitStack,
+        *,
+        disk_mb: int | None = None,
+        rlimit: bool = False,
+    ) -> None:
+        # Members with the same host would divide its memory and disk among them.
+        self.addrs = {node_id: f"127.0.0.{node_id}:{port}" for node_id, port in enumerate(free_ports(3), 1)}
         self._directory, self._memory_mb, self._program, self._stack = directory, memory_mb, program, stack
+        self._ulimits = f"ulimit -c 0 && ulimit -d {memory_mb << 10}" if rlimit else "ulimit -c 0"
         # A follower that misses a snapshot needs one, and the leader stays on a busy machine.
         settings = ["trailing_entries = 1", "hung_program = 60", "hung_write = 60", "raft.election_timeout = 4"]
         settings += [f'initial_peers.{node_id} = "{addr}"' for node_id, addr in self.addrs.items()]
         (directory / "node.toml").write_text("\n".join(settings))
+        self._containers = {node_id: _Container(directory, memory_mb, disk_mb, stack) for node_id in self.addrs}
+        #: The nodes that should be running.
         self.processes: dict[int, Process] = {}
-        self._peak_mb = {"VmData": 0, "VmRSS": 0}
+        self._lock = threading.Lock()
+        self._kills: list[str] = []
+        self._peak_mb = {"VmData": 0, "VmRSS": 0, "VmHWM": 0}
         for node_id in self.addrs:
             self.start(node_id)
         stopped = threading.Event()
-        sampler = threading.Thread(target=self._sample, args=(stopped,))
-        sampler.start()
-        stack.callback(sampler.join)
+        watcher = threading.Thread(target=self._watch, args=(stopped,))
+        watcher.start()
+        stack.callback(watcher.join)
         stack.callback(stopped.set)
 
-    def start(self, node_id: int) -> None:
-        limited = ["sh", "-c", f'ulimit -c 0 && ulimit -d {self._memory_mb << 10} && exec "$@"', "sh"]
-        command = [*limited, sys.executable, *self._program, str(node_id)]
-        self.processes[node_id] = self._stack.enter_context(Process(command, self._directory))
+    def run_beside(self, node_id: int, command: Sequence[str]) -> Process:
+        """Starts a process that sees the node's volume at `logs`."""
+        return self._stack.enter_context(Process([*self._containers[node_id].enter, *command], self._directory))
 
-    def _memory(self, process: Process) -> dict[str, int]:
+    def volume(self, node_id: int) -> Path:
+        """Returns the node's `logs` for this process. SQLite cannot open this path, so give it to `run_beside`."""
+        return self._containers[node_id].volume
+
+    def start(self, node_id: int) -> None:
+        limited = ["sh", "-c", f'{self._ulimits} && exec "$@"', "sh"]
+        process = self.run_beside(node_id, [*limited, sys.executable, *self._program, str(node_id)])
+        with self._lock:
+            self.processes[node_id] = process
+
+    def stop(self, node_id: int) -> None:
+        """Kills a node on purpose."""
+        self.check_alive()
+        with self._lock:
+            self.processes.pop(node_id).kill()
+
+    def _memory_kb(self, process: Process) -> dict[str, int]:
         """Returns nothing for a process that has ended."""
         with suppress(OSError):
             status = Path(f"/proc/{process.pid}/status").read_text()
-            return {name: int(kb) >> 10 for name, kb in re.findall(r"(VmData|VmRSS):\s+(\d+)", status)}
+            return {name: int(kb) for name, kb in re.findall(r"(VmData|VmRSS|VmHWM):\s+(\d+)", status)}
         return {}
 
     def mapped_mb(self, node_id: int) -> int:
-        return self._memory(self.processes[node_id])["VmData"]
+        return self._memory_kb(self.processes[node_id])["VmData"] >> 10
 
-    def _sample(self, stopped: threading.Event) -> None:
+    def _watch(self, stopped: threading.Event) -> None:
         while not stopped.wait(0.02):
-            for process in list(self.processes.values()):
-                for name, size in self._memory(process).items():
-                    self._peak_mb[name] = max(self._peak_mb[name], size)
+            self._enforce_limit()
+
+    def _enforce_limit(self) -> list[Process]:
+        """Returns the nodes that have ended."""
+        ended = []
+        with self._lock:
+            for node_id, process in self.processes.items():
+                if not (memory := self._memory_kb(process)):
+                    ended.append(process)
+                elif memory["VmHWM"] > self._memory_mb << 10:
+                    self._kills.append(f"node {node_id} was killed at {memory['VmHWM'] >> 10} MiB resident")
+                    process.interrupt(signal.SIGKILL)
+                for name, size in memory.items():
+                    self._peak_mb[name] = max(self._peak_mb[name], size >> 10)
+        return ended
 
     def check_alive(self) -> None:
-        for process in self.processes.values():
-            if not self._memory(process):
-                process.wait_for_line("(the node should be running)", 10)  # fails with the node's output
+        ended = self._enforce_limit()
+        assert not self._kills, f"{self._kills[0]}, with a limit of {self._memory_mb} MiB"
+        for process in ended:
+            process.wait_for_line("(the node should be running)", 10)  # fails with the node's output
 
     @contextmanager
     def phase(self, name: str) -> Iterator[None]:
-        self._peak_mb = dict.fromkeys(self._peak_mb, 0)
+        self._peak_mb.update(VmData=0, VmRSS=0)
         try:
             yield
         finally:
-            print(f"{name}: {self._peak_mb['VmData']} MiB mapped, {self._peak_mb['VmRSS']} MiB resident")
+            mapped, resident, highest = self._peak_mb.values()
+            print(f"{name}: {mapped} MiB mapped, {resident} MiB resident, at most {highest} MiB so far")
             self.check_alive()
 
     def wait_for_index(self, node_id: int, index: int) -> Status:
