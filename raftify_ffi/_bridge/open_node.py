@@ -10,15 +10,15 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from .._capacity.host import local_members, node_memory
+from .._capacity.plan import MemoryPlan
 from .._ffi.library import call, ffi, lib
 from .._ffi.peer_table import peer_table
-from .._model.buffer_sizes import default_buffers, local_members
 from .._model.config import Config
 from .._model.native_config import NativeConfig
 from .._model.paths import expand_path
 from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
-from .._model.quota import default_quota, node_memory
 from .._model.store_interface import Store
 from .format_request import format_to_request
 from .stored_kind import check_directory
@@ -75,9 +75,10 @@ class Opening:
     def _open(self) -> Any:
         store = self._store
         prepare = "always" if store.prepare_step else "quota" if store.quota else "never"
-        memory = node_memory(local_members(self._peers or {}, self._node_id))
+        plan = MemoryPlan(node_memory(local_members(self._peers or {}, self._node_id)))
         settings = {
-            **default_buffers(memory, self._config.max_proposal_size),
+            "log_cache_size": plan.log_cache,
+            **plan.buffer_limits(self._config.max_proposal_size),
             **self._config.settings(),
             **self._settings,
             "answers_queries": store.answers_queries,
@@ -90,7 +91,7 @@ class Opening:
             "reserved_prefix": store.reserved_prefix.hex(),
         }
         if store.quota is not None and store.quota.in_memory and "state_quota" not in settings:
-            settings["state_quota"], settings["enforce_state_quota"] = default_quota(), False
+            settings["state_quota"], settings["enforce_state_quota"] = MemoryPlan(node_memory()).state_quota, False
         if store.supported_versions:
             versions = (f"{number}:{hash}" if hash else str(number) for number, hash in store.supported_versions)
             settings["versions"], settings["activate_versions"] = ",".join(versions), store.activates_versions

@@ -15,12 +15,11 @@ from typing import Any, Final
 
 from .._errors import InvalidConfig
 from .._ffi.durations import Duration
-from .buffer_sizes import DEFAULT_MAX_PROPOSAL_BYTES
 from .native_config import NativeConfig, as_text, checked, invalid, kinds_of
 from .paths import check_not_key_text
 from .peers import InitialRole, Peer, Peers, checked_peers
 from .raft_config import LEGACY_OPTIONS, RaftConfig
-from .sizes import Size
+from .sizes import DEFAULT_MAX_PROPOSAL_BYTES, Size
 from .tls import TlsConfig, checked_tls
 
 _log = logging.getLogger("raftify")

@@ -9,6 +9,8 @@ from typing import Final
 #: A number of bytes, or a string such as `"500MB"` or `"2GiB"`.
 Size = int | str
 
+DEFAULT_MAX_PROPOSAL_BYTES: Final = 16 << 20
+
 #: Describes the accepted forms, for error messages.
 SIZE_FORMS: Final = "a size such as 500MB or 2GiB"
 

@@ -12,9 +12,9 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
 
-from .buffer_sizes import DEFAULT_MAX_PROPOSAL_BYTES
 from .digests import StateDigest
 from .prepare import FULL, DiskRoom, PrepareBatch, Verdict
+from .sizes import DEFAULT_MAX_PROPOSAL_BYTES
 from .store import Answer, Applied, Buffer, SnapshotData, placed
 from .store_kind import BYTE_STORE
 from .store_requests import ENTRY, ENTRY_POSITION, table_of

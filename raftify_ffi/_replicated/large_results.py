@@ -10,8 +10,9 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
+from .._capacity.host import node_memory
+from .._capacity.plan import MIN_WORK_BYTES, MemoryPlan
 from .._errors import Refused
-from .._model.quota import MIN_AFFORDABLE_BYTES, affordable_memory, default_quota
 from .context import RUNNING
 from .low_memory import check_free_memory
 
@@ -43,7 +44,7 @@ def reserve_result(what: str, items: int, size: int) -> None:
     needed = items * _ITEM_BYTES + size * _BYTES_PER_BYTE
     if needed < _LARGE_RESULT_BYTES or not RUNNING.asks:
         return
-    if needed > MIN_AFFORDABLE_BYTES and needed > (limit := affordable_memory(default_quota())):
+    if needed > MIN_WORK_BYTES and needed > (limit := MemoryPlan(node_memory()).work):
         raise Refused(
             f"reading {what} in one call needs about {needed:,} bytes of memory, but the limit is {limit:,} on this "
             "node; read it in pages, or give the nodes more memory",

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from .._capacity.host import memory_in_use
+from .._capacity.plan import MemoryPlan
 from .._errors import Refused
-from .._model.buffer_sizes import DEFAULT_MAX_PROPOSAL_BYTES
-from .._model.quota import affordable_proposal_size, memory_in_use, quota_for_memory
+from .._model.sizes import DEFAULT_MAX_PROPOSAL_BYTES
 
 #: A call that needs less memory is never rejected, so that locks and jobs keep working.
 _LARGE_CALL_BYTES: Final = 8 << 20
@@ -28,7 +29,7 @@ def check_free_memory(what: str, needed: int, copies_bytes: int = 0) -> None:
     if needed < _LARGE_CALL_BYTES or (usage := memory_in_use()) is None:
         return
     used, limit = usage
-    reserve = min(_RESERVE_PER_COMMAND_BYTE * affordable_proposal_size(quota_for_memory(limit)), _MAX_RESERVE_BYTES)
+    reserve = min(_RESERVE_PER_COMMAND_BYTE * MemoryPlan(limit).max_proposal_size, _MAX_RESERVE_BYTES)
     if used + needed + reserve - min(copies_bytes, reserve // 2) > limit:
         raise Refused(
             f"{what} needs about {needed:,} bytes of memory, but the node already uses {used:,}, keeps {reserve:,} free "

@@ -9,11 +9,11 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
+from .._capacity.host import local_members, node_disk, node_memory
+from .._capacity.plan import DiskPlan, MemoryPlan
 from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
-from .._model.buffer_sizes import DEFAULT_MAX_PROPOSAL_BYTES, local_members
 from .._model.paths import expand_path
-from .._model.quota import SMALL_NODE_BYTES, affordable_proposal_size, default_disk_quota, default_quota, node_memory
 from .._model.store_kind import KIT_STORE, SQL_STORE
 from .._util.allocator import unmap_large_buffers, use_small_threads
 from . import _arguments, _cluster, _decode
@@ -194,18 +194,18 @@ def _serve(
         nodes = parse_peers(peers)
         database = _database_path(config.log_dir, node_id, sql)
         members = local_members(nodes or config.initial_peers or {}, node_id)
+        plan = MemoryPlan(node_memory(members), holds_sql=sql)
         if "max_proposal_size" not in file:
-            affordable = DEFAULT_MAX_PROPOSAL_BYTES if sql else affordable_proposal_size(default_quota(members))
-            config.max_proposal_size = min(DEFAULT_MAX_PROPOSAL_BYTES, affordable)
+            config.max_proposal_size = plan.max_proposal_size
             config.validate()
         if state_quota is not None:
             config.state_quota = state_quota
         elif config.state_quota is None:
             directories = [database.parent, database.parent.with_name(f"node-{node_id}")]
-            config.state_quota = default_disk_quota(directories, members) if sql else default_quota(members)
+            config.state_quota = (DiskPlan(node_disk(directories, members)) if sql else plan).state_quota
         store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
         unmap_large_buffers()
-        if not sql and node_memory(members) < SMALL_NODE_BYTES:
+        if not sql and plan.is_small:
             use_small_threads()
         run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
 

@@ -16,6 +16,7 @@ LAYERS = [
     ["_legacy"],
     ["_ffi"],
     ["_model"],
+    ["_capacity"],
     ["_telemetry"],
     ["_bridge"],
     ["_apply"],

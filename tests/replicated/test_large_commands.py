@@ -161,7 +161,7 @@ def test_the_item_limit_covers_overridden_commands_but_not_the_applications_own(
 
 
 def test_a_rejected_command_is_not_decoded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "affordable_memory", lambda _: 2 * MIB)
+    monkeypatch.setattr(admission, "work_for_quota", lambda _: 2 * MIB)
     machine = machine_of(Samples(), MIB)
     commands = call("Samples", "add", rows=[[]] * 200_000), call("Samples", "remove", groups=[[]] * 70_000)
     tracemalloc.start()

@@ -1,4 +1,4 @@
-"""The defaults fit into a node's memory, and a restore frees the state that it replaces."""
+"""A restore frees the state that it replaces."""
 
 from __future__ import annotations
 
@@ -10,9 +10,7 @@ from collections.abc import Iterator
 import pytest
 from machines import Replica
 
-from raftify_ffi import Config, Replicated, Table, command
-from raftify_ffi._model.buffer_sizes import default_buffers
-from raftify_ffi._model.native_config import NativeConfig
+from raftify_ffi import Replicated, Table, command
 
 MIB = 1 << 20
 
@@ -56,21 +54,3 @@ async def test_a_restore_frees_the_replaced_state_immediately(slices: int) -> No
     machine.size.advance(60, steps=1)
     machine.restore(empty)
     assert tracemalloc.get_traced_memory()[0] - before < MIB
-
-
-def test_the_buffers_shrink_with_the_memory() -> None:
-    assert default_buffers(256 * MIB, 16 * MIB).items() >= {
-        ("log_cache_size", 4 * MIB),
-        ("max_inflight_bytes", 16 * MIB),
-        ("max_pending_bytes", 32 * MIB),
-        ("max_uncommitted_size", 32 * MIB),
-    }
-    assert default_buffers(4096 * MIB, 16 * MIB) == default_buffers(1 << 40, 16 * MIB)
-
-
-@pytest.mark.parametrize("memory", [MIB, 256 * MIB, 1 << 40])
-@pytest.mark.parametrize("max_proposal_size", [1000, 16 * MIB, 1024 * MIB])
-def test_the_engine_accepts_the_buffers_for_any_proposal_size(memory: int, max_proposal_size: int) -> None:
-    NativeConfig(
-        {**Config().settings(), **default_buffers(memory, max_proposal_size)} | {"max_proposal_size": max_proposal_size}
-    )

@@ -19,6 +19,7 @@ from processes import Process, free_ports, run_command
 
 from raftify_ffi import ProposalTooLarge, Refused, Replicated, command, kit, query
 from raftify_ffi._apply.query_threads import Query
+from raftify_ffi._capacity.plan import MemoryPlan
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated import large_results, low_memory
@@ -99,8 +100,8 @@ def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(
         call("Leases", "claimant_page", name="group/g", offset=0, limit=10),
     ]
     assert all(len(machine.query(read)) > 2 * MIB for read in reads)
-    monkeypatch.setattr(large_results, "MIN_AFFORDABLE_BYTES", 0)
-    monkeypatch.setattr(large_results, "affordable_memory", lambda _: 5_000_000)
+    monkeypatch.setattr(large_results, "MIN_WORK_BYTES", 0)
+    monkeypatch.setattr(MemoryPlan, "work", 5_000_000)
     for read in reads:
         with pytest.raises(Refused, match="but the limit is 5,000,000") as caught:
             machine.query(read)
@@ -145,7 +146,7 @@ def test_serve_adapts_to_a_memory_limit(tmp_path: Path, settings: str, limit_byt
     (tmp_path / "node.toml").write_text(settings)
     addr = f"127.0.0.1:{free_ports(1)[0]}"
     limited = ["sh", "-c", 'ulimit -d 262144 && exec "$@"', "sh", sys.executable]
-    script = "from raftify_ffi._model.quota import memory_in_use; a = bytes(100 << 20); print(*memory_in_use())"
+    script = "from raftify_ffi._capacity.host import memory_in_use; a = bytes(100 << 20); print(*memory_in_use())"
     used, limit = map(int, run_command([*limited, "-c", script], tmp_path).stdout.split())
     assert 100 * MIB < used < limit == 256 * MIB
     with Process(

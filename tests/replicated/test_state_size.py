@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import random
-import shutil
 import tracemalloc
 import weakref
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -19,7 +15,8 @@ import pytest
 from machines import Replica
 
 from raftify_ffi import QuotaExceeded, Replicated, command
-from raftify_ffi._model.quota import cgroup_limits, default_disk_quota, default_quota
+from raftify_ffi._capacity.host import node_memory
+from raftify_ffi._capacity.plan import MemoryPlan
 from raftify_ffi._model.store import Applied
 from raftify_ffi._model.store_interface import Batch
 from raftify_ffi._replicated.replicated import signature_of, versions_of
@@ -325,7 +322,7 @@ async def test_a_class_only_warns_until_a_quota_is_set(raft_cluster: RaftCluster
     raft = cluster.leader.raft
     await raft.call(Cache.allocate, "first", size=100_000)
     assert raft.status.quota is not None
-    assert (raft.status.quota.limit, raft.status.quota.enforced) == (default_quota(), False)
+    assert (raft.status.quota.limit, raft.status.quota.enforced) == (MemoryPlan(node_memory()).state_quota, False)
     await raft.set_state_quota(2_000_000)
     with pytest.raises(QuotaExceeded):
         for number in range(2000):
@@ -335,30 +332,3 @@ async def test_a_class_only_warns_until_a_quota_is_set(raft_cluster: RaftCluster
     with pytest.raises(QuotaExceeded):
         await raft.call(Cache.allocate, "first", size=2)
     await raft.call(Cache.clear)
-
-
-@pytest.mark.parametrize(
-    ("groups", "files", "expected"),
-    [
-        ("0::/a/b\n", {"a/b/memory.max": "max\n", "a/memory.max": "700\n"}, [700]),
-        ("0::/host/only\n", {"memory.max": "900\n", "memory.high": "800\n"}, [900, 800]),
-        ("5:cpu:/x\n4:memory:/a\n0::/\n", {"memory/a/memory.limit_in_bytes": "600\n"}, [600]),
-        ("0::/\n", {}, []),
-    ],
-)
-def test_cgroup_limits(tmp_path: Path, groups: str, files: dict[str, str], expected: list[int]) -> None:
-    for name, text in {"proc/self/cgroup": groups, **{f"sys/fs/cgroup/{one}": files[one] for one in files}}.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
-    assert list(cgroup_limits(tmp_path)) == expected
-
-
-def test_the_default_disk_quota_does_not_shrink_as_the_database_grows(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    directories, free = [tmp_path, tmp_path / "absent"], 10 << 20
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
-    assert (default_disk_quota(directories), default_disk_quota(directories, 2)) == (2 << 20, 1 << 20)
-    (tmp_path / "data.db").write_bytes(random.randbytes(5 << 20))
-    free -= (tmp_path / "data.db").stat().st_blocks * 512
-    assert default_disk_quota(directories) == 2 << 20

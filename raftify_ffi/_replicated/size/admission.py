@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from ..._capacity.host import node_memory
+from ..._capacity.plan import MIN_WORK_BYTES, work_for_quota
 from ..._errors import QuotaExceeded, Refused
 from ..._model.call_format import read_call, split_headroom
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
-from ..._model.quota import MIN_AFFORDABLE_BYTES, affordable_memory, node_memory
 from ..arguments import MAX_COMMAND_ITEMS
 from ..formats import HEADROOM_FORMAT
 from ..low_memory import check_free_memory
@@ -95,7 +96,7 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
         return 0  # running it gives the caller the right error, before any argument is decoded
     size, where = machine.size, f"{call.cls[:100]}.{call.name[:100]}"
     quota = size.limit if size.is_enforced else None
-    max_memory = max(MIN_AFFORDABLE_BYTES, node_memory() // 2) if quota is None else affordable_memory(quota)
+    max_memory = max(MIN_WORK_BYTES, node_memory() // 2) if quota is None else work_for_quota(quota)
     # A part may price the calls of its own methods, which are then limited in items too. A subclass's methods are not.
     namespaces = (vars(base) for base in target.cls.__mro__ if call.name in vars(base))
     price = next((names["__raftify_price__"] for names in namespaces if "__raftify_price__" in names), None)

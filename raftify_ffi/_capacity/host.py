@@ -1,0 +1,75 @@
+"""The memory and the disk space that the machine gives this process."""
+
+from __future__ import annotations
+
+import os
+import resource
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+
+def local_members(nodes: Mapping[int, str], node_id: int) -> int:
+    """Returns how many members run on this node's host, and therefore share its memory and disk."""
+    hosts = {member: str(addr).rpartition(":")[0] for member, addr in nodes.items()}
+    return max(1, list(hosts.values()).count(hosts.get(node_id, "")))
+
+
+def node_memory(local_members: int = 1) -> int:
+    """Returns the memory that this process may use, if that many members share its machine."""
+    rlimits = (resource.getrlimit(which)[0] for which in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
+    return min([_resident_limit() // local_members, *(limit for limit in rlimits if limit > 0)])
+
+
+def _resident_limit() -> int:
+    return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *cgroup_limits()])
+
+
+def memory_in_use() -> tuple[int, int] | None:
+    """Returns what this process uses of its tightest memory limit, and that limit. None if the system does not tell."""
+    try:
+        pages = Path("/proc/self/statm").read_bytes().split()
+    except OSError:
+        return None
+    mapped, resident, of_files, _, _, data = (int(count) * os.sysconf("SC_PAGE_SIZE") for count in pages[:6])
+    usages = [
+        (resident - of_files, _resident_limit()),
+        (data, resource.getrlimit(resource.RLIMIT_DATA)[0]),
+        (mapped, resource.getrlimit(resource.RLIMIT_AS)[0]),
+    ]
+    return min((usage for usage in usages if usage[1] > 0), key=lambda usage: usage[1] - usage[0])
+
+
+def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
+    """Yields the memory limits of this process's cgroup and its ancestors, in cgroup v1 and v2."""
+    try:
+        lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
+    except OSError:
+        return
+    for line in lines:
+        controllers, _, path = line.partition(":")[2].partition(":")
+        if not controllers:
+            mount, files = "sys/fs/cgroup", {"memory.max": "", "memory.high": ""}
+        elif "memory" in controllers.split(","):
+            # Only the statistics show the limit of a parent that the container cannot see.
+            mount = "sys/fs/cgroup/memory"
+            files = {"memory.limit_in_bytes": "", "memory.stat": "hierarchical_memory_limit "}
+        else:
+            continue
+        # A container may see its own cgroup at the mount point, under a path that only exists on the host.
+        group = Path(path.lstrip("/"))
+        for directory in (group, *group.parents):
+            for name, label in files.items():
+                with suppress(OSError, ValueError):  # no such file, or "max"
+                    rows = (root / mount / directory / name).read_text().splitlines()
+                    yield from (int(row.removeprefix(label)) for row in rows if row.startswith(label))
+
+
+def node_disk(directories: Sequence[Path], local_members: int = 1) -> int:
+    """Returns the disk space that a node may use. Its own files are in `directories`, of which the first exists."""
+    used = 0
+    for file in (file for directory in directories for file in directory.rglob("*")):
+        with suppress(OSError):
+            used += file.lstat().st_blocks * 512
+    return used + shutil.disk_usage(directories[0]).free // local_members

@@ -1,0 +1,116 @@
+"""The one table from a node's memory and disk to every default, threshold and reserve.
+
+From 256 MiB of each, the shares add up to less than the whole. A setting that the user has given replaces its row.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from .._model.sizes import DEFAULT_MAX_PROPOSAL_BYTES
+
+MIB: Final = 1 << 20
+#: Every node can run a call that needs this much memory, however small its quota is.
+MIN_WORK_BYTES: Final = 64 * MIB
+
+
+def work_for_quota(state_quota: int) -> int:
+    """Returns the memory for large calls and results on a node that can hold this quota. A follower that installs a
+    snapshot uses the same memory for the second state.
+    """
+    return max(MIN_WORK_BYTES, state_quota * 3 // 2)
+
+
+@dataclass(frozen=True)
+class MemoryPlan:
+    """How a node shares out its memory. All sizes are in bytes."""
+
+    total: int
+    #: Whether the state is an SQL database on disk, and not objects in memory.
+    holds_sql: bool = False
+
+    #: The interpreter, the library's code, and the stacks of threads.
+    runtime = 72 * MIB
+    #: What the state keeps outside its quota, such as the cached results of clients' sessions.
+    bookkeeping = 16 * MIB
+    #: The pages and the buffers of the connection that applies SQL entries.
+    sql_applying = 16 * MIB
+
+    @property
+    def is_small(self) -> bool:
+        """Whether it pays to give threads small stacks and no heaps of their own."""
+        return self.total < 2048 * MIB
+
+    @property
+    def log_cache(self) -> int:
+        return min(self.total // 64, 64 * MIB)
+
+    @property
+    def state_quota(self) -> int:
+        """The default quota of a state in memory."""
+        return max((self.total - 160 * MIB) // 3, self.total // 16)
+
+    @property
+    def state(self) -> int:
+        """The quota and the headroom above it."""
+        return self.state_quota * 9 // 8
+
+    @property
+    def work(self) -> int:
+        return work_for_quota(self.state_quota)
+
+    @property
+    def max_proposal_size(self) -> int:
+        """The default of `raftify_cli serve`. The minimum fits a channel's largest message."""
+        affordable = DEFAULT_MAX_PROPOSAL_BYTES if self.holds_sql else max(2 * MIB, self.state_quota // 5)
+        return min(affordable, DEFAULT_MAX_PROPOSAL_BYTES)
+
+    def buffer_limits(self, max_proposal_size: int) -> dict[str, int]:
+        """Returns the settings that limit each kind of the engine's buffers. Each has room for the largest command."""
+        limits = {
+            "max_inflight_bytes": min(self.total // 16, 64 * MIB),
+            "max_pending_bytes": min(self.total // 8, 256 * MIB),
+            "max_reply_bytes": min(self.total // 8, 256 * MIB),
+            "max_uncommitted_size": min(self.total // 8, 256 * MIB),
+        }
+        return {name: max(limit, max_proposal_size) for name, limit in limits.items()}
+
+    @property
+    def buffers(self) -> int:
+        """All of the engine's buffers together."""
+        room = self.total // 4 if self.holds_sql else self._divisible - self.state - self.work
+        return max(min(room, sum(self.buffer_limits(0).values())), 3 * self.max_proposal_size)
+
+    @property
+    def sql_pool(self) -> int:
+        """SQL's connections and results. Half of a large memory is left to the page cache."""
+        return max(min(self._divisible - self.buffers - self.sql_applying, self.total // 2), 32 * MIB)
+
+    @property
+    def _divisible(self) -> int:
+        """What is left for the state and the calls. One part in 32 stays unassigned, for fragmentation."""
+        return self.total - self.total // 32 - self.runtime - self.bookkeeping - self.log_cache
+
+    def shares(self) -> dict[str, int]:
+        common = {"runtime": self.runtime, "bookkeeping": self.bookkeeping, "log_cache": self.log_cache}
+        if self.holds_sql:
+            return {**common, "buffers": self.buffers, "sql_applying": self.sql_applying, "sql_pool": self.sql_pool}
+        return {**common, "buffers": self.buffers, "state": self.state, "work": self.work}
+
+
+@dataclass(frozen=True)
+class DiskPlan:
+    """How a node shares out its disk space. All sizes are in bytes."""
+
+    total: int
+
+    @property
+    def reserve(self) -> int:
+        """What stays free for deletes, backups and the log's own bookkeeping."""
+        return min(self.total // 8, 256 * MIB)
+
+    @property
+    def state_quota(self) -> int:
+        """The default quota of an SQL database. A member that receives it holds up to four copies."""
+        return max(1, self.total // 5)

@@ -1,0 +1,74 @@
+"""The plan fits into every node, and follows the limits that the machine sets."""
+
+import random
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from raftify_ffi import Config
+from raftify_ffi._capacity.host import cgroup_limits, node_disk
+from raftify_ffi._capacity.plan import MemoryPlan
+from raftify_ffi._model.native_config import NativeConfig
+
+MIB = 1 << 20
+#: Every MiB up to 20 GiB, where the last share has reached its maximum, and then steps of 1% up to 1 PiB.
+SIZES = [*range(256 * MIB, 20 << 30, MIB), *(int((20 << 30) * 1.01**step) for step in range(1100))]
+
+
+@pytest.mark.parametrize("holds_sql", [False, True], ids=["objects", "SQL"])
+def test_the_shares_of_memory_add_up_to_less_than_the_whole(holds_sql):
+    previous = {}
+    for memory in SIZES:
+        shares = MemoryPlan(memory, holds_sql).shares()
+        assert sum(shares.values()) < memory
+        assert min(shares.values()) > 0
+        assert shares.get("state", 0) >= previous.get("state", 0)
+        previous = shares
+
+
+@pytest.mark.parametrize(("memory_mib", "quota_mib"), [(256, 32), (1024, 288), (16_384, 5408)])
+def test_the_default_quota_is_that_of_earlier_releases(memory_mib, quota_mib):
+    assert MemoryPlan(memory_mib * MIB).state_quota == quota_mib * MIB
+
+
+@pytest.mark.parametrize("holds_sql", [False, True], ids=["objects", "SQL"])
+def test_a_large_node_can_fill_all_its_buffers_at_once(holds_sql):
+    plan = MemoryPlan(16 << 30, holds_sql)
+    limits = plan.buffer_limits(plan.max_proposal_size)
+    assert sorted(limits.values()) == [64 * MIB, 256 * MIB, 256 * MIB, 256 * MIB]
+    assert plan.buffers >= sum(limits.values())
+
+
+@pytest.mark.parametrize("memory", [MIB, 256 * MIB, 1 << 40])
+@pytest.mark.parametrize("max_proposal_size", [1000, 16 * MIB, 1024 * MIB])
+def test_the_engine_accepts_the_buffers_for_any_proposal_size(memory, max_proposal_size):
+    limits = MemoryPlan(memory).buffer_limits(max_proposal_size)
+    NativeConfig({**Config().settings(), **limits, "max_proposal_size": max_proposal_size})
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "expected"),
+    [
+        ("0::/a/b\n", {"a/b/memory.max": "max\n", "a/memory.max": "700\n"}, [700]),
+        ("0::/host/only\n", {"memory.max": "900\n", "memory.high": "800\n"}, [900, 800]),
+        ("5:cpu:/x\n4:memory:/a\n0::/\n", {"memory/a/memory.limit_in_bytes": "600\n"}, [600]),
+        ("4:memory:/task/app\n", {"memory/memory.stat": "rss 5\nhierarchical_memory_limit 500\ntotal_rss 5\n"}, [500]),
+        ("0::/\n", {}, []),
+    ],
+)
+def test_cgroup_limits(tmp_path: Path, groups: str, files: dict[str, str], expected: list[int]) -> None:
+    for name, text in {"proc/self/cgroup": groups, **{f"sys/fs/cgroup/{one}": files[one] for one in files}}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert list(cgroup_limits(tmp_path)) == expected
+
+
+def test_the_disk_space_does_not_shrink_as_the_database_grows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directories, free = [tmp_path, tmp_path / "absent"], 10 << 20
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
+    assert (node_disk(directories), node_disk(directories, 2)) == (10 << 20, 5 << 20)
+    (tmp_path / "data.db").write_bytes(random.randbytes(5 << 20))
+    free -= (tmp_path / "data.db").stat().st_blocks * 512
+    assert node_disk(directories) == 10 << 20
