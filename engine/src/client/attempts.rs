@@ -283,7 +283,8 @@ async fn until_final(
             () = cluster.switched_from(&addr, &request), if unreachable => {}
             () = sleep(jitter(backoff)) => {}
         }
-        // Such a retry would turn a definite rejection into a timeout with an unknown outcome.
+        // Such a retry would turn a definite rejection into a timeout with an unknown outcome. The caller's deadline timer
+        // ends the wait, and reports the rejection.
         if progress.earlier() == Committed::No && last_retry.is_some_and(|last| Instant::now() > last) {
             return pending().await;
         }
