@@ -90,6 +90,8 @@ class Opening:
             "prepare": prepare if store.format >= PREPARE_FORMAT else "never",
             "reserved_prefix": store.reserved_prefix.hex(),
         }
+        if store.quota is not None:
+            store.quota.set_memory(plan.total)
         if store.quota is not None and store.quota.in_memory and "state_quota" not in settings:
             settings["state_quota"], settings["enforce_state_quota"] = MemoryPlan(node_memory()).state_quota, False
         if store.supported_versions:

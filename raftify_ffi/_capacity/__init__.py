@@ -1,4 +1,5 @@
 """The owner of a node's memory and disk. It knows nothing of the stores that use them.
 
 - `host.py`: what the machine gives this process. `plan.py`: how a node shares that out.
+- `admission.py`: whether a node can afford a large command or result.
 """

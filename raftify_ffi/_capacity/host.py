@@ -26,21 +26,6 @@ def _resident_limit() -> int:
     return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *cgroup_limits()])
 
 
-def memory_in_use() -> tuple[int, int] | None:
-    """Returns what this process uses of its tightest memory limit, and that limit. None if the system does not tell."""
-    try:
-        pages = Path("/proc/self/statm").read_bytes().split()
-    except OSError:
-        return None
-    mapped, resident, of_files, _, _, data = (int(count) * os.sysconf("SC_PAGE_SIZE") for count in pages[:6])
-    usages = [
-        (resident - of_files, _resident_limit()),
-        (data, resource.getrlimit(resource.RLIMIT_DATA)[0]),
-        (mapped, resource.getrlimit(resource.RLIMIT_AS)[0]),
-    ]
-    return min((usage for usage in usages if usage[1] > 0), key=lambda usage: usage[1] - usage[0])
-
-
 def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
     """Yields the memory limits of this process's cgroup and its ancestors, in cgroup v1 and v2."""
     try:

@@ -61,6 +61,16 @@ class MemoryPlan:
         return work_for_quota(self.state_quota)
 
     @property
+    def small_command(self) -> int:
+        """The leader does not price a shorter command. One byte can need 2 KiB, if each item repeats a long name."""
+        return min(self.work // 4096, 64 << 10)
+
+    @property
+    def small_result(self) -> int:
+        """A result that needs no more memory does not wait for its turn. A node has eight threads for queries."""
+        return self.work // 64
+
+    @property
     def max_proposal_size(self) -> int:
         """The default of `raftify_cli serve`. The minimum fits a channel's largest message."""
         affordable = DEFAULT_MAX_PROPOSAL_BYTES if self.holds_sql else max(2 * MIB, self.state_quota // 5)

@@ -80,6 +80,10 @@ class Quota(ABC):
     #: If this is not 0, the leader asks `judge` about commands of at least that many bytes below the quota too.
     judged_command_size = 0
 
+    def set_memory(self, memory: int) -> None:
+        """Called before the node starts, with the bytes of memory that it may use."""
+        return None
+
     @abstractmethod
     def state_size(self) -> int:
         """Returns the size of the state in bytes. It is called after every batch, so it must be cheap."""

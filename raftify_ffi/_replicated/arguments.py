@@ -87,6 +87,10 @@ class ArgumentCodec:
     def _encode(self, call: Any) -> bytes:
         return _encode(ordered(call, offsets=True) if self._dates and has_offsets(call) else call)
 
+    def peek(self, data: msgspec.Raw) -> tuple[Any, ...]:
+        """Decodes the arguments without the checks of `read`, for an estimate."""
+        return _values_of(self._decode(data))
+
     def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]:
         """Decodes the arguments for a method of `state`. The types are checked again, because the caller is not
         trusted.

@@ -7,11 +7,14 @@ import functools
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from .._errors import InvalidArgument
 from .formats import NEWEST_FORMAT
 from .random import EntryRandom
+
+if TYPE_CHECKING:
+    from .._capacity.admission import Reservation
 
 #: The only attribute name that the library reserves in a user's class.
 RESERVED_ATTRIBUTE: Final = "raft"
@@ -122,8 +125,8 @@ class _Running(threading.local):
     moment: Moment | None = None
     #: Whether this thread is running a query. If the query was abandoned, a command may be running on another thread.
     asks: bool = False
-    #: The lock that this query holds while it builds a large result (`large_results.py`).
-    turn: threading.Lock | None = None
+    #: The memory that this query has reserved for its result (`costs.py`).
+    reservation: Reservation | None = None
     #: The running command's drafts of the fields that the active version lacks (`versions/inactive_fields.py`).
     drafts: Any = None
 

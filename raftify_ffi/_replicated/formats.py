@@ -95,6 +95,8 @@ GRADUAL_PRUNING_FORMAT: Final = 3
 ORDERED_TABLE_FORMAT: Final = 3
 #: Commands see the parts' public fields as they were before tables replaced them (`restored.py`).
 RESTORED_FIELDS_FORMAT: Final = 4
+#: A command that deletes many keys or returns many stored values stops at a size limit.
+BOUNDED_STEP_FORMAT: Final = 4
 #: Jobs are stored in the job table instead of in linked lists.
 JOB_TABLE_FORMAT: Final = 2
 #: A job may have a TTL.

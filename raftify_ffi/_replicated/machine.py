@@ -21,6 +21,9 @@ from typing import Any, Final
 import msgspec
 
 from .._apply.faults import has_memory
+from .._capacity.admission import WorkShare
+from .._capacity.host import node_memory
+from .._capacity.plan import MemoryPlan
 from .._errors import InvalidConfig, Refused, WrongDirectory
 from .._ffi.logs import raft_log
 from .._model.call_format import is_call
@@ -40,7 +43,7 @@ from .queries import answer_query
 from .replicated import Interface, Replicated, check_fields, in_format, versions_of
 from .requested_format import activation_formats, requested_format
 from .signature import Signature, wrong_call
-from .size.admission import LARGE_CALL_BYTES, judge
+from .size.admission import judge
 from .size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from .size.frees_space import frees_space
 from .size.limits import Limits
@@ -71,7 +74,7 @@ class Machine(Store, Digests, Quota):
     queries_on_thread = True
     digest_version = DIGEST_VERSION
     in_memory = True
-    judged_command_size = LARGE_CALL_BYTES
+    work: WorkShare
     watched: Watched
     #: Exists once there is a state.
     _dispatcher: Dispatcher
@@ -120,6 +123,7 @@ class Machine(Store, Digests, Quota):
         self._digests = ClassDigests()
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
         self.limits = Limits(self)
+        self.set_memory(node_memory())
         #: Caches the signature and call prefix (None for a query) of each method called on this node, for the active
         #: version.
         self.called: dict[Method[Any, Any, Any], tuple[Signature, bytes | None]] = {}
@@ -164,6 +168,10 @@ class Machine(Store, Digests, Quota):
 
     def query(self, data: bytes, ended: Callable[[], None] | None = None) -> bytes:
         return answer_query(self, data, ended)
+
+    def set_memory(self, memory: int) -> None:
+        self.work = WorkShare(MemoryPlan(memory))
+        self.judged_command_size = self.work.plan.small_command
 
     def state_size(self) -> int:
         return self.size.estimate()
@@ -405,9 +413,10 @@ class Machine(Store, Digests, Quota):
 
     async def restore_chunks(self, chunks: Any) -> None:
         reading = Reading(self.declared, self._moment)
-        await reading.take_all(chunks)
-        if not reading.is_empty:
-            self._install(reading)
+        async with self.work.install():
+            await reading.take_all(chunks)
+            if not reading.is_empty:
+                self._install(reading)
 
     def _install(self, reading: Reading) -> None:
         """Replaces the state with the one that has been read."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 import copy
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, NamedTuple, ParamSpec, TypeVar, overload
 
 if TYPE_CHECKING:
     from .signature import Signature
@@ -17,6 +17,17 @@ S_contra = TypeVar("S_contra", contravariant=True)
 P = ParamSpec("P")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
+
+
+class Cost(NamedTuple):
+    """The memory that a command of the library's parts needs besides its arguments (`costs.py`)."""
+
+    #: How many copies of a stored value it holds at once. It may read any number of values, but one after another.
+    value_copies: int
+    #: The bytes of stored data that it gathers before it stops or returns.
+    step_bytes: int
+    #: Takes the command's arguments, and returns the most bytes that it adds to the state. None if that is negligible.
+    growth: Callable[..., int] | None
 
 
 class Method(Generic[S_contra, P, R_co]):
@@ -94,6 +105,7 @@ class Command(Method[S_contra, P, R_co]):
         #: The library formats in which callers may use the command, or None for all (`formats.py`).
         self.formats: range | None = None
         self.frees_space: bool | Callable[..., object] = False
+        self.cost: Cost | None = None
 
     @overload
     def __get__(self, instance: None, owner: type[Any]) -> Command[S_contra, P, R_co]: ...

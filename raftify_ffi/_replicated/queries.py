@@ -9,16 +9,17 @@ import msgspec
 from msgspec import msgpack
 
 from .._apply.replies import text_of
+from .._capacity.admission import Reservation
 from .._errors import ApplyError, Refused, apply_error
 from .._model.call_format import EncodedCall, read_call
 from .context import RUNNING
 from .description import base_names, description_of, description_of_part, queries_of, query_at
 from .dispatch import resolve
-from .large_results import release_result
 from .methods import Query
 from .part_paths import PartMethod
 from .replicated import LIBRARY, Interface
 from .signature import Signature, wrong_call
+from .size.command_cost import query_memory
 from .state_id import result_prefix, unwrap_query
 from .versions.history import refused
 
@@ -36,14 +37,18 @@ def _run_query(
 ) -> bytes:
     """Runs a query, and calls `ended` once it no longer needs the state."""
     RUNNING.asks = True
+    RUNNING.reservation = reservation = Reservation(machine.work, ended is not None)
     try:
+        if len(arguments) >= machine.judged_command_size:
+            reservation.grow_to(f"one call to {signature.where}", query_memory(arguments, machine.work.limit))
         answer = signature.ask(machine.state, arguments, ended)
     except Refused as error:
         error._include_subclass()
         raise
     finally:
-        RUNNING.asks = False
-        release_result()
+        RUNNING.asks, RUNNING.reservation = False, None
+        if reservation.held:
+            reservation.share.end_turn()
     machine.forget_strays()  # no command runs until the result is ready
     return answer
 

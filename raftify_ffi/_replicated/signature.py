@@ -192,6 +192,10 @@ class Signature:
             raise ValueError(f"the arguments of {self.where} have more than one possible encoding")
         return self._arguments.read(data, None)
 
+    def peek(self, data: msgspec.Raw) -> tuple[Any, ...]:
+        """Decodes the arguments of a call for an estimate. Raises the decoder's exceptions."""
+        return self._arguments.peek(data)
+
     def run(
         self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None
     ) -> bytes:

@@ -228,6 +228,10 @@ class Timed(Replicated):
     def _own_alarms(self) -> OwnAlarms | None:
         return None
 
+    def _max_alarm_chars(self) -> float:
+        """Returns the total length of names after which a command leaves further alarms to the next one."""
+        return math.inf
+
     def __raftify_quota_report__(self, reached: Callable[[], list[str]]) -> tuple[Any, list[str]] | None:
         """Returns an internal command and its argument, if the part must learn the result of `Limits.reached`."""
         return None
@@ -244,6 +248,7 @@ class Timed(Replicated):
         if (own := self._own_alarms()) is not None and term == self.raft._term:
             own.start(self.alarms.passed, seen)
         failure: Exception | None = None
+        chars_left = self._max_alarm_chars()
         for _ in range(MAX_ALARMS_PER_COMMAND):
             if (name := self.alarms.ringing()) is None and (own is None or (name := own.ringing()) is None):
                 break
@@ -253,6 +258,8 @@ class Timed(Replicated):
                 if is_of_this_node(error):
                     raise  # the command is applied again at the next start
                 failure = failure or error  # the remaining alarms still fire
+            if (chars_left := chars_left - len(name)) <= 0:
+                break
         if failure is not None:
             raise failure
 

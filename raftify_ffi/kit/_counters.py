@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, ClassVar
 from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
+from .._replicated.costs import costs
 from .._replicated.formats import RESTORED_FIELDS_FORMAT, changed_in
 from .._replicated.table.ordered import OrderedTable
 from .._replicated.table.table_dict import DictField
@@ -42,11 +43,13 @@ class Counters(Replicated):
     def _usage(self, prefix: str) -> int:
         return self._counter_table.size_with_prefix(prefix)
 
+    @costs()
     @command(frees_space=lambda self, name, number: number == 0 or name in self._counter_table)
     def add(self, name: str, number: int) -> int:
         """Adds to the counter, and returns the new value."""
         return self._set(name, self._counter_table.get(name, 0) + number)
 
+    @costs()
     @command(frees_space=lambda self, name, number: number == 0 or name in self._counter_table)
     def set(self, name: str, number: int) -> int:
         """Sets the counter, and returns the previous value."""

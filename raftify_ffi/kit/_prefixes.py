@@ -15,6 +15,7 @@ from msgspec import Meta, msgpack
 from .. import Refused, Replicated, command
 from .._model.call_format import read_call
 from .._model.url import is_prefix
+from .._replicated.costs import costs
 from .._replicated.formats import added_in
 from .._replicated.table.typed import Table
 from ._common.declaration import kit_part
@@ -48,6 +49,7 @@ class PrefixQuotas(Replicated):
         self.limits, self.changed_at = Table(), 0
 
     @added_in(3)
+    @costs()
     @command(frees_space=True)
     def set_prefix_quota(self, prefix: str, quota: Annotated[int, Meta(ge=1)] | None) -> None:
         """Sets or removes the quota of a prefix."""

@@ -12,11 +12,12 @@ from .. import ProposalTooLarge, Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
 from .._replicated.arguments import MAX_COMMAND_ITEMS
+from .._replicated.costs import costs, reserve_result
 from .._replicated.formats import RESTORED_FIELDS_FORMAT, Added, Removed, changed_in
-from .._replicated.large_results import reserve_result
 from .._replicated.restored import lost_in
+from .._replicated.table.byte_table import entry_size
 from .._replicated.table.field import pieces
-from .._replicated.table.ordered import GroupedTable, StoredGroups, in_order
+from .._replicated.table.ordered import GroupedTable, StoredGroups, group_overhead, in_order
 from ._common.declaration import kit_part
 from ._common.grouped_rows import GroupedRows
 from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
@@ -78,6 +79,12 @@ class Members(GroupedRows, Replicated):
                 self.groups.update(set_name, ((member, b"") for _, member in keys))
 
 
+def _add_growth(name: str, members: list[bytes]) -> int:
+    """A table escapes the zero bytes of its keys."""
+    overhead = group_overhead(name)
+    return sum(entry_size(overhead + len(member) + member.count(0), 0) for member in members)
+
+
 @changed_in(RESTORED_FIELDS_FORMAT)
 @kit_part
 class Sets(Replicated):
@@ -94,6 +101,7 @@ class Sets(Replicated):
     def _usage(self, prefix: str) -> int:
         return self.members.groups.size_with_prefix(prefix)
 
+    @costs(growth=_add_growth)
     @command(frees_space=lambda self, name, members: all(self.members.groups.get(name, one) == b"" for one in members))
     def add(self, name: str, members: list[bytes]) -> int:
         """Adds members, and returns how many of them are new."""
@@ -106,6 +114,7 @@ class Sets(Replicated):
         self._changes(name)
         return table.update(name, zip(members, repeat(b"")))
 
+    @costs()
     @command(frees_space=True)
     def discard(self, name: str, members: list[bytes]) -> int:
         """Removes members, and returns how many of them were in the set."""

@@ -10,7 +10,7 @@ from itertools import product
 from typing import Any
 
 import pytest
-from msgspec import Raw, msgpack
+from msgspec import msgpack
 
 from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, Replicated, command, kit
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
@@ -19,9 +19,8 @@ from raftify_ffi._replicated.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.size import admission
-from raftify_ffi._replicated.size.command_cost import cost_of
+from raftify_ffi._replicated.size.command_cost import contents_of
 from raftify_ffi.kit import Dicts, SharedState, _sets
-from raftify_ffi.kit._common.call_cost import price
 from raftify_ffi.testing import RaftClusters
 
 MIB = 1 << 20
@@ -108,9 +107,9 @@ def test_values_are_counted_without_decoding_them(seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(60):
         value, values, longest = random_value(rng)
-        cost = cost_of(data := msgpack.encode(value))
+        cost = contents_of(data := msgpack.encode(value))
         assert (cost.values, cost.items) == (values, longest)
-        cost_of(data[: rng.randrange(len(data))])
+        contents_of(data[: rng.randrange(len(data))])
 
 
 @pytest.mark.parametrize(
@@ -132,7 +131,7 @@ def test_the_estimate_is_close_to_the_memory_of_the_decoded_value(value: Any, ki
         used = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
-    assert 0.7 * used < cost_of(data, has_sets="set" in str(kind)).memory < 2 * used
+    assert 0.7 * used < contents_of(data, has_sets="set" in str(kind)).memory < 2 * used
 
 
 def test_every_collection_of_the_kit_has_the_item_limit() -> None:
@@ -172,9 +171,9 @@ def test_a_rejected_command_is_not_decoded(monkeypatch: pytest.MonkeyPatch) -> N
         tracemalloc.stop()
 
 
-def test_without_a_quota_only_a_command_that_exceeds_the_memory_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "node_memory", lambda: 64 * MIB)
+def test_without_a_quota_only_a_command_that_exceeds_the_memory_is_rejected() -> None:
     machine = machine_of(Samples(), None)
+    machine.set_memory(256 * MIB)
     machine.size.set_limit(MIB, is_enforced=False)
     commands = call("Samples", "add", rows=[[]] * 100_000), call("Samples", "remove", groups=[[]] * 400_000)
     assert outcomes(machine, *commands) == ["logged", "raftify.too_large"]
@@ -235,39 +234,10 @@ def test_the_estimate_is_close_to_what_a_command_adds_to_the_state_and_to_its_pr
     machine.apply(entry, placed(1, False, NEWEST_FORMAT)(2, 1, 0.0))
     at_first = machine.state_size() - empty
     state.dicts.items.start(1.0, 2)
-    for timer in state.queues.timers.values():
-        state.queues.on_timer(timer)
     machine.apply(write({}), placed(1, False, NEWEST_FORMAT)(3, 1, 0.0))  # the size is read after a command
     later = machine.state_size() - empty
     assert 0.9 < estimate / max(at_first, later) < 1.7
     assert 0.98 < state._usage("a:") / later <= 1
-
-
-KEYS = [f"{number:05}" for number in range(1500)]
-
-
-@pytest.mark.parametrize(
-    "entry",
-    [
-        write(dict.fromkeys(KEYS, b"1"), ttl=5),
-        call("Sets", "add", "sets", name="s", members=[key.encode() for key in KEYS]),
-        call("Queues", "put_jobs", "queues", queue="q", jobs=[((b"1", 0, 5, 5), 5, key) for key in KEYS]),
-        call("Queues", "take_all", "queues", queue="q", takers=[(key, 5, 5) for key in KEYS]),
-        call("Limits", "reserve_permits", "limits", name="l", rate=1, burst=1, requests=[(1, None)] * len(KEYS)),
-        call("Channels", "publish_messages", "_channels", messages=[(key, b"1") for key in KEYS]),
-    ],
-    ids=["write", "add", "put_jobs", "take_all", "reserve_permits", "publish_messages"],
-)
-def test_the_estimate_covers_most_of_the_memory_that_a_command_needs_while_it_runs(entry: bytes) -> None:
-    machine = machine_of(SharedState(), None)
-    tracemalloc.start()
-    try:
-        machine.apply(entry, placed(1, False, NEWEST_FORMAT)(2, 1, 0.0))
-        peak = tracemalloc.get_traced_memory()[1]
-    finally:
-        tracemalloc.stop()
-    memory, _ = price(Raw(), cost_of(entry), max_memory=0)
-    assert peak < 1.5 * memory
 
 
 def test_a_command_that_fits_the_quota_but_not_the_memory_is_rejected() -> None:

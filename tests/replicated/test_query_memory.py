@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import platform
 import sys
 import threading
 import tracemalloc
 import weakref
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -19,10 +21,9 @@ from processes import Process, free_ports, run_command
 
 from raftify_ffi import ProposalTooLarge, Refused, Replicated, command, kit, query
 from raftify_ffi._apply.query_threads import Query
-from raftify_ffi._capacity.plan import MemoryPlan
+from raftify_ffi._capacity import admission
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated import large_results, low_memory
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi.kit import Dicts, Leases, Queues, Sets
@@ -73,6 +74,7 @@ def apply(machine: Machine, entry: bytes) -> Any:
 @pytest.fixture
 def machine() -> Machine:
     machine = Machine(Shop())
+    machine.set_memory(256 * MIB)
     machine.apply(machine.first, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
     apply(machine, call("Shop", "fill"))
     return machine
@@ -85,9 +87,7 @@ def no_collections() -> Iterator[None]:
     gc.enable()
 
 
-def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(machine: Machine) -> None:
     reads = [
         call("Dicts", "contents", name="d"),
         call("Dicts", "all_data", name="d"),
@@ -100,8 +100,7 @@ def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(
         call("Leases", "claimant_page", name="group/g", offset=0, limit=10),
     ]
     assert all(len(machine.query(read)) > 2 * MIB for read in reads)
-    monkeypatch.setattr(large_results, "MIN_WORK_BYTES", 0)
-    monkeypatch.setattr(MemoryPlan, "work", 5_000_000)
+    machine.work.limit = 5_000_000
     for read in reads:
         with pytest.raises(Refused, match="but the limit is 5,000,000") as caught:
             machine.query(read)
@@ -109,36 +108,68 @@ def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(
     assert apply(machine, call("Shop", "count")) == 2
 
 
-def test_a_node_that_is_short_of_memory_rejects_only_large_calls(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_query_whose_arguments_would_not_fit_is_rejected_before_they_are_decoded(machine: Machine) -> None:
+    with pytest.raises(Refused, match=r"one call to Dicts.find needs about .* the limit is 67,108,864"):
+        machine.query(call("Dicts", "find", name="d", keys=[[]] * 500_000))
+    assert msgpack.decode(machine.query(call("Dicts", "find", name="d", keys=["k" * 1000] * 1000))) == [None] * 1000
+
+
+@contextmanager
+def large_read(machine: Machine) -> Iterator[Callable[[], None]]:
+    """Keeps a query with a large result running on a thread, and yields the function that lets it finish."""
+    BEGUN.clear()
+    RELEASED.clear()
+    with ThreadPoolExecutor() as threads:
+        read = threads.submit(machine.query, call("Shop", "slow_count"), lambda: None)
+        try:
+            assert BEGUN.wait(60)
+            yield RELEASED.set
+        finally:
+            RELEASED.set()
+        assert msgpack.decode(read.result()) == 52
+
+
+def test_a_large_command_and_a_large_result_do_not_add_up(machine: Machine) -> None:
     writes = [
-        call("Dicts", "write", name="d", values={"a": bytes(size)}, versions={}, ttls={}) for size in (2 * MIB, MIB)
+        call("Dicts", "write", name="d", values={"a": bytes(size)}, versions={}, ttls={}) for size in (11 * MIB, MIB)
     ]
     batch = PrepareBatch([Proposal(write, None) for write in writes], 0.0, 1, NEWEST_FORMAT, False, 0, lambda: None)
-    assert machine.judge(batch, machine.frees_space) == writes
-    monkeypatch.setattr(low_memory, "memory_in_use", lambda: (330 * MIB, 400 * MIB))
-    large, small = machine.judge(batch, machine.frees_space)
-    assert (large.code, small) == ("raftify.low_memory", writes[1])
-    with pytest.raises(Refused, match=r"uses 346,030,080, keeps 150,994,944 free .* limit is 419,430,400"):
-        machine.query(call("Dicts", "contents", name="d"))
-    assert len(machine.query(call("Dicts", "get", name="d", key="a"))) > MIB
+    with large_read(machine):
+        assert 8 * MIB < machine.work.used < 12 * MIB
+        large, small = machine.judge(batch, machine.frees_space)
+        assert (large.code, small) == ("raftify.low_memory", writes[1])
+        assert len(machine.query(call("Dicts", "get", name="d", key="a"))) > MIB  # on the event loop, it does not wait
+    assert (machine.work.used, machine.judge(batch, machine.frees_space)) == (0, writes)
 
 
-@pytest.mark.parametrize(
-    ("limit_mb", "needed_mb", "copies_mb", "most_used_mb"),
-    [(256, 50, 0, 148), (400, 50, 0, 206), (400, 80, 64, 240), (1024, 50, 0, 830), (1024, 320, 256, 632)],
-)
-def test_a_large_call_leaves_room_for_two_of_the_largest_commands_to_arrive(
-    monkeypatch: pytest.MonkeyPatch, limit_mb: int, needed_mb: int, copies_mb: int, most_used_mb: int
+async def test_a_snapshot_is_installed_once_an_abandoned_query_has_freed_its_result(machine: Machine) -> None:
+    snapshot, used = [piece async for piece in await machine.snapshot()], []
+
+    async def chunks() -> AsyncIterator[bytes]:
+        used.append(machine.work.used)
+        for piece in snapshot:
+            yield piece
+
+    with large_read(machine) as finish:
+        install = asyncio.ensure_future(machine.restore_chunks(chunks()))
+        await asyncio.sleep(0)
+        assert used == []
+        finish()
+        await install
+    assert (used, machine.work.used) == ([64 * MIB], 0)
+
+
+async def test_a_query_that_never_ends_does_not_block_a_snapshot(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(low_memory, "memory_in_use", lambda: (most_used_mb * MIB, limit_mb * MIB))
-    low_memory.check_free_memory("a call", needed_mb * MIB, copies_mb * MIB)
-    with pytest.raises(Refused, match="a call needs about"):
-        low_memory.check_free_memory("a call", (needed_mb + 1) * MIB, copies_mb * MIB)
+    monkeypatch.setattr(admission, "_MAX_INSTALL_WAIT_S", 0)
+    with large_read(machine):
+        async with machine.work.install():
+            pass
+        assert machine.work.used > 0
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the memory in use")
+@pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux")
 @pytest.mark.parametrize(
     ("settings", "limit_bytes"), [("", 32 * MIB // 5), ("max_proposal_size = 8_000_000", 8_000_000)]
 )
@@ -146,9 +177,6 @@ def test_serve_adapts_to_a_memory_limit(tmp_path: Path, settings: str, limit_byt
     (tmp_path / "node.toml").write_text(settings)
     addr = f"127.0.0.1:{free_ports(1)[0]}"
     limited = ["sh", "-c", 'ulimit -d 262144 && exec "$@"', "sh", sys.executable]
-    script = "from raftify_ffi._capacity.host import memory_in_use; a = bytes(100 << 20); print(*memory_in_use())"
-    used, limit = map(int, run_command([*limited, "-c", script], tmp_path).stdout.split())
-    assert 100 * MIB < used < limit == 256 * MIB
     with Process(
         [*limited, "-m", "raftify_ffi.cli", "serve", "--config=node.toml", f"--peers=1={addr}"], tmp_path
     ) as node:
@@ -181,18 +209,12 @@ stop.set()
 
 
 def test_large_results_are_built_one_at_a_time(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(large_results, "_MAX_WAIT_S", 0)
-    with ThreadPoolExecutor() as threads:
-        first = threads.submit(machine.query, call("Shop", "slow_count"))
-        try:
-            assert BEGUN.wait(60)
-            assert msgpack.decode(machine.query(call("Sets", "contents", name="small"))) == []
-            with pytest.raises(Refused, match="has waited for other large reads"):
-                machine.query(call("Sets", "contents", name="s"))
-        finally:
-            RELEASED.set()
-        assert msgpack.decode(first.result()) == 52
-    assert len(msgpack.decode(machine.query(call("Sets", "contents", name="s")))) == 50
+    monkeypatch.setattr(admission, "_MAX_QUERY_WAIT_S", 0)
+    with large_read(machine):
+        assert msgpack.decode(machine.query(call("Sets", "contents", name="small"), lambda: None)) == []
+        with pytest.raises(Refused, match="has waited for other large reads"):
+            machine.query(call("Sets", "contents", name="s"), lambda: None)
+    assert len(msgpack.decode(machine.query(call("Sets", "contents", name="s"), lambda: None))) == 50
 
 
 def test_overwriting_a_value_makes_three_copies_of_it(machine: Machine) -> None:

@@ -1,7 +1,8 @@
 """Decides on the leader which calls may enter the log (S28, state quota).
 
 A logged command that a node cannot afford would stop every node at the same entry, and again at each restart. So a large
-call is priced from its encoding first, and decoded only if that is affordable.
+call is priced from its encoding first, and decoded only if that is affordable. A small call to the library's
+parts always is, because each of their commands keeps to its declared cost in every state (`costs.py`).
 """
 
 from __future__ import annotations
@@ -9,30 +10,26 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from ..._capacity.host import node_memory
-from ..._capacity.plan import MIN_WORK_BYTES, work_for_quota
+from ..._capacity.plan import work_for_quota
 from ..._errors import QuotaExceeded, Refused
 from ..._model.call_format import read_call, split_headroom
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..arguments import MAX_COMMAND_ITEMS
 from ..formats import HEADROOM_FORMAT
-from ..low_memory import check_free_memory
+from ..methods import Command
 from ..part_paths import ResolvedPath
+from ..replicated import signature_of
 from ..signature import wrong_call
-from .command_cost import MAX_EXPANSION, cost_of
+from .command_cost import MAX_EXPANSION, command_memory, contents_of
 from .limits import Limit
 
 if TYPE_CHECKING:
     from ..machine import Machine
 
-#: A shorter call is not priced. It is accepted until the state has reached its quota.
-LARGE_CALL_BYTES: Final = 64 << 10
-#: The copies of an accepted command that the leader has yet to make, for its followers and its state machine.
-_ENTRY_COPIES: Final = 4
 #: What a small call may add to the state, besides its length.
 _ENTRY_OVERHEAD_BYTES: Final = 100
 
@@ -70,7 +67,7 @@ def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bo
 
 def _cluster_limit(machine: Machine, batch: PrepareBatch) -> Limit | None:
     """Returns None if the batch fits. The engine decides whether the state is full, and how many small commands fit."""
-    if not batch.full and all(len(command) < LARGE_CALL_BYTES for command, _ in batch.proposals):
+    if not batch.full and all(len(command) < machine.judged_command_size for command, _ in batch.proposals):
         return None
     machine.size.refresh_limit()
     if (limit := machine.limits.of("")) is None:
@@ -80,50 +77,61 @@ def _cluster_limit(machine: Machine, batch: PrepareBatch) -> Limit | None:
 
 
 def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
-    """Returns the bytes that a large command or query may add to the state, and 0 for a small one. Raises if a node
-    cannot afford to decode and run it. A call that certainly fits into `room` is not read in full.
+    """Returns the bytes that a large command may add to the state, and 0 for a small one. Raises if a node cannot afford
+    to decode and run it. A call that certainly fits into `room` is not read in full.
     """
-    if len(entry) < LARGE_CALL_BYTES or not machine.has_begun:
+    if len(entry) < machine.judged_command_size or not machine.has_begun:
         return 0
     try:
         call = read_call(entry)
         # A path has a few names and keys, but `ResolvedPath` would decode any number of them.
         path = bytes(call.path)
-        if cost_of(path, MAX_COMMAND_ITEMS).items > MAX_COMMAND_ITEMS:
+        if contents_of(path, MAX_COMMAND_ITEMS).items > MAX_COMMAND_ITEMS:
             raise wrong_call("the path of the call is too long; check its encoding")
         target = ResolvedPath(machine.interface, path).part if path else machine.interface
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return 0  # running it gives the caller the right error, before any argument is decoded
-    size, where = machine.size, f"{call.cls[:100]}.{call.name[:100]}"
-    quota = size.limit if size.is_enforced else None
-    max_memory = max(MIN_WORK_BYTES, node_memory() // 2) if quota is None else work_for_quota(quota)
-    # A part may price the calls of its own methods, which are then limited in items too. A subclass's methods are not.
-    namespaces = (vars(base) for base in target.cls.__mro__ if call.name in vars(base))
-    price = next((names["__raftify_price__"] for names in namespaces if "__raftify_price__" in names), None)
-    if not price and len(entry) * MAX_EXPANSION <= min(room, max_memory):
+    work, what = machine.work, f"one call to {call.cls[:100]}.{call.name[:100]}"
+    quota = machine.size.limit if machine.size.is_enforced else None
+    max_memory = work.limit if quota is None else min(work.limit, work_for_quota(quota))
+    command = _declaration(target.cls, call.name)
+    if command is None and len(entry) * MAX_EXPANSION <= min(room, max_memory):
         return len(entry)
     signature = target.layout.commands.get(call.name)
     has_sets = signature is not None and any("set[" in kind.text for kind in signature.kinds.values())
-    cost = cost_of(entry, MAX_COMMAND_ITEMS if price else inf, max_memory, has_sets)
-    if price and cost.items > MAX_COMMAND_ITEMS:
-        raise Refused(
-            f"one call to {where} has {cost.items:,} items, but the limit is {MAX_COMMAND_ITEMS:,}; split it into "
-            "several calls",
-            code="too_many",
-            data={"limit": MAX_COMMAND_ITEMS},
+    contents = contents_of(entry, inf if command is None else MAX_COMMAND_ITEMS, max_memory, has_sets)
+    own = needed = growth = contents.memory
+    if command is not None and command.cost is not None:
+        if contents.items > MAX_COMMAND_ITEMS:
+            raise Refused(
+                f"{what} has {contents.items:,} items, but the limit is {MAX_COMMAND_ITEMS:,}; split it into several calls",
+                code="too_many",
+                data={"limit": MAX_COMMAND_ITEMS},
+            )
+        largest_value = min(work.plan.max_proposal_size, machine.state_size())
+        own, needed = contents.working_memory, command_memory(command.cost, contents, len(entry), largest_value)
+        if own <= max_memory and needed <= work.limit:
+            growth = _growth(command, call.arguments)
+    # The quota stands for the smallest member, which may have less memory than the leader.
+    if quota is not None and max(own, growth) > work_for_quota(quota):
+        raise QuotaExceeded(
+            f"{what} needs more than {work_for_quota(quota):,} bytes of memory, but the state quota is {quota:,} bytes; "
+            "split it into several calls, or raise the state quota"
         )
-    memory, growth = price(call.arguments, cost, max_memory) if price else (cost.memory, cost.memory)
-    if max(memory, growth) <= max_memory:
-        copies_bytes = _ENTRY_COPIES * len(entry)
-        check_free_memory(f"one call to {where}", memory + copies_bytes, copies_bytes)
-        return growth
-    problem = f"one call to {where} needs more than {max_memory:,} bytes of memory"
-    if quota is None:
-        raise Refused(
-            f"{problem}, which is too much for this node; split it into several calls, or give the nodes more memory",
-            code="raftify.too_large",
-            data={"limit": max_memory},
-        )
-    raise QuotaExceeded(
-        f"{problem}, but the state quota is {quota:,} bytes; split it into several calls, or raise the state quota"
-    )
+    work.admit(what, max(needed, growth), "split it into several calls")
+    return growth
+
+
+def _declaration(cls: type[Any], name: str) -> Command[Any, Any, Any] | None:
+    """Returns the command that declares the cost of a call: its own, or the one that it overrides."""
+    commands = (vars(base).get(name) for base in cls.__mro__)
+    return next((one for one in commands if isinstance(one, Command) and one.cost is not None), None)
+
+
+def _growth(command: Command[Any, Any, Any], arguments: msgspec.Raw) -> int:
+    if command.cost is None or command.cost.growth is None:
+        return 0
+    try:
+        return command.cost.growth(*signature_of(command).peek(arguments))
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return len(arguments)  # an override has other parameters, or the call is invalid

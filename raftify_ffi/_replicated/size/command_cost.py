@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from math import inf
 from typing import Final, NamedTuple
 
 from msgspec import Raw
+
+from ..methods import Cost
 
 # The memory of decoded values in CPython, apart from their data. Every value also has a slot in its container.
 _SLOT_BYTES: Final = 8
@@ -21,15 +22,25 @@ _SET_BYTES: Final = 224
 _SET_ENTRY_BYTES: Final = 48
 #: The most memory that one encoded byte can need: an empty set in a set.
 MAX_EXPANSION: Final = _SLOT_BYTES + _SET_BYTES + _SET_ENTRY_BYTES
+#: What a call allocates for each value while it runs: results, changes, and TTLs that have not started.
+_WORKING_VALUE_BYTES: Final = 128
+#: An encoded command is in its batch and in a slice of that, and its data is copied once more on its way into the state.
+_ENTRY_COPIES: Final = 3
 
 
-class Cost(NamedTuple):
+class Contents(NamedTuple):
+    """What an encoded call contains."""
+
     #: The length of the longest list, set or dict.
     items: int
     #: The number of values at any depth, including dict keys.
     values: int
     #: The memory that the decoded call needs, in bytes.
     memory: int
+
+    @property
+    def working_memory(self) -> int:
+        return self.memory + self.values * _WORKING_VALUE_BYTES
 
 
 class _Format(NamedTuple):
@@ -72,8 +83,10 @@ _FORMATS: Final = _formats(_LIST_BYTES, _SLOT_BYTES)
 _FORMATS_WITH_SETS: Final = _formats(_SET_BYTES, _SLOT_BYTES + _SET_ENTRY_BYTES)
 
 
-def cost_of(entry: bytes, max_items: float = inf, max_memory: float = inf, has_sets: bool = False) -> Cost:
-    """Reads the headers of the encoded values. It stops as soon as the cost exceeds one of the limits."""
+def contents_of(
+    entry: bytes | memoryview, max_items: float = inf, max_memory: float = inf, has_sets: bool = False
+) -> Contents:
+    """Reads the headers of the encoded values. It stops as soon as they exceed one of the limits."""
     formats = _FORMATS_WITH_SETS if has_sets else _FORMATS
     at = items = values = memory = 0
     end = len(entry)
@@ -89,17 +102,16 @@ def cost_of(entry: bytes, max_items: float = inf, max_memory: float = inf, has_s
         else:
             at += header + length
             memory += own_memory + length
-    return Cost(items, values, memory)
+    return Contents(items, values, memory)
 
 
-def scalars_in(encoded: Raw) -> Iterator[memoryview]:
-    """Yields the data of each value that is no container. It is empty for a number."""
-    view, at = memoryview(encoded), 0
-    while at < len(view):
-        header, length_bytes, length, _, item_memory = _FORMATS[view[at]]
-        if length_bytes:
-            length = int.from_bytes(view[at + 1 : at + 1 + length_bytes], "big")
-        at += header
-        if not item_memory:
-            yield view[at : at + length]
-            at += length
+def command_memory(declared: Cost, contents: Contents, length: int, largest_value: int) -> int:
+    """Returns the memory that a command of that length needs while it runs, apart from what it adds to the state."""
+    stored = declared.value_copies * largest_value + declared.step_bytes
+    return contents.working_memory + _ENTRY_COPIES * length + stored
+
+
+def query_memory(arguments: bytes | Raw, limit: int) -> int:
+    """Returns the memory for the arguments of a query. It only reads them if they could exceed `limit`."""
+    most = len(arguments) * (MAX_EXPANSION + _WORKING_VALUE_BYTES)
+    return most if most <= limit else contents_of(memoryview(arguments), max_memory=limit).working_memory

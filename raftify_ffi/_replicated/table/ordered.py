@@ -39,6 +39,8 @@ _BUCKET_BITS: Final = 10
 #: Where a longer name is repeated for each key, it is shortened to its start and a hash.
 _MAX_PREFIX_BYTES: Final = 40
 _HASH_BYTES: Final = 16
+#: Copying a shorter value is faster than making a view of it.
+_MIN_VIEW_BYTES: Final = 4096
 _KEPT_NAME_BYTES: Final = _MAX_PREFIX_BYTES - _HASH_BYTES
 #: Precedes the names of the groups in a snapshot. It sorts above every prefix.
 _COUNT_PREFIX: Final = b"\xff"
@@ -294,6 +296,11 @@ class GroupedTable(TableBacked):
         value = self._items.get(_prefix(name) + key)
         return value and value[POSITION_BYTES:]
 
+    def view(self, name: str, key: bytes) -> bytes | memoryview:
+        """Like `get`, but does not copy a large value, and returns an empty one for an absent key."""
+        value = self._items.get(_prefix(name) + key) or b""
+        return value[POSITION_BYTES:] if len(value) < _MIN_VIEW_BYTES else memoryview(value)[POSITION_BYTES:]
+
     def count(self, name: str) -> int:
         return _count_in(self._counts.get(encode_text(name)))
 
@@ -302,11 +309,13 @@ class GroupedTable(TableBacked):
         for name, value in self._counts.scan_prefix(encode_text(prefix), None if after is None else encode_text(after)):
             yield decode_text(name), _count_in(value)
 
-    def scan(self, name: str, prefix: bytes = b"", after: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
-        """Yields a group's keys that start with `prefix` and follow `after` in sorted order, with their values."""
+    def scan(
+        self, name: str, prefix: bytes = b"", after: bytes | None = None
+    ) -> Iterator[tuple[bytes, bytes | memoryview]]:
+        """Yields a group's keys that start with `prefix` and follow `after` in sorted order, each with its `view`."""
         own = _prefix(name)
         for key, value in self._items.scan_prefix(own + prefix, None if after is None else own + after):
-            yield key[len(own) :], value[POSITION_BYTES:]
+            yield key[len(own) :], (value if len(value) < _MIN_VIEW_BYTES else memoryview(value))[POSITION_BYTES:]
 
     def items(self, name: str) -> list[tuple[bytes, bytes]]:
         """Returns the keys and values of a group in insertion order."""

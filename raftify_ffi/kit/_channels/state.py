@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
 from ... import Refused, Replicated, command, query
+from ..._replicated.costs import costs, reserve_result
 from ..._replicated.formats import Derived
 from .._common.declaration import kit_part
 from .._common.lengths import check_length
@@ -88,6 +89,7 @@ class Channels(Replicated):
     def _own_size(self) -> int:
         return self.buffer_bytes + self.heads_bytes + (_BUFFER_BYTES if self.older_heads else 0)
 
+    @costs(growth=lambda messages: min(_BUFFER_BYTES, sum(_size(*one) for one in messages)))
     @command(frees_space=lambda self, messages: not messages)
     def publish_messages(self, messages: list[tuple[str, bytes]]) -> None:
         """Publishes messages, each given by its channel and its MessagePack data."""
@@ -119,15 +121,17 @@ class Channels(Replicated):
             self.older_generation, self.generation = self.generation, self.newest
             self.raft._changes_all()  # waiting subscribers advance their cursors, before their channels are forgotten
 
+    @costs()
     @command(frees_space=True)
     def delete_messages(self, name: str) -> int:
         """Deletes a channel's messages from the buffer, and returns their number."""
-        found = [*self._chain(name, 0)]
-        for number, previous, data in found:
+        count = 0
+        for number, previous, data in self._chain(name, 0):
             self.buffer[number] = name, previous, None
             self.buffer_bytes -= len(data)
+            count += 1
         self._channel_names.discard(name)
-        return len(found)
+        return count
 
     def _last(self, name: str) -> int:
         """Returns the number of the channel's newest message, or an upper bound if the channel has been forgotten."""
@@ -148,14 +152,17 @@ class Channels(Replicated):
     @query
     def messages_after(self, name: str, cursor: int) -> Delivery:
         """Returns the channel's next messages."""
-        chain = [*self._chain(name, cursor)]
+        chain = [number for number, _, _ in self._chain(name, cursor)]
         # A cursor is ahead of its channel only if the cluster was restored to an earlier state.
-        has_gap = (chain[-1][1] if chain else self._last(name)) > cursor or cursor > self.channel_head(name)
+        has_gap = (self.buffer[chain[-1]][1] if chain else self._last(name)) > cursor or cursor > self.channel_head(
+            name
+        )
         messages, size = [], 0
         while chain and size < _MAX_REPLY_BYTES:
-            cursor, _, data = chain.pop()
+            data = self.buffer[cursor := chain.pop()][2] or b""
             messages.append(data)
             size += len(data) + _OVERHEAD_BYTES
+        reserve_result("the messages", 0, size)
         return Delivery(has_gap, messages, cursor if chain else self.channel_head(name))
 
     @query

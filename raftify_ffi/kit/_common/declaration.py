@@ -4,19 +4,17 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
+from ..._replicated.methods import Command
 from ..._replicated.replicated import declared_fields_only
+from ..._replicated.timed import Timed
 
 T = TypeVar("T", bound=type[Any])
 
 
 def kit_part(cls: T) -> T:
-    """Makes a part reject undeclared fields, and price its own large calls for the leader (`size/admission.py`)."""
-    cls.__raftify_price__ = staticmethod(_price)
+    """Makes a part reject undeclared fields. Raises `TypeError` unless each of its commands declares its cost."""
+    for name, method in vars(cls).items():
+        if isinstance(method, Command) and method.cost is None and method.home is not Timed:
+            raise TypeError(f"{cls.__name__}.{name} must declare the memory that it needs; decorate it with @costs(…)")
     declared_fields_only(cls)
     return cls
-
-
-def _price(*call: Any) -> tuple[int, int]:
-    from .call_cost import price  # clients never need it
-
-    return price(*call)

@@ -10,12 +10,16 @@ from typing import Annotated, AnyStr, Final, TypeVar
 from msgspec import Meta
 
 from ..._errors import InvalidArgument
+from ..._replicated.costs import reserve_result
 from .values import count_of
 
 V = TypeVar("V")
 
 MAX_PAGE_ITEMS: Final = 100_000
 _MAX_LENGTH: Final = 1 << 21
+#: A page that has reached this length or number of items reserves the memory for a full one.
+_SHORT_PAGE_LENGTH: Final = 1 << 16
+_SHORT_PAGE_ITEMS: Final = 2000
 
 PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_ITEMS)]
 
@@ -34,11 +38,14 @@ def wanted(limit: int | None) -> int:
 
 def page_of(items: Iterable[tuple[AnyStr, V]], limit: int) -> dict[AnyStr, V]:
     """Returns the first items, up to a total length of their keys. Only the page after the last one is empty."""
-    page, length = dict[AnyStr, V](), 0
+    page, length, is_short = dict[AnyStr, V](), 0, True
     for key, value in islice(items, limit):
         if (length := length + len(key)) > _MAX_LENGTH and page:
             break
         page[key] = value
+        if is_short and (length > _SHORT_PAGE_LENGTH or len(page) > _SHORT_PAGE_ITEMS):
+            is_short = False
+            reserve_result("a page of names", limit, max(length, 2 * _MAX_LENGTH))
     return page
 
 

@@ -29,6 +29,9 @@ _encode: Final = msgpack.Encoder().encode
 _decode: Final = msgpack.Decoder().decode
 _PLAIN_TYPES: Final = frozenset((str, int, bytes, bool, type(None)))
 _ALLOWED_TYPES: Final = _PLAIN_TYPES | {float, list, tuple, dict}
+#: The first bytes of MessagePack's integers and floats, and their greatest length.
+_NUMBER_MARKERS: Final = frozenset((*range(0x80), *range(0xCA, 0xD4), *range(0xE0, 0x100)))
+_MAX_NUMBER_BYTES: Final = 9
 
 
 def written(where: str, value: object) -> bytes:
@@ -70,6 +73,16 @@ def value_of(data: bytes) -> Any:
         return _decode(data)
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return data
+
+
+def number_in(data: bytes) -> int | float | None:
+    """Returns the number that a stored value holds, or None. It decodes no other value, which may be of any size."""
+    if not 0 < len(data) <= _MAX_NUMBER_BYTES or data[0] not in _NUMBER_MARKERS:
+        return None
+    try:
+        return _decode(data)  # type: ignore[no-any-return]
+    except msgspec.DecodeError:
+        return None
 
 
 def size_of(where: str, size: object) -> int:

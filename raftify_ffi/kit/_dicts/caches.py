@@ -19,6 +19,7 @@ from ..._replicated.table.field import PIECE_ENTRIES
 from ..._replicated.table.keys import decode_text, encode_text
 from ..._replicated.table.typed import Table
 from ..._replicated.timed import Alarms
+from .._common.steps import max_step_chars
 from .items import Item, Items
 
 #: The prefix of the alarm that continues to index or shrink a cache. The alarms of keys start with a digit.
@@ -139,11 +140,13 @@ class Caches(Replicated):
 
     def _index_page(self, name: str, items: Items) -> None:
         cache = self._indexes.caches[name]
-        page = list(islice(items.scan_stored(name, cache.last_key), _MAX_KEYS_PER_STEP))
-        cache.last_key = page[-1][0] if len(page) == _MAX_KEYS_PER_STEP else None
-        self.limits[name] = cache.max_size, cache.last_key
-        for key, item in page:
+        after, cache.last_key = cache.last_key, None
+        for count, (key, item) in enumerate(items.scan_stored(name, after), 1):
             self.record(name, key, None, item)
+            if count == _MAX_KEYS_PER_STEP:
+                cache.last_key = key
+                break
+        self.limits[name] = cache.max_size, cache.last_key
 
     def rebuild(self, items: Items) -> Iterator[None]:
         """Builds the indexes after a restore."""
@@ -190,12 +193,15 @@ class Caches(Replicated):
         sizes = ((key, _size_of(key, data)) for key, data in written.items() if data is not None)
         evicted = {key: size for key, size in sizes if size > cache.max_size}
         left = cache.size - sum(evicted.values())
+        # A step evicts as much as its command has written, in addition to its own limits.
+        chars_left = max_step_chars(self) + sum(map(len, written))
         for position, size in islice(cache.index.scan(), _MAX_KEYS_PER_STEP + len(written)):
-            if left <= cache.max_size:
+            if left <= cache.max_size or chars_left <= 0:
                 break
             if (key := decode_text(position[_VERSION_BYTES:])) not in evicted:
                 evicted[key] = int(size, 16)
                 left -= evicted[key]
+                chars_left -= len(key)
         return list(evicted)
 
     def _indexed(self, prefix: str) -> Iterator[tuple[str, _Cache]]:
@@ -209,8 +215,9 @@ class Caches(Replicated):
         """Returns the oldest keys of the caches whose names start with `prefix`, by name, until they add up to `size`."""
         found: dict[str, list[str]] = {}
         merged = heapq.merge(*(cache.oldest(name) for name, cache in self._indexed(prefix) if cache.size))
+        chars_left = max_step_chars(self)
         for position, name, key_size in islice(merged, _MAX_KEYS_PER_STEP):
-            found.setdefault(name, []).append(decode_text(position[_VERSION_BYTES:]))
-            if (size := size - int(key_size, 16)) <= 0:
+            found.setdefault(name, []).append(key := decode_text(position[_VERSION_BYTES:]))
+            if (size := size - int(key_size, 16)) <= 0 or (chars_left := chars_left - len(key)) <= 0:
                 break
         return found

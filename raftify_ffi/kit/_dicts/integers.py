@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ... import Refused
-from .._common.values import value_of
+from .._common.values import number_in
 from .items import Item, describe_key
 
 #: The integers that MessagePack can store.
@@ -14,7 +14,7 @@ _INTEGERS: Final = range(-(1 << 63), 1 << 64)
 
 def incremented(name: str, key: str, item: Item | None, amount: int) -> int:
     """Returns the integer in a key plus `amount`. An absent key counts as 0."""
-    before = 0 if item is None else value_of(item.data)
+    before = 0 if item is None else number_in(item.data)
     if type(before) is not int:
         text = f"{describe_key(name, key)} does not hold an integer; set it to one, or delete it"
         raise Refused(text, code="not_an_integer")

@@ -17,6 +17,7 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 
 from ... import Replicated
+from ..._replicated.costs import reserve_result
 from ..._replicated.counted_size import Sizes
 from ..._replicated.formats import Added, Derived, Removed
 from ..._replicated.restored import is_lost, lost_in
@@ -36,6 +37,8 @@ _MIN_TTL_S: Final = 1e-9
 #: The memory for an entry of `fresh`, and for a dict's entry in `Dicts.versions`.
 _FRESH_TTL_BYTES: Final = 300
 _DICT_BYTES: Final = 200
+#: A query reserves memory before it copies a longer record.
+_LARGE_RECORD_BYTES: Final = 1 << 17
 #: How many characters of a name or key a message quotes.
 QUOTED_CHARS: Final = 100
 
@@ -47,6 +50,8 @@ class Item(NamedTuple):
     version: int
 
 
+#: Large records are read through a view, so that only the calls that need their data copy it.
+_Record = bytes | memoryview
 #: An item in format 1, with the previous and the next key.
 _Linked = tuple[Item, str | None, str | None]
 
@@ -55,16 +60,23 @@ def describe_key(name: str, key: str) -> str:
     return f"key {key[:QUOTED_CHARS]!r} in the dict {name[:QUOTED_CHARS]!r}"
 
 
-def _record(data: bytes, version: int, deadline: float = 0.0) -> bytes:
+def _record(data: bytes | memoryview, version: int, deadline: float = 0.0) -> bytes:
     return (_HEADER_WITH_DEADLINE.pack(2 * version + 1, deadline) if deadline else _HEADER.pack(2 * version)) + data
 
 
-def _item_of(record: bytes) -> Item:
+def _item_of(record: _Record) -> Item:
     header = _HEADER_WITH_DEADLINE if record[0] & 1 else _HEADER
-    return Item(record[header.size :], header.unpack_from(record)[0] >> 1)
+    if len(record) > _LARGE_RECORD_BYTES:
+        reserve_result("a value", 1, len(record))
+    return Item(bytes(record[header.size :]), header.unpack_from(record)[0] >> 1)
 
 
-def _deadline_of(record: bytes) -> float:
+def _with_deadline(record: _Record, deadline: float) -> bytes:
+    header = _HEADER_WITH_DEADLINE if record[0] & 1 else _HEADER
+    return _record(record[header.size :], header.unpack_from(record)[0] >> 1, deadline)
+
+
+def _deadline_of(record: _Record) -> float:
     """Returns 0 if the record has no deadline."""
     return _HEADER_WITH_DEADLINE.unpack_from(record)[1] if record[0] & 1 else 0.0
 
@@ -107,11 +119,11 @@ class Items(GroupedRows, Replicated):
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
-    def _stored(self, name: str, key: str) -> bytes:
+    def _stored(self, name: str, key: str) -> _Record:
         """Returns the record of a key, or nothing."""
-        return self.groups.get(name, encode_text(key)) or b""
+        return self.groups.view(name, encode_text(key))
 
-    def _live(self, record: bytes) -> Item | None:
+    def _live(self, record: _Record) -> Item | None:
         return None if not record or 0 < _deadline_of(record) <= self.passed else _item_of(record)
 
     def has(self, name: str, key: str) -> bool:
@@ -170,7 +182,7 @@ class Items(GroupedRows, Replicated):
     def set_ttl(self, name: str, key: str, seconds: float | None) -> None:
         """Replaces or removes the TTL of a stored key."""
         if self._forget_ttl(name, key, record := self._stored(name, key)):
-            self.groups.put(name, encode_text(key), _record(*_item_of(record)))
+            self.groups.put(name, encode_text(key), _with_deadline(record, 0.0), 0)
         if seconds is not None:
             self.add_ttl(name, key, seconds)
 
@@ -183,7 +195,7 @@ class Items(GroupedRows, Replicated):
         self._deadlines.put(entry := _index_key(deadline, name, key))
         self._deadline_sizes.add(name, _indexed_size(entry))
 
-    def _forget_ttl(self, name: str, key: str, record: bytes) -> bool:
+    def _forget_ttl(self, name: str, key: str, record: _Record) -> bool:
         """Removes a key from `fresh` or the index, and returns whether its record has a deadline."""
         if deadline := _deadline_of(record):
             self._deadlines.pop(entry := _index_key(deadline, name, key))
@@ -202,7 +214,7 @@ class Items(GroupedRows, Replicated):
         self.passed, self.reported_at = passed, self.raft.now
         started = 0
         for (name, key), (_, seconds) in takewhile(lambda entry: entry[1][0] <= seen, self.fresh.items()):
-            self.groups.put(name, encode_text(key), _record(*_item_of(self._stored(name, key)), passed + seconds))
+            self.groups.put(name, encode_text(key), _with_deadline(self._stored(name, key), passed + seconds), 0)
             self._index_deadline(passed + seconds, name, key)
             started += 1
         if started:

@@ -23,6 +23,8 @@ from msgspec import Meta, msgpack
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
+from ..._replicated.costs import collect_result, costs, reserve_result
+from ..._replicated.counted_size import text_size
 from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
     CHECKPOINT_FORMAT,
@@ -35,14 +37,15 @@ from ..._replicated.formats import (
     changed_in,
     internal_in,
 )
-from ..._replicated.large_results import reserve_result
 from ..._replicated.signature import wrong_call
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
+from .._common.steps import KEY_STEP_BYTES, max_step_chars
 from .._common.values import Seconds
 from . import history
 from .caches import CACHE_ALARM_PREFIX, CacheInfo, Caches
+from .growth import replacement_growth, write_growth
 from .history import MAX_REPLY_BYTES, Change, Changes
 from .integers import incremented
 from .items import QUOTED_CHARS, Item, Items, describe_key
@@ -52,6 +55,8 @@ from .windows import exceeds_sliding_window, moving_window_hit
 MAX_PAGE_KEYS: Final = 10_000
 #: The maximum number of keys that one command of `clear` deletes. The application is blocked while it runs.
 _MAX_CLEARED_KEYS: Final = 1000
+#: A write that would report more prefixes than this reports a change of all of them instead.
+_MAX_REPORTED_PREFIXES: Final = 20_000
 #: The result of `write_each` for a write that a subclass has rejected.
 REJECTED: Final = -1
 
@@ -130,6 +135,9 @@ class Dicts(Timed):
     def _own_alarms(self) -> Items | None:
         return self.items if self.raft._format >= INLINE_TTL_FORMAT else None
 
+    def _max_alarm_chars(self) -> float:
+        return max_step_chars(self)
+
     def _finish_loading(self) -> Iterator[None]:
         yield from super()._finish_loading()
         yield from self._caches.rebuild(self.items)
@@ -164,6 +172,7 @@ class Dicts(Timed):
             if len(key) > MAX_KEY_CHARS and values[key] is not None and not self.items.has(name, key):
                 check_length(self, "dict key", key, MAX_KEY_CHARS)
 
+    @costs(value_copies=2, step_bytes=KEY_STEP_BYTES, growth=write_growth)
     @command(frees_space=_adds_nothing)
     def write(
         self, name: str, values: dict[str, bytes | None], versions: dict[str, int], ttls: dict[str, Seconds]
@@ -191,6 +200,7 @@ class Dicts(Timed):
         return version
 
     @added_in(2)
+    @costs(value_copies=2, step_bytes=KEY_STEP_BYTES, growth=write_growth)
     @command(frees_space=lambda self, name, values, *_: all(data is None for data in values.values()))
     def write_each(
         self,
@@ -238,6 +248,7 @@ class Dicts(Timed):
         return list(versions)
 
     @added_in(2)
+    @costs(value_copies=2, step_bytes=KEY_STEP_BYTES)
     @command(frees_space=lambda self, name, key, amount, ttl, create: not create or self.items.has(name, key))
     def increment_key(self, name: str, key: str, amount: int, ttl: Seconds | None, create: bool) -> int:
         """Adds to an integer, and returns the sum. An existing key keeps its TTL, and a new one gets `ttl`."""
@@ -254,6 +265,7 @@ class Dicts(Timed):
         return total
 
     @added_in(2)
+    @costs(value_copies=4, step_bytes=KEY_STEP_BYTES)
     @command(frees_space=True)
     def touch_key(self, name: str, key: str, ttl: Seconds | None) -> bool:
         """Replaces or removes the TTL of a key, and returns whether the key exists. Its version stays the same."""
@@ -269,21 +281,28 @@ class Dicts(Timed):
             self.__dict__["_running_edit"] = outer
 
     @added_in(2)
+    @costs(value_copies=3, step_bytes=KEY_STEP_BYTES)
     @command(frees_space=True)
     def clear_keys(self, name: str, prefix: str, after: str | None) -> tuple[int, str | None]:
         """Deletes a page of keys. Returns their number, and the `after` of the next page if there is one."""
-        found = {key: bool(item) for key, item in islice(self.items.scan(name, prefix, after), _MAX_CLEARED_KEYS + 1)}
-        keys = list(found)
-        values: dict[str, bytes | None] = dict.fromkeys(keys[:_MAX_CLEARED_KEYS])
-        count = sum(found[key] for key in values)
+        values: dict[str, bytes | None] = {}
+        count, last, chars_left = 0, None, max_step_chars(self)
+        for key, item in self.items.scan(name, prefix, after):
+            if len(values) == _MAX_CLEARED_KEYS or chars_left <= 0:
+                last = next(reversed(values))
+                break
+            values[key] = None
+            count += item is not None
+            chars_left -= len(key)
         if values:
             self.write(name, values, {}, {})
-        return count, keys[-2] if len(keys) > _MAX_CLEARED_KEYS else None
+        return count, last
 
     def _replaces_in_place(self, name: str, key: str, data: bytes, *_: object) -> bool:
         return (item := self.items.get(name, key)) is None or len(data) <= len(item.data)
 
     @added_in(3)
+    @costs(value_copies=2, step_bytes=KEY_STEP_BYTES, growth=replacement_growth)
     @command(frees_space=_replaces_in_place)
     def replace_key(self, name: str, key: str, data: bytes, ttl: Seconds | None) -> bool:
         """Sets a key only if it exists, and returns whether it does."""
@@ -344,8 +363,12 @@ class Dicts(Timed):
         has_alarms, is_cache = bool(alarms.fresh or alarms.times), self._caches.has(name)
         if (changed := moment._changed) is not None:
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
-            for length in moment._prefix_lengths:
-                changed.update(("newest_with_prefix", name, key[:length]) for key in values)
+            lengths = moment._prefix_lengths
+            if len(values) * len(lengths) > _MAX_REPORTED_PREFIXES:
+                changed.add(("newest_with_prefix", ...))
+            else:
+                for length in lengths:
+                    changed.update(("newest_with_prefix", name, key[:length]) for key in values)
         has_own_ttls = (format := moment._format) >= INLINE_TTL_FORMAT
         fields: Any = self.__dict__  # faster than the checked `__setattr__`
         oldest, size, room = self.oldest, self.size, self._checkpoint_room
@@ -385,6 +408,7 @@ class Dicts(Timed):
     # A rejected hit writes nothing, so it is answered at the quota too.
 
     @added_in(3)
+    @costs(value_copies=2, step_bytes=KEY_STEP_BYTES)
     @command(frees_space=lambda self, *hit: self.items.has(*hit[:2]) or exceeds_sliding_window(self.items, *hit[:-1]))
     def hit_sliding_window(
         self, name: str, key: str, amount: int, limit: int, previous: str, weight: _Share, ttl: Seconds
@@ -396,18 +420,20 @@ class Dicts(Timed):
         return True
 
     @added_in(3)
+    @costs(value_copies=2, step_bytes=KEY_STEP_BYTES)
     @command(frees_space=lambda self, *hit: moving_window_hit(self.items, *hit) is None)
     def hit_moving_window(self, name: str, key: str, amount: int, limit: int, seconds: Seconds, now: float) -> bool:
         """Records a hit, unless those in the last `seconds` would then exceed `limit`."""
         if (hit := moving_window_hit(self.items, name, key, amount, limit, seconds, now)) is None:
             return False
         displaced, added = hit
-        self.write(name, {**dict.fromkeys(displaced[:_MAX_CLEARED_KEYS]), **added}, {}, dict.fromkeys(added, seconds))
+        self.write(name, {**dict.fromkeys(displaced), **added}, {}, dict.fromkeys(added, seconds))
         return True
 
     # ---- caches ------------------------------------------------------------------------------------------------------
 
     @added_in(3)
+    @costs(value_copies=2, step_bytes=KEY_STEP_BYTES)
     @command(frees_space=lambda self, name, max_size: not max_size or self._caches.has(name) or self.items.count(name))
     def limit_cache(self, name: str, max_size: _Bytes | None) -> None:
         """Makes a dict a cache with this size limit, or with None an ordinary dict."""
@@ -422,6 +448,7 @@ class Dicts(Timed):
         return self._caches.evictable_size(prefix)
 
     @internal_in(3)
+    @costs(value_copies=2, step_bytes=KEY_STEP_BYTES)
     @command(frees_space=True)
     def evict_cached_keys(self, prefix: str, size: _Bytes) -> None:
         """Evicts about `size` bytes from the caches whose names start with `prefix`. Only the leader proposes this."""
@@ -458,7 +485,9 @@ class Dicts(Timed):
         complete_to = max(version, self.raft.index, self._last_version)
         if newest <= version:
             return Changes([], complete_to)
-        return history.changes_after(self.changes, self.oldest, name, prefix, version, complete_to)
+        found = history.changes_after(self.changes, self.oldest, name, prefix, version, complete_to)
+        reserve_result("the changes", len(found.changes), sum(len(name) + one.size for one in found.changes))
+        return found
 
     @query
     def newest(self, name: str) -> int:
@@ -494,6 +523,7 @@ class Dicts(Timed):
             size += 0 if item is None else len(item.data)
             if size >= MAX_REPLY_BYTES:
                 break
+        reserve_result("these keys", len(found), size)
         return found
 
     @query
@@ -506,14 +536,17 @@ class Dicts(Timed):
     def key_page(self, name: str, prefix: str, after: str | None, limit: PageSize) -> KeyPage:
         """Returns the keys that start with `prefix` and follow `after`, stopping early at the size limit of a reply."""
         found, size = list[tuple[str, bytes, int]](), 0
+        following = None
         for visited, (key, item) in enumerate(self.items.scan(name, prefix, after)):
             if visited == limit or size >= MAX_REPLY_BYTES:
-                return KeyPage(found, after, self.newest(name))
+                following = after
+                break
             after = key
             if item is not None:
                 found.append((key, *item))
                 size += len(key) + len(item.data)
-        return KeyPage(found, None, self.newest(name))
+        reserve_result("a page of keys", len(found), size)
+        return KeyPage(found, following, self.newest(name))
 
     @query
     def key_count(self, name: str) -> int:
@@ -547,10 +580,10 @@ class Dicts(Timed):
     @query
     def names(self) -> list[str]:
         """Returns the names of all dicts."""
-        reserve_result("the names of all dicts", self.items.groups.group_count, 0)
-        return [name for name, _ in self.items.groups.scan_names()]
+        return collect_result("the names of all dicts", (name for name, _ in self.items.groups.scan_names()), text_size)
 
     @query
     def name_page(self, prefix: str, after: str | None, limit: PageSize) -> dict[str, int]:
         """Returns the dicts whose names start with `prefix` and follow `after`, in order, with their numbers of keys."""
-        return dict(islice(self.items.groups.scan_names(prefix, after), limit))
+        names = islice(self.items.groups.scan_names(prefix, after), limit)
+        return dict(collect_result("a page of names", names, lambda one: text_size(one[0])))

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from itertools import takewhile
+from typing import Final
 
 from msgspec import msgpack
 
-from .._common.values import value_of
+from .._common.steps import max_step_chars
+from .._common.values import number_in
 from .integers import incremented
 from .items import Items
+
+#: The most hits that one command deletes. The others expire.
+_MAX_DISPLACED_HITS: Final = 1000
 
 
 def exceeds_sliding_window(
@@ -31,11 +36,13 @@ def moving_window_hit(
     prefix, since = f"{key}\t", now - seconds
     total = incremented(name, prefix, items.get(name, prefix), amount)
     end = f"{prefix}{max(0, total - limit):020d}"
-    displaced = []
+    displaced, chars_left = list[str](), max_step_chars(items)
     for hit, item in takewhile(lambda found: found[0] < end, items.scan(name, prefix, prefix)):
-        if item and type(at := value_of(item.data)) is float and at > since:
+        if item and type(at := number_in(item.data)) is float and at > since:
             return None
-        displaced.append(hit)
+        if len(displaced) < _MAX_DISPLACED_HITS and chars_left > 0:
+            displaced.append(hit)
+            chars_left -= len(hit)
     if amount > limit:
         return None
     return displaced, {prefix: msgpack.encode(total), f"{prefix}{total - amount:020d}": msgpack.encode(now)}

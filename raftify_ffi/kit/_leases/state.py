@@ -20,14 +20,15 @@ from msgspec import Meta
 
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
+from ..._replicated.costs import collect_result, costs, reserve_result
 from ..._replicated.counted_size import Sizes, text_size
-from ..._replicated.formats import Added, Derived, added_in
-from ..._replicated.large_results import collect_result
+from ..._replicated.formats import BOUNDED_STEP_FORMAT, Added, Derived, added_in, changed_in
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.name_index import NameIndex
 from .._common.paging import PageSize, names_of_page
 from .._common.rows import Rows
+from .._common.steps import RESULT_STEP_BYTES, max_result_bytes
 from .._common.values import Seconds
 from .._common.wait_queue import head_moved, head_of
 
@@ -121,6 +122,11 @@ class Rooms(Rows[str, int, int]):
     """By name: the number of holders for each value of `room`."""
 
 
+def _claim_growth(name: str, owner: str, ttl: float, room: int, together: int, value: str, wait: bool) -> int:
+    return _CLAIM_BYTES + text_size(name, name, owner, value)
+
+
+@changed_in(BOUNDED_STEP_FORMAT)
 @kit_part
 class Leases(Timed):
     """The state machine behind locks, semaphores, elections, groups and barriers.
@@ -174,6 +180,7 @@ class Leases(Timed):
         is_full = self.holding.count(name) + together > min(room, *self.rooms.keys(name), ANY)
         return owner in self.claims or (is_full and not wait)
 
+    @costs(growth=_claim_growth)
     @command(frees_space=_adds_no_claim)
     def claim(
         self,
@@ -219,6 +226,7 @@ class Leases(Timed):
             for piece in name.split("/", 1):  # the kind does not count towards the name
                 check_length(self, "lease name", piece)
 
+    @costs()
     @command(frees_space=True)
     def renew(self, owners: list[str]) -> list[str]:
         """Restarts the TTL of these claims. Returns the owners that no longer have a claim."""
@@ -227,17 +235,25 @@ class Leases(Timed):
                 self.alarms.set(owner, claim.ttl)
         return [owner for owner in owners if owner not in self.claims]
 
+    @costs()
     @command(frees_space=True)
     def release(self, owners: list[str]) -> list[str]:
         """Releases these claims. Returns the owners that no longer had a claim."""
         return [owner for owner in owners if not self._leave(owner)]
 
     @added_in(2)
+    @costs(value_copies=3, step_bytes=RESULT_STEP_BYTES)
     @command(frees_space=True)
     def break_lease(self, name: str, token: int | None = None) -> list[Holder]:
-        """Ends the claims of a lease's holders, or of those with this fencing token, and returns these holders."""
+        """Ends the claims of a lease's holders, or of those with this fencing token, and returns these holders.
+        Once their values have reached the size limit of a result, the remaining ones are empty.
+        """
         owners = [owner for owner in self.holding.keys(name) if token in (None, self.claims[owner].token)]
-        broken = [Holder(self.claims[owner].value, self.claims[owner].token) for owner in owners]
+        broken, bytes_left = [], max_result_bytes(self)
+        for owner in owners:
+            claim = self.claims[owner]
+            broken.append(Holder(claim.value if bytes_left > 0 else "", claim.token))
+            bytes_left -= text_size(claim.value)
         for owner in owners:
             self._leave(owner)
         if owners:
@@ -327,7 +343,7 @@ class Leases(Timed):
         """Returns the holders of a lease, in order of arrival."""
         claims = (self.claims[owner] for owner in self.holding.keys(name))
         holders = (Holder(claim.value, claim.token) for claim in claims)
-        return collect_result("the holders of a lease", holders, lambda holder: len(holder.value))
+        return collect_result("the holders of a lease", holders, lambda holder: text_size(holder.value))
 
     @query
     def claimants(self, name: str = "", most: Annotated[int, Meta(ge=1)] = 10_000) -> list[Claimant]:
@@ -347,7 +363,7 @@ class Leases(Timed):
     def _claimants(self, owners: Iterable[str]) -> list[Claimant]:
         claims = ((owner, self.claims[owner]) for owner in owners)
         found = (Claimant(claim.name, claim.value, claim.token, self._left(owner)) for owner, claim in claims)
-        return collect_result("the holders and waiters", found, lambda one: len(one.name) + len(one.value))
+        return collect_result("the holders and waiters", found, lambda one: text_size(one.name, one.value))
 
     @query
     def lease_page(self, kind: str, start: str, after: str | None, limit: PageSize) -> list[LeaseInfo]:
@@ -371,7 +387,8 @@ class Leases(Timed):
     @query
     def lease_summary(self, limit: PageSize) -> LeaseSummary:
         """Returns the totals and up to `limit` leases, those with waiters first. Its cost depends only on `limit`."""
-        leases = [self._info(name) for name in islice(self._names(), limit)]
+        found = (self._info(name) for name in islice(self._names(), limit))
+        leases = collect_result("the leases", found, lambda one: text_size(one.name))
         return LeaseSummary(len(self.holding.items), len(self.waiting.items), len(self.holding.ends), leases)
 
     def _names(self) -> Iterator[str]:
@@ -396,8 +413,10 @@ class Leases(Timed):
     @query
     def leader(self, name: str) -> str | None:
         """Returns the value of the lease's first holder, or None."""
-        owner = self.holding.first(name)
-        return None if owner is None else self.claims[owner].value
+        if (owner := self.holding.first(name)) is None:
+            return None
+        reserve_result("the leader", 1, text_size(value := self.claims[owner].value))
+        return value
 
     @query
     def members(self, name: str) -> list[str]:

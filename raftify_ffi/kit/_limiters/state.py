@@ -22,6 +22,7 @@ from msgspec import Meta
 
 from ... import Refused, Replicated, command, query
 from ..._legacy.format_1_messages import message_in
+from ..._replicated.costs import costs
 from ..._replicated.formats import (
     GRADUAL_PRUNING_FORMAT,
     RATE_CHANGE_FORMAT,
@@ -123,6 +124,7 @@ class Limits(Replicated):
         sample = islice(self._limit_table.scan_prefix("", self._pruned_to), _SAMPLED_LIMITS)
         return name in self._limit_table or any(free <= time.time_ns() for _, free in sample)
 
+    @costs()
     @command(frees_space=_needs_no_room)
     def take(self, name: str, rate: Rate, burst: Count, count: Count = 1) -> float:
         """Admits `count` operations and returns 0, or admits none and returns the seconds until it could."""
@@ -130,6 +132,7 @@ class Limits(Replicated):
         return self._take_within(name, rate, burst, count, 0.0)
 
     @added_in(2)
+    @costs()
     @command(frees_space=_needs_no_room)
     def reserve_permits(
         self, name: str, rate: Rate, burst: Count, requests: list[tuple[Count, float | None]]
@@ -155,6 +158,7 @@ class Limits(Replicated):
         return reservations
 
     @added_in(2)
+    @costs()
     @command(frees_space=True)
     def cancel_permits(self, name: str, queue: int, reservations: list[tuple[int, Count]]) -> None:
         """Cancels reservations that are not due yet, each given by its ticket and count. Later waiters move up."""
@@ -174,6 +178,7 @@ class Limits(Replicated):
             self._revise(name, tuple(gaps))
 
     @added_in(2)
+    @costs()
     @command(frees_space=True)
     def reset_limit(self, name: str) -> bool:
         """Forgets the limit and its reservations. Returns whether it was in use."""

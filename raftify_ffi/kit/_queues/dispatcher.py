@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import Annotated, ClassVar, Final
 
 from ... import query
+from ..._replicated.costs import reserve_result
 from ..._replicated.formats import JOB_TABLE_FORMAT, Added
 from .._common.wait_queue import head_moved, head_of
 from .deadlines import DUE, Deadline
@@ -142,6 +143,7 @@ class Dispatcher(JobStore):
         if (queue := self._busy_slots.get(slot)) is not None:
             job = self._job_in(queue, self.busy.get(queue, slot) or 0, TAKEN)
             if job is not None and job.token:
+                reserve_result("a job", 1, len(job.data))
                 return Listener(False, Delivery(queue, slot, Taken(job.number, job.data, job.token, job.taken)))
         return Listener(slot in self._listening_slots)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
+from itertools import islice
 from typing import Annotated, ClassVar, Final, NamedTuple
 
 from msgspec import Struct, msgpack, structs
@@ -149,6 +150,13 @@ class JobTable(Replicated):
         record = self.records.get(_RECORD_KEY.pack(tally.id, WAITING, _LINE_ENTRY.unpack(entry)[-1]))
         assert record is not None
         return self._decoded(record[_RECORD_KEY.size :])
+
+    def next_numbers(self, queue: str, count: int) -> list[int]:
+        """Returns the numbers of the waiting jobs that are taken next."""
+        if (tally := self.tallies.get(queue)) is None:
+            return []
+        prefix = _ID.pack(tally.id)
+        return [_LINE_ENTRY.unpack(entry)[-1] for entry in islice(self.lines.scan(prefix, prefix), count)]
 
     def scan(self, queue: str, state: int, after: int) -> Iterator[Record]:
         """Yields the jobs in a state with a number above `after`, in ascending order."""

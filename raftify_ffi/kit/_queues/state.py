@@ -15,7 +15,10 @@ from msgspec import Meta
 
 from ... import Refused, command, query
 from ..._legacy.format_1_messages import message_in
+from ..._replicated.costs import collect_result, costs, reserve_result
+from ..._replicated.counted_size import text_size
 from ..._replicated.formats import (
+    BOUNDED_STEP_FORMAT,
     BUSY_WORKER_COUNT_FORMAT,
     JOB_TTL_FORMAT,
     QUEUE_GROUP_FORMAT,
@@ -24,15 +27,17 @@ from ..._replicated.formats import (
     TIMER_THROTTLE_FORMAT,
     Added,
     added_in,
+    changed_in,
     internal_in,
 )
-from ..._replicated.large_results import collect_result
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
+from .._common.steps import MAX_RESULT_BYTES, RESULT_STEP_BYTES, limit_in, max_result_bytes
 from .._common.values import Seconds
 from .deadlines import EXPIRES
 from .dispatcher import LISTENER_ALARM_PREFIX, Dispatcher
+from .growth import put_all_growth, put_growth, put_jobs_growth, take_all_growth, take_from_queues_growth
 from .job_store import JOB_ALARM_PREFIX, JOBS_PER_ALARM, job_alarm
 from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
 from .linked_jobs import LinkedJobs
@@ -64,6 +69,12 @@ from .timers import MAX_PAGE_ITEMS, Attempts, PageSize, Timer
 
 #: A batch or a page ends with the job at which its payloads reach this size.
 _MAX_REPLY_BYTES: Final = 1 << 20
+#: The memory for changing one job, whose record holds its reason. A payload is only copied if it is returned.
+_JOB_STEP_BYTES: Final = 1 << 21
+_TAKE_STEP_BYTES: Final = _JOB_STEP_BYTES + RESULT_STEP_BYTES
+#: The longest reason that is stored, and the longest that does not count as new data at a quota.
+_MAX_REASON_CHARS: Final = 1 << 16
+_MAX_FREE_REASON_CHARS: Final = 10_000
 #: The prefix of the alarm that ends a wait in `take`.
 _WORKER_ALARM_PREFIX: Final = "worker "
 #: The prefix of the alarm that deletes a queue, and how long that alarm is postponed while a job is running.
@@ -72,6 +83,11 @@ _QUEUE_RECHECK_S: Final = 10.0
 _STATE_NAMES: Final = {state: name for name, state in STATES.items()}
 
 
+def _has_short_reason(queues: Queues, queue: str, number: int, token: int, reason: str, *_: object) -> bool:
+    return len(reason) <= _MAX_FREE_REASON_CHARS
+
+
+@changed_in(BOUNDED_STEP_FORMAT)
 @kit_part
 class Queues(Dispatcher):
     """The state machine behind `Queue` and `Timers`. A queue is created by its first job, worker or timer."""
@@ -85,6 +101,7 @@ class Queues(Dispatcher):
 
     # ---- for producers -----------------------------------------------------------------------------------------------
 
+    @costs(step_bytes=_JOB_STEP_BYTES, growth=put_growth)
     @command
     def put(self, queue: str, data: bytes, priority: int = 0, delay: Delay = 0.0, attempts: Attempts = 5) -> int:
         """Adds a job to a queue, and returns its number. `data` is the value encoded as MessagePack.
@@ -94,6 +111,7 @@ class Queues(Dispatcher):
         self._check_queue_name(queue)
         return self._put(queue, New(data, priority, delay, attempts))
 
+    @costs(step_bytes=_JOB_STEP_BYTES, growth=put_all_growth)
     @command
     def put_all(self, queue: str, jobs: list[New]) -> list[int]:
         """Puts several jobs into a queue."""
@@ -101,6 +119,7 @@ class Queues(Dispatcher):
         return [self._put(queue, job) for job in jobs]
 
     @added_in(2)
+    @costs(step_bytes=_JOB_STEP_BYTES, growth=put_jobs_growth)
     @command(frees_space=lambda self, queue, jobs: all(self._recent_keys.has(queue, key) for _, _, key in jobs))
     def put_jobs(self, queue: str, jobs: list[Put]) -> list[int]:
         """Puts several jobs into a queue. For an idempotency key that it has seen, it returns the earlier number."""
@@ -108,6 +127,7 @@ class Queues(Dispatcher):
         return [self._put_once(queue, put) for put in jobs]
 
     @added_in(3)
+    @costs(step_bytes=_JOB_STEP_BYTES, growth=lambda queue, put, date: put_jobs_growth(queue, [put]))
     @command(frees_space=lambda self, queue, put, date: self._recent_keys.has(queue, put[2]))
     def put_job_at(self, queue: str, put: Put, date: Date) -> int:
         """Like `put_jobs`, for one job that is delayed until a date by the leader's clock."""
@@ -153,6 +173,7 @@ class Queues(Dispatcher):
         return None if prefixes == self._throttled_timers else (type(self).throttle_timers, prefixes)
 
     @internal_in(TIMER_THROTTLE_FORMAT)
+    @costs()
     @command(frees_space=True)
     def throttle_timers(self, prefixes: list[str]) -> None:
         """Makes the timers of the queues whose names start with one of these skip their firings while their last job is
@@ -165,6 +186,7 @@ class Queues(Dispatcher):
 
     # ---- for workers -------------------------------------------------------------------------------------------------
 
+    @costs(value_copies=3, step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def take(self, queue: str, worker: Worker, lease: Seconds, wait: Delay = 0.0) -> Taken | None:
         """Gives the worker the next job. If there is none, the worker joins the wait queue for `wait` seconds, and
@@ -173,11 +195,34 @@ class Queues(Dispatcher):
         self._check_takers(queue, [taker])
         return self._take(queue, taker)
 
-    @command(frees_space=True)
+    @costs(value_copies=3, step_bytes=_TAKE_STEP_BYTES, growth=take_all_growth)
+    @command(frees_space=lambda self, queue, takers: len(takers) <= MAX_JOBS_PER_COMMAND)
     def take_all(self, queue: str, takers: list[Taker]) -> list[Taken | None]:
-        """Gives each of these workers a job, as `take` does."""
+        """Gives each of these workers a job, as `take` does. It is rejected if their jobs are too large for one result,
+        and handles then call `take` for each worker."""
         self._check_takers(queue, takers)
-        return [self._take(queue, taker) for taker in takers]
+        bytes_left = max_result_bytes(self)
+        if len(takers) > 1 and (size := self._next_payloads_size(queue, takers)) > bytes_left:
+            raise Refused(
+                f"the next jobs in the queue {queue[:100]!r} have {size:,} bytes, but the limit for one call is "
+                f"{MAX_RESULT_BYTES:,}; take fewer jobs at a time",
+                code="raftify.too_large",
+                data={"limit": MAX_RESULT_BYTES},
+            )
+        jobs: list[Taken | None] = []
+        for taker in takers:
+            # The check above does not foresee expired jobs, or a worker that is listed twice.
+            jobs.append(job := self._take(queue, taker) if bytes_left >= 0 else None)
+            bytes_left -= 0 if job is None else len(job.data)
+        return jobs
+
+    def _next_payloads_size(self, queue: str, takers: list[Taker]) -> int:
+        """Returns the size of the long payloads that these workers have or would get."""
+        if not (payloads := self._job_table.payloads):
+            return 0
+        numbers = [number for taker in takers if (number := self.busy.get(queue, taker.worker)) is not None]
+        numbers += self._job_table.next_numbers(queue, len(takers) - len(numbers))
+        return sum(len(payloads.get(number, b"")) for number in numbers)
 
     def _check_takers(self, queue: str, takers: list[Taker]) -> None:
         self._check_queue_name(queue, len(takers))
@@ -198,6 +243,7 @@ class Queues(Dispatcher):
         return None
 
     @added_in(2)
+    @costs(value_copies=3, step_bytes=_TAKE_STEP_BYTES, growth=take_from_queues_growth)
     @command(frees_space=True)
     def take_from_queues(
         self,
@@ -221,8 +267,10 @@ class Queues(Dispatcher):
         if not wait or self._listening_slots.get(first) != names:
             self._stop_listening(first)
         sources = deque(sorted(names, key=self._job_table.served) if round_robin else names)
-        deliveries, size = [], 0
+        deliveries, size, max_size = [], 0, max_result_bytes(self)
         for slot in (slot_of(worker, index) for index in range(count)):
+            if size > max_size:
+                break  # the slots have collected jobs in separate calls
             held_in = self._busy_slots.get(slot)
             queue, job = held_in or "", None if held_in is None else self._job_of_worker(held_in, slot)
             while job is None and sources and size < _MAX_REPLY_BYTES:
@@ -249,6 +297,7 @@ class Queues(Dispatcher):
             self.alarms.set(LISTENER_ALARM_PREFIX + first, wait)
         return Batch(deliveries, self.raft.index)
 
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def leave(self, queue: str, worker: str) -> None:
         """Removes a worker from the wait queue. If it has a job, the job is requeued as if it had not been taken."""
@@ -260,6 +309,7 @@ class Queues(Dispatcher):
             self._wait(queue, job, first=True)
 
     @added_in(2)
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def leave_queues(self, worker: str, count: BatchSize = 1) -> None:
         """Undoes `take_from_queues`, as `leave` undoes `take`."""
@@ -272,6 +322,7 @@ class Queues(Dispatcher):
         if (queue := self._busy_slots.get(slot)) is not None:
             self.leave(queue, slot)
 
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def renew(self, queue: str, number: int, token: int, lease: Seconds) -> bool:
         """Restarts the lease. Like the commands below, it returns False if the lease has expired."""
@@ -281,16 +332,19 @@ class Queues(Dispatcher):
         return True
 
     @added_in(2)
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def renew_jobs(self, queue: str, jobs: list[tuple[Held, Seconds]]) -> list[bool]:
         """Restarts the leases of several jobs."""
         return [self.renew(queue, number, token, lease) for (number, token), lease in jobs]
 
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def done(self, queue: str, number: int, token: int) -> bool:
         """Deletes a job that is done."""
         return self._done(queue, Held(number, token))
 
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def done_all(self, queue: str, jobs: list[Held]) -> list[bool]:
         """Deletes several jobs that are done."""
@@ -303,6 +357,7 @@ class Queues(Dispatcher):
         return True
 
     @added_in(3)
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def done_late(self, queue: str, number: int, attempt: Attempts) -> bool:
         """Deletes a job whose lease has expired in this attempt. Returns False if a worker has taken it since."""
@@ -313,24 +368,31 @@ class Queues(Dispatcher):
         return True
 
     @added_in(3)
-    @command(frees_space=True)
+    @costs(step_bytes=_JOB_STEP_BYTES)
+    @command(frees_space=_has_short_reason)
     def dead_letter_job(self, queue: str, number: int, token: int, reason: str) -> bool:
         """Like `fail`, but the job becomes a dead letter even if it has attempts left."""
         if (job := self._held_job(queue, number, token)) is None:
             return False
-        self._bury(queue, job, reason)
+        self._bury(queue, job, self._shortened(reason))
         return True
 
-    @command(frees_space=True)
+    @costs(step_bytes=_JOB_STEP_BYTES)
+    @command(frees_space=_has_short_reason)
     def fail(self, queue: str, number: int, token: int, reason: str, delay: Delay = 0.0) -> bool:
         """Requeues the job for another attempt. After its last attempt it becomes a dead letter."""
         if (job := self._held_job(queue, number, token)) is None:
             return False
-        self._retry(queue, job, reason, delay)
+        self._retry(queue, job, self._shortened(reason), delay)
         return True
+
+    def _shortened(self, reason: str) -> str:
+        """Handles send much shorter reasons, but other callers need not. An application's command can pass any value."""
+        return reason[: limit_in(self, _MAX_REASON_CHARS)] if isinstance(reason, str) else reason
 
     # ---- for operators -----------------------------------------------------------------------------------------------
 
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def revive(self, queue: str, number: int) -> bool:
         """Requeues a dead letter as if it were new. Returns False if there is no such dead letter."""
@@ -341,6 +403,7 @@ class Queues(Dispatcher):
         self._wait(queue, job)
         return True
 
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def remove(self, queue: str, number: int) -> bool:
         """Deletes a job in any state. Returns False if there is no such job."""
@@ -350,6 +413,7 @@ class Queues(Dispatcher):
         return True
 
     @added_in(2)
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def purge_jobs(self, queue: str, states: list[JobState], up_to: int | None = None) -> tuple[int, int]:
         """Deletes up to 1,000 jobs in these states. Returns their count, and the `up_to` for the next call: the number
@@ -360,6 +424,7 @@ class Queues(Dispatcher):
                 count += number <= newest and self.remove(queue, number)
         return count, newest
 
+    @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def delete(self, queue: str) -> int:
         """Deletes a queue with all its jobs, up to 1,000 in one command. Returns how many are left."""
@@ -376,6 +441,7 @@ class Queues(Dispatcher):
         return left
 
     @added_in(3)
+    @costs()
     @command(frees_space=True)
     def expire_queue(self, queue: str, ttl: Seconds | None) -> None:
         """Deletes a queue after `ttl` seconds, once none of its jobs is running. None cancels that."""
@@ -420,7 +486,7 @@ class Queues(Dispatcher):
         else:
             jobs = filter(None, (self._find_job(queue, number) for number in self.dead.keys(queue)))
         dead = (Dead(job.number, job.data, job.taken, job.reason) for job in islice(jobs, most))
-        return collect_result("the dead letters", dead, lambda one: len(one.data) + len(one.reason))
+        return collect_result("the dead letters", dead, lambda one: text_size(one.data, one.reason))
 
     @query
     def job_page(
@@ -429,18 +495,21 @@ class Queues(Dispatcher):
         """Returns the jobs in a state with a number above `after`, in ascending order, and whether there are more."""
         self._check(queue)
         page: list[Listed] = []
-        size = 0
+        size, has_more = 0, False
         for job in self._scan_jobs(queue, STATES[state], after):
-            if len(page) == limit or size >= _MAX_REPLY_BYTES:
-                return page, True
+            if has_more := len(page) == limit or size >= _MAX_REPLY_BYTES:
+                break
             page.append(_listed(job))
             size += len(job.data) + len(job.reason)
-        return page, False
+        reserve_result("a page of jobs", len(page), size)
+        return page, has_more
 
     @query
     def job_numbered(self, queue: str, number: int) -> Listed | None:
-        job = self._find_job(queue, number)
-        return None if job is None else _listed(job)
+        if (job := self._find_job(queue, number)) is None:
+            return None
+        reserve_result("a job", 1, text_size(job.data, job.reason))
+        return _listed(job)
 
     @query
     def last_job_date(self) -> float | None:
@@ -450,14 +519,14 @@ class Queues(Dispatcher):
     @query
     def names(self) -> list[str]:
         """Returns the names of all queues."""
-        return collect_result("the names of all queues", self._known_queues(), len)
+        return collect_result("the names of all queues", self._known_queues(), text_size)
 
     @query
     def queue_page(
         self, after: str | None = None, limit: PageSize = MAX_PAGE_ITEMS, prefix: str = ""
     ) -> list[QueueStats]:
         """Returns queues by name. A page with fewer than `limit` is the last."""
-        names = islice(self._queue_names.scan(prefix, after), limit)
+        names = collect_result("a page of queues", islice(self._queue_names.scan(prefix, after), limit), text_size)
         return [QueueStats(name, *self._counts_of(name), self._oldest_ready_at(name)) for name in names]
 
     def _oldest_ready_at(self, queue: str) -> float | None:

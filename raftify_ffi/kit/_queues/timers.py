@@ -17,6 +17,7 @@ from msgspec import Meta, msgpack
 from ... import Refused, Timed, command, query
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.context import RUNNING
+from ..._replicated.costs import collect_result, costs, reserve_result
 from ..._replicated.counted_size import Sizes, text_size
 from ..._replicated.formats import (
     MIN_TIMER_INTERVAL_FORMAT,
@@ -26,7 +27,6 @@ from ..._replicated.formats import (
     Derived,
     added_in,
 )
-from ..._replicated.large_results import reserve_result
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex
 from .._common.values import Seconds
@@ -47,6 +47,8 @@ MIN_INTERVAL_S: Final = 0.01
 _TIMER_BYTES: Final = 400
 _CRON_BYTES: Final = 1000
 _OFFSET_BYTES: Final = 130
+#: A result with timers may be encoded again after it has been validated.
+_RESULT_ENCODINGS: Final = 2
 
 #: The end of the year 9999.
 _LAST_DATE: Final = 253402300799
@@ -106,6 +108,11 @@ class Pending(NamedTuple):
 _DEFAULT_OPTIONS: Final = Options()
 
 
+def _timer_growth(name: str, when: object, queue: str, data: bytes, *options: object) -> int:
+    zones = sum(_zone_size(one) for one in options if isinstance(one, Zone))
+    return _TIMER_BYTES + _CRON_BYTES + text_size(name, queue) + 2 * len(data) + zones
+
+
 class Timers(Timed):
     """Timers by name. A subclass provides the queues."""
 
@@ -140,6 +147,7 @@ class Timers(Timed):
         """Lets an application that sets its timers at every start do so at the quota."""
         return (old := self.timers.get(name)) is not None and old.queue == queue and len(data) <= len(old.data)
 
+    @costs(growth=_timer_growth)
     @command(frees_space=_replaces_timer)
     def every(
         self, name: str, seconds: Seconds, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5
@@ -147,6 +155,7 @@ class Timers(Timed):
         """Sets a periodic timer. If an identical one is already set, leaves it running and returns False."""
         return self._set(name, Timer(queue, data, priority, attempts, seconds, 0.0, None, 0.0, 0))
 
+    @costs(growth=_timer_growth)
     @command(frees_space=_replaces_timer)
     def at(self, name: str, date: Date, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
         """Sets a one-shot timer. If the date has passed, it fires immediately. A date more than a day ago is ignored,
@@ -155,6 +164,7 @@ class Timers(Timed):
             return False
         return self._set(name, Timer(queue, data, priority, attempts, 0.0, date, None, date, 0))
 
+    @costs(growth=_timer_growth)
     @command(frees_space=_replaces_timer)
     def cron(self, name: str, times: Times, queue: str, data: bytes, priority: int = 0, attempts: Attempts = 5) -> bool:
         """Sets a timer with a cron schedule."""
@@ -163,6 +173,7 @@ class Timers(Timed):
         return self._set(name, Timer(queue, data, priority, attempts, 0.0, 0.0, times, date, 0))
 
     @added_in(2)
+    @costs(growth=_timer_growth)
     @command(frees_space=_replaces_timer)
     def schedule_timer(
         self,
@@ -205,6 +216,7 @@ class Timers(Timed):
         key = self._timer_options.get(name, _DEFAULT_OPTIONS).zone
         return self._timer_zones[key][0] if key else None
 
+    @costs()
     @command(frees_space=True)
     def cancel_timer(self, name: str) -> bool:
         """Deletes a timer. Returns whether there was one."""
@@ -361,19 +373,26 @@ class Timers(Timed):
 
     @query
     def all_timers(self) -> dict[str, Timer]:
-        reserve_result("all timers", len(self.timers), sum(len(timer.data) for timer in self.timers.values()))
+        size = sum(
+            text_size(name, timer.queue, timer.data) + bool(timer.times) * _CRON_BYTES
+            for name, timer in self.timers.items()
+        )
+        reserve_result("all timers", len(self.timers), _RESULT_ENCODINGS * size)
         return dict(sorted(self.timers.items()))
 
     @query
     def timer_page(self, after: str | None = None, limit: PageSize = MAX_PAGE_ITEMS, prefix: str = "") -> list[Pending]:
         """Returns the timers that will fire again, by name. A page with fewer than `limit` is the last."""
-        return [self._pending(name) for name in islice(self._timer_names.scan(prefix, after), limit)]
+        found = map(self._pending, islice(self._timer_names.scan(prefix, after), limit))
+        return collect_result("a page of timers", found, lambda one: _RESULT_ENCODINGS * text_size(one.name, one.queue))
 
     @query
     def timer_named(self, name: str) -> tuple[Pending, bytes] | None:
         """Returns a timer that will fire again, with its payload."""
-        timer = self.timers.get(name)
-        return (self._pending(name), timer.data) if timer is not None and is_pending(timer) else None
+        if (timer := self.timers.get(name)) is None or not is_pending(timer):
+            return None
+        reserve_result("a timer", 1, text_size(timer.data))
+        return self._pending(name), timer.data
 
     @query
     def estimated_firings(self, names: list[str]) -> list[float | None]:
@@ -393,7 +412,8 @@ class Timers(Timed):
 
 
 def _timer_size(name: str, timer: Timer) -> int:
-    return _TIMER_BYTES + text_size(name, timer.queue, timer.data) + (_CRON_BYTES if timer.times else 0)
+    """Counts the payload twice, because a timer fires even at the quota, and its job has a copy."""
+    return _TIMER_BYTES + text_size(name, timer.queue, timer.data, timer.data) + (_CRON_BYTES if timer.times else 0)
 
 
 def _zone_size(zone: Zone) -> int:

@@ -1,0 +1,45 @@
+"""The bytes that a command of `Queues` adds to the state. Each deadline and each alarm has a copy of the queue's name."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ..._replicated.counted_size import text_size
+from .messages import New, Put, Taker
+
+#: What a job, a deadline and a worker with its alarm take, apart from their payload and names.
+_JOB_BYTES: Final = 85
+_DEADLINE_BYTES: Final = 50
+_WORKER_BYTES: Final = 1000
+#: A worker's names are in its row, in the key of its job, and twice in its alarm.
+_NAMES_PER_WORKER: Final = 3
+
+
+def put_growth(queue: str, data: bytes, *_: object) -> int:
+    return _JOB_BYTES + len(data) + _deadline_size(queue)
+
+
+def put_all_growth(queue: str, jobs: list[New]) -> int:
+    deadline = _deadline_size(queue)
+    return sum(_JOB_BYTES + len(data) + (deadline if delay else 0) for data, _, delay, _ in jobs)
+
+
+def put_jobs_growth(queue: str, jobs: list[Put]) -> int:
+    return put_all_growth(queue, [put.job for put in jobs]) + _deadline_size(queue) * sum(bool(put.ttl) for put in jobs)
+
+
+def take_all_growth(queue: str, takers: list[Taker]) -> int:
+    return sum(_worker_size(queue, taker.worker) for taker in takers)
+
+
+def take_from_queues_growth(queues: list[str], taker: Taker, count: int, *_: object) -> int:
+    sizes = [_worker_size(queue, taker.worker) for queue in queues]
+    return max(sum(sizes), count * max(sizes))
+
+
+def _deadline_size(queue: str) -> int:
+    return _DEADLINE_BYTES + len(queue.encode())
+
+
+def _worker_size(queue: str, worker: str) -> int:
+    return _WORKER_BYTES + _NAMES_PER_WORKER * text_size(queue, worker)
