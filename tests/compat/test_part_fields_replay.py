@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 from machines import Replica
 
@@ -107,8 +105,6 @@ async def test_a_log_that_spans_the_formats_replays_from_any_snapshot() -> None:
         assert await removed(restarts_in) == ["'e'", "'a'", "'d'", "b", "c"]
 
 
-@pytest.mark.parametrize(
-    ("part", "format"), [(kit.Counters, 4), (kit.Limits, 4), (kit.Sets, 4), (kit.Dicts, 4), (kit.Queues, 3), (Timed, 2)]
-)
-def test_only_the_parts_with_restored_fields_request_format_4(part: Any, format: int) -> None:
-    assert requested_format(part) == format
+def test_only_the_parts_that_format_4_changes_request_it() -> None:
+    parts = (kit.Counters, kit.Limits, kit.Sets, kit.Dicts, kit.Queues, kit.Leases)
+    assert ({requested_format(part) for part in parts}, requested_format(Timed)) == ({4}, 2)
