@@ -77,7 +77,7 @@ class LimitedNodes:
         #: The nodes that should be running.
         self.processes: dict[int, Process] = {}
         self._lock = threading.Lock()
-        self._kills: list[str] = []
+        self._deaths: list[str] = []
         self._peak_mb = {"VmData": 0, "VmRSS": 0, "VmHWM": 0}
         for node_id in self.addrs:
             self.start(node_id)
@@ -129,7 +129,7 @@ class LimitedNodes:
                 if not (memory := self._memory_kb(process)):
                     ended.append(process)
                 elif memory["VmHWM"] > self._memory_mb << 10:
-                    self._kills.append(f"node {node_id} was killed at {memory['VmHWM'] >> 10} MiB resident")
+                    self._deaths.append(f"node {node_id} was killed at {memory['VmHWM'] / 1024:.1f} MiB resident")
                     process.interrupt(signal.SIGKILL)
                 for name, size in memory.items():
                     self._peak_mb[name] = max(self._peak_mb[name], size >> 10)
@@ -137,9 +137,12 @@ class LimitedNodes:
 
     def check_alive(self) -> None:
         ended = self._enforce_limit()
-        assert not self._kills, f"{self._kills[0]}, with a limit of {self._memory_mb} MiB"
-        for process in ended:
-            process.wait_for_line("(the node should be running)", 10)  # fails with the node's output
+        if ended and not self._deaths:
+            try:
+                ended[0].wait_for_line("(the node should be running)", 10)
+            except AssertionError as error:  # it has the node's output
+                self._deaths.append(str(error))
+        assert not self._deaths, self._deaths[0]
 
     @contextmanager
     def phase(self, name: str) -> Iterator[None]:

@@ -1,7 +1,8 @@
-"""Makes every call of the kit at its largest legal size, first one at a time and then concurrently.
+"""Makes the calls of the kit at their largest legal size.
 
-Usage: careless_client.py SEED URL LARGEST_COMMAND. It prints a JSON line for each kind of error, and a last one with
-the calls that it has made. The seeds 2N and 2N + 1 each make half of the calls one at a time.
+Usage: careless_client.py SEED URL LARGEST_COMMAND MANY ACTION... It prints a JSON line for each kind of error, and a
+last one with the calls that it has made. `MANY` is the number of keys in one call, and the other counts follow from it.
+With an odd seed, it runs the actions concurrently.
 """
 
 from __future__ import annotations
@@ -18,22 +19,40 @@ from typing import Any
 
 from raftify_ffi import RaftError, Refused, kit
 
+#: Together, these make every call. They stay within the quota of the URL's prefix, and delete what they have stored.
+ACTIONS = (
+    *("large_values", "many_keys", "stored_values", "cache", "sets_and_counters", "channels"),
+    *("large_jobs", "stored_jobs", "many_jobs", "timers", "leases", "limiters"),
+)
+#: Each of these uses many names and deletes them again, so that only the kit's own records of them remain.
+BOOKKEEPING = ("used_channels", "used_locks", "used_queues", "used_dicts", "used_limiters", "used_caches")
+#: Each returns a value of about that many encoded bytes. Most take many times more memory once they are decoded.
+SHAPES: tuple[Callable[[int], Any], ...] = (
+    lambda size: [{"n": 1}] * (size // 4),
+    lambda size: [[]] * size,
+    lambda size: [1.5] * (size // 9),
+    lambda size: ["ab"] * (size // 3),
+    lambda size: dict.fromkeys(map("{:06x}".format, range(size // 8))),
+    lambda size: [[[[[[[[[0]]]]]]]]] * (size // 9),
+    lambda size: "x" * size + "😀",
+    bytes,
+)
+#: These refusals answer a mistaken call, or follow from an earlier rejection.
+ANSWERS = ("no_queue", "not_an_integer", "changed")
 #: The name of a handle also has the URL's prefix.
 NAME = "n" * 1000
 KEY = "k" * 16_384
 MEMBER_BYTES = 64 << 10
 MESSAGE_BYTES = (1 << 20) - 16
-#: The largest value that these nodes accept, and the largest that nodes with enough memory do.
-VALUE_BYTES = int(sys.argv[3]) - (64 << 10)
+#: The largest value that nodes with enough memory accept.
 DEFAULT_VALUE_BYTES = (16 << 20) - (64 << 10)
-MANY = 100_000
-WATCHERS = 200
 TIMEOUT_S = 60
 
 
 class Careless:
-    def __init__(self, shared: kit.Shared, seed: int) -> None:
+    def __init__(self, shared: kit.Shared, seed: int, largest_command: int, count: int) -> None:
         self.shared, self.random = shared, random.Random(seed)
+        self.value_bytes, self.count, self.watchers = largest_command - (64 << 10), count, max(2, count // 500)
         self.called: set[str] = set()
         self._errors: set[str] = set()
 
@@ -50,8 +69,8 @@ class Careless:
             return None
 
     def _report(self, call: str, error: RaftError) -> None:
-        if isinstance(error, Refused) and error.code == "no_queue":
-            return  # the call that would have created the queue was rejected
+        if isinstance(error, Refused) and error.code in ANSWERS:
+            return
         if (kind := re.sub(r"\d+", "", f"{call} {error}")) not in self._errors:
             self._errors.add(kind)
             print(json.dumps({"call": call, "error": type(error).__name__, "message": str(error)}), flush=True)
@@ -89,12 +108,12 @@ class Careless:
                 with suppress(asyncio.CancelledError):
                     await task
 
-    def value(self, size: int = VALUE_BYTES) -> bytes:
-        return self.random.randbytes(16) + bytes(size - 16)
+    def value(self, size: int | None = None) -> bytes:
+        return self.random.randbytes(16) + bytes((size or self.value_bytes) - 16)
 
     async def large_values(self) -> None:
         call, files = self.call, self.shared.dict(NAME)
-        async with self.background(WATCHERS, files.watch, "watched"), self.background(5, files.changes):
+        async with self.background(self.watchers, files.watch, "watched"), self.background(5, files.changes):
             await call(files.set, "watched", self.value(1 << 20))
             await self.many(4, files.set, KEY, self.value(DEFAULT_VALUE_BYTES))
             await self.many(4, files.set, KEY, self.value(), ttl=3600)
@@ -111,7 +130,7 @@ class Careless:
 
     async def many_keys(self) -> None:
         call, keys = self.call, self.shared.dict("keys")
-        values = dict.fromkeys(map(str, range(MANY)), 0)
+        values = dict.fromkeys(map(str, range(self.count)), 0)
 
         async def rewrite(transaction: kit.Transaction[Any]) -> None:
             await transaction.get("0")
@@ -125,10 +144,57 @@ class Careless:
         await call(keys.get_many, values)
         await call(keys.size)
         await call(keys.increment, KEY)
-        await call(keys.hit_moving_window, KEY[:-100], MANY, limit=MANY, window=60)
-        await call(keys.hit_sliding_window, KEY, MANY, limit=MANY, previous="p" * len(KEY), weight=0.5, ttl=60)
+        await call(keys.hit_moving_window, KEY[:-100], self.count, limit=self.count, window=60)
+        await call(
+            keys.hit_sliding_window, KEY, self.count, limit=self.count, previous="p" * len(KEY), weight=0.5, ttl=60
+        )
         await call(keys.clear)
         await call(self.shared.dict(NAME + "2").clear)
+
+    async def store(self, shape: Callable[[int], Any], size: int, write: Callable[[Any], Awaitable[Any]]) -> Any:
+        """Halves the value until it is accepted. `write` returns None if it is not."""
+        while (result := await write(shape(size))) is None and size > 1000:
+            size //= 2
+        return result
+
+    async def stored_values(self) -> None:
+        """Aims small commands and queries at large values."""
+        call, stats = self.call, self.shared.dict("stats")
+        read = self.random.choice(SHAPES)  # decoding every shape would keep this process busy for too long
+        for shape in SHAPES:
+            await self.store(shape, self.value_bytes, lambda value: call(stats.set, "large", value))
+            await self.many(3, stats.increment, "large")
+            await call(stats.hit_moving_window, "large", limit=self.count * 100, window=60)
+            for key, previous in (("large", "small"), ("small", "large")):
+                await call(stats.hit_sliding_window, key, limit=10, previous=previous, weight=0.5, ttl=60)
+            await call(stats.touch, "large", 60)
+            await call(stats.ttl, "large")
+            await call(stats.set, "large", 0, if_version=0)
+            if shape is read:
+                await call(self.random.choice((stats.scan, stats.contents)))
+            await call(stats.replace, "large", 0)
+        await call(stats.clear)
+
+    async def stored_jobs(self) -> None:
+        """Moves a large job through its states, and lets a timer and a channel copy large values."""
+        call, queue, timers = self.call, self.shared.queue("stored"), self.shared.timers
+        for shape in self.random.sample(SHAPES, 2):
+            number = await self.store(shape, self.value_bytes, lambda value: call(queue.put, value))
+            for finish in ("release", "dead_letter"):
+                if job := await call(queue.take, timeout=0):
+                    await call(job.renew)
+                    await call(getattr(job, finish))
+            await call(queue.dead_letters)
+            await call(queue.revive, number or 1)
+            await call(self.shared.list_queues)
+            await call(queue.purge)
+            await call(timers.every, "stored", 0.05, queue="stored", value=shape(self.value_bytes // 3))
+            await call(queue.take, timeout=1)
+            await call(timers.page)
+            await call(timers.cancel, "stored")
+            await call(queue.delete)
+            await call(self.shared.channel("stored").publish, shape(MESSAGE_BYTES - 100))
+            await call(self.shared.channel("stored").delete)
 
     async def cache(self) -> None:
         cache = self.shared.dict("cache")
@@ -140,21 +206,21 @@ class Careless:
 
     async def sets_and_counters(self) -> None:
         call, members, counter = self.call, self.shared.set(NAME), self.shared.counter(NAME)
-        async with self.background(WATCHERS, counter.watch), self.background(3, members.watch):
-            for batch in (range(MANY), [self.value(MEMBER_BYTES) for _ in range(250)]):
+        async with self.background(self.watchers, counter.watch), self.background(3, members.watch):
+            for batch in (range(self.count), [self.value(MEMBER_BYTES) for _ in range(self.count // 400)]):
                 await call(members.add, *batch)
                 await self.many(4, members.contents)
                 await call(members.has, batch[0])
                 await call(members.size)
                 await call(members.discard, *batch)
-            await self.many(2000, counter.add, 1 << 40)
+            await self.many(self.count // 50, counter.add, 1 << 40)
             await call(counter.value)
             await call(counter.set, 0)
 
     async def channels(self) -> None:
         channel = self.shared.channel(NAME)
-        async with self.background(WATCHERS, channel.subscribe):
-            await self.call(self.shared.list_channels, limit=MANY)
+        async with self.background(self.watchers, channel.subscribe):
+            await self.call(self.shared.list_channels, limit=self.count)
             await self.call(channel.publish, self.value(MESSAGE_BYTES))
             await self.call(self.shared.list_prefixes)
         await self.many(40, channel.publish, self.value(MESSAGE_BYTES))
@@ -174,8 +240,8 @@ class Careless:
 
     async def many_jobs(self) -> None:
         call, queue = self.call, self.shared.queue("jobs")
-        await self.many(3000, queue.put, self.value(1000))
-        jobs = await call(queue.take_many, 1000, lease=600, timeout=0) or []
+        await self.many(self.count // 30, queue.put, self.value(1000))
+        jobs = await call(queue.take_many, self.count // 100, lease=600, timeout=0) or []
         await call(queue.renew_many, jobs)
         await call(queue.done_many, jobs)
         for finish in ("renew", "release", "done", "fail", "dead_letter"):
@@ -184,7 +250,7 @@ class Careless:
                 await call(queue.done, job.receipt)
                 await call(queue.revive, job.number)
                 await call(queue.remove, job.number)
-        async with self.background(WATCHERS, queue.work, forever):
+        async with self.background(self.watchers, queue.work, forever):
             await call(self.shared.list_queues, limit=1000)
             await call(queue.counts)
         await call(self.shared.queues(["jobs", *(f"{number}{NAME}" for number in range(999))]).take, timeout=0)
@@ -195,7 +261,7 @@ class Careless:
     async def timers(self) -> None:
         call, timers = self.call, self.shared.timers
         # A timer needs room for its value twice. Its firings can then exceed the quota by one more job.
-        await call(timers.every, NAME, 0.1, queue="fired", value=self.value(VALUE_BYTES // 3))
+        await call(timers.every, NAME, 0.1, queue="fired", value=self.value(self.value_bytes // 3))
         await call(timers.cron, "cron", "* * * * *", queue="fired", value=self.value())
         await call(timers.at, "at", datetime.now(timezone.utc) + timedelta(1), queue="fired", value=self.value())
         for _ in range(20):  # each job that is taken makes way for another
@@ -215,55 +281,81 @@ class Careless:
         group, partition = shared.group(NAME), shared.partition("shards", map(str, range(300)))
         held = await call(lock.acquire)
         async with (
-            self.background(WATCHERS, lock.acquire, timeout=None),
-            self.background(WATCHERS, shared.barrier(NAME, WATCHERS + 1).wait),
-            self.background(WATCHERS, election.watch),
-            self.background(WATCHERS, group.watch),
+            self.background(self.watchers, lock.acquire, timeout=None),
+            self.background(self.watchers, shared.barrier(NAME, self.watchers + 1).wait),
+            self.background(self.watchers, election.watch),
+            self.background(self.watchers, group.watch),
             self.background(1, election.run, forever),
             self.background(1, partition.run, forever),
         ):
-            await self.many(WATCHERS, shared.semaphore(NAME, WATCHERS).acquire)
+            await self.many(self.watchers, shared.semaphore(NAME, self.watchers).acquire)
             for method in (lock.holders, election.leader, group.members, shared.locks):
                 await call(method)
-            await call(shared.list_locks, limit=MANY)
+            await call(shared.list_locks, limit=self.count)
         if held is not None:
             await call(lock.release)
         await call(shared.break_lock, f"semaphore/{NAME}")
 
     async def limiters(self) -> None:
         limiter = self.shared.limiter(NAME, 1_000_000, burst=1_000_000_000)
-        await self.many(1000, limiter.allows, 1_000_000)
+        await self.many(self.count // 100, limiter.allows, 1_000_000)
         await self.call(limiter.wait, 1000)
-        await self.call(self.shared.list_limiters, limit=MANY)
+        await self.call(self.shared.list_limiters, limit=self.count)
         await self.call(limiter.reset)
+
+    async def for_many_names(self, count: int, use: Callable[[str], Awaitable[object]]) -> None:
+        for first in range(0, count, 500):
+            await asyncio.gather(*(use(f"{number:06}{NAME}") for number in range(first, first + 500)))
+
+    async def used_channels(self) -> None:
+        await self.for_many_names(self.count // 3, lambda name: self.call(self.shared.channel(name).publish, 0))
+        while page := await self.shared.list_channels():
+            await asyncio.gather(*(self.shared.channel(info.name).delete() for info in page))
+
+    async def used_locks(self) -> None:
+        async def use(name: str) -> None:
+            if await self.call((lock := self.shared.lock(name, ttl="24h")).acquire) is not None:
+                await lock.release()
+
+        await self.for_many_names(self.count // 8, use)
+
+    async def used_queues(self) -> None:
+        async def use(name: str) -> None:
+            queue = self.shared.queue(name)
+            await self.call(queue.put, 0, delay="12h", ttl="24h", idempotency_key=name[:200])
+            await self.call(queue.expire, "24h")
+            await queue.delete()
+
+        await self.for_many_names(self.count // 12, use)
+
+    async def used_dicts(self) -> None:
+        async def use(name: str) -> None:
+            await self.call(self.shared.dict(name).set, name, 0, ttl="24h")
+            await self.shared.dict(name).delete(name)
+
+        await self.for_many_names(self.count // 8, use)
+
+    async def used_limiters(self) -> None:
+        await self.for_many_names(self.count // 8, lambda name: self.call(self.shared.limiter(name, 1e-6).allows))
+        await self.for_many_names(self.count // 8, lambda name: self.shared.limiter(name, 1e-6).reset())
+
+    async def used_caches(self) -> None:
+        await self.for_many_names(self.count // 10, lambda name: self.call(self.shared.dict(name).set_max_size, 1000))
+        await self.for_many_names(self.count // 10, lambda name: self.shared.dict(name).set_max_size(None))
 
 
 async def forever(*_: object) -> None:
     await asyncio.Event().wait()
 
 
-async def main(seed: int, url: str) -> None:
+async def main(seed: str, url: str, largest_command: str, count: str, *actions: str) -> None:
     async with kit.connect(url).within(TIMEOUT_S) as shared:
-        client = Careless(shared, seed)
-        parts: list[Callable[[], Awaitable[None]]] = [
-            client.large_values,
-            client.many_keys,
-            client.cache,
-            client.sets_and_counters,
-            client.channels,
-            client.large_jobs,
-            client.many_jobs,
-            client.timers,
-            client.leases,
-            client.limiters,
-        ]
-        random.Random(seed // 2).shuffle(parts)
-        for part in parts[seed % 2 :: 2]:
-            print(json.dumps({"part": part.__name__}), flush=True)
-            await part()
-        print(json.dumps({"part": "all"}), flush=True)
-        await asyncio.gather(*(part() for part in parts))
+        client = Careless(shared, int(seed), int(largest_command), int(count))
+        for group in [actions] if int(seed) % 2 else zip(actions):
+            print(json.dumps({"action": group}), flush=True)
+            await asyncio.gather(*(getattr(client, action)() for action in group))
         print(json.dumps({"called": sorted(client.called)}), flush=True)
 
 
-asyncio.run(main(int(sys.argv[1]), sys.argv[2]))
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))
