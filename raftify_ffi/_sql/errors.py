@@ -11,6 +11,8 @@ from .._errors import RaftError, RaftTimeout, Refused
 NOT_PREPARED: Final = "raftify.sql_not_prepared"
 #: The error code for a query that tries to write.
 QUERY_WRITES: Final = "raftify.sql_changes"
+#: The error code for a batch of a result that the node does not have. The client repeats the query.
+CURSOR_LOST: Final = "raftify.sql_cursor_lost"
 #: How the refusal of a malformed query begins, in older releases too.
 NO_QUERY: Final = "that is no query for an SqliteStore"
 

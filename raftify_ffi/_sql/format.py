@@ -14,6 +14,10 @@ as a fourth item. Older clients get three items.
 In format 2, the log holds an `Entry` in place of the command, and interactive transactions send a `Request`. A
 connection's query is a `SessionQuery`, and another query cancels SQL by its id. All of these start with a byte that
 MessagePack never uses.
+
+A `Request` or `SessionQuery` with a `RequestHeader` accepts its result in batches. Each batch is an answer with some of
+the rows. All but the last follow a `BatchHeader`, so a small result looks the same as from an older node, which ignores
+the header. Headers are maps, and readers skip the fields that they do not know.
 """
 
 from __future__ import annotations
@@ -44,6 +48,11 @@ NO_RESULTS: Final = b"\x90"
 _ENTRY_PREFIX: Final = b"\xc1E"
 _REQUEST_PREFIX: Final = b"\xc1T"
 _SESSION_QUERY_PREFIX: Final = b"\xc1Q"
+_FETCH_PREFIX: Final = b"\xc1F"
+#: Followed by the length of a `BatchHeader` in two bytes, the header, and an answer.
+_BATCH_PREFIX: Final = b"\xc1B"
+#: The size of a batch of rows. A larger row is a batch of its own.
+BATCH_BYTES: Final = 1 << 20
 #: Followed by the id of a transaction or a `SessionQuery`.
 CANCEL_PREFIX: Final = b"\xc1X"
 ID_BYTES: Final = 16
@@ -118,6 +127,24 @@ class Begin(msgspec.Struct, array_like=True):
     client: str = ""
 
 
+class BatchHeader(msgspec.Struct):
+    """Says that a result continues after this batch. The client sends it back to get the next one."""
+
+    #: Identifies one run of the statement, so that the batches of two runs are never mixed.
+    cursor: bytes
+    #: The position of the batch, from 0.
+    number: int
+
+
+class RequestHeader(msgspec.Struct, omit_defaults=True):
+    """How a client wants to receive a result. Releases up to 0.3.0 neither write nor read it."""
+
+    #: A node sends no more than `BATCH_BYTES`, whatever this asks for.
+    batch_bytes: Annotated[int, msgspec.Meta(ge=1)]
+    #: In place of a statement, asks for the batch that follows this one.
+    after: BatchHeader | None = None
+
+
 class Request(msgspec.Struct, array_like=True):
     """One step of an interactive transaction. Only the leader sees it."""
 
@@ -129,6 +156,7 @@ class Request(msgspec.Struct, array_like=True):
     #: What the reply to `BEGIN` contained, as proof that the client has received it. An empty token in `BEGIN` asks for
     #: one. Release 0.2.0 neither writes nor reads this field.
     token: bytes | None = None
+    header: RequestHeader | None = None
 
     @property
     def is_autocommit(self) -> bool:
@@ -149,6 +177,15 @@ class SessionQuery(msgspec.Struct, array_like=True):
     read_index: int | None = None
     #: In the first read, an index that the snapshot is known to include. A node's file can record a lower one.
     known_index: int = 0
+    header: RequestHeader | None = None
+
+
+class Fetch(msgspec.Struct, array_like=True):
+    """Asks the node that ran the `SessionQuery` with this id for its next batch."""
+
+    id: bytes
+    seconds: float | None
+    header: RequestHeader
 
 
 class _Text(msgspec.Struct, array_like=True, gc=False):
@@ -161,6 +198,8 @@ _TEXTS: Final = msgpack.Decoder(list[_Text])
 _ENTRY: Final = msgpack.Decoder(Entry)
 _REQUEST: Final = msgpack.Decoder(Request)
 _SESSION_QUERY: Final = msgpack.Decoder(SessionQuery)
+_FETCH: Final = msgpack.Decoder(Fetch)
+_BATCH_HEADER: Final = msgpack.Decoder(BatchHeader)
 
 
 class Rows(list[tuple[Any, ...]]):
@@ -286,9 +325,15 @@ def with_single_caller_flag(command: bytes, count: int) -> bytes:
 
 
 def write_request(
-    id: bytes, number: int, action: Action, command: bytes = b"", begin: Begin | None = None, token: bytes | None = None
+    id: bytes,
+    number: int,
+    action: Action,
+    command: bytes = b"",
+    begin: Begin | None = None,
+    token: bytes | None = None,
+    header: RequestHeader | None = None,
 ) -> bytes:
-    return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, begin, token))
+    return _REQUEST_PREFIX + msgpack.encode(Request(id, number, action, command, begin, token, header))
 
 
 def split_token(reply: bytes) -> tuple[bytes | None, bytes]:
@@ -304,11 +349,31 @@ def write_query(sql: Any, parameters: Any, seconds: float | None) -> bytes:
 
 
 def write_session_query(
-    id: bytes, sql: Any, parameters: Any, seconds: float, in_transaction: bool, read_index: int | None, known_index: int
+    id: bytes,
+    sql: Any,
+    parameters: Any,
+    seconds: float | None,
+    in_transaction: bool = False,
+    read_index: int | None = None,
+    known_index: int = 0,
+    header: RequestHeader | None = None,
 ) -> bytes:
     return _SESSION_QUERY_PREFIX + _encoded(
-        (id, _sql(sql), _parameters(parameters), seconds, in_transaction, read_index, known_index)
+        (id, _sql(sql), _parameters(parameters), seconds, in_transaction, read_index, known_index, header)
     )
+
+
+def write_fetch(fetch: Fetch) -> bytes:
+    return _FETCH_PREFIX + msgpack.encode(fetch)
+
+
+def split_batch(reply: bytes) -> tuple[BatchHeader | None, bytes]:
+    """Returns the header of a batch, or None for the last one, and its answer."""
+    if not reply.startswith(_BATCH_PREFIX):
+        return None, reply
+    start = len(_BATCH_PREFIX) + 2
+    end = start + int.from_bytes(reply[start - 2 : start], "big")
+    return _BATCH_HEADER.decode(reply[start:end]), reply[end:]
 
 
 def read_answers(answer: bytes, start: int = 0) -> list[Rows]:
@@ -339,6 +404,19 @@ def read_request(command: bytes) -> Request | None:
     """Decodes a request of an interactive transaction. Returns None for any other bytes."""
     try:
         return _REQUEST.decode(memoryview(command)[2:]) if command.startswith(_REQUEST_PREFIX) else None
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return None
+
+
+def write_batch(header: BatchHeader, answer: bytes) -> bytes:
+    encoded = msgpack.encode(header)
+    return b"".join((_BATCH_PREFIX, len(encoded).to_bytes(2, "big"), encoded, answer))
+
+
+def read_fetch(data: bytes) -> Fetch | None:
+    """Decodes a request for the next batch of a query. Returns None for any other bytes."""
+    try:
+        return _FETCH.decode(memoryview(data)[2:]) if data.startswith(_FETCH_PREFIX) else None
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return None
 

@@ -18,7 +18,7 @@ from .._node.raft import Raft
 from .client.database import BlockingDatabase, Database
 from .flags import SINGLE_CALLER_FLAG
 from .format import read_command, read_entry
-from .node.limits import WriteLimits
+from .node.limits import DEFAULT_MAX_RESULT_BYTES, WriteLimits
 from .node.open_database import StoreSettings
 from .node.pages.database import PAGES_PREFIX
 from .node_store import SqlNodeStore
@@ -51,6 +51,8 @@ class SqliteStore:
             parameters an interactive transaction may have.
         max_wal_bytes: How large the write-ahead log may grow before the node ends the read transactions and queries
             that keep it from being reset.
+        max_result_bytes: How large the result of one statement may be. It stops an endless query before that fills
+            the client's disk.
         skip_schema_check: Only for a cluster that still replicates statements: switch to pages even if the bundled
             SQLite rejects some views, triggers or constraints. Statements that use them then fail.
 
@@ -75,6 +77,7 @@ class SqliteStore:
         max_write_bytes: int = 1 << 30,
         max_transaction_size: int = 15 << 20,
         max_wal_bytes: int = 1 << 30,
+        max_result_bytes: int = DEFAULT_MAX_RESULT_BYTES,
         skip_schema_check: bool = False,
     ) -> None:
         self._limits = WriteLimits(
@@ -84,6 +87,7 @@ class SqliteStore:
             max_write_bytes,
             max_transaction_size,
             max_wal_bytes,
+            max_result_bytes,
         )
         sqlite = sqlite3.sqlite_version
         if sqlite3.sqlite_version_info < _OLDEST_SQLITE:

@@ -24,6 +24,7 @@ _MAX_IDLE_POLLS: Final = 20
 _MAX_CANCELLED_IDS: Final = 1024
 #: SQLite's own limit on the size of a value.
 MAX_VALUE_BYTES: Final = 1_000_000_000
+DEFAULT_MAX_RESULT_BYTES: Final = 4 << 30
 DEADLINE_PASSED: Final = "did not finish before the caller's deadline; pass a larger timeout="
 
 
@@ -37,6 +38,8 @@ class WriteLimits:
     max_write_bytes: int
     max_transaction_size: int
     max_wal_bytes: int
+    #: The default also serves the pickles of older releases.
+    max_result_bytes: int = DEFAULT_MAX_RESULT_BYTES
 
     def __post_init__(self) -> None:
         for name, value in vars(self).items():

@@ -8,6 +8,9 @@ out to be slow, it is stopped, and starts again once one is free. Cancelling the
 
 A read transaction keeps its own connection, which sees one snapshot. If that connection is gone, or is on
 another node, a new one can replace it as long as the data has not changed.
+
+A query whose result is sent in batches keeps its connection in the same way, and under the same limits. If that is
+gone, the client repeats the query.
 """
 
 from __future__ import annotations
@@ -17,15 +20,17 @@ import contextlib
 import math
 import time
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Final, NamedTuple
 
 from ..._errors import Refused
 from ..._util.threads import tell
-from ..errors import stale_snapshot
-from ..format import CANCEL_PREFIX, ID_BYTES, SessionQuery, read_query
+from ..errors import sql_error, stale_snapshot
+from ..format import CANCEL_PREFIX, ID_BYTES, Fetch, RequestHeader, SessionQuery, read_fetch, read_query
 from .limits import Watchdog, WriteLimits
+from .transfers import Transfer, cursor_lost
 from .workers import Workers
 
 TOO_MUCH_MEMORY: Final = "the query needs too much memory; ask for less"
@@ -46,6 +51,10 @@ def too_many_temporary_files(limits: WriteLimits) -> str:
     return f"the query's temporary files exceeded max_write_bytes={limits.max_write_bytes}; ask for less"
 
 
+def _deadline(seconds: float | None) -> float:
+    return math.inf if seconds is None else time.monotonic() + seconds
+
+
 class KnownQuery(NamedTuple):
     """What a run on a thread has shown about a query."""
 
@@ -59,9 +68,12 @@ class KnownQuery(NamedTuple):
 class Reader(ABC):
     """A read-only connection. It is used either on the event loop or on threads."""
 
-    #: In a read transaction, the log index of the state that it sees, and the `time.monotonic()` of its first read.
+    #: In a read transaction, the log index of the state that it sees.
     read_index: int | None = None
+    #: In a read transaction or a transfer, the `time.monotonic()` of its first read.
     began = math.inf
+    #: Set while its latest query has more batches.
+    transfer: Transfer | None = None
 
     @property
     @abstractmethod
@@ -78,6 +90,10 @@ class Reader(ABC):
     @abstractmethod
     def run(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
         """Returns the encoded answer. Once `must_stop` returns a reason, it raises a `Refused` with that text."""
+
+    def fetch(self, transfer: Transfer, header: RequestHeader, must_stop: Callable[[], str]) -> bytes:
+        """Like `run`, but returns the next batch. A reader that sends whole results does not override it."""
+        raise cursor_lost()
 
     @abstractmethod
     def inspect(self, query: SessionQuery) -> KnownQuery:
@@ -110,12 +126,14 @@ class Queries:
         self._abandoned: set[asyncio.Task[bytes]] = set()
         self._loop_reader: Reader | None = None
         self._idle: list[Reader] = []
-        #: The read transactions that are between queries, oldest first, each with the timer that ends it.
+        #: The read transactions and transfers that are between requests, oldest first, each with the timer that ends it.
         self._transactions: dict[bytes, tuple[Reader, asyncio.TimerHandle]] = {}
         #: Replaced when the schema changes.
         self._known: dict[str, KnownQuery] = {}
         #: Reads that began before this `time.monotonic()` must end.
         self._oldest_read = -math.inf
+        #: The cursors that have ended for that reason. Repeating their queries would fill the log again.
+        self._old_cursors: deque[bytes] = deque(maxlen=_MAX_READ_TRANSACTIONS)
         self._loop = asyncio.get_running_loop()
         self._closing = False
 
@@ -137,6 +155,8 @@ class Queries:
             self._watchdog.cancel(id)
             self._end_transaction(id)
             return b""
+        if (fetch := read_fetch(data)) is not None:
+            return self._fetch(fetch)
         query = read_query(data)
         known = self._known.get(query.sql)
         if known is not None and known.is_quick and not query.in_transaction:
@@ -144,19 +164,19 @@ class Queries:
             if (answer := self._loop_reader.run_on_loop(query)) is not None:
                 return answer
             self._known[query.sql] = known._replace(is_quick=False)
-        deadline = math.inf if query.seconds is None else time.monotonic() + query.seconds
-        return self._answer_later(query, deadline)
+        return self._answer_later(query, _deadline(query.seconds))
+
+    def _stop_reason(self, id: bytes, deadline: float, is_cancelled: bool) -> str:
+        if is_cancelled or (id and id in self._watchdog.cancelled):
+            return "the query was cancelled"
+        return "the query was not answered before its deadline" if self._closing or time.monotonic() > deadline else ""
 
     async def _answer_later(self, query: SessionQuery, deadline: float) -> bytes:
         attempt = self._answer_in_transaction if query.in_transaction else self._answer_alone
         must_wait = is_cancelled = False
 
         def must_stop() -> str:
-            if is_cancelled or (query.id and query.id in self._watchdog.cancelled):
-                return "the query was cancelled"
-            if self._closing or time.monotonic() > deadline:
-                return "the query was not answered before its deadline"
-            return _MUST_WAIT if must_wait else ""
+            return self._stop_reason(query.id, deadline, is_cancelled) or (_MUST_WAIT if must_wait else "")
 
         @contextlib.asynccontextmanager
         async def using(threads: asyncio.Semaphore) -> AsyncIterator[None]:
@@ -188,16 +208,22 @@ class Queries:
             return running.result()
 
     def _release(self, threads: asyncio.Semaphore, abandoned: asyncio.Task[bytes]) -> None:
-        self._abandoned.discard(abandoned)
         threads.release()
+        self._forget(abandoned)
+
+    def _forget(self, abandoned: asyncio.Task[bytes]) -> None:
+        self._abandoned.discard(abandoned)
         if not abandoned.cancelled():
             abandoned.exception()  # nobody is waiting for it
 
     async def _answer_alone(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
-        known = self._known
+        known, began = self._known, time.monotonic()
         reader = self._idle.pop() if self._idle else None
         answer, found, reader = await self._workers.run(partial(self._answer_on_thread, reader, query, must_stop))
-        if known is self._known and not self._closing:
+        if found is None:
+            reader.began = began
+            self._keep(query.id, reader)
+        elif known is self._known and not self._closing:
             self._idle.append(reader)
             if len(known) >= _MAX_KNOWN_QUERIES:
                 del known[next(iter(known))]
@@ -209,11 +235,14 @@ class Queries:
 
     def _answer_on_thread(
         self, reader: Reader | None, query: SessionQuery, must_stop: Callable[[], str]
-    ) -> tuple[bytes, KnownQuery, Reader]:
+    ) -> tuple[bytes, KnownQuery | None, Reader]:
+        """The `KnownQuery` is None if the result has more batches."""
         reader = reader or self._connect()
         try:
             started = time.thread_time()
-            answer = self._run(reader, query, must_stop)
+            answer = reader.run(query, self._within_wal_limit(reader, must_stop))
+            if reader.transfer is not None:
+                return answer, None, reader
             is_quick = time.thread_time() - started < _QUICK_QUERY_S
             known = self._known.get(query.sql) or reader.inspect(query)
             return answer, known._replace(is_quick=is_quick and known.has_quick_plan), reader
@@ -221,19 +250,16 @@ class Queries:
             reader.close()
             raise
 
-    def _run(self, reader: Reader, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
+    def _within_wal_limit(self, reader: Reader, must_stop: Callable[[], str]) -> Callable[[], str]:
         began = min(reader.began, time.monotonic())
+        return lambda: must_stop() or (self._wal_is_full() if began < self._oldest_read else "")
 
-        def check() -> str:
-            if (reason := must_stop()) or began >= self._oldest_read:
-                return reason
-            return (
-                "the query was stopped, because the write-ahead log has exceeded "
-                f"max_wal_bytes={self._limits.max_wal_bytes}; retry with a shorter read, or raise that setting of "
-                "SqliteStore"
-            )
-
-        return reader.run(query, check)
+    def _wal_is_full(self) -> str:
+        return (
+            "the query was stopped, because the write-ahead log has exceeded "
+            f"max_wal_bytes={self._limits.max_wal_bytes}; retry with a shorter read, or raise that setting of "
+            "SqliteStore"
+        )
 
     def close(self) -> None:
         """Interrupts all queries."""
@@ -242,6 +268,33 @@ class Queries:
             abandoned.cancel()
         self.schema_changed()
         self.end_transactions()
+
+    # ---- results in batches ------------------------------------------------------------------------------------------
+
+    async def _fetch(self, fetch: Fetch) -> bytes:
+        """Answers a request for a batch. It cannot start again like a slow query, so it never waits for a thread."""
+        after, deadline, is_cancelled = fetch.header.after, _deadline(fetch.seconds), False
+        reader, _ = self._transactions.get(fetch.id, (None, None))
+        transfer = None if reader is None else reader.transfer
+        if transfer is not None and (reply := transfer.repeated_reply(after)) is not None:
+            return reply
+        if reader is None or transfer is None or not transfer.is_next(after):
+            raise sql_error(self._wal_is_full()) if after and after.cursor in self._old_cursors else cursor_lost()
+        self._take_transaction(fetch.id)
+        check = self._within_wal_limit(reader, lambda: self._stop_reason(fetch.id, deadline, is_cancelled))
+        running = asyncio.create_task(self._workers.run(partial(reader.fetch, transfer, fetch.header, check)))
+        running.add_done_callback(partial(self._fetched, fetch.id, reader))
+        try:
+            await asyncio.wait([running])
+        except asyncio.CancelledError:
+            is_cancelled = True
+            self._abandoned.add(running)
+            raise
+        return running.result()
+
+    def _fetched(self, id: bytes, reader: Reader, running: asyncio.Task[bytes]) -> None:
+        self._forget(running)
+        self._keep(id, reader)
 
     # ---- read transactions -------------------------------------------------------------------------------------------
 
@@ -254,7 +307,7 @@ class Queries:
         def run() -> tuple[Reader, bytes | Refused]:
             own = reader or self._begin_transaction(query)
             try:
-                return own, self._run(own, query, must_stop)
+                return own, own.run(query, self._within_wal_limit(own, must_stop))
             except Refused as error:
                 return own, error
             except BaseException:
@@ -262,19 +315,23 @@ class Queries:
                 raise
 
         reader, answer = await self._workers.run(run)
-        # SQLite ends a transaction after some errors. If the first read fails, the client uses another id for the next.
-        has_ended = not reader.in_transaction or (query.read_index is None and isinstance(answer, Refused))
-        if has_ended or self._closing or query.id in self._watchdog.cancelled:
-            reader.close()
+        if query.read_index is None and isinstance(answer, Refused):
+            reader.close()  # the client uses another id for its next read
         else:
-            self._end_transaction(query.id)  # a retry of the query may have begun another
-            if len(self._transactions) >= _MAX_READ_TRANSACTIONS:
-                self._end_transaction(next(iter(self._transactions)))
-            timer = asyncio.get_running_loop().call_later(self._limits.idle_timeout, self._end_transaction, query.id)
-            self._transactions[query.id] = reader, timer
+            self._keep(query.id, reader)
         if isinstance(answer, Refused):
             raise answer
         return answer
+
+    def _keep(self, id: bytes, reader: Reader) -> None:
+        """Keeps a connection for its client's next request, unless it has no snapshot that such a request can use."""
+        # SQLite ends a transaction after some errors.
+        if self._closing or id in self._watchdog.cancelled or (reader.transfer is None and not reader.in_transaction):
+            return reader.close()
+        self._end_transaction(id)  # a retry of the query may have begun another
+        if len(self._transactions) >= _MAX_READ_TRANSACTIONS:
+            self._end_transaction(next(iter(self._transactions)))
+        self._transactions[id] = reader, self._loop.call_later(self._limits.idle_timeout, self._end_transaction, id)
 
     def _begin_transaction(self, query: SessionQuery) -> Reader:
         reader, read_index = self._connect(), query.read_index
@@ -307,6 +364,8 @@ class Queries:
     def end_transactions(self, began_before: float = math.inf) -> None:
         for id, (reader, _) in list(self._transactions.items()):
             if reader.began < began_before:
+                if reader.began < self._oldest_read and reader.transfer and reader.transfer.header:
+                    self._old_cursors.append(reader.transfer.header.cursor)
                 self._end_transaction(id)
 
     def end_old_reads(self) -> None:

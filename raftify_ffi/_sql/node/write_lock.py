@@ -29,6 +29,7 @@ from ..._util.escape import escape
 from ..errors import ROLLED_BACK, database_locked
 from ..format import NO_RESULTS, TOKEN_BYTES, TOKEN_PREFIX, Action, Begin, Request, read_request
 from .limits import LimitExceeded, WriteLimits
+from .transfers import Transfer
 
 #: A batch takes no more writes after this long, so that the earlier ones are not delayed.
 BATCH_TIME_LIMIT_S: Final = 0.05
@@ -62,6 +63,9 @@ class OpenTransaction:
     began: float = field(default_factory=time.monotonic)
     #: Whether the node has logged that it blocks other writers.
     is_reported: bool = False
+    #: The SQL of its latest command, and the transfer of that command's result.
+    latest_sql: Sequence[Sequence[str]] = ()
+    transfer: Transfer | None = None
 
 
 T = TypeVar("T", bound=OpenTransaction)
@@ -234,8 +238,8 @@ class WriteLock(ABC, Generic[T]):
     def _start(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
         """Begins a transaction, and tries the statement that came with its `BEGIN`.
 
-        That request has the deadline for the lock, not for a statement. So unless the statement succeeds quickly, the
-        transaction begins again without it, and the client sends it on its own.
+        That request has the deadline for the lock, not for a statement. So unless the statement succeeds quickly and in
+        one batch, the transaction begins again without it, and the client sends it on its own.
         """
         begun = self._begin(request.id, request.begin or Begin())
         if isinstance(begun, Refused):
@@ -245,7 +249,7 @@ class WriteLock(ABC, Generic[T]):
             deadline = min(time.monotonic() + BATCH_TIME_LIMIT_S, proposal.deadline or math.inf)
             statement = replace(request, action=Action.RUN)
             begun.verdict = self._step(begun, statement, Proposal(proposal.command, deadline), batch)
-        if isinstance(begun.verdict, Reply):
+        if isinstance(begun.verdict, Reply) and (begun.transfer is None or begun.transfer.header is None):
             if request.token is not None:
                 begun.verdict = Reply(TOKEN_PREFIX + begun.token + begun.verdict.result)
             return begun.verdict

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use rusqlite::ffi;
 
 use super::call::{on_progress, Call};
-use super::error::Result;
+use super::error::{Error, Result};
 use super::functions::{self, Definition};
+use super::msgpack::{encoded, Encode};
 use super::plan::Plan;
-use super::prepared::Prepared;
+use super::prepared::{Prepared, Rows};
 use super::raw::Db;
 use super::rules::{authorize, Access};
 use super::syntax::Kind;
@@ -60,8 +61,16 @@ impl Database {
     }
 }
 
+/// A statement whose result is being sent in batches. It keeps its snapshot until its last row has been read.
+pub struct Cursor {
+    prepared: Prepared,
+    /// How many more bytes its temporary files may have.
+    bytes_left: u64,
+}
+
 pub struct Connection {
     pub db: Db,
+    pub cursor: Option<Cursor>,
     access: Access,
     /// The value of `schema_changes` for which the caches are valid, if any.
     valid_for: Option<u64>,
@@ -89,6 +98,7 @@ impl Connection {
         functions::define_regexp(&db)?;
         Ok(Connection {
             db,
+            cursor: None,
             database,
             access,
             valid_for: None,
@@ -148,7 +158,30 @@ impl Connection {
         result
     }
 
-    /// Runs `body` with a user's statement. Afterwards, `call.effects` has what the statement may have changed.
+    /// Adds the cursor's next batch to `rows`, and passes its statement to `describe`. The cursor ends with an error or
+    /// an empty batch. So a node can keep each batch for a retry until the client has asked for the next one.
+    pub fn fetch<T>(
+        &mut self,
+        call: &Call<'_>,
+        rows: &mut Rows,
+        describe: impl FnOnce(&Db, &Prepared) -> T,
+    ) -> Result<T> {
+        let Cursor { mut prepared, bytes_left } =
+            self.cursor.take().ok_or_else(|| Error::Internal("the connection has no cursor".into()))?;
+        call.bytes_left.set(bytes_left);
+        self.restricted(call, || prepared.resume(call, rows))?;
+        let description = describe(&self.db, &prepared);
+        self.cursor = (!rows.is_empty()).then(|| Cursor { prepared, bytes_left: call.bytes_left.get() });
+        Ok(description)
+    }
+
+    /// Encodes `[answer, has_more_rows]`.
+    pub fn batch(&self, answer: &[u8]) -> Vec<u8> {
+        encoded(|out| out.array(2).blob(answer).boolean(self.cursor.is_some()))
+    }
+
+    /// Runs `body` with a user's statement. Afterwards, `call.effects` has what the statement may have changed. If the
+    /// statement has paused, it becomes the cursor.
     pub fn with_statement<T>(
         &mut self,
         call: &Call<'_>,
@@ -179,7 +212,9 @@ impl Connection {
         // SQLite prepares a statement again when it has expired, for example after foreign keys were turned on.
         prepared.effects.add(&call.effects.borrow());
         call.effects.borrow_mut().add(&prepared.effects);
-        if is_plain && is_short && self.valid_for.is_some() && bytes <= CACHE_GENERATION_BYTES {
+        if prepared.is_paused {
+            self.cursor = Some(Cursor { prepared, bytes_left: call.bytes_left.get() });
+        } else if is_plain && is_short && self.valid_for.is_some() && bytes <= CACHE_GENERATION_BYTES {
             if self.recent_bytes + bytes > CACHE_GENERATION_BYTES {
                 (self.older, self.recent_bytes) = (std::mem::take(&mut self.recent), 0);
             }

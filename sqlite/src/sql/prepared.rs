@@ -23,6 +23,8 @@ pub struct Prepared {
     pub inserts_row_id: bool,
     /// Whether its plan allows the event loop, once that is known.
     pub is_quick: Option<bool>,
+    /// Whether it has stopped at a row that did not fit in its batch.
+    pub is_paused: bool,
     with_types: bool,
     /// The indexes of the parameters with each name, once a map has been bound.
     names: Option<HashMap<Vec<u8>, Vec<c_int>>>,
@@ -44,14 +46,27 @@ impl Prepared {
             && effects.inserts_into.as_ref().is_some_and(|table| db.has_row_ids(table));
         call.check()?; // the lookup may have failed for lack of memory
         let with_types = sql.starts_with(DECLARED_TYPES_FLAG);
-        Ok(Prepared { statement, kind, effects, inserts_row_id, is_quick, with_types, names: None })
+        Ok(Prepared { statement, kind, effects, inserts_row_id, is_quick, is_paused: false, with_types, names: None })
     }
 
     /// Binds the next row of parameters, runs the statement, and adds its rows to `rows`.
     pub fn run(&mut self, call: &Call<'_>, parameters: &mut Decoder<'_>, rows: &mut Rows) -> Result<()> {
-        let result = self.bind(parameters).and_then(|()| rows.fetch(call, &mut self.statement, self.with_types));
-        self.statement.reset();
-        result
+        let has_row = self.bind(parameters).and_then(|()| self.statement.step());
+        self.read(call, has_row, rows)
+    }
+
+    /// Adds the rows that follow the previous batch, if there are any.
+    pub fn resume(&mut self, call: &Call<'_>, rows: &mut Rows) -> Result<()> {
+        self.read(call, Ok(self.is_paused), rows)
+    }
+
+    fn read(&mut self, call: &Call<'_>, has_row: Result<bool>, rows: &mut Rows) -> Result<()> {
+        let result = has_row.and_then(|has_row| rows.fetch(call, &mut self.statement, self.with_types, has_row));
+        self.is_paused = matches!(result, Ok(true));
+        if !self.is_paused {
+            self.statement.reset();
+        }
+        result.map(drop)
     }
 
     fn bind(&mut self, parameters: &mut Decoder<'_>) -> Result<()> {
@@ -108,22 +123,35 @@ impl Prepared {
     }
 }
 
-/// The encoded result of a statement.
+/// The encoded result of a statement, or one batch of it.
 pub struct Rows {
     /// The encoded array of names, or nothing if the statement has not run.
     columns: Vec<u8>,
     data: Vec<u8>,
     count: usize,
     max_bytes: usize,
+    /// The size at which the statement pauses. A larger row is a batch of its own.
+    batch_bytes: usize,
 }
 
 impl Rows {
-    pub fn new(max_bytes: usize) -> Self {
-        Rows { columns: Vec::new(), data: Vec::new(), count: 0, max_bytes }
+    pub fn new(max_bytes: usize, batch_bytes: Option<u64>) -> Self {
+        let batch_bytes = batch_bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
+        Rows { columns: Vec::new(), data: Vec::new(), count: 0, max_bytes, batch_bytes }
     }
 
-    fn fetch(&mut self, call: &Call<'_>, statement: &mut Statement, with_types: bool) -> Result<()> {
-        let mut has_row = statement.step()?;
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Adds the current row and those after it. Returns whether it has stopped at a row that did not fit in the batch.
+    fn fetch(
+        &mut self,
+        call: &Call<'_>,
+        statement: &mut Statement,
+        with_types: bool,
+        mut has_row: bool,
+    ) -> Result<bool> {
         let width = statement.column_count(); // the first step may have prepared the statement again
         if width > 0 && self.columns.is_empty() {
             self.columns.array(width as usize);
@@ -136,10 +164,16 @@ impl Rows {
             }
         }
         while has_row {
+            let row_start = self.data.len();
             self.data.array(width as usize);
             for index in 0..width {
                 let value = statement.column(index)?;
                 let size = if let Value::Text(data) | Value::Blob(data) = value { data.len() } else { 0 };
+                if self.data.len() + size > self.batch_bytes && !self.is_empty() {
+                    call.need_thread_if(true)?; // all queries on the event loop share one connection
+                    self.data.truncate(row_start);
+                    return Ok(true);
+                }
                 if self.data.len() + size > self.max_bytes {
                     return Err(Error::LargeResult {
                         limit: self.max_bytes,
@@ -157,7 +191,7 @@ impl Rows {
             self.count += 1;
             has_row = statement.step()?;
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Appends the columns and the rows, as two items.

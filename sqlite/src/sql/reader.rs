@@ -35,6 +35,17 @@ fn would_write() -> Error {
     Error::Refused("raftify.sql_changes", "a query cannot write; use execute(…) for this statement".into())
 }
 
+/// Encodes `[columns, rows]`, or `[columns, rows, read_index]`.
+fn answer(rows: Rows, read_index: Option<u64>) -> Vec<u8> {
+    let mut out = Vec::new();
+    out.array(2 + usize::from(read_index.is_some()));
+    rows.append_to(&mut out);
+    if let Some(index) = read_index {
+        out.unsigned(index);
+    }
+    out
+}
+
 fn checks_integrity(sql: &str) -> bool {
     sql.match_indices('_').any(|(at, _)| {
         let is_at = |start: usize, name: &str| {
@@ -61,25 +72,28 @@ impl Reader {
         connection.database.storage.check()?;
         call.directory.replace(self.directory.clone());
         call.bytes_left.set(connection.database.limits.write_bytes);
-        let refreshed = if connection.db.in_transaction() { Ok(false) } else { connection.refresh() };
+        let keeps_snapshot = connection.db.in_transaction() || connection.cursor.is_some();
+        let refreshed = if keeps_snapshot { Ok(false) } else { connection.refresh() };
         let result = refreshed.and_then(|_| body(connection)).and_then(|result| call.check().map(|()| result));
+        connection.cursor.take_if(|_| result.is_err());
         result.map_err(|error| match call.explain(error) {
             Error::Sqlite(ffi::SQLITE_READONLY, _) => would_write(),
             other => other,
         })
     }
 
-    /// Returns `[columns, rows]`, or `[columns, rows, read_index]`.
+    /// Returns the answer to a query. With `batch_bytes`, it may have only the first batch of rows.
     pub fn query(
         &mut self,
         call: &Call<'_>,
         sql: &str,
         mut parameters: Decoder<'_>,
         read_index: Option<u64>,
+        batch_bytes: Option<u64>,
     ) -> Result<Vec<u8>> {
         call.need_thread_if(parameters.0.len() > QUICK_MAX_BYTES)?;
         skip_parameters(&mut parameters.clone())?;
-        let mut rows = Rows::new(MAX_RESULT_BYTES as usize);
+        let mut rows = Rows::new(MAX_RESULT_BYTES as usize, batch_bytes);
         self.guarded(call, |connection| {
             if checks_integrity(sql) {
                 // FTS5 would compare the rows with its cached index, and report a later write as corruption.
@@ -91,13 +105,14 @@ impl Reader {
                 _ => prepared.run(call, &mut parameters, &mut rows),
             })
         })?;
-        let mut out = Vec::new();
-        out.array(2 + usize::from(read_index.is_some()));
-        rows.append_to(&mut out);
-        if let Some(index) = read_index {
-            out.unsigned(index);
-        }
-        Ok(out)
+        Ok(answer(rows, read_index))
+    }
+
+    /// Returns an answer with the next batch of rows.
+    pub fn fetch(&mut self, call: &Call<'_>, read_index: Option<u64>, batch_bytes: u64) -> Result<Vec<u8>> {
+        let mut rows = Rows::new(MAX_RESULT_BYTES as usize, Some(batch_bytes));
+        self.guarded(call, |connection| connection.fetch(call, &mut rows, |_, _| ()))?;
+        Ok(answer(rows, read_index))
     }
 
     /// Returns the encoded names of the tables that a query reads, or nil.

@@ -164,13 +164,23 @@ fn on_exclusive(slot: &Slot, name: &str, request: &mut Decoder<'_>, callback: Ca
     Ok(nothing())
 }
 
+/// Closes the cursor before a request that does other work on its connection.
+fn close_abandoned_cursor(connection: &mut Connection, request: &str) {
+    connection.cursor.take_if(|_| !matches!(request, "fetch" | "in_transaction"));
+}
+
 fn on_writer(writer: &mut Writer, call: &Call<'_>, name: &str, request: &mut Decoder<'_>) -> Reply {
+    close_abandoned_cursor(writer.as_mut(), name);
     match name {
         "write" => {
             return writer.write(call, request.blob()?, request.boolean()?, request.optional(Decoder::unsigned)?)
         }
         "begin" => return writer.begin(call, request.boolean()?, request.integer()?),
-        "run" => return writer.run(call, request.blob()?, request.optional(Decoder::unsigned)?),
+        "run" => {
+            let (command, max_size) = (request.blob()?, request.optional(Decoder::unsigned)?);
+            return writer.run(call, command, max_size, request.optional(Decoder::unsigned)?);
+        }
+        "fetch" => return writer.fetch(call, request.unsigned()?),
         "commit" => return writer.commit(call, request.blob()?),
         _ => call.lift_limits(),
     }
@@ -185,11 +195,17 @@ fn on_writer(writer: &mut Writer, call: &Call<'_>, name: &str, request: &mut Dec
 }
 
 fn on_reader(reader: &mut Reader, call: &Call<'_>, name: &str, request: &mut Decoder<'_>) -> Result<Vec<u8>> {
+    close_abandoned_cursor(reader.as_mut(), name);
     match name {
         "query" => {
-            let (read_index, sql) = (request.optional(Decoder::unsigned)?, request.text()?);
-            let answer = reader.query(call, sql, *request, read_index)?;
-            return Ok(encoded(|out| out.blob(&answer)));
+            let (read_index, batch_bytes) =
+                (request.optional(Decoder::unsigned)?, request.optional(Decoder::unsigned)?);
+            let answer = reader.query(call, request.text()?, *request, read_index, batch_bytes)?;
+            return Ok(reader.as_mut().batch(&answer));
+        }
+        "fetch" => {
+            let answer = reader.fetch(call, request.optional(Decoder::unsigned)?, request.unsigned()?)?;
+            return Ok(reader.as_mut().batch(&answer));
         }
         "tables_read" => return reader.tables_read(call, request.text()?),
         "begin" => return reader.begin(call).map(number),

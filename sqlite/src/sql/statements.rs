@@ -6,7 +6,7 @@ use super::connection::Connection;
 use super::error::{Error, Result, Stop};
 use super::flags::PREVENTS_BATCHING;
 use super::msgpack::{Decoder, Encode, Value};
-use super::prepared::Rows;
+use super::prepared::{Prepared, Rows};
 use super::raw::Db;
 use super::rules::{Effects, MODULES};
 use super::syntax::{DumpStatement, Kind, CREATE_SEQUENCES};
@@ -23,7 +23,7 @@ pub struct Answer {
 
 impl Answer {
     pub fn empty() -> Self {
-        Answer { rows: Rows::new(MAX_RESULT_BYTES), changes: 0, row_id: None }
+        Answer { rows: Rows::new(MAX_RESULT_BYTES, None), changes: 0, row_id: None }
     }
 
     pub fn append_to(self, out: &mut Vec<u8>, has_row_id: bool) {
@@ -34,6 +34,23 @@ impl Answer {
             out.value(self.row_id.map_or(Value::Null, Value::Integer));
         }
     }
+}
+
+/// Returns the number of changed rows and the inserted row id of the statement that has just run once. SQLite counts
+/// the changes only at the last row.
+fn changes_of(db: &Db, prepared: &Prepared) -> (i64, Option<i64>) {
+    let changes = if prepared.kind.is_dml() && !prepared.is_paused { db.changes() } else { 0 };
+    let has_inserted = changes > 0 && prepared.inserts_row_id;
+    (changes, Some(db.last_row_id()).filter(|id| has_inserted && (*id != 0 || prepared.kind == Kind::Insert)))
+}
+
+/// Returns the answers to a command whose statement has paused, with its next batch of rows.
+pub fn fetch(connection: &mut Connection, call: &Call<'_>, batch_bytes: u64) -> Result<Vec<u8>> {
+    let (mut rows, mut out) = (Rows::new(MAX_RESULT_BYTES, Some(batch_bytes)), Vec::new());
+    let (changes, row_id) = connection.fetch(call, &mut rows, changes_of)?;
+    call.check()?;
+    Answer { rows, changes, row_id }.append_to(out.array(1), true);
+    Ok(out)
 }
 
 pub struct Statements<'a> {
@@ -48,7 +65,8 @@ pub struct Statements<'a> {
 }
 
 impl Statements<'_> {
-    pub fn run(&mut self, command: &Command<'_>, has_row_ids: bool) -> Result<Vec<u8>> {
+    /// With `batch_bytes`, a command that runs one statement once may return only its first batch of rows.
+    pub fn run(&mut self, command: &Command<'_>, has_row_ids: bool, batch_bytes: Option<u64>) -> Result<Vec<u8>> {
         let (mut out, mut decoder) = (Vec::new(), command.statements);
         out.array(command.count);
         for position in 0..command.count {
@@ -60,7 +78,8 @@ impl Statements<'_> {
             } else if let Some(statement) = DumpStatement::of(sql) {
                 self.run_from_dump(statement).and_then(|()| skip(&mut decoder, runs))
             } else {
-                self.run_one(sql, &mut decoder, runs, command.is_batch)
+                let rows = Rows::new(MAX_RESULT_BYTES, batch_bytes.filter(|_| command.count == 1 && runs == 1));
+                self.run_one(sql, &mut decoder, runs, command.is_batch, rows)
             };
             let effects = self.call.effects.take();
             self.effects.add(&effects);
@@ -87,10 +106,17 @@ impl Statements<'_> {
     }
 
     /// Runs a statement for each row of its parameters.
-    fn run_one(&mut self, sql: &str, parameters: &mut Decoder<'_>, runs: usize, is_batch: bool) -> Result<Answer> {
+    fn run_one(
+        &mut self,
+        sql: &str,
+        parameters: &mut Decoder<'_>,
+        runs: usize,
+        is_batch: bool,
+        rows: Rows,
+    ) -> Result<Answer> {
         let call = self.call;
         self.connection.with_statement(call, sql, |db, prepared| {
-            let (mut answer, kind) = (Answer::empty(), prepared.kind);
+            let (mut answer, kind) = (Answer { rows, changes: 0, row_id: None }, prepared.kind);
             if kind == Kind::Vacuum {
                 return Err(Error::not_supported(NO_VACUUM));
             }
@@ -99,10 +125,10 @@ impl Statements<'_> {
             }
             for _ in 0..runs {
                 prepared.run(call, parameters, &mut answer.rows)?;
-                answer.changes += if kind.is_dml() { db.changes() } else { 0 };
+                let (changes, row_id) = changes_of(db, prepared);
+                answer.changes += changes;
+                answer.row_id = row_id.filter(|_| runs == 1);
             }
-            let has_inserted = answer.changes > 0 && runs == 1 && prepared.inserts_row_id;
-            answer.row_id = Some(db.last_row_id()).filter(|id| has_inserted && (*id != 0 || kind == Kind::Insert));
             Ok(answer)
         })
     }

@@ -14,7 +14,7 @@ use super::functions::define_total_changes;
 use super::msgpack::{encoded, nothing, Encode};
 use super::raw::{Db, Statement};
 use super::rules::{Access, Effects, SETTING_PRAGMAS};
-use super::statements::{Answer, Statements};
+use super::statements::{self, Answer, Statements};
 use super::syntax::{is_plain_vacuum, Kind};
 use crate::storage::{Overlay, Piece, ENTRY_OVERHEAD_BYTES};
 
@@ -96,7 +96,7 @@ impl Writer {
             }
             writer.open_transaction(0)?;
             call.is_script.set(true);
-            let result = writer.statements(call, &command, !command.is_from_old_client)?;
+            let result = writer.statements(call, &command, !command.is_from_old_client, None)?;
             writer.finish(call, result)
         })
     }
@@ -110,12 +110,23 @@ impl Writer {
         })
     }
 
-    pub fn run(&mut self, call: &Call<'_>, command: &[u8], max_size: Option<u64>) -> Reply {
+    pub fn run(&mut self, call: &Call<'_>, command: &[u8], max_size: Option<u64>, batch_bytes: Option<u64>) -> Reply {
         self.must_be_open()?;
         self.limit_size(max_size);
         self.guarded(call, true, |writer| {
-            let answers = writer.statements(call, &Command::read(command)?, true)?;
-            Ok(encoded(|out| out.blob(&answers)))
+            let answers = writer.statements(call, &Command::read(command)?, true, batch_bytes)?;
+            Ok(writer.connection.batch(&answers))
+        })
+    }
+
+    /// Continues the statement that `run` has paused.
+    pub fn fetch(&mut self, call: &Call<'_>, batch_bytes: u64) -> Reply {
+        self.must_be_open()?;
+        self.guarded(call, true, |writer| {
+            writer.transaction.position = Some(0);
+            let answers = statements::fetch(&mut writer.connection, call, batch_bytes)?;
+            writer.transaction.position = None;
+            Ok(writer.connection.batch(&answers))
         })
     }
 
@@ -200,6 +211,7 @@ impl Writer {
         self.has_own_schema |= self.transaction.effects.changes_schema;
         self.has_own_settings |= self.transaction.effects.changes_settings;
         result.map_err(|error| {
+            self.connection.cursor = None;
             let error = match call.explain(error) {
                 error @ Error::Sqlite(..) => self.overlay.failure().map_or(error, Error::from),
                 other => other,
@@ -252,9 +264,15 @@ impl Writer {
         Ok(())
     }
 
-    fn statements(&mut self, call: &Call<'_>, command: &Command<'_>, has_row_ids: bool) -> Result<Vec<u8>> {
+    fn statements(
+        &mut self,
+        call: &Call<'_>,
+        command: &Command<'_>,
+        has_row_ids: bool,
+        batch_bytes: Option<u64>,
+    ) -> Result<Vec<u8>> {
         let Writer { connection, may_batch, transaction: Transaction { effects, position, .. }, .. } = self;
-        Statements { connection, call, effects, may_batch, position }.run(command, has_row_ids)
+        Statements { connection, call, effects, may_batch, position }.run(command, has_row_ids, batch_bytes)
     }
 
     /// `VACUUM` attaches a temporary database, so it runs without the rules.

@@ -17,8 +17,9 @@ from ...._model.store_interface import Host
 from ...controls import check_command, check_in_transaction, frees_space
 from ...errors import stale_snapshot
 from ...format import NO_RESULTS, Action, Begin, Request, read_request, read_texts
-from ...syntax import Kind, classify
+from ...syntax import Kind, classify, is_write
 from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
+from ..transfers import Transfer, batch_bytes, cursor_lost
 from ..write_lock import BATCH_TIME_LIMIT_S, OpenTransaction, WriteLock
 from .file import PageFile
 from .library import WRITE_FAILURES, NeedsThread, Stopped
@@ -179,9 +180,10 @@ class PageLeader(WriteLock[OpenTransaction]):
             check_in_transaction(read_texts(request.command), options.foreign_keys)
             if not batch.full:
                 writer.begin(options.foreign_keys, options.last_row_id)
-                run = partial(writer.run, max_size=self._file.size_bytes + _QUOTA_MARGIN_BYTES)
+                max_size = self._file.size_bytes + _QUOTA_MARGIN_BYTES
+                run = partial(writer.run, max_size=max_size, batch_bytes=_MAX_AUTOCOMMIT_ANSWER_BYTES)
                 answers = self._watched(run, request.command, deadline=time.monotonic() + BATCH_TIME_LIMIT_S)
-                if len(answers) <= _MAX_AUTOCOMMIT_ANSWER_BYTES:
+                if len(answers) <= _MAX_AUTOCOMMIT_ANSWER_BYTES and not writer.has_more_rows:
                     return self._accept(self._watched(writer.commit, answers, deadline=None))
         except WRITE_FAILURES:
             pass  # the interactive transaction reports it, and keeps what `OR FAIL` keeps
@@ -203,16 +205,25 @@ class PageLeader(WriteLock[OpenTransaction]):
         self._writer.rollback()
 
     def _step(self, tx: OpenTransaction, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
-        writer = self._writer
+        writer, transfer, tx.transfer = self._writer, tx.transfer, None
         try:
+            if request.header is not None and request.header.after is not None:
+                if transfer is None or not transfer.is_next(request.header.after):
+                    raise cursor_lost()
+                answers = self._watched(writer.fetch, batch_bytes(request.header), deadline=proposal.deadline)
+                return self._reply(tx, transfer, answers)
             if request.action is Action.RUN:
                 statements = read_texts(request.command)
                 check_in_transaction(statements, tx.options.foreign_keys)
                 if batch.full and not frees_space(statements):
                     self._abort("the database has reached its quota")
                     return FULL
-                run = self._within_quota(writer.run, statements)
-                return Reply(self._watched(run, request.command, deadline=proposal.deadline))
+                run = self._within_quota(partial(writer.run, batch_bytes=batch_bytes(request.header)), statements)
+                answers = self._watched(run, request.command, deadline=proposal.deadline)
+                if request.header is None:
+                    return Reply(answers)
+                tx.latest_sql = statements
+                return self._reply(tx, Transfer(self._limits), answers)
             commit = self._watched(writer.commit, NO_RESULTS, deadline=proposal.deadline)
         except WRITE_FAILURES as error:
             rejection = self._write_rejection(error)
@@ -225,3 +236,13 @@ class PageLeader(WriteLock[OpenTransaction]):
         self._end("it changed nothing")
         writer.discard()
         return Reply(NO_RESULTS)
+
+    def _reply(self, tx: OpenTransaction, transfer: Transfer, answers: bytes) -> Reply:
+        try:
+            reply = transfer.reply(answers, self._writer.has_more_rows)
+        except Refused:
+            if any(is_write(sql) for (sql,) in tx.latest_sql):  # its caller sees it fail, so its changes must not stay
+                self._writer.rollback()
+            raise
+        tx.transfer = transfer
+        return Reply(reply)

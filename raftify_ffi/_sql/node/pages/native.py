@@ -197,7 +197,19 @@ class Snapshot:
 
 
 class Connection(UserFunctions):
-    """What the write connection and the read connections share."""
+    """What the write connection and the read connections share.
+
+    With `batch_bytes`, a statement pauses once its rows have that size, and becomes the connection's cursor. `fetch`
+    continues it, and the last batch is empty. An error closes the cursor, and so does any other call that runs SQL.
+    """
+
+    #: Whether the latest answer is a batch that `fetch` continues.
+    has_more_rows = False
+
+    def _batch(self, request: str, *arguments: object, seconds: float | None = None, quick: bool = False) -> bytes:
+        answer: bytes
+        answer, self.has_more_rows = self._run(request, *arguments, seconds=seconds, quick=quick)
+        return answer
 
     def interrupt(self) -> None:
         """Makes the running call raise `Stopped`. It never affects a later call. Thread-safe."""
@@ -249,11 +261,21 @@ class Writer(Connection):
         """Begins an interactive transaction, in which `changes()` starts at 0."""
         self._run("begin", foreign_keys, last_row_id)
 
-    def run(self, command: bytes, seconds: float | None = None, *, max_size: int | None = None) -> bytes:
+    def run(
+        self,
+        command: bytes,
+        seconds: float | None = None,
+        *,
+        max_size: int | None = None,
+        batch_bytes: int | None = None,
+    ) -> bytes:
         """Runs a command in the open transaction, and returns its answers. A failure that leaves the transaction open
-        keeps the changes that SQLite keeps."""
-        answers: bytes = self._run("run", command, max_size, seconds=seconds)
-        return answers
+        keeps the changes that SQLite keeps. Only a command that runs one statement once is answered in batches."""
+        return self._batch("run", command, max_size, batch_bytes, seconds=seconds)
+
+    def fetch(self, batch_bytes: int, seconds: float | None = None) -> bytes:
+        """Returns answers with the next batch of rows. The last has the statement's row count and row id."""
+        return self._batch("fetch", batch_bytes, seconds=seconds)
 
     def commit(self, result: bytes, seconds: float | None = None) -> Commit:
         """Commits the open transaction. It stays open if a deferred constraint fails."""
@@ -286,11 +308,15 @@ class Reader(Connection):
         read_index: int | None = None,
         *,
         quick: bool = False,
+        batch_bytes: int | None = None,
     ) -> bytes:
         """Returns the answer to a query, with `read_index` as its third item unless that is None. A statement that
         writes is refused with the code `raftify.sql_changes`."""
-        answer: bytes = self._run("query", read_index, sql, parameters, seconds=seconds, quick=quick)
-        return answer
+        return self._batch("query", read_index, batch_bytes, sql, parameters, seconds=seconds, quick=quick)
+
+    def fetch(self, batch_bytes: int, read_index: int | None = None) -> bytes:
+        """Returns an answer with the next batch of rows."""
+        return self._batch("fetch", read_index, batch_bytes)
 
     def tables_read(self, sql: str) -> frozenset[str] | None:
         """Returns the tables that a query reads, in lower case, or None if its result depends on anything else. The

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from ...._errors import Refused
-from ...format import SessionQuery
+from ...format import RequestHeader, SessionQuery
 from ..limits import Watchdog, WriteLimits
 from ..queries import TOO_MUCH_MEMORY, KnownQuery, Reader, too_many_temporary_files
+from ..transfers import Transfer, batch_bytes
 from . import native
 from .library import Damaged, NeedsThread, Stopped
 
@@ -33,14 +35,34 @@ class PageReader(Reader):
 
     def run_on_loop(self, query: SessionQuery) -> bytes | None:
         try:
-            return self._connection.query(query.sql, query.parameters, quick=True)
+            return self._query(query, quick=True)
         except (NeedsThread, Stopped, Damaged):
             return None
 
     def run(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
+        return self._watched(partial(self._query, query), must_stop)
+
+    def fetch(self, transfer: Transfer, header: RequestHeader, must_stop: Callable[[], str]) -> bytes:
+        self.transfer = None
+        fetch = partial(self._connection.fetch, batch_bytes(header), self.read_index)
+        return self._reply(transfer, self._watched(fetch, must_stop))
+
+    def _query(self, query: SessionQuery, *, quick: bool = False) -> bytes:
+        self.transfer, size = None, batch_bytes(query.header)
+        answer = self._connection.query(
+            query.sql, query.parameters, None, self.read_index, quick=quick, batch_bytes=size
+        )
+        return answer if size is None else self._reply(Transfer(self._limits), answer)
+
+    def _reply(self, transfer: Transfer, answer: bytes) -> bytes:
+        reply = transfer.reply(answer, self._connection.has_more_rows)
+        self.transfer = None if transfer.header is None else transfer
+        return reply
+
+    def _watched(self, read: Callable[[], bytes], must_stop: Callable[[], str]) -> bytes:
         with self._watchdog.watching(self._connection, must_stop) as watch:
             try:
-                return self._connection.query(query.sql, query.parameters, None, self.read_index)
+                return read()
             except Damaged as error:
                 self._on_damage(error)
                 raise
