@@ -10,7 +10,7 @@ import json
 import shutil
 import sys
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -78,6 +78,15 @@ def printable(text: str) -> str:
 
 def print_json(value: object) -> None:
     click.echo(escape_json(json.dumps(value, indent=2, ensure_ascii=False)))
+
+
+def print_json_array(pages: Iterable[Sequence[object]]) -> None:
+    """Like `print_json` for the items of all pages, but holds only one page at a time."""
+    start = "["
+    for page in filter(None, pages):
+        click.echo(start + escape_json(json.dumps(page, indent=2, ensure_ascii=False))[1:-2], nl=False)
+        start = ","
+    click.echo("[]" if start == "[" else "\n]")
 
 
 def console() -> Console:

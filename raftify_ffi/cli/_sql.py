@@ -7,6 +7,7 @@ import contextlib
 import re
 import shlex
 from collections.abc import Iterator, Sequence
+from operator import length_hint
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -21,8 +22,12 @@ if TYPE_CHECKING:
     from raftify_ffi import RaftServiceClient
 
     from .._sql.client.blocking_sessions import BlockingSession
+    from .._sql.client.results import Result
     from ..kit import Rows
 
+#: A result is formatted one page at a time. A page ends after this many values, or this much text.
+_PAGE_VALUES: Final = 10_000
+_PAGE_CHARS: Final = 512 << 10
 #: The minimum width of a column in a table that must wrap. If the terminal is narrower, each row gets its own table.
 _MIN_COLUMN_CHARS: Final = 12
 #: Text that a table puts in quotes, because it would look like a value of another type, or like such quoted text.
@@ -32,6 +37,8 @@ _AMBIGUOUS_TEXT: Final = re.compile(r"[\s']*(NULL|-?Infinity|base64:\S*)[\s']*")
 def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
     """Runs one statement, as a query if it changes nothing and otherwise on every node, or several in one
     transaction."""
+    from .._client.caller import caller_of
+    from .._sql.client.queries import run_query
     from .._sql.client.scripts import check_comments, statements_of
     from .._sql.errors import QUERY_WRITES
     from ..kit import SqliteStore
@@ -46,12 +53,14 @@ def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: 
     if len(statements) == 1:
         (sql,) = statements
 
-    async def work(client: RaftServiceClient) -> list[Rows]:
+    per_batch = not _has_timeout_option()
+
+    async def work(client: RaftServiceClient) -> Sequence[Result]:
         db = SqliteStore.on(client)
         if len(statements) > 1:
             return await db.executescript(sql, timeout=timeout)
         try:
-            return [await db.query(sql, parameters, timeout=timeout)]
+            return [await run_query(caller_of(client), sql, parameters, timeout, per_batch=per_batch)]
         except Refused as error:
             if error.code != QUERY_WRITES:
                 raise
@@ -59,6 +68,10 @@ def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: 
 
     with _on_database():
         _show(_cluster.change(addr, timeout, work), output)
+
+
+def _has_timeout_option() -> bool:
+    return click.get_current_context().get_parameter_source("timeout") is not ParameterSource.DEFAULT
 
 
 @contextlib.contextmanager
@@ -87,29 +100,53 @@ def _session(addrs: Sequence[str], timeout: float) -> Iterator[BlockingSession]:
     settings.is_stale = _endpoints.reads_stale()
     if (url := _endpoints.chosen_url()) is not None and "statement_timeout" in url.options:
         settings.statement_timeout = duration_option("statement_timeout", url.options["statement_timeout"])
-    if click.get_current_context().get_parameter_source("timeout") is not ParameterSource.DEFAULT:
+    if _has_timeout_option():
         settings.statement_timeout = timeout
     with _on_database(), contextlib.closing(BlockingSession(settings)) as session:
         session.call(lambda it: it.db.query("SELECT 1", timeout=timeout))
         yield session
 
 
-def _show(found: list[Rows], output: str | None) -> None:
+def _show(found: Sequence[Result], output: str | None) -> None:
     if _render.wants_json(output):
-        shown = [_plain(rows) for rows in found]
-        _render.print_json(shown[0] if len(shown) == 1 else shown)
+        if len(found) == 1 and found[0].columns:
+            _render.print_json_array(map(_plain_rows, _pages(found[0])))
+        else:
+            shown = [_plain(rows) for rows in found]
+            _render.print_json(shown[0] if len(shown) == 1 else shown)
         return
     for rows in found:
         if rows.columns:
-            _print(rows)
+            printed = 0
+            for page in _pages(rows):
+                _print(page, printed + 1)
+                printed += len(page)
     changes = [rows.rowcount for rows in found if not rows.columns]
     if changes:
         click.echo(f"{sum(changes)} {'row' if sum(changes) == 1 else 'rows'} changed")
 
 
-def _plain(rows: Rows) -> Any:
+def _pages(result: Result) -> Iterator[Rows]:
+    """Yields the rows of a result in at least one page."""
+    from ..kit import Rows
+
+    page, chars = Rows(columns=result.columns), 0
+    for row in result:
+        if chars >= _PAGE_CHARS or len(page) * len(row) >= _PAGE_VALUES:
+            yield page
+            page, chars = Rows(columns=result.columns), 0
+        page.append(row)
+        chars += sum(map(length_hint, row))
+    yield page
+
+
+def _plain_rows(page: Rows) -> Any:
+    return _calls.plain(page.dicts())
+
+
+def _plain(rows: Result) -> Any:
     """Converts the result of a statement to values that JSON supports."""
-    return _calls.plain(rows.dicts()) if rows.columns else {"changed": rows.rowcount}
+    return [row for page in _pages(rows) for row in _plain_rows(page)] if rows.columns else {"changed": rows.rowcount}
 
 
 def _cell(value: object) -> object:
@@ -119,14 +156,14 @@ def _cell(value: object) -> object:
     return f"'{shown}'" if isinstance(shown, str) and _AMBIGUOUS_TEXT.fullmatch(shown) else shown
 
 
-def _print(rows: Rows) -> None:
-    """Prints the rows of a statement for people."""
+def _print(rows: Rows, first_number: int) -> None:
+    """Prints a page of rows for people."""
     console = _render.console()
     plain = [[_cell(value) for value in row] for row in rows]
     table = _render.table(None, rows.columns, plain)
     whole = console.measure(table, options=console.options.update(max_width=1 << 20)).maximum
     if plain and whole > console.width and len(rows.columns) * _MIN_COLUMN_CHARS > console.width:
-        for number, row in enumerate(plain, start=1):
+        for number, row in enumerate(plain, start=first_number):
             console.print(
                 _render.table(f"row {number}", ("column", "value"), list(zip(rows.columns, row, strict=True)))
             )
@@ -172,7 +209,8 @@ def sql(
 
         raftify_cli sql .dump > dump.sql
 
-    In the shell and in imports, a statement may take 60 seconds unless you pass --timeout.
+    Unless you pass --timeout, a large result may take as long as its rows keep arriving, and a statement in the shell
+    or in an import may take 60 seconds.
     """
     from ..kit import Rows
     from . import _sql_dumps

@@ -375,7 +375,7 @@ def print_dump(session: BlockingSession) -> None:
             sys.stdout.flush()
             sys.stdout.buffer.writelines(line.encode() for line in spool)
             return
-        while text := "".join(islice(spool, _PAGE_ROWS)):
+        while text := "".join(spool.readlines(CHUNK_BYTES)):
             _render.raw(text.removesuffix("\n"))
 
 
@@ -404,21 +404,22 @@ def _rows(session: BlockingSession, table: TableRows) -> Iterator[tuple[Any, ...
         sql += f" WHERE ({', '.join(table.key)}) > ({collated(marks)})" if last else ""
         sql += f" ORDER BY {collated(table.key)} LIMIT {limit}" if table.key else f" LIMIT {limit} OFFSET {done}"
         try:
-            rows: list[tuple[Any, ...]] = session.call(lambda it: it.execute(sql, [values]))  # noqa: B023
+            rows = session.call(lambda it: it.execute_spooled(sql, [values]))  # noqa: B023
         except Refused as error:
             if str(error).startswith("Could not decode to UTF-8") and not as_bytes:
                 as_bytes = True
             elif error.code == "sqlite3.DataError" and limit > 1:
-                limit = max(1, limit // 8)  # the page is too large for one reply
+                limit = max(1, limit // 8)  # the page is too large for an older node, or for max_result_bytes
             else:
                 raise
             continue
-        if as_bytes:
-            rows = [tuple(map(_untagged, row)) for row in rows]
-        yield from rows
-        if len(rows) < limit:
+        page_end = done + limit
+        for found in rows:
+            row = tuple(map(_untagged, found)) if as_bytes else found
+            last, done = row[len(table.columns) :], done + 1
+            yield row
+        if done < page_end:
             return
-        last, done = rows[-1][len(table.columns) :], done + len(rows)
 
 
 def _tagged(column: str) -> str:

@@ -12,6 +12,7 @@ from typing import Final
 
 from .._errors import RaftError
 from .._sql.client.blocking_sessions import BlockingSession
+from .._sql.client.results import Result
 from .._sql.dumps import schema_of, terminated
 from .._sql.format import Rows
 from .._sql.syntax import Kind, classify
@@ -39,7 +40,7 @@ class Quit(Exception):
 class Shell:
     """Runs lines of SQL and dot commands."""
 
-    def __init__(self, session: BlockingSession, show: Callable[[Rows], None]) -> None:
+    def __init__(self, session: BlockingSession, show: Callable[[Result], None]) -> None:
         self._session = session
         self._show = show
         self._depth = 0
@@ -111,10 +112,10 @@ class Shell:
             if rows.columns or classify(sql).kind is Kind.WRITE:
                 self._show(rows)
 
-    def _execute(self, sql: str) -> Rows:
+    def _execute(self, sql: str) -> Result:
         was_open = self._session.session.in_transaction
         try:
-            return self._session.call(lambda session: session.execute(sql))
+            return self._session.call(lambda session: session.execute_spooled(sql))
         except KeyboardInterrupt:
             self._session.call(lambda session: session.rollback())
             if was_open and classify(sql).verb not in ("COMMIT", "END", "RELEASE"):
@@ -151,7 +152,7 @@ class Shell:
         glob = pattern.lower().replace("[", "[[]").replace("%", "*").replace("_", "?")
         return [
             (kind, name, sql)
-            for kind, name, table, sql in schema_of(self._execute)
+            for kind, name, table, sql in schema_of(lambda sql: list(self._execute(sql)))
             if fnmatchcase(table.lower(), glob) and not name.startswith("sqlite_")
         ]
 

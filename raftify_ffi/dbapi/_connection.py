@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 from .._errors import ClusterMismatch, InvalidArgument, InvalidConfig, RaftError, Refused
 from .._ffi.durations import Duration
 from .._sql.client.blocking_sessions import BlockingSession
+from .._sql.client.results import Result
 from .._sql.client.scripts import statements_of
 from .._sql.client.sessions import Session
 from .._sql.format import VALUE_TYPES, Parameters, Rows
@@ -201,11 +202,11 @@ class Connection:
     def _is_legacy(self) -> bool:
         return self._autocommit == LEGACY_TRANSACTION_CONTROL
 
-    def _execute(self, sql: str, rows: list[Parameters]) -> tuple[Rows, int]:
+    def _execute(self, sql: str, rows: list[Parameters]) -> tuple[Result, int]:
         """Runs a cursor's statement. Returns its result, and the rowid of the connection's latest insert."""
         begins = self._is_legacy and self.isolation_level is not None
         immediate = self.isolation_level in ("IMMEDIATE", "EXCLUSIVE")
-        result = self._call(lambda session: session.execute(sql, rows, begins=begins, immediate=immediate))
+        result = self._call(lambda session: session.execute_spooled(sql, rows, begins=begins, immediate=immediate))
         return result, self._runner.session.last_row_id
 
     @property
@@ -247,7 +248,7 @@ class Connection:
         if self._is_legacy:
             self.commit()
         for sql in statements:
-            self._call(partial(Session.execute, sql=sql))
+            self._call(partial(Session.execute_spooled, sql=sql))
 
     def commit(self) -> None:
         """Commits the open transaction, if there is one.
@@ -306,7 +307,11 @@ class Connection:
 
 @rejecting_unsupported
 class Cursor:
-    """A cursor, like `sqlite3.Cursor`. `execute` receives all rows, so fetching them never waits."""
+    """A cursor, like `sqlite3.Cursor`. `execute` receives all rows, so fetching them never waits for the cluster.
+
+    Beyond a few megabytes, they are kept in a temporary file until the cursor has returned them all, runs another
+    statement or is closed.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -336,7 +341,7 @@ class Cursor:
         self._set_result(result, result.rowcount if _kind(sql) is Kind.WRITE else -1)
         return row_id
 
-    def _set_result(self, rows: Rows, rowcount: int) -> None:
+    def _set_result(self, rows: Result, rowcount: int) -> None:
         (self._columns, self._rows), self.rowcount = converted(rows, self.connection.detect_types), rowcount
         self.description = tuple((name, None, None, None, None, None, None) for name in self._columns) or None
 

@@ -7,8 +7,8 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from .._sql.client.results import Result
 from .._sql.flags import DECLARED_TYPES_FLAG
-from .._sql.format import Rows
 from .._sql.syntax import Kind, classify
 
 _TYPE_IN_NAME: Final = re.compile(r"\[([^[\]]*)]")
@@ -24,7 +24,7 @@ def requesting_types(sql: str, detect_types: int) -> str:
     return DECLARED_TYPES_FLAG + sql if has_columns else sql
 
 
-def converted(rows: Rows, detect_types: int) -> tuple[tuple[str, ...], Iterator[tuple[Any, ...]]]:
+def converted(rows: Result, detect_types: int) -> tuple[tuple[str, ...], Iterator[tuple[Any, ...]]]:
     """Returns the names of a result's columns, and its rows. Each row is converted when it is fetched."""
     if not detect_types:
         return rows.columns, iter(rows)

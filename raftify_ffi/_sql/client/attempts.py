@@ -5,7 +5,7 @@ with a statement that its caller saw fail.
 
 - Only the request that is logged goes through the client's session, which finds out its outcome. Any other could wait
   there for the write lock, and hold back the commit of another transaction (`write_gate.py`).
-- A statement is safe to repeat, because the leader knows its number.
+- A statement is safe to repeat, because the leader knows its number. So is the request for a batch of its result.
 - `BEGIN` is never repeated under the same id. A delayed copy could reopen the transaction on a later leader, with other
   data than its caller has seen. Later requests carry the token from its reply, so they cannot run on such a copy.
 """
@@ -17,7 +17,7 @@ import contextlib
 import os
 import socket
 import time
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -29,12 +29,16 @@ from ..._model.background import spawn
 from ..._util.cancel_scope import CancelScope, shielded, within_seconds
 from ..errors import ROLLED_BACK, mark_retryable, sql_error, was_lost
 from ..format import (
+    BATCH_BYTES,
     CANCEL_PREFIX,
     HEARTBEAT_INTERVAL_S,
     ID_BYTES,
     NO_RESULTS,
     Action,
+    BatchHeader,
     Begin,
+    RequestHeader,
+    split_batch,
     split_token,
     write_request,
 )
@@ -47,6 +51,14 @@ _LOGGED_ACTIONS: Final = (Action.COMMIT, Action.WRITE)
 
 #: The rollbacks and cancellations that are being sent, on any event loop.
 _cleanups: Final[set[asyncio.Task[None]]] = set()
+
+
+#: Gets each batch of a result but the last.
+OnBatch = Callable[[bytes], object]
+
+
+def request_header(after: BatchHeader | None = None) -> RequestHeader:
+    return RequestHeader(BATCH_BYTES, after)
 
 
 def transaction_ended() -> Refused:
@@ -69,9 +81,13 @@ async def _send_cancel(caller: Caller, id: bytes) -> None:
         await caller.ask_stale(CANCEL_PREFIX + id, _ROLLBACK_TIMEOUT_S)
 
 
-async def cancel_sql(caller: Caller, id: bytes) -> None:
+def start_cancel(caller: Caller, id: bytes) -> asyncio.Task[None]:
     """Tries to stop the SQL with this id, on the node that answers this client's queries."""
-    await shielded(_clean_up(_send_cancel(caller, id)))
+    return _clean_up(_send_cancel(caller, id))
+
+
+async def cancel_sql(caller: Caller, id: bytes) -> None:
+    await shielded(start_cancel(caller, id))
 
 
 async def _cancel_on_leader(caller: Caller, id: bytes) -> None:
@@ -142,8 +158,26 @@ class Attempt:
             self._end()
 
     async def send(self, action: Action, command: bytes, limit: float | None) -> bytes:
-        """Sends a statement or the commit, and returns the reply."""
+        """Sends a statement or the commit, and returns the reply. Pass a statement's reply to `receive`."""
         return await self._checked(action, self._request(action, command, limit))
+
+    async def receive(self, reply: bytes, on_batch: OnBatch, limit: float | None) -> bytes:
+        """Receives the rest of a statement's result, and returns its last batch. If `on_batch` raises, the attempt is
+        rolled back, because the statement may have written."""
+        header, answer = split_batch(reply)
+        if header is None:
+            return answer
+        return await self._checked(Action.RUN, self._receive(header, answer, on_batch, limit))
+
+    async def _receive(
+        self, header: BatchHeader | None, answer: bytes, on_batch: OnBatch, limit: float | None
+    ) -> bytes:
+        started = time.monotonic()
+        while header is not None:
+            on_batch(answer)
+            # It is a statement without SQL, so that a leader of an older release reports the lost transaction.
+            header, answer = split_batch(await self._request(Action.RUN, b"", remaining(limit, started), header))
+        return answer
 
     async def roll_back(self) -> None:
         """Ends the attempt, and interrupts its pending request unless that is the commit."""
@@ -184,7 +218,7 @@ class Attempt:
             self.is_open = self._is_admitted = True
             while True:
                 self._requests = 1
-                request = write_request(self._id, 1, Action.BEGIN, first, options, token=b"")
+                request = write_request(self._id, 1, Action.BEGIN, first, options, b"", request_header())
                 try:
                     reply = await caller.propose(request, remaining(limit, started), once=False)
                     self._token, answer = split_token(reply)
@@ -198,11 +232,14 @@ class Attempt:
                 await self._send_rollback(False, remaining(limit, started))
                 self._id = os.urandom(ID_BYTES)
 
-    async def _request(self, action: Action, command: bytes, limit: float | None) -> bytes:
+    async def _request(
+        self, action: Action, command: bytes, limit: float | None, after: BatchHeader | None = None
+    ) -> bytes:
         if self._interruption is not None:
             raise self._interruption
         self._requests += 1
-        request = write_request(self._id, self._requests, action, command, token=self._token)
+        header = request_header(after) if action is Action.RUN else None
+        request = write_request(self._id, self._requests, action, command, None, self._token, header)
         if action not in _LOGGED_ACTIONS:
             self._is_running = True
             try:

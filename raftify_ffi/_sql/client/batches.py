@@ -6,8 +6,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from operator import length_hint
 from typing import Final
 
-from ..format import Parameters, Rows
-from .transactions import SqlTransaction
+from ..format import Parameters
+from .results import Result
+from .transactions import SessionTransaction
 
 #: A character takes up to four bytes, so a batch stays below the default `max_proposal_size`.
 _MAX_BATCH_CHARS: Final = 2 << 20
@@ -15,8 +16,10 @@ _MAX_BATCH_CHARS: Final = 2 << 20
 _OVERHEAD_CHARS: Final = 9
 
 
-async def execute_in_batches(tx: SqlTransaction, sql: str, rows: Sequence[Parameters], timeout: float) -> Rows:
+async def execute_in_batches(tx: SessionTransaction, sql: str, rows: Sequence[Parameters], timeout: float) -> Result:
     """Runs a statement once for each row of parameters. Each request has its own `timeout`."""
+    if len(rows) == 1:
+        return await tx.execute_spooled(sql, rows[0], timeout)
     batches = _batches(rows)
     result = await tx.executemany(sql, next(batches), timeout=timeout)
     for batch in batches:

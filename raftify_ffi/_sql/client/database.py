@@ -8,12 +8,13 @@ from typing import Any, Final, Literal, TypeVar
 from ..._client.blocking import BlockingClient, threads_of
 from ..._client.blocking_watch import BlockingWatch
 from ..._client.caller import Caller, Cluster, caller_of
-from ..._errors import InvalidArgument, InvalidConfig, Refused
+from ..._errors import InvalidArgument, InvalidConfig
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Plain
-from ..._model.wrong_cluster import check_cluster_kind
 from ..format import Begin, Parameters, Rows, read_rows, write_command, write_query, write_statement
 from .calls import calls_of
+from .queries import run_query
+from .results import in_memory
 from .scripts import located_statements, naming_lines
 from .transactions import BlockingSqlTransaction, SqlTransaction
 
@@ -87,16 +88,10 @@ class Database:
         `level="stale"`, one node replies without contacting the others, so the rows may be out of date. That works
         without a majority. If the client's URL has `level=stale`, every query is a stale read.
         """
-        asked = write_query(sql, parameters, self._caller.limit(timeout))
         if level not in ("linearizable", "stale"):
             raise InvalidArgument(f'level={level!r}: the levels are "linearizable" and "stale"')
-        try:
-            if level == "stale":
-                return read_rows(await self._caller.ask_stale(asked, timeout))
-            return read_rows((await self._caller.ask(asked, None, timeout)).data)
-        except Refused as refusal:
-            check_cluster_kind(asked, refusal)
-            raise
+        limit = self._caller.limit(timeout)
+        return await in_memory(await run_query(self._caller, sql, parameters, limit, is_stale=level == "stale"))
 
     def watch(self, sql: str, parameters: Parameters = ()) -> AsyncIterator[Rows]:
         """Returns an async iterator that yields a query's current rows, and new ones whenever they change.

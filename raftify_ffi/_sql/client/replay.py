@@ -10,6 +10,8 @@ import hashlib
 import time
 from typing import Final
 
+from msgspec import Raw, msgpack
+
 from ..._errors import Refused
 from ..errors import ROLLED_BACK, failed_statement, sql_error, was_lost
 from ..format import Action, Begin
@@ -20,12 +22,35 @@ from .write_gate import remaining
 MAX_JOURNAL_BYTES: Final = 16 << 20
 #: The memory of a step besides its command.
 _STEP_BYTES: Final = 160
+_ANSWERS: Final = msgpack.Decoder(list[list[Raw]])
+#: The length of the header of a MessagePack array, by its first byte. That of a short array is one byte.
+_ARRAY_HEADER_BYTES: Final = {0xDC: 3, 0xDD: 5}
+
+
+class ResultDigest:
+    """Hashes a command's rows, columns, row counts and row ids. Leaders may split the same rows into other batches."""
+
+    def __init__(self) -> None:
+        self._hash = hashlib.sha256()
+
+    def add_batch(self, answers: bytes, *, is_last: bool = False) -> None:
+        for columns, rows, *counters in _ANSWERS.decode(answers):
+            encoded = memoryview(rows)
+            self._hash.update(encoded[_ARRAY_HEADER_BYTES.get(encoded[0], 1) :])
+            if is_last:
+                self._hash.update(b"".join(map(memoryview, (columns, *counters))))
+
+    def finish(self, answers: bytes) -> bytes:
+        """Adds the last batch, and returns the digest."""
+        self.add_batch(answers, is_last=True)
+        return self._hash.digest()
 
 
 def _digest(outcome: bytes | Refused) -> bytes:
     if isinstance(outcome, Refused):
-        return b"error" + _digest(ascii((outcome.code, str(outcome), failed_statement(outcome))).encode())
-    return hashlib.sha256(outcome).digest()
+        text = ascii((outcome.code, str(outcome), failed_statement(outcome)))
+        return b"error" + hashlib.sha256(text.encode()).digest()
+    return outcome
 
 
 def _not_replayed(reason: str) -> Refused:
@@ -44,6 +69,7 @@ class Journal:
         self._obstacle = ""
 
     def add(self, command: bytes, outcome: bytes | Refused) -> None:
+        """Records a command with its `ResultDigest` or its error."""
         self._size += len(command) + _STEP_BYTES
         if self._size > MAX_JOURNAL_BYTES:
             self.discard(f"its statements and parameters exceed {MAX_JOURNAL_BYTES >> 20} MiB")
@@ -70,7 +96,8 @@ class Journal:
         for number, (command, digest) in enumerate(steps, start=1):
             outcome: bytes | Refused
             try:
-                outcome = await attempt.send(Action.RUN, command, remaining(limit, started))
+                result, reply = ResultDigest(), await attempt.send(Action.RUN, command, remaining(limit, started))
+                outcome = result.finish(await attempt.receive(reply, result.add_batch, remaining(limit, started)))
             except Refused as error:
                 if was_lost(error):
                     return False

@@ -43,13 +43,15 @@ from ..format import (
 )
 from ..syntax import CONTROL_VERBS, SETTING_PRAGMAS, Kind, classify, parse_control, pin_changes, unpin_changes
 from ..tokens import quoted, words_of
-from .attempts import cancel_sql
+from .attempts import cancel_sql, request_header
 from .batches import execute_in_batches
 from .calls import calls_of
 from .database import Database
 from .like import CaseSensitiveLike
 from .pragmas import connection_pragma, run_pragma
-from .transactions import SqlTransaction, abort
+from .queries import QueryTransfer
+from .results import Result, in_memory
+from .transactions import SessionTransaction, abort
 
 #: Taking even a free lock needs a round trip to the leader.
 _MIN_LOCK_TIMEOUT_S: Final = 1.0
@@ -104,7 +106,7 @@ class Session:
         self._changes = 0
         self._has_written = False
         #: The open transaction, once it has the write lock.
-        self._tx: SqlTransaction | None = None
+        self._tx: SessionTransaction | None = None
         #: The id and log index of the snapshot that it reads until then.
         self._snapshot: tuple[bytes, int] | None = None
         #: Its savepoints, and whether releasing the first one commits it.
@@ -136,9 +138,13 @@ class Session:
             finally:
                 self._scope = None
 
-    async def execute(
+    async def execute(self, sql: str, rows: Sequence[Parameters] = ((),), *, begins: bool = False) -> Rows:
+        """Like `execute_spooled`, but returns all rows in memory."""
+        return await in_memory(await self.execute_spooled(sql, rows, begins=begins))
+
+    async def execute_spooled(
         self, sql: str, rows: Sequence[Parameters] = ((),), *, begins: bool = False, immediate: bool = False
-    ) -> Rows:
+    ) -> Result:
         """Runs a statement once for each row of parameters.
 
         If `begins` is set, DML begins a transaction. With `immediate`, that is a `BEGIN IMMEDIATE`, which `query_only`
@@ -178,7 +184,7 @@ class Session:
         else:
             await (self._commit() if kind is Kind.COMMIT else self._rollback())
 
-    async def _rewritten(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Rows:
+    async def _rewritten(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Result:
         """Runs a query or DML, after writing the session's own state into it."""
         pinned = pin_changes(sql, self._changes) if len(rows) == 1 and not self._has_written else sql
         like = None
@@ -191,7 +197,7 @@ class Session:
             result.columns = tuple(map(unpin_changes, result.columns))
         return result
 
-    async def _statement(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Rows:
+    async def _statement(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Result:
         # Only the write connection can have this session's last row id.
         if kind is Kind.READ and self._tx is None and "last_insert_rowid" not in sql.lower():
             return await self._query(sql, rows[0])
@@ -209,11 +215,11 @@ class Session:
             return await self.db.executemany(sql, rows, timeout=self.settings.statement_timeout)
         return await self._autocommit(sql, rows)
 
-    async def _autocommit(self, sql: str, rows: Sequence[Parameters]) -> Rows:
+    async def _autocommit(self, sql: str, rows: Sequence[Parameters]) -> Result:
         """Runs a statement as its own transaction. Its caller has seen nothing yet, so a failed replay is harmless."""
         row_id, deadline = self.last_row_id, time.monotonic() + self.settings.statement_timeout
-        if (result := await self._write_and_commit(sql, rows)) is not None:
-            return result
+        if (committed := await self._write_and_commit(sql, rows)) is not None:
+            return committed
         while True:
             try:
                 result = await self._run(sql, rows)
@@ -278,15 +284,18 @@ class Session:
         async with self._one_at_a_time:
             await self._rollback()
 
-    async def _query(self, sql: str, parameters: Parameters) -> Rows:
+    async def _query(self, sql: str, parameters: Parameters) -> Result:
         timeout = self.settings.statement_timeout
         id, read_index = self._snapshot or (os.urandom(ID_BYTES), None)
         known_index = 0
         if self.in_transaction and read_index is None:
             known_index = (await self._caller.ask(write_query("SELECT 1", (), timeout), None, timeout)).index
-        query = write_session_query(id, sql, parameters, timeout, self.in_transaction, read_index, known_index)
+        query = write_session_query(
+            id, sql, parameters, timeout, self.in_transaction, read_index, known_index, request_header()
+        )
+        transfer = QueryTransfer(self._caller, id, timeout, keeps_snapshot=read_index is not None)
         try:
-            answer = await self._caller.ask(query, None, timeout)
+            last = await transfer.receive(query)
         except asyncio.CancelledError:
             if read_index is not None:  # a node rejects later queries with a cancelled id
                 self._snapshot = os.urandom(ID_BYTES), read_index
@@ -302,10 +311,10 @@ class Session:
                 return await self._run(sql, [parameters])
             return await self.db.query(sql, parameters, timeout=timeout)
         if not self.in_transaction:
-            return read_rows(answer.data)
-        found, index = read_indexed_rows(answer.data)
+            return transfer.spool.result(read_rows(last), read_rows)
+        found, index = read_indexed_rows(last)
         self._snapshot = id, index
-        return found
+        return transfer.spool.result(found, lambda answer: read_indexed_rows(answer)[0])
 
     async def _end_snapshot(self) -> None:
         snapshot, self._snapshot = self._snapshot, None
@@ -321,17 +330,17 @@ class Session:
         pragmas = [f"PRAGMA {name} = ON" for name in SETTING_PRAGMAS if self.settings.pragmas.get(name)]
         return pragmas + [f"SAVEPOINT {quoted(name)}" for name in self._savepoints.names]
 
-    async def _lock(self, first: bytes = b"") -> tuple[SqlTransaction, Rows | None]:
+    async def _lock(self, first: bytes = b"") -> tuple[SessionTransaction, Result | None]:
         """Takes the write lock. Also returns the result of the command `first`, if that has run with `BEGIN`."""
         pending, timeout = self._pending_statements(), max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
-        tx = SqlTransaction(self._caller, calls_of(self._caller).gate, self._begin_options(), timeout)
-        result = await tx._begin(b"" if pending else first)
+        tx = SessionTransaction(self._caller, calls_of(self._caller).gate, self._begin_options(), timeout)
+        result = await tx.begin(b"" if pending else first)
         self._tx, self.in_transaction = tx, True
         if pending:
             await tx.executescript(";".join(pending), timeout=self.settings.statement_timeout)
         return tx, result
 
-    async def _run(self, sql: str, rows: Sequence[Parameters]) -> Rows:
+    async def _run(self, sql: str, rows: Sequence[Parameters]) -> Result:
         tx, result, is_write = self._tx, None, classify(sql).kind is Kind.WRITE and bool(rows)
         if tx is None:
             tx, result = await self._lock(_first_command(sql, rows))

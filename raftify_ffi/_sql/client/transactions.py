@@ -31,11 +31,30 @@ from ..format import (
     write_statement,
 )
 from .attempts import RETRY_DELAY_S, Attempt, transaction_ended
-from .replay import Journal
+from .replay import Journal, ResultDigest
+from .results import Result, Spool, in_memory
 from .scripts import located_statements, naming_lines
 from .write_gate import WriteGate, remaining
 
 T = TypeVar("T")
+
+
+def _only_answer(answers: bytes) -> Rows:
+    return read_answers(answers)[0]
+
+
+class _Received:
+    """What one run of a command has returned. Only a command with one statement has several batches."""
+
+    def __init__(self) -> None:
+        self.spool, self.digest, self.last = Spool(), ResultDigest(), NO_RESULTS
+
+    def add_batch(self, answers: bytes) -> None:
+        self.spool.add(answers)
+        self.digest.add_batch(answers)
+
+    def results(self) -> list[Result]:
+        return [self.spool.result(rows, _only_answer) for rows in read_answers(self.last)]
 
 
 class SqlTransaction:
@@ -75,14 +94,8 @@ class SqlTransaction:
 
     async def __aenter__(self) -> SqlTransaction:
         if not self._has_begun:
-            await self._begin(b"")
+            await self._send(Action.BEGIN, b"", self._timeout)
         return self
-
-    async def _begin(self, first: bytes) -> Rows | None:
-        """Takes the write lock, and offers the leader the first statement. Returns its result if it has run."""
-        self._has_begun = True
-        reply = await self._send(Action.BEGIN, first, self._timeout)
-        return None if reply == NO_RESULTS else read_answers(reply)[0]
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
@@ -93,7 +106,7 @@ class SqlTransaction:
 
     async def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement. If SQLite rejects it, the transaction normally stays open, as in `sqlite3`."""
-        return read_answers(await self._send(Action.RUN, write_statement(sql, parameters), timeout))[0]
+        return await in_memory((await self._send(Action.RUN, write_statement(sql, parameters), timeout))[0])
 
     async def query(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
         """Returns the rows of a statement, including this transaction's own changes."""
@@ -101,14 +114,14 @@ class SqlTransaction:
 
     async def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement once for each row of parameters."""
-        return read_answers(await self._send(Action.RUN, write_command([(sql, rows)]), timeout))[0]
+        return await in_memory((await self._send(Action.RUN, write_command([(sql, rows)]), timeout))[0])
 
     async def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
         """Runs the statements of a script in this transaction, and stops at the first error."""
         statements = located_statements(script)
         with naming_lines(statements):
             command = write_command((sql, [()]) for _, sql in statements)
-            return read_answers(await self._send(Action.RUN, command, timeout))
+            return [await in_memory(result) for result in await self._send(Action.RUN, command, timeout)]
 
     async def commit(self, *, timeout: Timeout = DEFAULT) -> None:
         """Commits the transaction. If this raises, the error's `committed` is the outcome."""
@@ -155,7 +168,9 @@ class SqlTransaction:
                 self._fail(Action.RUN, asyncio.CancelledError())
             await self._attempt.roll_back()
 
-    async def _send(self, action: Action, command: bytes, timeout: Timeout) -> bytes:
+    async def _send(self, action: Action, command: bytes, timeout: Timeout) -> list[Result]:
+        """Returns the result of each statement that has run."""
+        self._has_begun |= action is Action.BEGIN
         limit = self._caller.limit(timeout)
         async with self._one_at_a_time:
             self._active |= action is Action.BEGIN
@@ -164,9 +179,10 @@ class SqlTransaction:
                 self._check_statements(command)
             try:
                 if action is Action.BEGIN:
-                    reply = await self._attempt.begin(self._options, limit, command)
+                    received = _Received()
+                    received.last = await self._attempt.begin(self._options, limit, command)
                 else:
-                    reply = await self._send_or_replay(action, command, limit)
+                    received = await self._send_or_replay(action, command, limit)
             except BaseException as error:
                 if not (isinstance(error, Refused) and self._attempt.is_open):
                     self._fail(action, error)
@@ -175,9 +191,10 @@ class SqlTransaction:
                 else:
                     self._journal.add(command, error)
                 raise
-            if reply != NO_RESULTS:
-                self._journal.add(command, reply)
-            return reply
+            if received.last == NO_RESULTS:
+                return []
+            self._journal.add(command, received.digest.finish(received.last))
+            return received.results()
 
     def _fail(self, action: Action, error: BaseException) -> None:
         self._end()
@@ -188,12 +205,16 @@ class SqlTransaction:
         if action is Action.COMMIT:
             self._committed = error.committed if isinstance(error, RaftError) else None
 
-    async def _send_or_replay(self, action: Action, command: bytes, limit: float | None) -> bytes:
+    async def _send_or_replay(self, action: Action, command: bytes, limit: float | None) -> _Received:
         started = time.monotonic()
         while True:
+            received = _Received()
             try:
-                return await self._attempt.send(action, command, remaining(limit, started))
-            except Refused as error:
+                reply = await self._attempt.send(action, command, remaining(limit, started))
+                received.last = await self._attempt.receive(reply, received.add_batch, remaining(limit, started))
+                return received
+            except BaseException as error:
+                received.spool.discard()
                 if not was_lost(error):
                     raise
                 lost = error
@@ -211,6 +232,17 @@ class SqlTransaction:
         except (Exception, asyncio.CancelledError):
             await attempt.roll_back()
             raise
+
+
+class SessionTransaction(SqlTransaction):
+    """The transaction of a `Session`, which leaves large results in their spool."""
+
+    async def begin(self, first: bytes) -> Result | None:
+        """Takes the write lock, and offers the leader the first statement. Returns its result if it has run."""
+        return next(iter(await self._send(Action.BEGIN, first, self._timeout)), None)
+
+    async def execute_spooled(self, sql: str, parameters: Parameters, timeout: float) -> Result:
+        return (await self._send(Action.RUN, write_statement(sql, parameters), timeout))[0]
 
 
 async def abort(tx: SqlTransaction) -> None:

@@ -1,0 +1,57 @@
+"""Django and the CLI read a table that is much larger than the memory of the nodes and of the client."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+from limited_nodes import TIMEOUT_S, LimitedNodes
+from locations import PROGRAMS
+
+from raftify_ffi import dbapi
+
+TABLE_MB = 1000
+NODE_MB = 256
+CLIENT_MB = 100
+ROW_BYTES = 10_000
+ROWS_PER_MB = 1_000_000 // ROW_BYTES
+FILL = f"""
+INSERT INTO django_session WITH RECURSIVE n(i) AS (SELECT :first UNION ALL SELECT i + 1 FROM n LIMIT :count)
+SELECT format('key-%08d', i), hex(zeroblob({ROW_BYTES // 2})), '2030-01-01 00:00:00' FROM n
+"""
+pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(1500)]
+
+
+def test_a_table_is_read_whole_with_little_memory(tmp_path: Path) -> None:
+    serve = ["-m", "raftify_ffi.cli", "serve", "--sql", "--state-quota", "none", "--config", "node.toml"]
+    serve += ["--sql-setting", "idle_timeout=10m"]  # a busy machine can iterate for longer than the default
+    with ExitStack() as stack:
+        nodes = LimitedNodes(tmp_path, NODE_MB, [*serve, "--id"], stack)
+        first, *others = nodes.addrs.values()
+        url = f"raftify://{first}?timeout={TIMEOUT_S}" + "".join(f"&node={addr}" for addr in others)
+
+        def count_keys(*arguments: str) -> int:
+            """Runs the reader into a pipe, and counts the lines with a key."""
+            command = [sys.executable, str(PROGRAMS / "large_table_reader.py"), url, *arguments]
+            with (
+                nodes.phase(" ".join(arguments)),
+                subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as reader,
+            ):
+                count, errors = sum(b"key-" in line for line in reader.stdout), reader.stderr.read().decode()
+            assert reader.returncode == 0, errors
+            print(f"the client grew by {int(errors)} MiB")
+            assert int(errors) < CLIENT_MB, arguments
+            return count
+
+        with nodes.phase("fill"), closing(dbapi.connect(url, isolation_level=None)) as db:
+            db.execute("CREATE TABLE django_session (session_key PRIMARY KEY, session_data, expire_date datetime)")
+            for done in range(0, TABLE_MB, 10):
+                db.execute(FILL, {"first": done * ROWS_PER_MB, "count": 10 * ROWS_PER_MB})
+        everything = "SELECT * FROM django_session"
+        for arguments in (["dumpdata"], ["iterator"], ["cli", everything], ["cli", ".dump"]):
+            assert count_keys(*arguments) == TABLE_MB * ROWS_PER_MB, arguments
+        # Drawing a table is too slow for all of it.
+        assert count_keys("cli", "-o", "table", f"{everything} LIMIT {10 * ROWS_PER_MB}") == 10 * ROWS_PER_MB

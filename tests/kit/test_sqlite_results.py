@@ -1,0 +1,457 @@
+"""A large result arrives in batches from one snapshot, whatever happens between them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import sqlite3
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster import one_node
+from leader_failures import Failure
+from msgspec import msgpack
+from polling import until
+from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
+
+from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused, StorageError
+from raftify_ffi._client.caller import caller_of
+from raftify_ffi._sql import format
+from raftify_ffi._sql.client import attempts, results
+from raftify_ffi._sql.errors import CURSOR_LOST
+from raftify_ffi._sql.format import Fetch, Request, RequestHeader, read_fetch, split_batch, write_fetch
+from raftify_ffi._sql.node import queries
+from raftify_ffi.kit import Rows, SqliteStore
+from raftify_ffi.testing import RaftClusters
+
+NEVER_S = 3600.0
+NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n{})"
+ENDLESS = NUMBERS.format("")
+SCHEMA = (
+    f"CREATE TABLE t (id INTEGER PRIMARY KEY, v); {NUMBERS.format(' LIMIT 40')} INSERT INTO t SELECT i, 'old' FROM n"
+)
+ROWS = [(number, "old") for number in range(1, 41)]
+MAX_RESULT_BYTES = 8 << 20
+
+
+def intercept_fetches(client: RaftServiceClient, network: Callable[[Fetch, Send], Awaitable[bytes]]) -> None:
+    """Passes the client's requests for further batches of its queries through `network`."""
+    caller = caller_of(client)
+
+    async def intercepted(data: bytes, timeout: Any) -> bytes:
+        send, fetch = partial(type(caller).ask_stale, caller, data, timeout), read_fetch(data)
+        return await (send() if fetch is None else network(fetch, send))
+
+    caller.ask_stale = intercepted
+
+
+def is_fetch(request: Request) -> bool:
+    return request.header is not None and request.header.after is not None
+
+
+class Site:
+    """A node with a client."""
+
+    def __init__(self, raft: Any, client: RaftServiceClient) -> None:
+        self.client, self.db, self.other = client, SqliteStore.on(client), SqliteStore.on(raft)
+        self.leader, self.queries = raft.store._node.opened.leader, raft.store._node.opened.queries
+
+    def in_mid_transfer(self, event: Callable[[], Awaitable[object]]) -> None:
+        """Runs `event` once, before the client asks for the third batch of any result."""
+        events = [event]
+
+        async def network(request: Request | Fetch, send: Send) -> bytes:
+            if request.header and request.header.after and request.header.after.number == 1 and events:
+                await events.pop()()
+            return await send()
+
+        intercept(self.client, network)
+        intercept_fetches(self.client, network)
+
+
+@contextlib.asynccontextmanager
+async def open_site(directory: Path, **settings: Any) -> AsyncIterator[Site]:
+    store = SqliteStore(directory / "data.db", **{"idle_timeout": NEVER_S, **settings})
+    async with one_node(directory, store) as raft, connect(raft.addr) as client:
+        await SqliteStore.on(client).executescript(SCHEMA)
+        yield Site(raft, client)
+        await attempts.finish_cleanups()
+
+
+@pytest.fixture(autouse=True)
+def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(attempts, "BATCH_BYTES", 40)
+    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(results, "_MEMORY_BYTES", 100)
+
+
+@pytest.fixture
+async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
+    monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", NEVER_S)
+    async with open_site(tmp_path, max_result_bytes=MAX_RESULT_BYTES) as site:
+        yield site
+
+
+async def test_all_batches_come_from_one_snapshot(site: Site) -> None:
+    site.in_mid_transfer(lambda: site.other.executescript("UPDATE t SET v = 'new'; ALTER TABLE t DROP COLUMN v"))
+    rows = await site.db.query("SELECT * FROM t")
+    assert type(rows) is Rows and rows == ROWS and rows.columns == ("id", "v")
+    assert not site.queries._transactions
+    for db in (site.db, site.other):
+        assert await db.query("SELECT * FROM t", level="stale") == [row[:1] for row in ROWS]
+
+
+async def test_a_small_result_takes_one_request_and_a_large_one_is_held_one_batch_at_a_time(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempts, "BATCH_BYTES", 1 << 30)  # the node has its own limit
+    sizes: list[int] = []
+
+    async def network(_: object, send: Send) -> bytes:
+        sizes.append(len(reply := await send()))
+        return reply
+
+    intercept_fetches(site.client, network)
+    for _ in range(3):  # a repeated query runs on the node's event loop
+        assert await site.db.query("SELECT * FROM t") == ROWS
+    assert not sizes
+    async with site.db.begin() as tx:
+        intercept(site.client, network)
+        assert await tx.query("SELECT * FROM t") == ROWS
+        assert len(sizes) == 1
+    sql = "SELECT zeroblob(?) FROM t"
+    for size in (1, 1, 100_000):
+        assert await site.db.query(sql, [size]) == [(bytes(size),)] * 40
+    assert sum(sizes) > 2 * format.BATCH_BYTES and max(sizes) < format.BATCH_BYTES + 1000
+
+
+async def test_a_row_may_be_larger_than_a_batch(site: Site) -> None:
+    sql = "SELECT id, zeroblob(iif(id % 13, 0, 1200000)), v FROM t"
+    expected = [(id, bytes(0 if id % 13 else 1_200_000), v) for id, v in ROWS]
+    assert await site.db.query(sql) == expected
+    async with site.db.begin() as tx:
+        assert await tx.query(sql) == expected
+
+
+async def test_a_repeated_request_gets_the_same_batch_and_a_late_one_changes_nothing(site: Site) -> None:
+    sent: list[Send] = []
+
+    async def network(_: Fetch, send: Send) -> bytes:
+        reply = await send()
+        if split_batch(reply)[0] is not None:
+            assert await send() == reply
+        for late in sent[-2:]:
+            with pytest.raises(Refused) as lost:
+                await late()
+            assert lost.value.code == CURSOR_LOST
+        sent.append(send)
+        return reply
+
+    async def lose_every_other_reply(request: Request, send: Send) -> bytes:
+        reply = await send()
+        if is_fetch(request) and request.number not in numbers:
+            numbers.add(request.number)
+            raise LeadershipLost("no reply")
+        return reply
+
+    numbers: set[int] = set()
+    intercept_fetches(site.client, network)
+    intercept(site.client, lose_every_other_reply)
+    assert await site.db.query("SELECT * FROM t") == ROWS
+    async with site.db.begin() as tx:
+        assert await tx.query("SELECT * FROM t") == ROWS
+    assert len(sent) > 3 and len(numbers) > 3
+
+
+async def test_a_delayed_copy_of_a_query_never_adds_rows_of_another_snapshot(site: Site) -> None:
+    caller, asked = caller_of(site.client), []
+    caller.ask = lambda query, *rest: asked.append(query) or type(caller).ask(caller, query, *rest)
+
+    async def run_copy() -> None:
+        await site.other.execute("UPDATE t SET v = 'new'")
+        header, _ = split_batch(await type(caller).ask_stale(caller, asked[0], TIMEOUT_S))
+        fetch = Fetch(format.read_query(asked[0]).id, None, RequestHeader(40, header))
+        await type(caller).ask_stale(caller, write_fetch(fetch), TIMEOUT_S)  # it is now at the same position
+
+    site.in_mid_transfer(run_copy)
+    assert await site.db.query("SELECT * FROM t") == [(id, "new") for id, _ in ROWS]
+    assert len(asked) == 2
+
+
+async def test_headers_may_gain_fields(site: Site) -> None:
+    caller, header = caller_of(site.client), {"batch_bytes": 40, "later": 1}
+    reply = await caller.ask_stale(format.write_session_query(b"id", "SELECT * FROM t", (), None, header=header), None)
+    after, _ = split_batch(reply)
+    longer = {**msgpack.decode(msgpack.encode(after)), "later": 2}
+    assert split_batch(format.write_batch(longer, b"rows")) == (after, b"rows")
+    reply = await caller.ask_stale(write_fetch(Fetch(b"id", None, {**header, "after": longer})), None)
+    assert split_batch(reply)[0].number == 1
+
+
+async def test_a_read_transaction_keeps_its_snapshot_through_transfers(site: Site) -> None:
+    session = session_of(site.client)
+    site.in_mid_transfer(lambda: site.other.execute("UPDATE t SET v = 'new'"))
+    await session.execute("BEGIN")
+    assert await session.execute("SELECT * FROM t") == ROWS
+    with pytest.raises(Refused, match="malformed JSON"):
+        await session.execute("SELECT json(iif(id < 30, id, v)) FROM t")
+    await attempts.finish_cleanups()
+    assert await session.execute("SELECT * FROM t") == ROWS
+
+    async def drop_snapshot() -> None:
+        site.queries.end_transactions()
+
+    site.in_mid_transfer(drop_snapshot)
+    with pytest.raises(Refused, match="snapshot is gone") as gone:
+        await session.execute("SELECT * FROM t")
+    assert gone.value.retryable
+    await session.rollback()
+
+
+async def test_a_write_transaction_reads_its_own_writes_and_returning_keeps_its_counters(site: Site) -> None:
+    session = session_of(site.client)
+    inserted = await session.execute("INSERT INTO t (v) SELECT 'new' FROM t RETURNING *", begins=True)
+    new = [(number, "new") for number in range(41, 81)]
+    assert (inserted, inserted.rowcount, inserted.lastrowid) == (new, 40, 80)
+    with pytest.raises(Refused, match="malformed JSON"):
+        await session.execute("SELECT json(iif(id < 30, id, v)) FROM t")
+    selected = await session.execute("SELECT * FROM t")
+    assert (selected, selected.rowcount, selected.lastrowid) == (ROWS + new, 0, None)
+    await session.commit()
+    deleted = await session.execute("DELETE FROM t WHERE id > 10 RETURNING id, zeroblob(2000)")
+    assert [id for id, _ in deleted] == list(range(11, 81)) and deleted.rowcount == 70
+    assert await site.db.query("SELECT * FROM t") == ROWS[:10]
+
+
+@pytest.mark.parametrize("batch_bytes", [1, 100, 1 << 20])
+async def test_a_replay_compares_rows_and_not_batches(
+    site: Site, monkeypatch: pytest.MonkeyPatch, batch_bytes: int
+) -> None:
+    async with site.db.begin() as tx:
+        assert await tx.query("SELECT * FROM t") == ROWS
+        monkeypatch.setattr(attempts, "BATCH_BYTES", batch_bytes)
+        await site.leader.discard()
+        site.in_mid_transfer(site.leader.discard)  # also during the replay
+        assert await tx.execute("UPDATE t SET v = v || '!' RETURNING *") == [(id, "old!") for id, _ in ROWS]
+
+    tx = await site.db.begin()
+    await tx.query("SELECT * FROM t")
+    await site.leader.discard()
+    await site.other.execute("UPDATE t SET v = 'old?' WHERE id = 17")
+    with pytest.raises(Refused, match="different result"):
+        await tx.commit()
+
+
+async def test_a_transfer_in_a_write_transaction_starts_again_on_the_new_leaders_data(site: Site) -> None:
+    async def change_leader() -> None:
+        await site.leader.discard()
+        await site.other.execute("UPDATE t SET v = 'new'")
+
+    site.in_mid_transfer(change_leader)
+    async with site.db.begin() as tx:
+        assert await tx.execute("UPDATE t SET v = v || '!' RETURNING *") == [(id, "new!") for id, _ in ROWS]
+    assert await site.db.query("SELECT DISTINCT v FROM t") == [("new!",)]
+
+
+async def test_an_endless_result_ends_at_its_limit(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(attempts, "BATCH_BYTES", 1 << 20)
+    endless, message = f"{ENDLESS} SELECT zeroblob(100000) FROM n", f"max_result_bytes={MAX_RESULT_BYTES}"
+    with pytest.raises(Refused, match=message) as large:
+        await site.db.query(endless)
+    assert large.value.code == "sqlite3.DataError" and not large.value.retryable and not site.queries._transactions
+    async with site.db.begin() as tx:
+        with pytest.raises(Refused, match=message):
+            await tx.query(endless)
+        await tx.execute("UPDATE t SET v = 'kept'")
+    tx = await site.db.begin()
+    with pytest.raises(Refused, match=message):
+        await tx.execute("UPDATE t SET v = 'lost' RETURNING zeroblob(300000)")
+    assert not tx.active
+    assert await site.db.execute("SELECT DISTINCT v FROM t") == [("kept",)]
+
+
+async def test_the_deadline_is_for_the_whole_result(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(attempts, "BATCH_BYTES", 1)
+    timeout = 0.1
+    while True:  # on a busy machine, even the first batch can be late
+        with pytest.raises((RaftTimeout, Refused)) as late:
+            await site.db.query(f"{ENDLESS} SELECT i FROM n", timeout=(timeout := 2 * timeout))
+        if "had arrived" in str(late.value):
+            break
+        assert timeout < TIMEOUT_S
+    assert type(late.value) is RaftTimeout and late.value.committed is False
+
+
+async def test_a_cancelled_transfer_frees_the_node(site: Site) -> None:
+    async def cancel() -> None:
+        task.cancel()
+        await asyncio.Event().wait()
+
+    tx = await site.db.begin()
+    for call in (site.db.query, session_of(site.client).execute, tx.query):
+        site.in_mid_transfer(cancel)
+        task = asyncio.create_task(call("SELECT * FROM t"))
+        await asyncio.wait([task])
+        await attempts.finish_cleanups()
+        assert task.cancelled() and not site.queries._transactions
+    assert not tx.active and site.leader._open is None
+
+
+async def test_cancelling_stops_the_search_for_the_next_batch(site: Site) -> None:
+    task = asyncio.create_task(site.db.query(f"{ENDLESS} SELECT i FROM n WHERE i < 30", timeout=None))
+    is_last = asyncio.Event()
+
+    async def network(fetch: Fetch, send: Send) -> bytes:
+        is_last.set()
+        return await send()
+
+    intercept_fetches(site.client, network)
+    await is_last.wait()
+    await until(lambda: site.queries._watchdog._watches)
+    task.cancel()
+    await asyncio.wait([task])
+    await until(lambda: not (site.queries._watchdog._watches or site.queries._abandoned or site.queries._transactions))
+
+
+async def test_the_cursor_of_a_dead_client_expires(tmp_path: Path) -> None:
+    async with open_site(tmp_path, idle_timeout=0.05) as site:
+        query = format.write_session_query(b"id", "SELECT * FROM t", (), None, header=RequestHeader(40))
+        assert split_batch(await caller_of(site.client).ask_stale(query, TIMEOUT_S))[0] is not None
+        await until(lambda: not site.queries._transactions)
+
+
+async def test_more_transfers_than_a_node_keeps_all_finish(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queries, "_MAX_READ_TRANSACTIONS", 2)
+    monkeypatch.setattr(attempts, "BATCH_BYTES", 150)
+    assert await asyncio.gather(*(site.db.query("SELECT * FROM t") for _ in range(8))) == [ROWS] * 8
+
+
+async def test_a_full_write_ahead_log_ends_a_transfer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queries, "_READ_GRACE_S", 0.0)
+    async with open_site(tmp_path, max_wal_bytes=500_000) as site:
+
+        async def write_until_the_cursor_is_gone() -> None:
+            while site.queries._transactions:
+                await site.other.execute("UPDATE t SET v = randomblob(200000) WHERE id = 1", timeout=TIMEOUT_S)
+                await asyncio.sleep(0.05)  # limits the size of the log until the node checks it
+
+        site.in_mid_transfer(write_until_the_cursor_is_gone)
+        with pytest.raises(Refused, match="max_wal_bytes=500000"):
+            await site.db.query("SELECT * FROM t")
+        assert await site.db.query("SELECT * FROM t WHERE id > 1") == ROWS[1:]
+
+
+async def test_a_result_without_room_in_the_client_frees_the_node(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(results.tempfile, "tempdir", str(tmp_path / "missing"))
+    assert await site.db.query("SELECT * FROM t") == ROWS  # it fits in memory
+    monkeypatch.setattr(results, "_MAX_MEMORY_BYTES", 200)
+    tx = await site.db.begin()
+    for call in (partial(site.db.query, "SELECT * FROM t"), partial(tx.execute, "DELETE FROM t RETURNING *")):
+        with pytest.raises(StorageError, match=r"missing \(No such file or directory\).*TMPDIR") as failed:
+            await call()
+        assert failed.value.committed is False
+    await attempts.finish_cleanups()
+    assert not site.queries._transactions and site.leader._open is None and not tx.active
+    assert await site.db.query("SELECT count(*) FROM t") == [(40,)]
+
+
+# ---- a cluster, compared with `sqlite3` ------------------------------------------------------------------------------
+
+READS = [
+    "SELECT * FROM t",
+    "SELECT v, id FROM t WHERE id % {n} ORDER BY 1 DESC, 2",
+    "SELECT a.id, b.v, zeroblob(a.id * {n}) FROM t a JOIN t b ON b.id = a.id + {n} ORDER BY 1",
+    "SELECT id, json(iif(id < {n} * 9, id, 'bad')) FROM t",
+    "PRAGMA table_info(t)",
+]
+WRITES = [
+    "UPDATE t SET v = v || {n} WHERE id % {n} = 0 RETURNING *",
+    "UPDATE t SET v = id * 1.5 WHERE id % {n} = 1",
+    "INSERT INTO t (v) SELECT v FROM t ORDER BY id LIMIT {n} RETURNING v, id",
+    "DELETE FROM t WHERE id % 20 = {n} RETURNING v",
+]
+
+
+def outcome_on(model: sqlite3.Connection, sql: str) -> object:
+    try:
+        cursor = model.execute(sql)
+        return cursor.fetchall(), tuple(column[0] for column in cursor.description or ())
+    except sqlite3.Error as error:
+        return str(error)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in (1, 2))])
+async def test_results_are_those_of_sqlite3_while_nodes_fail_and_calls_are_cancelled(
+    raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, failure: Failure
+) -> None:
+    """There is one writer, so the only errors are those of its SQL. Every fault happens between two batches."""
+    choices = random.Random(seed)
+    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", 2.0)  # a cancellation may go to a silent node
+    cluster = await raft_cluster(lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=30), drain_timeout=0.02)
+    planned = ["transfer", "fail", "fail", *["cancel", "duplicate"] * 3]
+    choices.shuffle(planned)
+    failed: list[Any] = []
+
+    async def network(request: Request | Fetch, send: Send) -> bytes:
+        if not (request.header and request.header.after and planned) or failed or choices.random() > 0.1:
+            return await send()
+        fault, leader = planned.pop(), await cluster.wait_for_leader()
+        if fault == "cancel":
+            task.cancel()
+        elif fault == "fail":
+            stores = {node: node.raft.store._node.opened.queries for node in cluster.nodes}
+            readers = [
+                node for node in stores if isinstance(request, Fetch) and request.id in stores[node]._transactions
+            ]
+            failed.append(readers[0] if readers else leader)
+            await failure.fail(failed[0])
+        else:
+            with contextlib.suppress(RaftError):
+                await (send() if fault == "duplicate" else leader.raft.transfer_leader(timeout=TIMEOUT_S))
+        return await send()
+
+    async def transact(begin: str, statements: list[str]) -> None:
+        session = session_of(client)
+        try:
+            await session.execute(begin)
+            for sql in statements:
+                monkeypatch.setattr(attempts, "BATCH_BYTES", choices.choice([20, 60, 200]))
+                try:
+                    rows = await (session.execute(sql) if begin else SqliteStore.on(client).query(sql))
+                    found: object = list(rows), rows.columns
+                except Refused as error:
+                    found = str(error)
+                assert found == outcome_on(model, sql), (begin, statements, sql)
+            # The replay of a commit could be cancelled too, which would leave its outcome unknown.
+            cancels, planned[:] = planned.count("cancel"), [fault for fault in planned if fault != "cancel"]
+            await session.commit()
+            model.commit()
+            for _ in range(cancels):
+                planned.insert(choices.randint(0, len(planned)), "cancel")
+        finally:
+            await session.close()
+            model.rollback()
+
+    async with connect(*cluster.addrs.values()) as client:
+        with contextlib.closing(sqlite3.connect(":memory:")) as model:
+            model.executescript(SCHEMA)
+            await SqliteStore.on(client).executescript(SCHEMA)
+            intercept(client, network)
+            intercept_fetches(client, network)
+            while planned:
+                begin = choices.choice(["", "BEGIN", "BEGIN IMMEDIATE"])
+                texts = choices.choices(READS + WRITES if begin else READS, k=3)
+                task = asyncio.create_task(transact(begin, [sql.format(n=choices.randint(2, 6)) for sql in texts]))
+                await asyncio.wait([task])
+                if not task.cancelled():
+                    task.result()
+                while failed:
+                    await failure.restart(failed.pop())
+            assert await SqliteStore.on(client).query("SELECT * FROM t") == model.execute("SELECT * FROM t").fetchall()
+            await attempts.finish_cleanups()
