@@ -2,4 +2,5 @@
 
 - `host.py`: what the machine gives this process. `plan.py`: how a node shares that out.
 - `admission.py`: whether a node can afford a large command or result.
+- `ledger.py`: the size of a state. `limits.py`: its quotas. `eviction.py`: what gives way to them.
 """

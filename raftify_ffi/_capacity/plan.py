@@ -22,6 +22,11 @@ def work_for_quota(state_quota: int) -> int:
     return max(MIN_WORK_BYTES, state_quota * 3 // 2)
 
 
+def retained_for_quota(quota: int) -> int:
+    """Returns the part of a quota that one kind of data may hold without being evicted or named in the quota's error."""
+    return quota // 8
+
+
 @dataclass(frozen=True)
 class MemoryPlan:
     """How a node shares out its memory. All sizes are in bytes."""
@@ -32,8 +37,8 @@ class MemoryPlan:
 
     #: The interpreter, the library's code, and the stacks of threads.
     runtime = 72 * MIB
-    #: What the state keeps outside its quota, such as the cached results of clients' sessions.
-    bookkeeping = 16 * MIB
+    #: The recent changes of dicts and the idempotency keys of jobs, which are bounded and count towards no quota.
+    histories = 28 * MIB
     #: The pages and the buffers of the connection that applies SQL entries.
     sql_applying = 16 * MIB
 
@@ -41,6 +46,11 @@ class MemoryPlan:
     def is_small(self) -> bool:
         """Whether it pays to give threads small stacks and no heaps of their own."""
         return self.total < 2048 * MIB
+
+    @property
+    def bookkeeping(self) -> int:
+        """What the state keeps outside its quota: the cached results of clients' sessions, and its histories."""
+        return 16 * MIB + (0 if self.holds_sql else self.histories)
 
     @property
     def log_cache(self) -> int:

@@ -24,6 +24,7 @@ MOVED: Final = {
     "_objects._timed": "_replicated.timed",
     "_peers": "_model.peers",
     "_raft_config": "_model.raft_config",
+    "_replicated.counted_size": "_capacity.ledger",
     "_sql._database": "_sql.client.database",
     "_sql._format": "_sql.format",
     "_sql._store": "_sql.store",

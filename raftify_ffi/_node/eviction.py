@@ -1,4 +1,4 @@
-"""The leader's commands that evict caches, so that they give way before a quota rejects other writes (S28)."""
+"""The leader's commands that evict data before a quota rejects other writes (S28)."""
 
 from __future__ import annotations
 
@@ -16,34 +16,26 @@ from .leadership import CANNOT_LEAD, Member
 _RETRY_DELAY_S: Final = 0.1
 
 
-async def evict_caches(raft: Member, caller: Caller, machine: Machine) -> None:
+async def evict(raft: Member, caller: Caller, machine: Machine) -> None:
     """Runs until the node has stopped."""
-    limits = machine.limits
+    eviction = machine.limits.eviction
     while not raft.is_finished():
-        await limits.needs_eviction.wait()
+        await eviction.is_needed.wait()
         try:
             async with raft.leadership():
-                await _evict(caller, machine)
+                await _run_round(caller, machine)
         except LeadershipLost:
+            eviction.forget_sweeps()
             continue  # the engine has returned the waiting commands to their nodes
         except CANNOT_LEAD:
             return
         except RaftError as error:
             NodeLog(raft.node_id).debug("an eviction is delayed: %s", error)
             await asyncio.sleep(_RETRY_DELAY_S)
-        limits.wake()
+        await asyncio.sleep(0)  # a round may propose nothing, and the engine must learn the new size first
+        eviction.wake()
 
 
-async def _evict(caller: Caller, machine: Machine) -> None:
-    """Evicts one batch of keys for each limit that still needs it."""
-    limits = machine.limits
-    for prefix, growth in limits.take_wanted().items():
-        if (limit := limits.of(prefix)) is None or not (excess := limit.excess(growth)):
-            continue
-        if (largest := max(limits.caches(limit), key=lambda found: found[2], default=None)) is not None:
-            names, part, _ = largest
-            await caller.propose(
-                internal_call(machine, names, type(part).evict_cached_keys, limit.start, excess), DEFAULT
-            )
-            await machine.size.catch_up()
-            limits.after_eviction(prefix)
+async def _run_round(caller: Caller, machine: Machine) -> None:
+    for path, command, arguments in machine.limits.eviction.next_round():
+        await caller.propose(internal_call(machine, path, command, *arguments), DEFAULT)

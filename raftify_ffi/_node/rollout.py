@@ -17,7 +17,7 @@ from .._replicated.machine import Machine
 from .._util.cancel_scope import cancel_all
 from .alarm_clock import keep_time
 from .caller import NodeCaller
-from .eviction import evict_caches
+from .eviction import evict
 from .initial_state import found
 from .leadership import Member
 from .lifecycle import RunningNode
@@ -31,7 +31,7 @@ async def tend(raft: Member, caller: NodeCaller, node: RunningNode, machine: Mac
     """Runs the background work until the node stops."""
     tasks = [spawn(f"the alarm clock of node {raft.node_id}", keep_time(raft, caller, machine))]
     tasks.append(spawn(f"the size monitor of node {raft.node_id}", monitor_size(node, machine.size)))
-    tasks.append(spawn(f"the cache eviction of node {raft.node_id}", evict_caches(raft, caller, machine)))
+    tasks.append(spawn(f"the eviction of node {raft.node_id}", evict(raft, caller, machine)))
     if node.code is not None:
         tasks.append(spawn(f"the code comparison of node {raft.node_id}", node.code.watch()))
     try:

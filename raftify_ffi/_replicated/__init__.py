@@ -13,8 +13,8 @@
 - `methods.py`: the decorators. `context.py`: the context of a command, `self.raft`.
 - `machine.py`: the store. It uses `snapshot/`, `digest/`, `size/` and `versions/`.
 - `dispatch.py`: finding the command of a log entry. `queries.py`: answering queries.
-- `table/`: sorted maps for large state. `counted_size.py`: the size of tables and of the library's parts.
 - `costs.py`: how the library's parts declare the memory that their calls need.
+- `table/`: sorted maps for large state. `accounts.py`: connecting tables and the library's parts to the ledger.
 - `timed.py`: alarms. `_node/alarm_clock.py`: how the leader advances their clock.
 - `_node/initial_state.py`: the initial state. `_node/rollout.py`: the initial state and snapshot that a node triggers.
 - `_client/caller.py`: calls, from members (`_node/caller.py`) and clients (`_client/remote_caller.py`).

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 import msgspec
 
 from .._errors import Refused
-from .._model.call_format import EncodedCall, read_call, split_headroom
+from .._model.call_format import EncodedCall, headroom_prefix, read_call, split_headroom
 from .context import Moment
 from .formats import HEADROOM_FORMAT, INTERNAL_CALL_FORMAT, INTERNAL_PREFIX
 from .part_paths import PartMethod, Recent, ResolvedPath
@@ -16,6 +17,9 @@ from .signature import Signature, wrong_call
 from .snapshot.chunks import ROW
 from .versions.fingerprint import command_name
 from .versions.history import Versions
+
+#: The first bytes of the entries that are more than a plain call.
+_PREFIX_STARTS: Final = frozenset((ROW[:1], INTERNAL_PREFIX[:1], headroom_prefix(1)[:1]))
 
 
 class Dispatcher:
@@ -37,14 +41,17 @@ class Dispatcher:
     def decode(self, entry: bytes, format: int) -> tuple[Signature | PartMethod, msgspec.Raw]:
         """Returns the command that an entry calls, and its encoded arguments. Raises `Refused` if there is none."""
         interface = self._interface
-        if entry.startswith(ROW):
-            # Do not parse it: nodes on other releases might interpret it differently.
-            raise wrong_call(f"{interface.name} already has its initial state")
-        is_internal = format >= INTERNAL_CALL_FORMAT and entry.startswith(INTERNAL_PREFIX)
-        if format >= HEADROOM_FORMAT:
-            _, entry = split_headroom(entry)  # it only matters to the leader
+        is_internal = False
+        if entry[:1] in _PREFIX_STARTS:
+            if entry.startswith(ROW):
+                # Do not parse it: nodes on other releases might interpret it differently.
+                raise wrong_call(f"{interface.name} already has its initial state")
+            if is_internal := format >= INTERNAL_CALL_FORMAT and entry.startswith(INTERNAL_PREFIX):
+                entry = entry.removeprefix(INTERNAL_PREFIX)
+            elif format >= HEADROOM_FORMAT:
+                _, entry = split_headroom(entry)  # it only matters to the leader
         try:
-            call = read_call(entry.removeprefix(INTERNAL_PREFIX) if is_internal else entry)
+            call = read_call(entry)
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             raise wrong_call(f"a command must be encoded as [class, version, command, arguments]: {error}") from None
         if is_internal:

@@ -97,6 +97,8 @@ ORDERED_TABLE_FORMAT: Final = 3
 RESTORED_FIELDS_FORMAT: Final = 4
 #: A command that deletes many keys or returns many stored values stops at a size limit.
 BOUNDED_STEP_FORMAT: Final = 4
+#: The leader can evict idle rate limiters, the buffer of channels, and the fired timers of deleted queues.
+BOOKKEEPING_EVICTION_FORMAT: Final = 4
 #: Jobs are stored in the job table instead of in linked lists.
 JOB_TABLE_FORMAT: Final = 2
 #: A job may have a TTL.

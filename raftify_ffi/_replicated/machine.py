@@ -23,6 +23,7 @@ import msgspec
 from .._apply.faults import has_memory
 from .._capacity.admission import WorkShare
 from .._capacity.host import node_memory
+from .._capacity.limits import Limits
 from .._capacity.plan import MemoryPlan
 from .._errors import InvalidConfig, Refused, WrongDirectory
 from .._ffi.logs import raft_log
@@ -46,7 +47,6 @@ from .signature import Signature, wrong_call
 from .size.admission import judge
 from .size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from .size.frees_space import frees_space
-from .size.limits import Limits
 from .snapshot.chunks import ROW
 from .snapshot.rows import Reading, head_of, snapshot_of, whole
 from .timed import timed_parts
@@ -122,7 +122,7 @@ class Machine(Store, Digests, Quota):
         self.repair_index: Callable[[], int] = int
         self._digests = ClassDigests()
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
-        self.limits = Limits(self)
+        self.limits = Limits(self.size.accounts, self.size)
         self.set_memory(node_memory())
         #: Caches the signature and call prefix (None for a query) of each method called on this node, for the active
         #: version.
@@ -363,7 +363,7 @@ class Machine(Store, Digests, Quota):
         self.called.clear()
         self.part_methods.clear()
         self.watched.forget()
-        self.limits.forget_sizes()
+        self.limits.eviction.forget_sweeps()
         self._digests.abandon_pass()
         self.size.written += COMMAND_OVERHEAD_BYTES
 

@@ -106,10 +106,11 @@ class PartMethod(NamedTuple):
         #: The dicts along the path, each with the key and the part for that key.
         passed: list[tuple[Part, dict[Any, Any], Any, Any]] = []
         for part, key in self.target.steps:
-            there = part.of(one.__dict__)
-            if part.key is None:
+            there = one.__dict__.get(part.attribute)
+            if part.key is None and type(there) is part.cls:
                 one = there
                 continue
+            there = part.of(one.__dict__)  # raises unless it is a dict of parts
             one = part.checked(there[key]) if key in there else self._first(part)
             if part.begins:
                 passed.append((part, there, key, one))

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol
 from msgspec import Meta
 
 from .._apply.faults import is_of_this_node
+from .._capacity.ledger import Account
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
 from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT, Derived, Removed, internal_from
 from .methods import command
@@ -57,6 +58,8 @@ class Alarms(Replicated):
     times: dict[str, float]
     heap: Annotated[list[tuple[float, str]], Removed(2)]
     _due: Annotated[ByteTable, Derived(ByteTable)]
+    #: For `fresh` and `times`.
+    _account: Annotated[Account, Derived(Account)]
 
     def __init__(self) -> None:
         self.passed, self.term, self.told = 0.0, 0, 0.0
@@ -66,13 +69,17 @@ class Alarms(Replicated):
     if not TYPE_CHECKING:  # for subclasses that were written for release 0.1.0
         heap = property(lambda self: sorted((time, name) for name, time in self.times.items()))
 
-    def _own_size(self) -> int:
-        return _ALARM_BYTES * (len(self.fresh) + len(self.times)) + self._due.size  # `times` has the names too
-
     def set(self, name: str, seconds: Duration) -> None:
         """Sets an alarm to fire once after `seconds`. Replaces any alarm of the same name."""
-        self.cancel(name)
-        seconds, fresh, moment = seconds if type(seconds) is float else self._seconds(seconds), self.fresh, self.raft
+        if type(seconds) is not float:
+            self.cancel(name)  # even if the duration is invalid
+            seconds = self._seconds(seconds)
+        fresh, moment = self.fresh, self.raft
+        if fresh.pop(name, None) is None:
+            if name in self.times:
+                self._due.pop(_due_key(self.times.pop(name), name))
+            else:
+                self._account.charge("", _ALARM_BYTES)
         if not fresh or seconds < self.shortest:
             self.shortest = seconds
         fresh[name] = moment.index, seconds
@@ -97,6 +104,7 @@ class Alarms(Replicated):
         """
         self.cancel(name)
         self._schedule(name, self.passed + max(0.0, self._seconds(seconds)))
+        self._account.charge("", _ALARM_BYTES)
         self.raft._alarmed.set()
 
     def _schedule(self, name: str, time: float) -> None:
@@ -105,8 +113,10 @@ class Alarms(Replicated):
 
     def cancel(self, name: str) -> None:
         """Cancels the alarm, if it is set."""
-        self.fresh.pop(name, None)
+        if self.fresh.pop(name, None) is not None:
+            self._account.charge("", -_ALARM_BYTES)
         if (time := self.times.pop(name, None)) is not None:
+            self._account.charge("", -_ALARM_BYTES)
             self._due.pop(_due_key(time, name))
 
     def pass_time(self, term: int, at: float, seen: int) -> None:
@@ -154,7 +164,7 @@ class Alarms(Replicated):
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Rebuilds the index, because the pickles of each release have another one."""
-        vars(self).update(state, _due=ByteTable())
+        vars(self).update(state, _due=ByteTable(), _account=Account())
         vars(self).pop("heap", None)
         for _ in self._finish_loading():
             pass
@@ -167,6 +177,7 @@ class Alarms(Replicated):
         """Ignores the heap, which may have entries for alarms that were cancelled."""
 
     def _finish_loading(self) -> Iterator[None]:
+        self._account.resize(_ALARM_BYTES * (len(self.fresh) + len(self.times)))
         for count, (name, time) in enumerate(self.times.items(), 1):
             self._schedule(name, time)
             if not count % MAX_ALARMS_PER_COMMAND:

@@ -40,9 +40,6 @@ class Counters(Replicated):
         table: OrderedTable[str, int] = self.__dict__["numbers"]
         return table
 
-    def _usage(self, prefix: str) -> int:
-        return self._counter_table.size_with_prefix(prefix)
-
     @costs()
     @command(frees_space=lambda self, name, number: number == 0 or name in self._counter_table)
     def add(self, name: str, number: int) -> int:

@@ -1,11 +1,11 @@
-"""The quotas of prefixes, and what each prefix uses. The leader enforces them (`_replicated/size/limits.py`).
+"""The quotas of prefixes, and what each prefix uses. The leader enforces them (`_capacity/limits.py`).
 
 The prefix of a stored name is the text before its first colon, which is how a cluster URL's prefix is stored.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final
 
@@ -13,6 +13,7 @@ import msgspec
 from msgspec import Meta, msgpack
 
 from .. import Refused, Replicated, command
+from .._capacity.ledger import Measured
 from .._model.call_format import read_call
 from .._model.url import is_prefix
 from .._replicated.costs import costs
@@ -20,14 +21,14 @@ from .._replicated.formats import added_in
 from .._replicated.table.typed import Table
 from ._common.declaration import kit_part
 
-#: Every node reads the size of each such prefix regularly.
+#: Every node tracks the size of each such prefix.
 MAX_QUOTAS: Final = 1000
 #: The search for other prefixes reads this many pages of names from each part, and skips the names of a known prefix.
 _MAX_PAGES: Final = 50
 _PAGE_NAMES: Final = 100
 _MAX_OTHERS: Final = 1000
 #: The parts whose entries count towards their prefix. The buffer of channels is shared and bounded.
-_PARTS: Final = ("counters", "dicts", "leases", "limits", "queues", "sets")
+PREFIXED_PARTS: Final = ("counters", "dicts", "leases", "limits", "queues", "sets")
 
 
 @dataclass(frozen=True)
@@ -90,8 +91,7 @@ class Prefixes:
     """A view of a state by prefix."""
 
     quotas: PrefixQuotas
-    #: Returns the size of the entries whose names start with a text.
-    usage: Callable[[str], int]
+    containers: Sequence[Measured]
     #: Returns the names in a part that follow a name, in order and up to a number.
     name_page: Callable[[str, str | None, int], list[str]]
 
@@ -104,7 +104,8 @@ class Prefixes:
         return self.quotas.limits
 
     def size(self, prefix: str) -> int:
-        return self.usage(f"{prefix}:")
+        """Measures a prefix, which need not have a quota."""
+        return int(sum(container.usage(f"{prefix}:") for container in self.containers))
 
     def of_call(self, call: bytes) -> str:
         try:
@@ -112,7 +113,7 @@ class Prefixes:
             (part,), named = _read_path(decoded.path), _read_name(decoded.arguments)
         except (ValueError, RecursionError, msgspec.MsgspecError):
             return ""
-        return _prefix_of(part, named.name or named.queue) if part in _PARTS else ""
+        return _prefix_of(part, named.name or named.queue) if part in PREFIXED_PARTS else ""
 
     def scan(self) -> Iterator[PrefixUsage | None]:
         """Yields the prefixes with a quota, and then the others, in short steps that None separates."""
@@ -125,7 +126,7 @@ class Prefixes:
 
     def _search(self) -> Iterator[Iterable[str]]:
         """Yields the prefixes in each page of names."""
-        for part in _PARTS:
+        for part in PREFIXED_PARTS:
             after = None
             for _ in range(_MAX_PAGES):
                 names = self.name_page(part, after, _PAGE_NAMES)

@@ -98,9 +98,6 @@ class Sets(Replicated):
     def __init__(self) -> None:
         self.members = Members()
 
-    def _usage(self, prefix: str) -> int:
-        return self.members.groups.size_with_prefix(prefix)
-
     @costs(growth=_add_growth)
     @command(frees_space=lambda self, name, members: all(self.members.groups.get(name, one) == b"" for one in members))
     def add(self, name: str, members: list[bytes]) -> int:

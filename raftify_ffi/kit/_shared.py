@@ -6,13 +6,14 @@ from itertools import islice
 from typing import Annotated
 
 from .. import Replicated, query
+from .._replicated.accounts import containers_in
 from .._replicated.formats import Added
 from ._channels.state import Channels
 from ._counters import Counters
 from ._dicts.state import Dicts
 from ._leases.state import Leases
 from ._limiters.state import Limits
-from ._prefixes import Prefixes, PrefixQuotas, PrefixUsage
+from ._prefixes import PREFIXED_PARTS, Prefixes, PrefixQuotas, PrefixUsage
 from ._queues.state import Queues
 from ._sets import Sets
 
@@ -33,13 +34,8 @@ class SharedState(Replicated):
         self.leases, self.queues, self.dicts = Leases(), Queues(), Dicts()
         self.counters, self.sets, self.limits = Counters(), Sets(), Limits()
 
-    def _usage(self, prefix: str) -> int:
-        """Returns the size of the entries whose names start with `prefix`. The buffer of channels belongs to no name."""
-        parts = (self.leases, self.queues, self.dicts, self.counters, self.sets, self.limits)
-        return sum(part._usage(prefix) for part in parts)
-
     def __raftify_prefixes__(self) -> Prefixes:
-        return Prefixes(self._quotas, self._usage, self._name_page)
+        return Prefixes(self._quotas, containers_in(map(vars(self).get, PREFIXED_PARTS)), self._name_page)
 
     def _name_page(self, part: str, after: str | None, limit: int) -> list[str]:
         if part == "leases":

@@ -4,24 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from itertools import count, pairwise
-from types import SimpleNamespace
+from itertools import pairwise
 
 import pytest
 import released
 from cluster import STABLE_LEADER
 from machines import Replica
-from msgspec import msgpack
 from processes import free_ports
 
 from raftify_ffi import InvalidArgument, QuotaExceeded, Refused, Replicated, kit
 from raftify_ffi._model.call_format import headroom_prefix
-from raftify_ffi._model.store import placed
 from raftify_ffi._node import eviction
 from raftify_ffi._replicated.calls import Path, beginning_of
-from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import signature_of
-from raftify_ffi._replicated.size import limits
 from raftify_ffi.kit import Dicts, SharedState
 from raftify_ffi.kit._dicts import caches
 from raftify_ffi.testing import RaftClusters
@@ -74,34 +69,6 @@ def test_only_a_node_can_evict_and_only_format_3_knows_the_headroom() -> None:
     Replica(SharedState, format=3).apply(write)
     with pytest.raises(Refused, match="must be encoded as"):
         Replica(SharedState, format=2).apply(write)
-
-
-def test_the_size_of_a_large_prefix_is_not_read_for_each_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    clock = SimpleNamespace(monotonic=lambda: 0.0)
-    monkeypatch.setattr(limits, "time", clock)
-    machine, indexes = Machine(SharedState()), count(1)
-
-    def apply(entry: bytes) -> int:
-        machine.apply(entry, placed(1, False, 3)(next(indexes), 1, 0.0))
-        return getattr(machine.limits.of("shop"), "size", 0)
-
-    def write(key: str, data: bytes | None) -> int:
-        return apply(call(Dicts.write, "shop:d", {key: data}, {}, {}))
-
-    apply(machine.first)
-    apply(msgpack.encode(["PrefixQuotas", 1, "set_prefix_quota", {"prefix": "shop", "quota": QUOTA}, ["_quotas"]]))
-    assert machine.room() == QUOTA
-    first = write("large", bytes(10 * QUOTA))
-    assert machine.room() == 0, "between two readings, every command counts towards the prefix"
-    assert write("small", b"1") == first > 10 * QUOTA
-    assert (second := write("medium", VALUE)) > first + len(VALUE)
-    assert write("large", None) == second
-    machine.limits.after_eviction("shop")
-    assert write("small", None) < 2 * len(VALUE)
-    third = write("large", bytes(10 * QUOTA))
-    assert write("large", None) == third
-    clock.monotonic = lambda: 1.0
-    assert machine.limits.of("shop").size < 2 * len(VALUE)
 
 
 async def fill(write: Callable[[str], Awaitable[object]]) -> tuple[int, str]:
@@ -202,15 +169,15 @@ async def test_writes_that_wait_for_an_eviction_survive_a_change_of_leader(
 ) -> None:
     cluster = await raft_cluster(SharedState, nodes=3, raft_config=STABLE_LEADER)
     old, new, is_evicting = cluster.leader, cluster.followers[0], asyncio.Event()
-    evict = eviction._evict
+    run_round = eviction._run_round
 
     async def stall_on_the_old_leader(caller, machine) -> None:
         if machine.state is old.store:
             is_evicting.set()
             await asyncio.Event().wait()
-        await evict(caller, machine)
+        await run_round(caller, machine)
 
-    monkeypatch.setattr(eviction, "_evict", stall_on_the_old_leader)
+    monkeypatch.setattr(eviction, "_run_round", stall_on_the_old_leader)
     kits = [kit.on(node.raft).within(60) for node in cluster.nodes]
     await (cache := kits[0].dict("shop:cache")).set_max_size("1GB")
     await cache.update(dict.fromkeys("abcdefghij", VALUE))

@@ -50,6 +50,10 @@ ITEMS: dict[str, Callable[[SharedState, Callable[[], str], bytes], object]] = {
 }
 
 
+def prefix_size(replica: Replica, prefix: str) -> int:
+    return replica.state.__raftify_prefixes__().size(prefix)
+
+
 class Filled(SharedState):
     @command
     def fill(self, item: str, length: int) -> None:
@@ -79,26 +83,26 @@ async def test_the_size_is_close_to_the_memory_and_survives_a_restart(
         tracemalloc.stop()
     size = replica.machine.state_size() - empty
     assert 0.65 < size / allocated < 3.5
-    assert replica.state._usage("b:") == 0
-    usage = replica.state._usage("a:")
+    assert prefix_size(replica, "b") == 0
+    usage = prefix_size(replica, "a")
     assert usage == 0 if item == "message" else 0.25 * size < usage <= size
     await replica.restart()
-    assert (replica.machine.state_size() - empty, replica.state._usage("a:")) == (size, usage)
+    assert (replica.machine.state_size() - empty, prefix_size(replica, "a")) == (size, usage)
 
 
 async def test_a_prefix_counts_the_ttls_of_its_keys_until_they_are_removed() -> None:
     replica, name = Replica(Filled, format=3), "a:".ljust(1000, "n")
     dicts, keys = replica.state.dicts, dict.fromkeys("wxyz", b"1")
     replica.call(Filled.write, name, keys, {})
-    without_ttls = replica.state._usage("a:")
+    without_ttls = prefix_size(replica, "a")
     replica.call(Filled.write, name, keys, dict.fromkeys(keys, 60.0))
     dicts.items.start(1.0, 100)
-    usage = replica.state._usage("a:")
+    usage = prefix_size(replica, "a")
     assert 4000 < usage - without_ttls < 5000
     await replica.restart()
-    assert (replica.state._usage("a:"), replica.state._usage("b:")) == (usage, 0)
+    assert (prefix_size(replica, "a"), prefix_size(replica, "b")) == (usage, 0)
     replica.call(Filled.write, name, keys, {})
-    assert replica.state._usage("a:") == without_ttls
+    assert prefix_size(replica, "a") == without_ttls
 
 
 class Texts(Replicated):

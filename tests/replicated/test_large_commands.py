@@ -237,7 +237,7 @@ def test_the_estimate_is_close_to_what_a_command_adds_to_the_state_and_to_its_pr
     machine.apply(write({}), placed(1, False, NEWEST_FORMAT)(3, 1, 0.0))  # the size is read after a command
     later = machine.state_size() - empty
     assert 0.9 < estimate / max(at_first, later) < 1.7
-    assert 0.98 < state._usage("a:") / later <= 1
+    assert 0.98 < state.__raftify_prefixes__().size("a") / later <= 1
 
 
 def test_a_command_that_fits_the_quota_but_not_the_memory_is_rejected() -> None:

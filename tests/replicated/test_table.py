@@ -471,5 +471,5 @@ def test_groups_know_their_size_by_name_and_by_prefix(length: int) -> None:
         assert table.size_of(name) == pytest.approx(8 * entry_size, rel=0.05)
         assert alone[name].label(next(alone[name].entries())[0]) in (f"[{name!r}]['00']", f"[{name[:24]!r}]['00']")
     for prefix in [*names, "c", "n" * 25]:
-        sizes = [one.size for name, one in alone.items() if name.startswith(prefix)]
-        assert table.size_with_prefix(prefix) == pytest.approx(sum(sizes), abs=len(sizes))
+        sizes = [one.usage("") for name, one in alone.items() if name.startswith(prefix)]
+        assert table.usage(prefix) == sum(sizes)

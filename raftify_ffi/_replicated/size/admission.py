@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from ..._capacity.limits import Limit
 from ..._capacity.plan import work_for_quota
 from ..._errors import QuotaExceeded, Refused
 from ..._model.call_format import read_call, split_headroom
@@ -25,7 +26,6 @@ from ..part_paths import ResolvedPath
 from ..replicated import signature_of
 from ..signature import wrong_call
 from .command_cost import MAX_EXPANSION, command_memory, contents_of
-from .limits import Limit
 
 if TYPE_CHECKING:
     from ..machine import Machine

@@ -1,8 +1,8 @@
 """Estimates the size of a class's state for the quota (S28, state quota).
 
-The kit, and any class whose data is all in tables and in the kit's parts, knows its exact size (`counted_size.py`).
+The ledger has the exact size of tables and of the kit's parts (`accounts.py`). This adds an application's plain fields.
 
-For other classes, the estimate is the result of the last walk (`walk.py`), plus the growth that the commands since then
+Their estimate is the result of the last walk (`walk.py`), plus the growth that the commands since then
 are expected to have caused. Like an incremental garbage collector, the walk is paced by the commands: the closer the
 state is to the quota, the more of it each command pays for. If the quota is not enforced, only commands that grow the
 state pay.
@@ -18,7 +18,7 @@ from time import monotonic
 from typing import Final
 
 from ..._apply.load import LoadMeter
-from ..counted_size import size_reader
+from ..accounts import StateAccounts
 from ..replicated import Replicated
 from .walk import OBJECTS_PER_STEP, SizeWalk
 
@@ -42,7 +42,7 @@ _BENEFIT_OF_DOUBT: Final = 0.02
 _NEW_ITEM_BYTES: Final = 96
 #: The same figure is measured whenever the main containers have gained this many items between two walks.
 _MIN_SAMPLE_ITEMS: Final = 1000
-#: The counted size of a state without entries.
+#: The size of a state without plain fields, apart from what its ledger has.
 _EMPTY_STATE_BYTES: Final = 1000
 _NO_LIMIT_BYTES: Final = 1 << 63
 #: The assumed size of an object in a snapshot, until the restored state has been walked.
@@ -66,9 +66,9 @@ class StateSize:
         self._load = LoadMeter()
         #: Set when the state has changed.
         self.changed = asyncio.Event()
-        #: The class of the state, which changes with its version, and the function that reads its counted size.
-        self._class: type[Replicated] | None = None
-        self._read: Callable[[Replicated], int] | None = None
+        self.accounts = StateAccounts(state())
+        #: The ledger's total, and `written` when it was read.
+        self._counted = self._counted_at = 0
         self.reset(0)
 
     def reset(self, snapshot_bytes: int) -> None:
@@ -94,6 +94,11 @@ class StateSize:
         #: The steps that the commands up to `_paced_at` still have to pay for.
         self._debt, self._paced_at = 0.0, self.written
         self._next_slice_at, self._time_share = 0.0, TIME_SHARE
+        self._count()
+        if not self.accounts.is_complete:
+            self._measured = max(0, snapshot_bytes - self._counted)
+        #: The ledger's total at the end of the last walk.
+        self._counted_then = self._counted
         self._set_pace()
 
     @property
@@ -104,11 +109,10 @@ class StateSize:
     def estimate(self) -> int:
         """Returns the size in bytes, after advancing the walk if that is due."""
         written = self.written
+        if written != self._counted_at:
+            self._count()
         if written == self._measured_at:
-            return self._measured
-        self.changed.set()
-        if self._count():
-            return self._measured
+            return self._counted + self._measured
         last_walk, expected = self._last_walk, self._expected_growth()
         weight = 1 if self.is_enforced else min(1, expected / (written - self._measured_at))
         self._debt += (written - self._paced_at) * weight * self._steps_per_byte
@@ -125,23 +129,19 @@ class StateSize:
                 # That walk has seen some of the commands since its start, and the extrapolation counts them again.
                 self.advance(inf, _DECIDING_STEPS)
             expected = self._expected_growth()
-        estimate, limit = self._measured + expected - expected % self._resolution, self.limit
-        if limit is not None and self._measured < limit <= estimate < limit * (1 + _BENEFIT_OF_DOUBT):
+        known, limit = self._counted + self._measured, self.limit
+        estimate = known + expected - expected % self._resolution
+        if limit is not None and known < limit <= estimate < limit * (1 + _BENEFIT_OF_DOUBT):
             return limit - 1  # the leader then admits one command at a time, until the walk has decided
         return estimate
 
-    def _count(self) -> bool:
-        """Reads the exact size. Returns False if the state needs a walk."""
-        if type(state := self._state()) is not self._class:
-            self._class, self._read = type(state), size_reader(state)
-        if self._read is None:
-            return False
-        try:
-            self._measured = _EMPTY_STATE_BYTES + self._read(state)
-        except AttributeError:  # a command has stored something else in place of a part
-            return False
-        self._measured_at, self.is_guess, self._walk = self.written, False, None
-        return True
+    def _count(self) -> None:
+        """Reads the ledger."""
+        self.changed.set()
+        self.accounts.update(self._state())
+        self._counted, self._counted_at = int(self.accounts.ledger.total), self.written
+        if self.accounts.is_complete:
+            self._measured, self._measured_at, self.is_guess, self._walk = _EMPTY_STATE_BYTES, self.written, False, None
 
     def _needs_sample(self) -> bool:
         """Whether the main containers have doubled with items of unknown size. The last walk's pace is then too slow."""
@@ -152,7 +152,7 @@ class StateSize:
     def _may_reach_limit(self, growth: int) -> bool:
         """A cheap walk is worthwhile even without enforcement, because the engine may begin that before we learn of it."""
         is_worthwhile = self.is_enforced or self._steps <= _DECIDING_STEPS
-        return is_worthwhile and self._measured < (self.limit or 0) <= self._measured + growth
+        return is_worthwhile and 0 < (self.limit or 0) - self._counted - self._measured <= growth
 
     def _expected_growth(self) -> int:
         """Extrapolates the observed growth, unless the workload shows signs of growing faster than it did.
@@ -165,7 +165,7 @@ class StateSize:
         if self._last_walk is None or not written:
             return int(observed)
         commands, added = max(1, self._index() - self._measured_index), self._last_walk.added_items
-        data = max(0, written - commands * COMMAND_OVERHEAD_BYTES)
+        data = max(0, written - commands * COMMAND_OVERHEAD_BYTES - max(0, self._counted - self._counted_then))
         from_new_items = max(added * _NEW_ITEM_BYTES + data * min(added / commands, 1), added * self._item_bytes)
         from_longer_commands = min(data, written - 2 * commands * self._usual_length)
         return int(max(observed, from_new_items, from_longer_commands))
@@ -186,17 +186,11 @@ class StateSize:
                 self._next_slice_at += self.advance(0) / self._time_share
                 await asyncio.sleep(0)
 
-    async def catch_up(self) -> None:
-        """Returns once the estimate reflects what the applied commands have deleted."""
-        written = self.written
-        with suppress(MemoryError):  # the last size stays
-            while self._measured_at < written:
-                self.advance(_MAX_SLICE_S)
-                await asyncio.sleep(0)
-
     def advance(self, seconds: float, steps: float = inf) -> float:
         """Continues the walk until either limit is reached or it is complete. Returns the seconds that it took."""
-        if self._count():
+        if self.written != self._counted_at:
+            self._count()
+        if self.accounts.is_complete:
             return 0.0
         begun = monotonic()
         # If a step raises, the next call starts a new walk.
@@ -226,12 +220,12 @@ class StateSize:
             self._growth = max(0, walk.size - self._measured) / max(1, self._recent_written)
         self._measured, self._measured_at, self._steps = walk.size, self._started_at, 1 + self._found_steps
         self._last_walk, self._measured_index, self._seen_at = walk, self._started_index, seen_at
-        self.is_guess, self._debt = False, 0.0
+        self.is_guess, self._debt, self._counted_then = False, 0.0, self._counted
         self._set_pace()
 
     def _set_pace(self) -> None:
         limit = self.limit or _NO_LIMIT_BYTES
-        room = max(limit - self._measured, 0)
+        room = max(limit - self._counted - self._measured, 0)
         unseen = max(room / 2, limit * _MAX_UNSEEN_FRACTION, 1)
         self._steps_per_byte = self._steps * max(self._growth / 2, 1) / unseen
         if not room and not self.is_enforced:

@@ -2,7 +2,8 @@
 
 Every value is visited, because a sample would miss a few large values among many small ones. Values are handled in
 columns of one type, which keeps the loops in C. Containers are sized by their length and not by their capacity, so that
-deleting entries makes room immediately. Tables and the library's parts know their size (`counted_size.py`).
+deleting entries makes room immediately. Tables and the library's parts know their size, and are left out if a ledger
+has it.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from operator import is_, is_not, itemgetter, methodcaller
 from sys import getrefcount, getsizeof
 from typing import Any, Final
 
+from ..._capacity.ledger import Measured
 from ..._util.collector import untracked
+from ..accounts import unmeasured
 from ..codec.compare import field_names
 from ..context import RESERVED_ATTRIBUTE
-from ..counted_size import Sizes, own_sizes, unmeasured
 from ..replicated import Replicated
-from ..table.byte_table import TableBacked
 
 #: The number of objects that one step visits, roughly.
 OBJECTS_PER_STEP: Final = 4000
@@ -133,14 +134,13 @@ class SizeWalk:
         base = next((one for one in kind.__mro__ if one in _CONTAINER_BYTES), None)
         if base is not None:
             yield from self._containers(base, values, depth)
-        elif issubclass(kind, TableBacked):
-            self.size += sum(table.size + _TABLE_BYTES for table in values)
-            self._watch(values)
-        elif kind is Sizes:
-            self.size += sum(sizes.size + _TABLE_BYTES for sizes in values)
+        elif issubclass(kind, Measured):
+            sizes = [account.size for one in values for account in one.accounts() if account.ledger is None]
+            self.size += int(sum(sizes)) + _TABLE_BYTES * len(values)
+            if sizes and issubclass(kind, Sized):
+                self._watch(values)
         elif issubclass(kind, Replicated):
             self.size += (getsizeof(values[0]) + _CONTAINER_BYTES[dict][0]) * len(values)
-            self.size += sum(sum(map(own_size, values)) for own_size in own_sizes(kind))
             skipped = {RESERVED_ATTRIBUTE, *unmeasured(kind)}
             for name in [name for name in list(vars(values[0])) if name not in skipped]:
                 yield from self._column(list(map(methodcaller("get", name), map(vars, values))), depth)

@@ -20,6 +20,8 @@ from itertools import chain, pairwise
 from os.path import commonprefix
 from typing import Any, Final
 
+from ..._capacity.ledger import Account, Measured
+
 _START: Final = b"\0\xc1"
 _VALUE: Final = b"\0\xf5"
 #: A zero byte in a key. It sorts above `_VALUE`.
@@ -34,6 +36,8 @@ _HEAD: Final = _START + b"%b" + _VALUE
 #: A longer page is split, unless it has only one entry. One below a quarter of this is joined to its neighbour.
 _MAX_PAGE_BYTES: Final = 2048
 _MAX_INLINE_BYTES: Final = 200
+#: The memory for each byte of a page, with the objects of pages and bounds.
+_PAGE_FACTOR: Final = 9 / 8
 #: The memory for a large value, apart from its bytes and those of its key.
 _LARGE_OVERHEAD_BYTES: Final = 128
 _NO_LARGE_VALUES: Final[dict[bytes, bytes]] = {}
@@ -43,21 +47,16 @@ def entry_size(key_length: int, value_length: int) -> int:
     """Returns what a new entry adds to the size of a table, apart from rounding and escapes."""
     inline = len(_START) + key_length + len(_VALUE)
     if value_length <= _MAX_INLINE_BYTES:
-        return _with_overhead(inline + value_length)
-    return _with_overhead(inline + len(_LARGE)) + key_length + value_length + _LARGE_OVERHEAD_BYTES
+        return int(_PAGE_FACTOR * (inline + value_length))
+    return int(_PAGE_FACTOR * (inline + len(_LARGE))) + key_length + value_length + _LARGE_OVERHEAD_BYTES
 
 
-class TableBacked:
+class TableBacked(Measured):
     """A container whose contents are in byte tables. Digests and the size walk use only these members."""
 
     __slots__ = ()
 
     def __len__(self) -> int:
-        raise NotImplementedError
-
-    @property
-    def size(self) -> int:
-        """The memory that the contents need, in bytes. It is the same on every node."""
         raise NotImplementedError
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
@@ -74,17 +73,20 @@ class TableBacked:
     __hash__ = None  # type: ignore[assignment]
 
 
-class ByteTable(TableBacked):
-    __slots__ = ("_bounds", "_bytes", "_changes", "_large", "_large_bytes", "_length", "_pages")
+class ByteTable(TableBacked, Account):
+    """The table is its own account. A write may give the `name` to which its growth is charged."""
+
+    __slots__ = ("_bounds", "_changes", "_large", "_length", "_pages")
 
     def __init__(self) -> None:
+        super().__init__()
         #: Only a single page can be empty.
         self._pages = [_START]
         #: The large values of each page. Like a page, such a dict is replaced instead of changed.
         self._large = [_NO_LARGE_VALUES]
         #: For each page but the first, a string above all keys of the previous page and not above any of its own.
         self._bounds: list[bytes] = []
-        self._length = self._bytes = self._large_bytes = 0
+        self._length = 0
         #: Tells a scan that its page may be out of date.
         self._changes = 0
 
@@ -92,15 +94,11 @@ class ByteTable(TableBacked):
         return self._length
 
     @property
-    def size(self) -> int:
-        return _with_overhead(self._bytes) + self._large_bytes
-
-    @property
     def changes(self) -> int:
         """A number that rises with every write."""
         return self._changes
 
-    def size_with_prefix(self, prefix: bytes) -> int:
+    def size_with_prefix(self, prefix: bytes) -> float:
         """Returns the size of the entries whose keys start with `prefix`. It decodes at most two pages."""
         stop = end_of_prefix(prefix)
         first = bisect_right(self._bounds, prefix)
@@ -110,18 +108,20 @@ class ByteTable(TableBacked):
         for number in {first, last}:
             inline += sum(len(_START) + len(entry) for entry in _sorted_entries(self._pages[number], prefix, stop))
             large.append({key: value for key, value in self._large[number].items() if key.startswith(prefix)})
-        return _with_overhead(inline) + _large_size(large)
+        return _PAGE_FACTOR * inline + _large_size(large)
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self.scan(start)
 
     def __getstate__(self) -> tuple[Any, ...]:
         """Makes `copy.copy` return an independent table, which shares the pages."""
-        return self._pages.copy(), self._large.copy(), self._bounds.copy(), self._length, self._bytes, self._large_bytes
+        return self._pages.copy(), self._large.copy(), self._bounds.copy(), self._length, 0, self.size
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
-        self._pages, self._large, self._bounds, self._length, self._bytes, self._large_bytes = state
-        self._changes = 0
+        """The pickles of release 0.3.0 have the bytes of the pages apart from the rest of the size."""
+        Account.__init__(self)
+        self._pages, self._large, self._bounds, self._length, page_bytes, size = state
+        self.size, self._changes = _PAGE_FACTOR * page_bytes + size, 0
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -169,7 +169,12 @@ class ByteTable(TableBacked):
     # ---- writing -----------------------------------------------------------------------------------------------------
 
     def put(
-        self, key: bytes, value: bytes = b"", merge: Callable[[bytes, bytes], bytes] | None = None, header: bytes = b""
+        self,
+        key: bytes,
+        value: bytes = b"",
+        merge: Callable[[bytes, bytes], bytes] | None = None,
+        header: bytes = b"",
+        name: str = "",
     ) -> bytes | None:
         """Sets a key to `header + value`, and returns its previous value. If there is one, and `merge` is given, the key
         gets `merge(previous, value)` instead.
@@ -177,26 +182,32 @@ class ByteTable(TableBacked):
         number = bisect_right(self._bounds, key)
         page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
         if (start := page.rfind(head)) < 0:
-            old = None
+            old, large_bytes = None, 0
             start = end = -2
             self._length += 1
         else:
             end = page.find(_START, start + 2)
             stored = page[start + len(head) : end]
-            old = self._pop_large(number, key) if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
+            if stored == _LARGE:
+                old = self._pop_large(number, key)
+                large_bytes = -len(key) - len(old) - _LARGE_OVERHEAD_BYTES
+            else:
+                old, large_bytes = stored.replace(_ESCAPE, ESCAPED_BYTE), 0
         value = merge(old, value) if merge and old is not None else header + value
         if len(value) <= _MAX_INLINE_BYTES:
             stored = value.replace(ESCAPED_BYTE, _ESCAPE)
         else:
-            stored = self._add_large(number, key, value)
+            stored, self._large[number] = _LARGE, self._large[number] | {key: value}
+            large_bytes += len(key) + len(value) + _LARGE_OVERHEAD_BYTES
         self._pages[number] = new = b"".join((page[:start], head, stored, page[end:]))
-        self._bytes += len(new) - len(page)
+        if (page_bytes := len(new) - len(page)) or large_bytes:
+            self.charge(name, _PAGE_FACTOR * page_bytes + large_bytes)
         self._changes += 1
         if len(new) > _MAX_PAGE_BYTES:
             self._split(number, head[2:] if old is None else b"")
         return old
 
-    def pop(self, key: bytes) -> bytes | None:
+    def pop(self, key: bytes, name: str = "") -> bytes | None:
         """Removes a key if it exists, and returns its value."""
         number = bisect_right(self._bounds, key)
         page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
@@ -204,10 +215,14 @@ class ByteTable(TableBacked):
             return None
         end = page.find(_START, start + 2)
         stored = page[start + len(head) : end]
-        old = self._pop_large(number, key) if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
+        if stored == _LARGE:
+            old = self._pop_large(number, key)
+            large_bytes = len(key) + len(old) + _LARGE_OVERHEAD_BYTES
+        else:
+            old, large_bytes = stored.replace(_ESCAPE, ESCAPED_BYTE), 0
         self._pages[number] = page = page[:start] + page[end:]
         self._length -= 1
-        self._bytes -= end - start
+        self.charge(name, _PAGE_FACTOR * (start - end) - large_bytes)
         self._changes += 1
         if len(page) < _MAX_PAGE_BYTES // 4 and self._bounds:
             self._join(max(number - 1, 0))
@@ -228,27 +243,20 @@ class ByteTable(TableBacked):
             parts.append(_HEAD % key.replace(b"\0", _ZERO) + stored)
         page = b"".join(parts) + _START
         self._length += len(parts) - 1
-        self._bytes += len(page) - len(self._pages[-1])
-        self._large_bytes += _large_size([large])
+        self.resize(self.size + _PAGE_FACTOR * (len(page) - len(self._pages[-1])) + _large_size([large]))
         self._changes += 1
         self._pages[-1], self._large[-1] = page, (self._large[-1] | large) or _NO_LARGE_VALUES
         self._split(len(self._bounds))
 
     def clear(self) -> None:
-        self._pages, self._large, self._bounds, self._length, self._bytes = [_START], [_NO_LARGE_VALUES], [], 0, 0
-        self._large_bytes = 0
+        self._pages, self._large, self._bounds, self._length = [_START], [_NO_LARGE_VALUES], [], 0
+        self.resize(0)
         self._changes += 1
-
-    def _add_large(self, number: int, key: bytes, value: bytes) -> bytes:
-        self._large[number] = self._large[number] | {key: value}
-        self._large_bytes += len(key) + len(value) + _LARGE_OVERHEAD_BYTES
-        return _LARGE
 
     def _pop_large(self, number: int, key: bytes) -> bytes:
         large = self._large[number].copy()
         value = large.pop(key)
         self._large[number] = large or _NO_LARGE_VALUES
-        self._large_bytes -= len(key) + len(value) + _LARGE_OVERHEAD_BYTES
         return value
 
     def _split(self, number: int, added: bytes = b"") -> None:
@@ -298,10 +306,6 @@ def _key_of(entry: bytes) -> bytes:
 
 def _bound_between(below: bytes, above: bytes) -> bytes:
     return above[: len(commonprefix([below, above])) + 1]  # noqa: RUF071  (these are not paths)
-
-
-def _with_overhead(page_bytes: int) -> int:
-    return page_bytes + page_bytes // 8  # for the objects of pages and bounds
 
 
 def _large_size(large: list[dict[bytes, bytes]]) -> int:

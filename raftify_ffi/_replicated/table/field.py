@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
 
+from ..._capacity.ledger import Account
 from ..codec.additions import strip
 from ..codec.annotations import kind_at, look
 from ..codec.values import Codec, answering
@@ -164,7 +165,11 @@ class TableBackedMapping(TableBacked, MutableMapping[K, V]):
 
     @property
     def size(self) -> int:
-        return self._data.size
+        """The memory that the contents need, in bytes. It is the same on every node."""
+        return int(self._data.size)
+
+    def accounts(self) -> Iterable[Account]:
+        return (self._data,)
 
     def label(self, key: bytes) -> str:
         return f"[{self._type.key.decode(key)!r}]"

@@ -18,10 +18,11 @@ from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from itertools import chain, islice
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from msgspec import msgpack
 
+from ..._capacity.ledger import Account
 from ..formats import ORDERED_TABLE_FORMAT
 from . import field
 from .byte_table import ESCAPED_BYTE, ByteTable, TableBacked, end_of_prefix
@@ -44,6 +45,9 @@ _MIN_VIEW_BYTES: Final = 4096
 _KEPT_NAME_BYTES: Final = _MAX_PREFIX_BYTES - _HASH_BYTES
 #: Precedes the names of the groups in a snapshot. It sorts above every prefix.
 _COUNT_PREFIX: Final = b"\xff"
+
+#: The last byte of the next position, unless there is a carry.
+_NEXT_BYTE: Final = [bytes((byte,)).replace(ESCAPED_BYTE, b"\xc2") for byte in range(1, 256)] + [b""]
 
 _encode_into: Final = msgpack.Encoder().encode_into
 _decode_bucket: Final = msgpack.Decoder(list[tuple[Any, ...]]).decode
@@ -77,11 +81,12 @@ class _Positioned(ByteTable):
         super().__setstate__(state[0])
         self.next_position = state[1]
 
-    def set(self, key: bytes, value: bytes, merge: _Merge | None = _at_old_position) -> bytes | None:
+    def set(self, name: str, key: bytes, value: bytes, merge: _Merge | None = _at_old_position) -> bytes | None:
         """Sets a key, and returns its previous position and value. Without `merge`, the key moves to the end."""
-        old = self.put(key, value, merge, self.next_position)
+        old = self.put(key, value, merge, position := self.next_position, name)
         if old is None or merge is None:
-            self.next_position = _position_after(self.next_position)
+            last = _NEXT_BYTE[position[-1]]
+            self.next_position = position[:-1] + last if last else _position_after(position)
         return old
 
     def advance(self) -> None:
@@ -185,17 +190,18 @@ class OrderedTable(TableBackedMapping[K, V]):
         return value
 
     def __setitem__(self, key: str, value: V) -> None:
-        self._data.set(encode_text(key), self._type.encode(value))
+        self._data.set(key, encode_text(key), self._type.encode(value))
         self._update_dict(key)
 
     def __delitem__(self, key: K) -> None:
-        super().__delitem__(key)
+        if self._data.pop(self._key(key), key) is None:
+            raise KeyError(key)
         if self._dict is not None:
             dict.pop(self._dict, key, None)
 
     def discard(self, key: str) -> bool:
         """Removes a key, and returns whether it existed."""
-        existed = self._data.pop(encode_text(key)) is not None
+        existed = self._data.pop(encode_text(key), key) is not None
         if self._dict is not None:
             dict.pop(self._dict, key, None)
         return existed
@@ -213,8 +219,8 @@ class OrderedTable(TableBackedMapping[K, V]):
         for key, value in self._data.scan_prefix(encode_text(prefix), None if after is None else encode_text(after)):
             yield decode_text(key), self._value_in(value)
 
-    def size_with_prefix(self, prefix: str) -> int:
-        return self._data.size_with_prefix(encode_text(prefix))
+    def usage(self, start: str) -> float:
+        return self._data.size_with_prefix(encode_text(start))
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._data.entries(start)
@@ -249,6 +255,9 @@ class GroupedTable(TableBacked):
 
     __slots__ = ("_counts", "_items")
 
+    #: The memory that the owner needs elsewhere for each group. It counts towards no prefix.
+    GROUP_BYTES: ClassVar[int] = 0
+
     def __init__(self) -> None:
         #: The number of keys by name, and the values by prefix and key.
         self._counts, self._items = _Positioned(), _Positioned()
@@ -267,20 +276,18 @@ class GroupedTable(TableBacked):
     def group_count(self) -> int:
         return len(self._counts)
 
-    @property
-    def size(self) -> int:
-        return self._counts.size + self._items.size
+    def accounts(self) -> Iterable[Account]:
+        return self._counts, self._items
 
     def size_of(self, name: str) -> int:
         """Returns the size of a group's entries."""
-        return self._items.size_with_prefix(_prefix(name))
+        return int(self._items.size_with_prefix(_prefix(name)))
 
-    def size_with_prefix(self, prefix: str) -> int:
-        """Returns the size of the groups whose names start with `prefix`."""
-        names = self._counts.size_with_prefix(data := encode_text(prefix))
+    def usage(self, start: str) -> float:
+        names = self._counts.size_with_prefix(data := encode_text(start))
         if len(data) <= _KEPT_NAME_BYTES:
             return names + self._items.size_with_prefix(data)
-        return names + sum(self.size_of(name) for name, _ in self.scan_names(prefix))
+        return names + sum(self._items.size_with_prefix(_prefix(name)) for name, _ in self.scan_names(start))
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._items.entries(start)
@@ -327,8 +334,8 @@ class GroupedTable(TableBacked):
 
     def put(self, name: str, key: bytes, value: bytes, length: int = sys.maxsize // 2) -> bytes | None:
         """Sets a key, and returns up to `length` bytes of its previous value."""
-        if (old := self._items.set(_prefix(name) + key, value)) is None:
-            self._counts.set(encode_text(name), b"1", _with_sum)
+        if (old := self._items.set(name, _prefix(name) + key, value)) is None:
+            self._add_keys(name, b"1")
         return old and old[POSITION_BYTES : POSITION_BYTES + length]
 
     def update(self, name: str, items: Iterable[tuple[bytes, bytes]]) -> int:
@@ -336,15 +343,20 @@ class GroupedTable(TableBacked):
         own, table, added = _prefix(name), self._items, 0
         try:
             for key, value in items:
-                added += table.set(own + key, value) is None
+                added += table.set(name, own + key, value) is None
         finally:
             if added:
-                self._counts.set(encode_text(name), b"%x" % added, _with_sum)
+                self._add_keys(name, b"%x" % added)
         return added
+
+    def _add_keys(self, name: str, hex_count: bytes) -> None:
+        if self._counts.put(encode_text(name), hex_count, _with_sum, self._counts.next_position, name) is None:
+            self._counts.advance()
+            self._counts.charge("", self.GROUP_BYTES)
 
     def pop(self, name: str, key: bytes) -> bytes | None:
         """Removes a key if it exists, and returns its value."""
-        if (value := self._items.pop(_prefix(name) + key)) is None:
+        if (value := self._items.pop(_prefix(name) + key, name)) is None:
             return None
         self.move_to_end(name, removed=1)
         return value[POSITION_BYTES:]
@@ -352,9 +364,9 @@ class GroupedTable(TableBacked):
     def move_to_end(self, name: str, removed: int = 0) -> None:
         key = encode_text(name)
         if count := _count_in(self._counts.get(key)) - removed:
-            self._counts.set(key, b"%x" % count, None)
-        else:
-            self._counts.pop(key)
+            self._counts.set(name, key, b"%x" % count, None)
+        elif self._counts.pop(key, name) is not None:
+            self._counts.charge("", -self.GROUP_BYTES)
 
     # ---- snapshots ---------------------------------------------------------------------------------------------------
 
@@ -366,7 +378,8 @@ class GroupedTable(TableBacked):
     def load(self, piece: dict[bytes, bytes]) -> None:
         """Adds the next entries of `steps`."""
         self._items.load([entry for entry in piece.items() if entry[0] < _COUNT_PREFIX])
-        self._counts.load([(key[1:], value) for key, value in piece.items() if key >= _COUNT_PREFIX])
+        self._counts.load(counts := [(key[1:], value) for key, value in piece.items() if key >= _COUNT_PREFIX])
+        self._counts.charge("", self.GROUP_BYTES * len(counts))
 
     # ---- snapshots in library formats 1 and 2, in steps that None separates ------------------------------------------
 

@@ -15,12 +15,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Annotated, ClassVar, Final
+from typing import Annotated, Any, ClassVar, Final
 
 from ... import Refused, Replicated, command, query
+from ..._capacity.eviction import Evictable
+from ..._capacity.ledger import Account
+from ..._capacity.plan import retained_for_quota
 from ..._replicated.costs import costs, reserve_result
-from ..._replicated.formats import Derived
-from .._common.declaration import kit_part
+from ..._replicated.formats import BOOKKEEPING_EVICTION_FORMAT, Derived, internal_in
+from .._common.declaration import is_evictable, kit_part
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex
 from .._common.paging import PageSize, names_of_page
@@ -31,6 +34,8 @@ _BUFFER_BYTES: Final = 16 << 20
 #: What a message or a name counts for, in addition to its length.
 _OVERHEAD_BYTES: Final = 256
 _MAX_REPLY_BYTES: Final = 1 << 20
+#: The most messages that one command evicts.
+_MAX_EVICTED_MESSAGES: Final = 5000
 
 
 @dataclass(frozen=True)
@@ -75,6 +80,9 @@ class Channels(Replicated):
     older_generation: int
     #: The channels that have a message in the buffer.
     _channel_names: Annotated[NameIndex, Derived(NameIndex)]
+    #: The size of `older_heads`, and the account for the three dicts.
+    _older_heads_bytes: Annotated[int, Derived(int)]
+    _channel_account: Annotated[Account, Derived(Account)]
 
     def __init__(self) -> None:
         self.buffer, self.buffer_bytes, self.newest = {}, 0, 0
@@ -85,9 +93,19 @@ class Channels(Replicated):
         yield from super()._finish_loading()
         names = {name for name, _, data in self.buffer.values() if data is not None}
         yield from self._channel_names.include_in_steps(names)
+        self._recount_channels()
 
-    def _own_size(self) -> int:
-        return self.buffer_bytes + self.heads_bytes + (_BUFFER_BYTES if self.older_heads else 0)
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """The pickles of release 0.3.0 have no account."""
+        vars(self).update(state, _channel_account=Account())
+        self._recount_channels()
+
+    def _recount_channels(self) -> None:
+        self._older_heads_bytes = sum(_size(name, None) for name in self.older_heads)
+        self._charge_channels()
+
+    def _charge_channels(self) -> None:
+        self._channel_account.resize(self.buffer_bytes + self.heads_bytes + self._older_heads_bytes)
 
     @costs(growth=lambda messages: min(_BUFFER_BYTES, sum(_size(*one) for one in messages)))
     @command(frees_space=lambda self, messages: not messages)
@@ -96,30 +114,70 @@ class Channels(Replicated):
         for name, data in messages:
             check_length(self, "channel name", name)
             check_size(name, data, committed=True)
-        for name, data in messages:
-            self._append(name, data)
+        try:
+            for name, data in messages:
+                self._append(name, data)
+        finally:
+            self._charge_channels()
 
     def _append(self, name: str, data: bytes) -> None:
         self.raft._changes("messages_after", name, self.channel_head(name))
         buffer, name_bytes = self.buffer, _size(name, None)
-        self.newest += 1
+        fields = self.__dict__  # faster than the checked `__setattr__`
+        fields["newest"] += 1
         previous = self._last(name)
         buffer[self.newest] = name, previous, data
-        self.buffer_bytes += name_bytes + len(data)
+        fields["buffer_bytes"] += name_bytes + len(data)
         while self.buffer_bytes > _BUFFER_BYTES:
-            channel, _, dropped = buffer.pop(number := self.newest - len(buffer) + 1)
-            self.buffer_bytes -= _size(channel, dropped)
-            if self._last(channel) == number:
-                self._channel_names.discard(channel)
+            self._drop_oldest_message()
         if (message := buffer.get(previous)) is None or message[2] is None:
             self._channel_names.include(name)
         if name not in self.heads:
             self.heads_bytes += name_bytes
         self.heads[name] = self.newest
         if self.heads_bytes > _BUFFER_BYTES:
-            self.older_heads, self.heads, self.heads_bytes = self.heads, {}, 0
-            self.older_generation, self.generation = self.generation, self.newest
-            self.raft._changes_all()  # waiting subscribers advance their cursors, before their channels are forgotten
+            self._begin_generation()
+
+    def _drop_oldest_message(self) -> None:
+        channel, _, dropped = self.buffer.pop(number := self.newest - len(self.buffer) + 1)
+        self.__dict__["buffer_bytes"] -= _size(channel, dropped)
+        if self._last(channel) == number:
+            self._channel_names.discard(channel)
+
+    def _begin_generation(self) -> None:
+        """Forgets the older names. The buffer must have no message from before the current generation."""
+        self.older_heads, self._older_heads_bytes = self.heads, self.heads_bytes
+        self.heads, self.heads_bytes = {}, 0
+        self.older_generation, self.generation = self.generation, self.newest
+        self.raft._changes_all()  # waiting subscribers advance their cursors, before their channels are forgotten
+
+    def _evictable_channel_size(self, start: str, quota: int) -> int:
+        """Channels keep a part of the quota, so that other data cannot take messages away from prompt subscribers."""
+        return 0 if start else max(0, int(self._channel_account.size) - retained_for_quota(quota))
+
+    def __raftify_evictable__(self, start: str, quota: int) -> Iterator[Evictable]:
+        if (size := self._evictable_channel_size(start, quota)) and is_evictable(self):
+            yield Evictable(size, type(self).evict_channel_messages)
+
+    def __raftify_quota_hints__(self, start: str, quota: int) -> Iterator[str]:
+        if self._evictable_channel_size(start, quota) and not is_evictable(self):
+            yield "Old messages of channels count too, and are evicted only once every member has been upgraded"
+
+    @internal_in(BOOKKEEPING_EVICTION_FORMAT)
+    @costs()
+    @command(frees_space=True)
+    def evict_channel_messages(self, size: int) -> None:
+        """Frees about `size` bytes, as a smaller buffer would have. Only the leader proposes this."""
+        stop_at = self.buffer_bytes - size
+        for _ in range(_MAX_EVICTED_MESSAGES):
+            has_older_messages = self.newest - len(self.buffer) < self.generation
+            if not has_older_messages and max(self.heads_bytes, self._older_heads_bytes) > self.buffer_bytes:
+                self._begin_generation()
+                break
+            if not self.buffer or self.buffer_bytes <= stop_at:
+                break
+            self._drop_oldest_message()
+        self._charge_channels()
 
     @costs()
     @command(frees_space=True)
@@ -131,6 +189,7 @@ class Channels(Replicated):
             self.buffer_bytes -= len(data)
             count += 1
         self._channel_names.discard(name)
+        self._charge_channels()
         return count
 
     def _last(self, name: str) -> int:

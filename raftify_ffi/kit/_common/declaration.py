@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
+from ..._replicated.formats import BOOKKEEPING_EVICTION_FORMAT
 from ..._replicated.methods import Command
-from ..._replicated.replicated import declared_fields_only
+from ..._replicated.replicated import Replicated, declared_fields_only
 from ..._replicated.timed import Timed
 
 T = TypeVar("T", bound=type[Any])
+
+
+def is_evictable(part: Replicated) -> bool:
+    """Returns whether every member knows the commands that evict a part's bookkeeping."""
+    return part.raft._format >= BOOKKEEPING_EVICTION_FORMAT
 
 
 def kit_part(cls: T) -> T:

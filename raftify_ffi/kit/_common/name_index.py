@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from ..._capacity.ledger import Account
 from ..._replicated.table.byte_table import ByteTable, TableBacked
 from ..._replicated.table.keys import decode_text, encode_text
 
@@ -22,9 +23,8 @@ class NameIndex(TableBacked):
     def __len__(self) -> int:
         return len(self._table)
 
-    @property
-    def size(self) -> int:
-        return self._table.size
+    def accounts(self) -> Iterable[Account]:
+        return (self._table,)
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         return self._table.scan(start)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Annotated, ClassVar, Generic, TypeVar
 
 from ... import Replicated
-from ..._replicated.counted_size import Sizes
+from ..._capacity.ledger import Sizes
 from ..._replicated.formats import Derived
 
 N = TypeVar("N")
@@ -109,8 +109,8 @@ class CountedRows(Rows[str, K, V]):
         raise NotImplementedError
 
     def put(self, row: str, key: K, value: V, *, first: bool = False) -> None:
-        if (old := self.get(row, key)) is not None:
-            self.sizes.add(row, -self._item_size(row, key, old))
+        if (old := self.items.get((row, key))) is not None:
+            self.sizes.add(row, -self._item_size(row, key, old[0]))
         super().put(row, key, value, first=first)
         self.sizes.add(row, self._item_size(row, key, value))
 

@@ -10,9 +10,10 @@ import heapq
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from ... import Refused, Replicated
+from ..._capacity.ledger import Account
 from ..._replicated.formats import Derived
 from ..._replicated.table.byte_table import ByteTable, TableBacked
 from ..._replicated.table.field import PIECE_ENTRIES
@@ -58,14 +59,34 @@ class _Cache:
         return ((position, name, size) for position, size in self.index.scan())
 
 
-class _Indexes(TableBacked):
+class _Indexes(TableBacked, Account):
     """The caches by name, as one container that knows its size."""
 
-    __slots__ = ("caches", "memory")
+    __slots__ = ("caches",)
 
     def __init__(self) -> None:
+        super().__init__()
         self.caches: dict[str, _Cache] = {}
-        self.memory = 0
+
+    def __getstate__(self) -> tuple[Any, ...]:
+        return None, {"caches": self.caches}
+
+    def __setstate__(self, state: tuple[Any, ...]) -> None:
+        Account.__init__(self)
+        self.caches = state[1]["caches"]
+        self.size = self.usage("")
+
+    def add(self, name: str, cache: _Cache) -> None:
+        self.caches[name] = cache
+        self.charge(name, _EMPTY_INDEX_BYTES)
+
+    def remove(self, name: str) -> None:
+        self.charge(name, -_EMPTY_INDEX_BYTES - self.caches.pop(name).index.size)
+
+    def usage(self, start: str) -> float:
+        return sum(
+            cache.index.size + _EMPTY_INDEX_BYTES for name, cache in self.caches.items() if name.startswith(start)
+        )
 
     def __len__(self) -> int:
         return len(self.caches)
@@ -76,10 +97,6 @@ class _Indexes(TableBacked):
             summary = b"", repr((cache.max_size, cache.last_key, cache.size)).encode()
             rows = ((head + position, value) for position, value in chain([summary], cache.index.scan()))
             yield from (row for row in rows if row[0] >= start)
-
-    @property
-    def size(self) -> int:
-        return self.memory + _EMPTY_INDEX_BYTES * len(self.caches)
 
 
 def _size_of(key: str, data: bytes) -> int:
@@ -107,10 +124,12 @@ class Caches(Replicated):
         cache = self._indexes.caches.get(name)
         return None if cache is None else CacheInfo(cache.size, cache.max_size)
 
-    def memory(self, prefix: str) -> int:
-        """Returns the bytes of the indexes of the caches whose names start with `prefix`."""
-        found = (cache for name, cache in self._indexes.caches.items() if name.startswith(prefix))
-        return sum(cache.index.size + _EMPTY_INDEX_BYTES for cache in found)
+    def empty_examples(self, prefix: str, min_size: int) -> list[str]:
+        """Returns the names of a few empty caches, which no listing shows, if all caches take that much when empty."""
+        caches = self._indexes.caches
+        if _EMPTY_INDEX_BYTES * len(caches) < min_size:
+            return []
+        return list(islice((name for name, cache in caches.items() if not cache.size and name.startswith(prefix)), 3))
 
     # ---- declaring and indexing --------------------------------------------------------------------------------------
 
@@ -118,7 +137,7 @@ class Caches(Replicated):
         caches = self._indexes.caches
         if (cache := caches.get(name)) is not None:
             if max_size is None:
-                self._indexes.memory -= caches.pop(name).index.size
+                self._indexes.remove(name)
                 del self.limits[name]
             else:
                 cache.max_size = max_size
@@ -131,7 +150,7 @@ class Caches(Replicated):
                     code="too_many",
                     data={"limit": _MAX_CACHES},
                 )
-            caches[name] = _Cache(max_size, None)
+            self._indexes.add(name, _Cache(max_size, None))
             self._index_page(name, items)
 
     def continue_indexing(self, name: str, items: Items) -> None:
@@ -151,7 +170,7 @@ class Caches(Replicated):
     def rebuild(self, items: Items) -> Iterator[None]:
         """Builds the indexes after a restore."""
         for name, (max_size, last_key) in self.limits.items():
-            self._indexes.caches[name] = _Cache(max_size, last_key)
+            self._indexes.add(name, _Cache(max_size, last_key))
             for count, (key, item) in enumerate(items.scan_stored(name, None)):
                 self.record(name, key, None, item)
                 if not count % PIECE_ENTRIES:
@@ -168,13 +187,13 @@ class Caches(Replicated):
         if new is not None:
             cache.size += (size := _size_of(key, new.data))
             cache.index.put(_position(key, new), b"%x" % size)
-        self._indexes.memory += cache.index.size - before
+        self._indexes.charge(name, cache.index.size - before)
 
     # ---- evicting ----------------------------------------------------------------------------------------------------
 
     def shrink(self, name: str, written: Mapping[str, bytes | None], alarms: Alarms, write: _Write) -> None:
         """Evicts keys if the dict is a cache above its limit. An alarm continues what is too much for one command."""
-        if self.has_work(name):
+        if name in self._indexes.caches and self.has_work(name):
             if keys := self.excess(name, written):
                 write(name, dict.fromkeys(keys), {})
             if self.has_work(name) and (alarm := CACHE_ALARM_PREFIX + name) not in alarms.fresh:

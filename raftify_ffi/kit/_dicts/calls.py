@@ -43,7 +43,7 @@ class DictCalls:
 
     def write(self, at: At, write: Write) -> Coroutine[Any, Any, int]:
         """Returns the new version of the keys, or 0 if the write only deletes one key that does not exist."""
-        size = sum(len(data) for data in write.values.values() if data)
+        size = sum(map(len, filter(None, write.values.values())))
         return self._writes.of(at).ask(write, size, write.values.keys())
 
     async def find(self, at: At, keys: list[str]) -> list[Item | None]:

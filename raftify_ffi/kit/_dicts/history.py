@@ -59,12 +59,13 @@ class History(TypedDict):
     _checkpoint_room: int
 
 
-def append(history: History, change: Change, items: Items, moment: Moment) -> None:
+def append(
+    history: History, name: str, key: str, data: bytes | None, version: int, items: Items, moment: Moment
+) -> None:
     """Records a change that has been made to `items`, and discards the oldest ones that exceed the limits."""
     changes, versions = history["changes"], history["versions"]
-    name, key, data, version = change
     versions[name] = versions.get(name, (history["gone"], 0))[0], version
-    changes[history["oldest"] + len(changes)] = change
+    changes[history["oldest"] + len(changes)] = tuple.__new__(Change, (name, key, data, version))  # twice as fast
     size = len(key) + len(data or b"")  # `change.size`, without a call for every write
     history["size"] += size
     if moment._format >= CHECKPOINT_FORMAT:

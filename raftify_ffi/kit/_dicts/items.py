@@ -17,8 +17,8 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 
 from ... import Replicated
+from ..._capacity.ledger import Sizes
 from ..._replicated.costs import reserve_result
-from ..._replicated.counted_size import Sizes
 from ..._replicated.formats import Added, Derived, Removed
 from ..._replicated.restored import is_lost, lost_in
 from ..._replicated.table.byte_table import ByteTable, entry_size
@@ -54,6 +54,12 @@ class Item(NamedTuple):
 _Record = bytes | memoryview
 #: An item in format 1, with the previous and the next key.
 _Linked = tuple[Item, str | None, str | None]
+
+
+class _Groups(GroupedTable):
+    __slots__ = ()
+
+    GROUP_BYTES = _DICT_BYTES
 
 
 def describe_key(name: str, key: str) -> str:
@@ -94,28 +100,22 @@ def _indexed_size(index_key: bytes) -> int:
 class Items(GroupedRows, Replicated):
     """Items by dict and key."""
 
-    _UNMEASURED: ClassVar[tuple[str, ...]] = ("fresh", "_deadline_sizes")
+    _UNMEASURED: ClassVar[tuple[str, ...]] = ("fresh", "_deadlines")
 
     #: Format 1 links the keys of a dict in insertion order. Each dict has its first key, last key and length.
     items: Annotated[dict[tuple[str, str], _Linked], Removed(2)]
     ends: Annotated[dict[str, tuple[str, str, int]], Removed(2)]
     #: Format 2 has the records by dict and key. The dicts are in the order of `ends`.
     tables: Annotated[dict[str, dict[str, bytes]], Removed(3, since=2)]
-    groups: Annotated[StoredGroups, Added(3, GroupedTable, converted=True)]
+    groups: Annotated[StoredGroups, Added(3, _Groups, converted=True)]
     #: The fresh TTLs by dict and key, oldest first: the index of the command, and the seconds.
     fresh: Annotated[dict[tuple[str, str], tuple[int, float]], Added(2, dict)]
     #: The last time report: the clock of the alarms, and the clock of the log.
     passed: Annotated[float, Added(2, float)]
     reported_at: Annotated[float, Added(2, float)]
     _deadlines: Annotated[ByteTable, Derived(ByteTable)]
-    #: Each dict's share of `_deadlines`.
+    #: Each dict's share of `_deadlines`. `fresh` is charged here too, but to no dict.
     _deadline_sizes: Annotated[Sizes, Derived(Sizes)]
-
-    def _own_size(self) -> int:
-        return _FRESH_TTL_BYTES * len(self.fresh) + _DICT_BYTES * self.groups.group_count
-
-    def size_with_prefix(self, prefix: str) -> int:
-        return self.groups.size_with_prefix(prefix) + self._deadline_sizes.size_with_prefix(prefix)
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -188,6 +188,8 @@ class Items(GroupedRows, Replicated):
 
     def add_ttl(self, name: str, key: str, seconds: float) -> None:
         """Sets the TTL of a stored key that has none."""
+        if (name, key) not in self.fresh:
+            self._deadline_sizes.charge("", _FRESH_TTL_BYTES)
         self.fresh[name, key] = self.raft.index, max(_MIN_TTL_S, seconds)  # in this order, it replaces NaN too
         self.raft._alarmed.set()
 
@@ -200,8 +202,8 @@ class Items(GroupedRows, Replicated):
         if deadline := _deadline_of(record):
             self._deadlines.pop(entry := _index_key(deadline, name, key))
             self._deadline_sizes.add(name, -_indexed_size(entry))
-        elif self.fresh:
-            self.fresh.pop((name, key), None)
+        elif self.fresh and self.fresh.pop((name, key), None) is not None:
+            self._deadline_sizes.charge("", -_FRESH_TTL_BYTES)
         return bool(deadline)
 
     def deadline(self, name: str, key: str) -> float | None:
@@ -219,6 +221,7 @@ class Items(GroupedRows, Replicated):
             started += 1
         if started:
             self.fresh = dict(islice(self.fresh.items(), started, None))
+            self._deadline_sizes.charge("", -_FRESH_TTL_BYTES * started)
 
     def next(self) -> float | None:
         first = self._deadlines.first_key()
@@ -232,7 +235,7 @@ class Items(GroupedRows, Replicated):
         self.set_ttl(name, key, None)
         return pair(name, key)
 
-    # ---- for subclasses of `Dicts` that were written for releases 0.1.0 and 0.2.0 ------------------------------------
+    # ---- for subclasses of `Dicts` that were written for earlier releases --------------------------------------------
 
     if not TYPE_CHECKING:  # declared above as a removed field
         tables = property(lambda self: self._tables())
@@ -246,6 +249,9 @@ class Items(GroupedRows, Replicated):
 
     def _decode_key(self, key: bytes) -> str:
         return decode_text(key)
+
+    def size_with_prefix(self, prefix: str) -> int:
+        return int(self.groups.usage(prefix)) + self._deadline_sizes.usage(prefix)
 
     def sorted_keys(self, name: str, prefix: str, after: str | None) -> Iterator[str]:
         return (key for key, _ in self.scan(name, prefix, after))
@@ -284,6 +290,7 @@ class Items(GroupedRows, Replicated):
                 groups.update(dict_name, zip(map(encode_text, records), records.values()))
 
     def _finish_loading(self) -> Iterator[None]:
+        self._deadline_sizes.charge("", _FRESH_TTL_BYTES * len(self.fresh))
         records = ((name, *entry) for name, _ in self.groups.scan_names() for entry in self.groups.scan(name))
         for count, (name, key, record) in enumerate(records, 1):
             if deadline := _deadline_of(record):

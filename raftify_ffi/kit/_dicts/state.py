@@ -22,9 +22,11 @@ from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple
 from msgspec import Meta, msgpack
 
 from ... import Refused, Timed, command, query
+from ..._capacity.eviction import Evictable
+from ..._capacity.ledger import text_size
+from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.costs import collect_result, costs, reserve_result
-from ..._replicated.counted_size import text_size
 from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
     CHECKPOINT_FORMAT,
@@ -141,9 +143,6 @@ class Dicts(Timed):
     def _finish_loading(self) -> Iterator[None]:
         yield from super()._finish_loading()
         yield from self._caches.rebuild(self.items)
-
-    def _usage(self, prefix: str) -> int:
-        return self.items.size_with_prefix(prefix) + self._caches.memory(prefix)
 
     # ---- writes ------------------------------------------------------------------------------------------------------
 
@@ -318,7 +317,7 @@ class Dicts(Timed):
         span = 1 << max(changes - 1, 0).bit_length()
         # Following the log index keeps versions rising after a cluster is restored from a backup.
         lowest = max(self._last_version, self.raft.index - 1) + span
-        self._last_version = version = lowest + (span - lowest) % (2 * span)
+        self.__dict__["_last_version"] = version = lowest + (span - lowest) % (2 * span)  # skips `__setattr__`
         return version
 
     def _is_same_write(self, version: int, of_key: int) -> bool:
@@ -389,7 +388,7 @@ class Dicts(Timed):
                     items.add_ttl(name, key, ttl)
                 elif data is not None and key in ttls:
                     alarms.set(pair(name, key), ttls[key])
-                history.append(fields, Change(name, key, data, change_version), items, moment)
+                history.append(fields, name, key, data, change_version, items, moment)
         except BaseException:
             if format < PARTIAL_WRITE_FORMAT:  # these formats recorded the three only after the last key
                 fields.update(oldest=oldest, size=size, _checkpoint_room=room)
@@ -442,9 +441,18 @@ class Dicts(Timed):
         self._caches.set_limit(name, max_size, self.items)
         self._caches.shrink(name, {}, self.alarms, self._write)
 
+    def __raftify_evictable__(self, start: str, quota: int) -> Iterator[Evictable]:
+        if size := self.evictable_cache_size(start):
+            yield Evictable(size, type(self).evict_cached_keys, (start,))
+
+    def __raftify_quota_hints__(self, start: str, quota: int) -> Iterator[str]:
+        if names := self._caches.empty_examples(start, retained_for_quota(quota)):
+            examples = ", ".join(repr(name[:QUOTED_CHARS]) for name in names)
+            yield f"Empty caches, such as {examples}, count until you call set_max_size(None) on them"
+
     @query
     def evictable_cache_size(self, prefix: str) -> int:
-        """Returns how many bytes `evict_cached_keys` could evict. The two implement `size.limits.Evicting`."""
+        """Returns how many bytes `evict_cached_keys` could evict."""
         return self._caches.evictable_size(prefix)
 
     @internal_in(3)

@@ -19,9 +19,9 @@ from typing import Annotated, ClassVar, Final
 from msgspec import Meta
 
 from ... import Refused, Timed, command, query
+from ..._capacity.ledger import Sizes, text_size
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.costs import collect_result, costs, reserve_result
-from ..._replicated.counted_size import Sizes, text_size
 from ..._replicated.formats import BOUNDED_STEP_FORMAT, Added, Derived, added_in, changed_in
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length
@@ -167,9 +167,6 @@ class Leases(Timed):
     def _count_size(self, name: str, owner: str, value: str, sign: int) -> None:
         self._claim_sizes.add(name[name.find("/") + 1 :], sign * (_CLAIM_BYTES + text_size(name, name, owner, value)))
 
-    def _usage(self, prefix: str) -> int:
-        return self._claim_sizes.size_with_prefix(prefix)
-
     def _exists(self, name: str) -> bool:
         return name in self.holding.ends or name in self.waiting.ends
 
@@ -270,13 +267,13 @@ class Leases(Timed):
         if claim is None:
             return False
         head = head_of(self, claim.name)
-        self.raft._changes("token", owner)
         self.alarms.cancel(owner)
         if claim.token:
-            self._holders_change(claim.name)
+            self._holders_change(claim.name, owner)
             self.holding.pop(claim.name, owner)
             self._count(claim, -1)
         else:
+            self.raft._changes("token", owner)
             self.waiting.pop(claim.name, owner)
         del self.claims[owner]
         self._count_size(claim.name, owner, claim.value, -1)
@@ -301,15 +298,14 @@ class Leases(Timed):
                 self._hold(owner, replace(self.claims[owner], token=self.raft.index))
 
     def _hold(self, owner: str, claim: Claim) -> None:
-        self.raft._changes("token", owner)
-        self._holders_change(claim.name)
+        self._holders_change(claim.name, owner)
         self.claims[owner] = claim
         self.holding.put(claim.name, owner, None)
         self._count(claim, 1)
 
-    def _holders_change(self, name: str) -> None:
+    def _holders_change(self, name: str, owner: str) -> None:
         if (changed := self.raft._changed) is not None:
-            changed.update((one, name) for one in ("holders", "leader", "members"))
+            changed.update((("token", owner), ("holders", name), ("leader", name), ("members", name)))
 
     def _count(self, claim: Claim, more: int) -> None:
         number = (self.rooms.get(claim.name, claim.room) or 0) + more

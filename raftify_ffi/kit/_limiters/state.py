@@ -21,9 +21,12 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final
 from msgspec import Meta
 
 from ... import Refused, Replicated, command, query
+from ..._capacity.eviction import SWEEP_STEP_NAMES, Sweep
+from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.costs import costs
 from ..._replicated.formats import (
+    BOOKKEEPING_EVICTION_FORMAT,
     GRADUAL_PRUNING_FORMAT,
     RATE_CHANGE_FORMAT,
     RESTORED_FIELDS_FORMAT,
@@ -31,11 +34,12 @@ from ..._replicated.formats import (
     Removed,
     added_in,
     changed_in,
+    internal_in,
 )
 from ..._replicated.table.field import pieces
 from ..._replicated.table.ordered import OrderedTable
 from ..._replicated.table.table_dict import DictField
-from .._common.declaration import kit_part
+from .._common.declaration import is_evictable, kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.paging import PageSize, page_of
 from .schedule import Gap, Reservation, Schedule, add_gap, permits_behind
@@ -115,9 +119,6 @@ class Limits(Replicated):
     def _load_field(self, name: str, piece: Any) -> None:
         for limit, setting in piece.items():
             self._limit_table.store(limit, self._limit_table.get(limit, 0), setting)
-
-    def _usage(self, prefix: str) -> int:
-        return sum(table.size_with_prefix(prefix) for table in (self._limit_table, self._excess, self._wait_queues))
 
     def _needs_no_room(self, name: str, *_: object) -> bool:
         """Returns whether the limit exists, or an idle one will make room for it. Only new limits cause pruning."""
@@ -274,6 +275,36 @@ class Limits(Replicated):
             if free <= now:
                 self._forget(name)
         return page[-1][0] if len(page) == 2 * _NEW_LIMITS_PER_PRUNING else None
+
+    def __raftify_evictable__(self, start: str, quota: int) -> Iterator[Sweep]:
+        if self._limit_table and is_evictable(self):
+            yield Sweep(type(self).evict_idle_limits, self._search_idle_limits(start))
+
+    def __raftify_quota_hints__(self, start: str, quota: int) -> Iterator[str]:
+        if self._limit_table.size > retained_for_quota(quota):
+            upgrade = "" if is_evictable(self) else ", and every member has been upgraded"
+            yield f"Rate limiters count until you reset them, or until they are idle{upgrade}"
+
+    def _search_idle_limits(self, start: str) -> Iterator[list[str]]:
+        limits = self._limit_table.scan_prefix(start, None)
+        while page := list(islice(limits, SWEEP_STEP_NAMES)):
+            now = time.time_ns()
+            yield [name for name, free in page if self._is_idle_limit(name, free, now)]
+
+    def _is_idle_limit(self, name: str, free: int, now: int) -> bool:
+        """Returns whether the limit would admit the same without its entries."""
+        return free <= now and self._excess.get(name, (now, 0.0))[0] <= now
+
+    @internal_in(BOOKKEEPING_EVICTION_FORMAT)
+    @costs()
+    @command(frees_space=True)
+    def evict_idle_limits(self, names: list[str]) -> None:
+        """Forgets those of the limits that are idle. Only the leader proposes this."""
+        now, table = self._now_ns(), self._limit_table
+        for name in names:
+            if self._is_idle_limit(name, table.get(name, 0), now):
+                self._forget(name)
+        self.most = min(self.most, max(len(table) + _NEW_LIMITS_PER_PRUNING - 1, _MIN_LIMITS_TO_PRUNE))
 
     @query
     def limit_schedule(self, name: str) -> Schedule | None:

@@ -56,7 +56,7 @@ class LimitTable(OrderedTable[K, V]):
             value = _encode((str(free), setting))
         table = self._data
         old = table.set(
-            encode_text(name), (table.next_position if setting else _NO_POSITION) + value, _at_old_positions
+            name, encode_text(name), (table.next_position if setting else _NO_POSITION) + value, _at_old_positions
         )
         if setting and old and old.startswith(_NO_POSITION, POSITION_BYTES):
             table.advance()

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Annotated, Final, NamedTuple
 
-from ..._replicated.counted_size import Sizes
+from ..._capacity.ledger import Sizes
 from ..._replicated.formats import Derived
 from .pages import ENTRIES_PER_STEP, ENTRY_OVERHEAD_BYTES, Pages
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ..._replicated.counted_size import text_size
+from ..._capacity.ledger import text_size
 from .messages import New, Put, Taker
 
 #: What a job, a deadline and a worker with its alarm take, apart from their payload and names.

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import Annotated, ClassVar, Final
 
-from ..._replicated.counted_size import text_size
+from ..._capacity.ledger import text_size
 from ..._replicated.formats import JOB_TABLE_FORMAT, Added
 from .._common.rows import CountedRows, pair
 from .deadlines import DUE, EXPIRES, Deadline, Deadlines, has_passed
@@ -88,10 +88,6 @@ class JobStore(Timers):
         for queue in self.priorities:
             self._index_queue(queue)
             yield
-
-    def _usage(self, prefix: str) -> int:
-        parts = (self.jobs, self.idle, self.busy, self._job_table, self._job_deadlines)
-        return sum(sizes.size_with_prefix(prefix) for sizes in (self._queue_sizes, *(part.sizes for part in parts)))
 
     def _is_used_queue(self, queue: str) -> bool:
         return queue in self.priorities

@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple
 from msgspec import Struct, msgpack, structs
 
 from ... import Replicated
-from ..._replicated.counted_size import Sizes, text_size
+from ..._capacity.ledger import Sizes, text_size
 from ..._replicated.formats import Derived
 from .pages import ENTRIES_PER_STEP, ENTRY_OVERHEAD_BYTES, Pages
 

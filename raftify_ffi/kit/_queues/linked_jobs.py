@@ -9,7 +9,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ..._replicated.counted_size import text_size
+from ..._capacity.ledger import text_size
 from .._common.rows import CountedRows, Rows
 from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
 

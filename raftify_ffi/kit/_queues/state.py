@@ -14,9 +14,9 @@ from typing import Annotated, Any, ClassVar, Final
 from msgspec import Meta
 
 from ... import Refused, command, query
+from ..._capacity.ledger import text_size
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.costs import collect_result, costs, reserve_result
-from ..._replicated.counted_size import text_size
 from ..._replicated.formats import (
     BOUNDED_STEP_FORMAT,
     BUSY_WORKER_COUNT_FORMAT,
@@ -145,7 +145,7 @@ class Queues(Dispatcher):
 
     def _put(self, queue: str, new: New, ttl: float | None = None, date: float | None = None) -> int:
         data, priority, delay, attempts = new
-        self.last = number = self.last + 1
+        self.__dict__["last"] = number = self.last + 1  # faster than the checked `__setattr__`
         self._use_queue(queue)
         job = Record(number, data, attempts, priority=priority)
         if ttl is not None and self.raft._format >= JOB_TTL_FORMAT:

@@ -15,18 +15,23 @@ from typing import Annotated, ClassVar, Final, NamedTuple
 from msgspec import Meta, msgpack
 
 from ... import Refused, Timed, command, query
+from ..._capacity.eviction import SWEEP_STEP_NAMES, Sweep
+from ..._capacity.ledger import Sizes, text_size
+from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.context import RUNNING
 from ..._replicated.costs import collect_result, costs, reserve_result
-from ..._replicated.counted_size import Sizes, text_size
 from ..._replicated.formats import (
+    BOOKKEEPING_EVICTION_FORMAT,
     MIN_TIMER_INTERVAL_FORMAT,
     TIMER_CLEANUP_FORMAT,
     TIMER_REPLACEMENT_FORMAT,
     Added,
     Derived,
     added_in,
+    internal_in,
 )
+from .._common.declaration import is_evictable
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex
 from .._common.values import Seconds
@@ -272,8 +277,9 @@ class Timers(Timed):
     def _index_timer(self, name: str, timer: Timer) -> None:
         if is_pending(timer):
             self._timer_names.include(name)
-        self._timers_per_queue[timer.queue] = self._timers_per_queue.get(timer.queue, 0) + 1
-        self._queue_names.include(timer.queue)
+        self._timers_per_queue[timer.queue] = count = self._timers_per_queue.get(timer.queue, 0) + 1
+        if count == 1:
+            self._queue_names.include(timer.queue)
         self._queue_sizes.add(timer.queue, _timer_size(name, timer))
 
     def _delete_timer(self, name: str) -> bool:
@@ -293,6 +299,39 @@ class Timers(Timed):
             else:
                 self._queue_sizes.add("", -_zone_size(zone))
         return True
+
+    def __raftify_evictable__(self, start: str, quota: int) -> Iterator[Sweep]:
+        if len(self.timers) > len(self._timer_names) and is_evictable(self):
+            yield Sweep(type(self).evict_fired_timers, self._search_orphaned_timers(start))
+
+    def __raftify_quota_hints__(self, start: str, quota: int) -> Iterator[str]:
+        if self._queue_sizes.size > retained_for_quota(quota):
+            yield "Empty queues count until you delete them"
+            if len(self.timers) > len(self._timer_names):
+                or_queue = " or delete its queue" if is_evictable(self) else ""
+                yield f"A timer that has fired counts for another day, unless you cancel it{or_queue}"
+
+    def _search_orphaned_timers(self, start: str) -> Iterator[list[str]]:
+        names = iter(list(self.timers))
+        while page := list(islice(names, SWEEP_STEP_NAMES)):
+            yield [name for name in page if self._is_orphaned_timer(name, start)]
+
+    def _is_orphaned_timer(self, name: str, start: str = "") -> bool:
+        """Returns whether a one-shot timer has fired, and its queue has been deleted since. Other fired timers never
+        give way, because setting them again would repeat their jobs.
+        """
+        if (timer := self.timers.get(name)) is None or is_pending(timer):
+            return False
+        return timer.queue.startswith(start) and not self._is_used_queue(timer.queue)
+
+    @internal_in(BOOKKEEPING_EVICTION_FORMAT)
+    @costs()
+    @command(frees_space=True)
+    def evict_fired_timers(self, names: list[str]) -> None:
+        """Forgets those of the timers that have fired into a queue that is now deleted. Only the leader proposes this."""
+        for name in filter(self._is_orphaned_timer, names):
+            self._delete_timer(name)
+        self._drop_stale_dates()
 
     def _wait_for(self, name: str, date: float) -> None:
         heappush(self.dates, (date, name))

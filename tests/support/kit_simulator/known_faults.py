@@ -11,9 +11,10 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
 from raftify_ffi import kit
+from raftify_ffi._capacity.eviction import Eviction
+from raftify_ffi._capacity.limits import Limit
 from raftify_ffi._client.abandoned_batches import AbandonedBatches
 from raftify_ffi._replicated.size.frees_space import frees_space
-from raftify_ffi._replicated.size.limits import Limit, Limits
 from raftify_ffi._replicated.snapshot.columns import Columns
 from raftify_ffi._replicated.table.field import TableType
 from raftify_ffi._util import cancel_scope
@@ -142,7 +143,7 @@ KNOWN_FAULTS = {
         Caches, "another prefix has given way", [(caches.Caches.oldest, "self._indexed(prefix)", "self._indexed('')")]
     ),
     "write_does_not_wait_for_eviction": KnownFault(
-        Caches, "before the caches had given way", [(Limits.make_room, "return True", "return False")]
+        Caches, "before the caches had given way", [(Eviction.make_room, "return True", "return False")]
     ),
     "every_write_gets_the_headroom": KnownFault(
         Caches, "accepted above the quota", [(Limit.has_room, "headroom_percent / 100", "1")]

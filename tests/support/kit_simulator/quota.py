@@ -15,9 +15,9 @@ ACCEPTED = {
     "sets": "discard",
     "leases": "renew release break_lease",
     "queues": "take take_all take_from_queues leave leave_queues renew renew_jobs done done_all fail revive remove "
-    "purge_jobs delete cancel_timer done_late dead_letter_job expire_queue throttle_timers",
-    "limits": "cancel_permits reset_limit",
-    "_channels": "delete_messages",
+    "purge_jobs delete cancel_timer done_late dead_letter_job expire_queue throttle_timers evict_fired_timers",
+    "limits": "cancel_permits reset_limit evict_idle_limits",
+    "_channels": "delete_messages evict_channel_messages",
     "_quotas": "set_prefix_quota",
 }
 REJECTED = {"queues": "put put_all"}

@@ -1,0 +1,167 @@
+"""The limits that the leader enforces on a state in memory: the cluster's quota, and those of prefixes (S28).
+
+Each has headroom above it for the commands that ask for it, and evictable data gives way before it rejects a command.
+Only the leader acts on these limits. Applying a command never depends on them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from .._errors import QuotaExceeded
+from .._model.quota import HEADROOM_FRACTION
+from .eviction import Evictable, Eviction, Path, Sweep
+from .ledger import Ledger, Measured
+
+
+class Prefixes(Protocol):
+    """What the method `__raftify_prefixes__` of a state returns, if it has one."""
+
+    @property
+    def changed_at(self) -> int:
+        """The index at which a limit last changed, or 0."""
+
+    @property
+    def limits(self) -> Mapping[str, int]: ...
+
+    @property
+    def containers(self) -> Sequence[Measured]:
+        """The containers whose names count towards their prefixes."""
+
+    def of_call(self, call: bytes) -> str:
+        """Returns the prefix to which a call adds data, or an empty string."""
+
+
+class State(Protocol):
+    """What the limits need to know about a state."""
+
+    ledger: Ledger
+    prefixes: Prefixes | None
+
+    def evictable(self, start: str, quota: int) -> Iterator[tuple[Path, Evictable | Sweep]]: ...
+
+    def quota_hints(self, start: str, quota: int) -> Iterable[str]:
+        """Describes the data that counts towards a limit although no listing shows it, and how to remove it."""
+
+
+class Size(Protocol):
+    """The size of the whole state, and the cluster's quota."""
+
+    limit: int | None
+    is_enforced: bool
+
+    def estimate(self) -> int:
+        """Also brings the `State` up to date."""
+
+
+@dataclass
+class Limit:
+    """The quota of a prefix, or of the cluster if that is empty."""
+
+    prefix: str
+    quota: int
+    size: int
+    #: What the commands that were accepted since `size` was read may add.
+    pending: int = 0
+    hints: Callable[[str, int], Iterable[str]] = field(default=lambda start, quota: (), compare=False)
+
+    @property
+    def start(self) -> str:
+        """What the names that count towards this limit start with."""
+        return self.prefix and f"{self.prefix}:"
+
+    def has_room(self, growth: int, headroom_percent: int = 0) -> bool:
+        return self.size + max(growth, 1) <= self.quota * (1 + HEADROOM_FRACTION * headroom_percent / 100)
+
+    def error(self, growth: int, headroom_percent: int) -> QuotaExceeded:
+        owner = f"the prefix {self.prefix!r}" if self.prefix else "the state"
+        if self.has_room(0, headroom_percent):
+            problem = (
+                f"the command would add about {growth:,} bytes, but {owner} already has {self.size:,} bytes, and its quota "
+                f"is {self.quota:,} bytes; split the command, delete data"
+            )
+        else:
+            headroom = f" and {headroom_percent}% of the headroom above it" if headroom_percent else ""
+            problem = (
+                f"{owner} has {self.size:,} bytes and has reached its quota of {self.quota:,} bytes{headroom}, so only "
+                "commands that free space are accepted; delete data"
+            )
+        what, option = ("that quota", f" --prefix {self.prefix}") if self.prefix else ("the state quota", "")
+        text = f"{problem} or raise {what} with `raftify_cli quota set ADDR SIZE{option}`"
+        return QuotaExceeded(". ".join((text, *dict.fromkeys(self.hints(self.start, self.quota)))))
+
+
+class Limits:
+    """The limits of one node's state."""
+
+    def __init__(self, state: State, size: Size) -> None:
+        self._state, self._size = state, size
+        self.eviction = Eviction(self.of, state.evictable)
+        self.make_room = self.eviction.make_room
+        #: The prefixes whose quotas were read last, their `changed_at`, and those quotas by `Limit.start`.
+        self._read_from: Prefixes | None = None
+        self._changed_at = 0
+        self._quotas: dict[str, int] = {}
+        #: The room below each quota whose prefix the ledger tracks, and the least of them.
+        self._rooms: dict[str, int] = {}
+        self._least_room = 0
+
+    @property
+    def prefixes(self) -> Prefixes | None:
+        """None unless a prefix has a limit."""
+        self._size.estimate()
+        return self._read_from if self._read_quotas() else None
+
+    def _read_quotas(self) -> dict[str, int]:
+        prefixes = self._state.prefixes
+        changed_at = 0 if prefixes is None else prefixes.changed_at
+        if prefixes is not self._read_from or changed_at != self._changed_at:
+            self._read_from, self._changed_at, ledger = prefixes, changed_at, self._state.ledger
+            self._quotas = {f"{prefix}:": quota for prefix, quota in prefixes.limits.items()} if prefixes else {}
+            ledger.by_prefix = {start: size for start, size in ledger.by_prefix.items() if start in self._quotas}
+            self._rooms, ledger.changed = {}, set(ledger.by_prefix)
+        return self._quotas
+
+    def _size_of(self, start: str) -> int:
+        """Measures a prefix the first time. From then on the ledger tracks it."""
+        ledger = self._state.ledger
+        if start not in ledger.by_prefix:
+            assert self._read_from is not None
+            ledger.by_prefix[start] = sum(container.usage(start) for container in self._read_from.containers)
+            ledger.changed.add(start)
+        return int(ledger.by_prefix[start])
+
+    def of(self, prefix: str) -> Limit | None:
+        """Returns a limit with its size, or None if there is no such limit."""
+        size = self._size.estimate()
+        if not prefix:
+            quota = self._size.limit if self._size.is_enforced else None
+        elif (quota := self._read_quotas().get(start := f"{prefix}:")) is not None:
+            size = self._size_of(start)
+        return None if quota is None else Limit(prefix, quota, size, hints=self._state.quota_hints)
+
+    def room(self) -> int | None:
+        """Returns the least room that any prefix has left. It also notices when something should give way."""
+        size, ledger = self._size.estimate(), self._state.ledger
+        if self._size.is_enforced and self._size.limit is not None:
+            self.eviction.check("", self._size.limit, size)
+        if not (quotas := self._read_quotas()):
+            return None
+        if len(ledger.by_prefix) < len(quotas):  # one at a time, because measuring them all would block a large state
+            self._size_of(next(start for start in quotas if start not in ledger.by_prefix))
+        if ledger.changed:
+            changed, ledger.changed = ledger.changed, set()
+            for start in changed:
+                quota, size = quotas[start], self._size_of(start)
+                self._rooms[start] = quota - size
+                self.eviction.check(start[:-1], quota, size)
+            self._least_room = max(0, min(self._rooms.values()))
+        return self._least_room if len(ledger.by_prefix) == len(quotas) else 0
+
+    def reached(self) -> list[str]:
+        """Returns `Limit.start` for each limit that has no room."""
+        cluster = self.of("")
+        full = [start for start, quota in self._read_quotas().items() if self._size_of(start) >= quota]
+        return full if cluster is None or cluster.has_room(0) else ["", *full]
