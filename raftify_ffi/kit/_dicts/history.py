@@ -11,6 +11,7 @@ from bisect import bisect_right
 from typing import Final, NamedTuple, TypedDict
 
 from ..._replicated.context import Moment
+from ..._replicated.costs import reserve_result
 from ..._replicated.formats import CHECKPOINT_FORMAT
 from .items import Items
 
@@ -100,9 +101,11 @@ def changes_after(
         if change.name != name or not change.key.startswith(prefix):
             continue
         if (len(found) >= _MAX_REPLY_CHANGES or size >= MAX_REPLY_BYTES) and change.version != found[-1].version:
-            return Changes(found, found[-1].version)
+            complete_to = found[-1].version
+            break
         found.append(change)
         size += change.size
+    reserve_result("the changes", len(found), size + len(found) * len(name))
     return Changes(found, complete_to)
 
 

@@ -37,8 +37,8 @@ _MIN_TTL_S: Final = 1e-9
 #: The memory for an entry of `fresh`, and for a dict's entry in `Dicts.versions`.
 _FRESH_TTL_BYTES: Final = 300
 _DICT_BYTES: Final = 200
-#: A query reserves memory before it copies a longer record.
-_LARGE_RECORD_BYTES: Final = 1 << 17
+#: A query reserves memory before it copies a longer value.
+_LARGE_VALUE_BYTES: Final = 1 << 17
 #: How many characters of a name or key a message quotes.
 QUOTED_CHARS: Final = 100
 
@@ -72,9 +72,11 @@ def _record(data: bytes | memoryview, version: int, deadline: float = 0.0) -> by
 
 def _item_of(record: _Record) -> Item:
     header = _HEADER_WITH_DEADLINE if record[0] & 1 else _HEADER
-    if len(record) > _LARGE_RECORD_BYTES:
-        reserve_result("a value", 1, len(record))
-    return Item(bytes(record[header.size :]), header.unpack_from(record)[0] >> 1)
+    if isinstance(data := record[header.size :], memoryview):
+        if len(data) > _LARGE_VALUE_BYTES:
+            reserve_result("a value", 1, len(data))
+        data = bytes(data)
+    return tuple.__new__(Item, (data, header.unpack_from(record)[0] >> 1))  # twice as fast as Item(…)
 
 
 def _with_deadline(record: _Record, deadline: float) -> bytes:

@@ -493,9 +493,7 @@ class Dicts(Timed):
         complete_to = max(version, self.raft.index, self._last_version)
         if newest <= version:
             return Changes([], complete_to)
-        found = history.changes_after(self.changes, self.oldest, name, prefix, version, complete_to)
-        reserve_result("the changes", len(found.changes), sum(len(name) + one.size for one in found.changes))
-        return found
+        return history.changes_after(self.changes, self.oldest, name, prefix, version, complete_to)
 
     @query
     def newest(self, name: str) -> int:
