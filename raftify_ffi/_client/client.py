@@ -332,9 +332,9 @@ class RaftServiceClient:
     async def status(self, *, timeout: Timeout = DEFAULT) -> Status:
         """Returns the status of the first node that replies.
 
-        Only the addresses that you gave the client are asked, so you can use this to monitor a single node. A node
-        that has not joined a cluster replies only if no member does. Its role is `Role.WAITING`, and its status does
-        not describe the cluster.
+        Only the addresses that you gave the client are asked, unless another call has moved it to a different member.
+        So to monitor a single node, use a client that makes no other calls. A node that has not joined a cluster
+        replies only if no member does. Its role is `Role.WAITING`, and its status does not describe the cluster.
         """
         return await self._caller.status(timeout)
 
