@@ -143,6 +143,8 @@ class RequestHeader(msgspec.Struct, omit_defaults=True):
     batch_bytes: Annotated[int, msgspec.Meta(ge=1)]
     #: In place of a statement, asks for the batch that follows this one.
     after: BatchHeader | None = None
+    #: In a heartbeat, says that the application has read rows of a large result since the last one, so it is not idle.
+    is_reading: bool = False
 
 
 class Request(msgspec.Struct, array_like=True):

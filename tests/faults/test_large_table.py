@@ -26,10 +26,9 @@ pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(1500)]
 
 
 def test_a_table_is_read_whole_with_little_memory(tmp_path: Path) -> None:
-    serve = ["-m", "raftify_ffi.cli", "serve", "--sql", "--state-quota", "none", "--config", "node.toml"]
-    serve += ["--sql-setting", "idle_timeout=10m"]  # a busy machine can iterate for longer than the default
+    serve = ["-m", "raftify_ffi.cli", "serve", "--sql", "--state-quota", "none", "--config", "node.toml", "--id"]
     with ExitStack() as stack:
-        nodes = LimitedNodes(tmp_path, NODE_MB, [*serve, "--id"], stack)
+        nodes = LimitedNodes(tmp_path, NODE_MB, serve, stack)
         first, *others = nodes.addrs.values()
         url = f"raftify://{first}?timeout={TIMEOUT_S}" + "".join(f"&node={addr}" for addr in others)
 

@@ -6,9 +6,11 @@ import asyncio
 import contextlib
 import random
 import sqlite3
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,10 +23,11 @@ from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
 from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused, StorageError
 from raftify_ffi._client.caller import caller_of
 from raftify_ffi._sql import format
-from raftify_ffi._sql.client import attempts, results
+from raftify_ffi._sql.client import attempts, results, write_gate
+from raftify_ffi._sql.client import queries as client_queries
 from raftify_ffi._sql.errors import CURSOR_LOST
 from raftify_ffi._sql.format import Fetch, Request, RequestHeader, read_fetch, split_batch, write_fetch
-from raftify_ffi._sql.node import queries
+from raftify_ffi._sql.node import queries, write_lock
 from raftify_ffi.kit import Rows, SqliteStore
 from raftify_ffi.testing import RaftClusters
 
@@ -274,16 +277,44 @@ async def test_an_endless_result_ends_at_its_limit(site: Site, monkeypatch: pyte
     assert await site.db.execute("SELECT DISTINCT v FROM t") == [("kept",)]
 
 
-async def test_the_deadline_is_for_the_whole_result(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(attempts, "BATCH_BYTES", 1)
-    timeout = 0.1
-    while True:  # on a busy machine, even the first batch can be late
-        with pytest.raises((RaftTimeout, Refused)) as late:
-            await site.db.query(f"{ENDLESS} SELECT i FROM n", timeout=(timeout := 2 * timeout))
-        if "had arrived" in str(late.value):
-            break
-        assert timeout < TIMEOUT_S
-    assert type(late.value) is RaftTimeout and late.value.committed is False
+async def test_the_deadline_is_for_the_whole_result_unless_it_is_for_each_batch(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    for module in (client_queries, write_gate):
+        monkeypatch.setattr(module, "time", clock)
+
+    async def slow_network(_: Fetch, send: Send) -> bytes:
+        clock.now += TIMEOUT_S / 3
+        return await send()
+
+    intercept_fetches(site.client, slow_network)
+    with pytest.raises(RaftTimeout, match=r"not complete at the deadline: .* had arrived") as late:
+        await site.db.query("SELECT * FROM t", timeout=TIMEOUT_S)
+    await attempts.finish_cleanups()
+    assert late.value.committed is False and not site.queries._transactions
+    rows = await client_queries.run_query(caller_of(site.client), "SELECT * FROM t", (), TIMEOUT_S, per_batch=True)
+    assert list(rows) == ROWS
+
+
+async def test_a_transaction_is_not_idle_while_it_reads_a_large_result(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", 0.01)
+    clock = SimpleNamespace(now=time.monotonic(), monotonic=lambda: clock.now)
+    monkeypatch.setattr(write_lock, "time", clock)
+    session = session_of(site.client)
+    await session.execute("BEGIN IMMEDIATE")
+    rows, tx = iter(await session.execute_spooled("SELECT * FROM t")), site.leader._open
+    for row in ROWS[:4]:
+        clock.now += NEVER_S * 0.3
+        assert next(rows) == row
+        await until(lambda: tx.idle_deadline == clock.now + NEVER_S)
+    clock.now += NEVER_S
+    with pytest.raises(Refused, match="idle_timeout"):
+        await session.commit()
+    await session.close()
+    assert list(rows) == ROWS[4:]
 
 
 async def test_a_cancelled_transfer_frees_the_node(site: Site) -> None:

@@ -42,6 +42,7 @@ from ..format import (
     split_token,
     write_request,
 )
+from .results import Activity
 from .write_gate import WriteGate, remaining
 
 #: How long to try to tell the leader about a rollback. Otherwise the missing heartbeats end the transaction.
@@ -117,9 +118,10 @@ def _as_rolled_back(error: RaftError) -> RaftError:
 class Attempt:
     """A transaction as one leader knows it. After any error, it is either still open or certain to end."""
 
-    def __init__(self, caller: Caller, gate: WriteGate) -> None:
+    def __init__(self, caller: Caller, gate: WriteGate, activity: Activity | None = None) -> None:
         self._caller = caller
         self._gate = gate
+        self._activity = activity or Activity()
         self._id = os.urandom(ID_BYTES)
         self._token: bytes | None = None
         self._requests = 0
@@ -293,15 +295,17 @@ class Attempt:
         """Runs until the attempt ends, here or on the leader."""
         while True:
             await asyncio.sleep(HEARTBEAT_INTERVAL_S)
+            header = RequestHeader(BATCH_BYTES, is_reading=self._activity.has_read)
+            self._activity.has_read = False
             try:
-                request = write_request(self._id, 0, Action.HEARTBEAT)
+                request = write_request(self._id, 0, Action.HEARTBEAT, header=header)
                 await self._caller.propose(request, _ROLLBACK_TIMEOUT_S, once=False)
             except (Refused, Closed) as error:
                 if isinstance(error, Refused) and was_lost(error):
                     self._interrupt(error)  # a statement would wait for an unresponsive leader until its deadline
                 return
             except RaftError:
-                pass
+                self._activity.has_read |= header.is_reading
 
     async def _send_rollback(self, is_running: bool, limit: float | None = None) -> None:
         if is_running:

@@ -19,6 +19,12 @@ _MEMORY_BYTES: Final = 4 << 20
 _MAX_MEMORY_BYTES: Final = 64 << 20
 
 
+class Activity:
+    """Notes that the application reads spooled rows. As with a server-side cursor, its transaction is then not idle."""
+
+    has_read = False
+
+
 class Spool:
     """The encoded batches of one result.
 
@@ -26,7 +32,8 @@ class Spool:
     its parent can both read all of it.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, activity: Activity | None = None) -> None:
+        self.activity = activity or Activity()
         #: Each batch, or its offset and length in the file.
         self._batches: list[bytes | tuple[int, int]] = []
         self._memory_bytes = self._file_bytes = 0
@@ -93,11 +100,12 @@ class SpooledRows:
         self.columns, self.rowcount, self.lastrowid = last.columns, last.rowcount, last.lastrowid
 
     def __iter__(self) -> Iterator[tuple[Any, ...]]:
-        return _RowIterator(self)
+        return _RowIterator(self, self._spool.activity)
 
     def batch(self, position: int) -> Rows | None:
         """Returns the rows of a batch, or None after the last."""
         if position < len(self._spool):
+            self._spool.activity.has_read = True
             return self._decode(self._spool[position])
         return self._last if position == len(self._spool) else None
 
@@ -105,7 +113,8 @@ class SpooledRows:
 class _RowIterator(Iterator[tuple[Any, ...]]):
     """Unlike a generator, it continues after an exception such as `KeyboardInterrupt`, instead of ending early."""
 
-    def __init__(self, result: SpooledRows) -> None:
+    def __init__(self, result: SpooledRows, activity: Activity) -> None:
+        self._activity = activity
         #: None at the end, so that a cursor that stays open does not keep the file.
         self._result: SpooledRows | None = result
         self._position = 0
@@ -117,6 +126,7 @@ class _RowIterator(Iterator[tuple[Any, ...]]):
                 self._result = None
                 raise StopIteration
             self._rows, self._position = deque(batch), self._position + 1
+        self._activity.has_read = True
         return self._rows.popleft()
 
 

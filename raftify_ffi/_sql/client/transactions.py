@@ -32,7 +32,7 @@ from ..format import (
 )
 from .attempts import RETRY_DELAY_S, Attempt, transaction_ended
 from .replay import Journal, ResultDigest
-from .results import Result, Spool, in_memory
+from .results import Activity, Result, Spool, in_memory
 from .scripts import located_statements, naming_lines
 from .write_gate import WriteGate, remaining
 
@@ -46,8 +46,8 @@ def _only_answer(answers: bytes) -> Rows:
 class _Received:
     """What one run of a command has returned. Only a command with one statement has several batches."""
 
-    def __init__(self) -> None:
-        self.spool, self.digest, self.last = Spool(), ResultDigest(), NO_RESULTS
+    def __init__(self, activity: Activity) -> None:
+        self.spool, self.digest, self.last = Spool(activity), ResultDigest(), NO_RESULTS
 
     def add_batch(self, answers: bytes) -> None:
         self.spool.add(answers)
@@ -73,7 +73,8 @@ class SqlTransaction:
         self._gate = gate
         self._options = options
         self._timeout = timeout
-        self._attempt = Attempt(self._caller, gate)
+        self._activity = Activity()
+        self._attempt = Attempt(self._caller, gate, self._activity)
         self._journal = Journal(options)
         self._has_begun = self._active = False
         #: Whether the caller has called `commit` or `rollback`.
@@ -179,7 +180,7 @@ class SqlTransaction:
                 self._check_statements(command)
             try:
                 if action is Action.BEGIN:
-                    received = _Received()
+                    received = _Received(self._activity)
                     received.last = await self._attempt.begin(self._options, limit, command)
                 else:
                     received = await self._send_or_replay(action, command, limit)
@@ -208,7 +209,7 @@ class SqlTransaction:
     async def _send_or_replay(self, action: Action, command: bytes, limit: float | None) -> _Received:
         started = time.monotonic()
         while True:
-            received = _Received()
+            received = _Received(self._activity)
             try:
                 reply = await self._attempt.send(action, command, remaining(limit, started))
                 received.last = await self._attempt.receive(reply, received.add_batch, remaining(limit, started))
@@ -225,7 +226,7 @@ class SqlTransaction:
                     break
 
     async def _replay(self, limit: float | None) -> bool:
-        attempt = self._attempt = Attempt(self._caller, self._gate)
+        attempt = self._attempt = Attempt(self._caller, self._gate, self._activity)
         try:
             await asyncio.sleep(RETRY_DELAY_S)  # a stopping leader may not have handed over yet
             return await self._journal.replay(attempt, limit)

@@ -51,8 +51,8 @@ class OpenTransaction:
 
     id: bytes
     options: Begin
-    #: When it is rolled back unless it runs a statement, and when another writer may take the lock unless the client
-    #: sends anything. Both are infinite until the batch with its latest request ends.
+    #: When it is rolled back unless it runs a statement or reads a large result, and when another writer may take the
+    #: lock unless the client sends anything. Both are infinite until the batch with its latest request ends.
     idle_deadline: float = math.inf
     heartbeat_deadline: float = math.inf
     #: The number of its last request, and the verdict for a retry of it.
@@ -288,6 +288,8 @@ class WriteLock(ABC, Generic[T]):
             elif time.monotonic() >= tx.idle_deadline:
                 self._abort_idle()
             elif request.action is Action.HEARTBEAT:
+                if request.header is not None and request.header.is_reading:
+                    tx.idle_deadline = math.inf
                 return _DONE
             elif request.number > tx.number + 1:  # a delayed copy of an older client's BEGIN has reopened it
                 self._abort(_LEADER_CHANGED)
