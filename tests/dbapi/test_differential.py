@@ -24,6 +24,7 @@ from sql_nodes import drop_all, set_isolation_level
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftify_ffi import dbapi
+from raftify_ffi._sql.client import attempts, results
 from raftify_ffi._sql.client.like import CaseSensitiveLike
 
 pytestmark = pytest.mark.xdist_group("dbapi_differential")
@@ -209,6 +210,15 @@ def addr(sql_addr: str) -> str:
     return sql_addr
 
 
+@pytest.fixture
+def batches(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """With an odd seed, results arrive in tiny batches, and are spooled to a file."""
+    if seed % 2:
+        monkeypatch.setattr(attempts, "BATCH_BYTES", 8)
+        monkeypatch.setattr(results, "_MEMORY_BYTES", 30)
+
+
+@pytest.mark.usefixtures("batches")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_generated_calls_have_the_outcomes_of_sqlite3(addr: str, tmp_path: Path, seed: int) -> None:
     drop_all(addr)
@@ -264,6 +274,7 @@ def run_on_model(model: sqlite3.Connection, sql: str) -> object:
     return cursor.fetchall() if cursor.description else cursor.rowcount
 
 
+@pytest.mark.usefixtures("batches")
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_cancelled_asyncio_transactions_have_the_outcomes_of_sqlite3(addr: str, seed: int) -> None:
     drop_all(addr)

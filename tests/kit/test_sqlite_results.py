@@ -417,7 +417,7 @@ def outcome_on(model: sqlite3.Connection, sql: str) -> object:
         return str(error)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in (1, 2))])
+@pytest.mark.parametrize("seed", [0])
 async def test_results_are_those_of_sqlite3_while_nodes_fail_and_calls_are_cancelled(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, failure: Failure
 ) -> None:

@@ -110,7 +110,11 @@ impl Error {
             Error::Refused(code, message) => (code, message.clone()),
             Error::LargeResult { limit, .. } => (
                 "sqlite3.DataError",
-                format!("the answer has more than {} MB; ask for less at a time, with LIMIT", limit >> 20),
+                format!(
+                    "the answer has more than {} MB; ask for less at a time, with LIMIT or query() for many rows, or \
+                     with substr() for one large value",
+                    limit >> 20
+                ),
             ),
             Error::Stopped(stop) => {
                 let (kind, reason) = match stop {
