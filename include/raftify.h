@@ -1123,8 +1123,10 @@ struct raftify_config *raftify_config_new(void);
  *   max_pending_proposals         100000     limit on pending proposals and reads on this node
  *   max_pending_bytes             268435456  limit on their total size
  *   max_reply_bytes               268435456  limit on bytes of results that clients have not read
+ *   max_buffer_bytes              0          limit on all requests and results together; 0: sum of their limits
+ *   max_cached_result_bytes       16777216   limit on bytes of results that sessions keep for retries
  *   max_unapplied_entries         1000000    limit on entries committed but not yet applied here
- *   max_inflight_bytes            67108864   limit on bytes of entries in flight to one peer
+ *   max_inflight_bytes            67108864   limit on bytes in flight to one peer, and of clients' calls
  *   verify_results                false      nodes also compare the bytes of results
  *   verify_interval               1          least seconds between checks of the states; 0: on request
  *   digest_version                0          how the state machine hashes its state: see below
@@ -1153,6 +1155,7 @@ struct raftify_config *raftify_config_new(void);
  *   code_error                    -          reported as the status's "error": see below
  *   code_notice                   -          reported as the status's "code_notice": see below
  *   store_notice                  -          reported as the status's "store_notice"; can be changed
+ *   shares                        -          JSON rows for the status's "shares"; can be changed
  *   election_tick                 10         ticks without a leader before an election
  *   heartbeat_tick                2          ticks between heartbeats
  *   min_election_tick             0          lower bound of the election timeout; 0: election_tick
@@ -1465,6 +1468,11 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  *
  * "replies" has the "size" in bytes of the results that clients have not read yet, and its "limit" (max_reply_bytes).
  * Of the results that did not fit, "delayed" counts those of queries, and "dropped" those of commands.
+ *
+ * "shares":[{"resource", "name", "limit", "used", "within"}] lists parts of the node's "memory" or "disk", in bytes.
+ * "used" is null if it is not measured, and "within" is null or names the share that contains this one. The library
+ * reports "buffers" (max_buffer_bytes), its parts "calls", "pending", "uncommitted" and "replies", and "log_cache". A
+ * command can be in several parts at once. The rows of the setting "shares" follow.
  *
  * "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
  * lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for

@@ -106,8 +106,10 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   max_pending_proposals         100000     limit on pending proposals and reads on this node
 ///   max_pending_bytes             268435456  limit on their total size
 ///   max_reply_bytes               268435456  limit on bytes of results that clients have not read
+///   max_buffer_bytes              0          limit on all requests and results together; 0: sum of their limits
+///   max_cached_result_bytes       16777216   limit on bytes of results that sessions keep for retries
 ///   max_unapplied_entries         1000000    limit on entries committed but not yet applied here
-///   max_inflight_bytes            67108864   limit on bytes of entries in flight to one peer
+///   max_inflight_bytes            67108864   limit on bytes in flight to one peer, and of clients' calls
 ///   verify_results                false      nodes also compare the bytes of results
 ///   verify_interval               1          least seconds between checks of the states; 0: on request
 ///   digest_version                0          how the state machine hashes its state: see below
@@ -136,6 +138,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   code_error                    -          reported as the status's "error": see below
 ///   code_notice                   -          reported as the status's "code_notice": see below
 ///   store_notice                  -          reported as the status's "store_notice"; can be changed
+///   shares                        -          JSON rows for the status's "shares"; can be changed
 ///   election_tick                 10         ticks without a leader before an election
 ///   heartbeat_tick                2          ticks between heartbeats
 ///   min_election_tick             0          lower bound of the election timeout; 0: election_tick

@@ -239,6 +239,11 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "replies" has the "size" in bytes of the results that clients have not read yet, and its "limit" (max_reply_bytes).
 /// Of the results that did not fit, "delayed" counts those of queries, and "dropped" those of commands.
 ///
+/// "shares":[{"resource", "name", "limit", "used", "within"}] lists parts of the node's "memory" or "disk", in bytes.
+/// "used" is null if it is not measured, and "within" is null or names the share that contains this one. The library
+/// reports "buffers" (max_buffer_bytes), its parts "calls", "pending", "uncommitted" and "replies", and "log_cache". A
+/// command can be in several parts at once. The rows of the setting "shares" follow.
+///
 /// "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
 /// lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for
 /// values above the last bound. "seconds" is the sum of all values.

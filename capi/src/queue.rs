@@ -283,7 +283,7 @@ pub unsafe extern "C" fn raftify_queue_fd(queue: *const QueueHandle) -> i32 {
 /// Threads: any, but one at a time per queue. Blocks: no. Errors: none. Since: ABI 1.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_drain(queue: *mut QueueHandle, out: *mut Event, capacity: usize) -> usize {
-    if out.is_null() || capacity == 0 || in_callback() {
+    if out.is_null() || in_callback() {
         return 0;
     }
     // SAFETY: NULL or a queue (preface of the header).

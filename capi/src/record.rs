@@ -176,7 +176,7 @@ impl Entry {
 pub(crate) enum Payload {
     None,
     Bytes(Vec<u8>),
-    /// A query's result, which all its watchers share.
+    /// A query, or a query's result, which all its watchers share.
     Shared(bytes::Bytes),
     /// Bytes stored in a vector of words, so that a table of entries is aligned. The second field is the length in
     /// bytes.
@@ -314,7 +314,7 @@ impl Record {
     }
 
     pub(crate) fn query(source: u64, query: MachineQuery) -> Self {
-        let mut record = Self::new(RAFTIFY_EVENT_QUERY, source, Payload::Bytes(query.data.into()));
+        let mut record = Self::new(RAFTIFY_EVENT_QUERY, source, Payload::Shared(query.data));
         (record.token, record.count) = (query.id, u32::from(query.is_watched));
         record
     }

@@ -246,6 +246,13 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         certificate_expires: Some(1),
         certificate_renewal_due: Some(1),
         replies: Some(raftify_engine::status::ReplyStatus { size: 1, limit: 1, delayed: 1, dropped: 1 }),
+        shares: vec![raftify_engine::status::ShareStatus {
+            resource: raftify_engine::status::Resource::Memory,
+            name: String::new(),
+            limit: 1,
+            used: None,
+            within: None,
+        }],
         other_code: [(2, String::new())].into(),
         verification: Some(VerificationStatus {
             running: Some(PassProgress { started_index: 1, slices: 1, progress: 0.5 }),

@@ -39,6 +39,8 @@ def query_arguments(query: bytes, known: Answer | None) -> tuple[Any, ...]:
     return query, len(query), known.index, ffi.new("uint64_t *", known.digest)
 
 
+#: The library's copy of a larger payload is freed immediately, and not by the next batch.
+_LARGE_PAYLOAD_BYTES: Final = 1 << 20
 _MAX_BATCH_EVENTS: Final = 512
 _EVENT_COMPLETION: Final[int] = lib.RAFTIFY_EVENT_COMPLETION
 #: The layout of `raftify_event`, as checked by `library.py`: token, index, term, data, len, source, kind, status,
@@ -82,7 +84,7 @@ class Queue:
         """
         unpack, cast, append, proposer = ffi.unpack, ffi.cast, records.append, pending.pop
         count = lib.raftify_queue_drain(self.raw, self._events, _MAX_BATCH_EVENTS)
-        copied, payload = 0, b""
+        copied, payload, is_large = 0, b"", False
         for token, index, term, data, size, source, kind, status, number, version in _EVENT_STRUCT.iter_unpack(
             self._view[: count * _EVENT_STRUCT.size]
         ):
@@ -90,6 +92,8 @@ class Queue:
                 copied, payload = 0, b""
             elif data != copied:  # the watchers of one result share its buffer, and so they share one copy
                 copied, payload = data, unpack(cast(_CHAR_POINTER, data), size)
+                if size > _LARGE_PAYLOAD_BYTES:
+                    is_large = True
             if kind == _EVENT_COMPLETION and status == 0 and not (number or records):
                 try:
                     proposer(token).set_result(payload)
@@ -99,6 +103,8 @@ class Queue:
                 except asyncio.InvalidStateError:
                     continue  # the caller was cancelled
             append((token, index, term, payload, source, kind, status, number, version))
+        if is_large:
+            lib.raftify_queue_drain(self.raw, self._events, 0)
         if self._thread is not None:
             self._taken.set()
 

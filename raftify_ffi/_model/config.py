@@ -105,6 +105,8 @@ class Config:
         max_pending_bytes: The maximum total size of those proposals and reads.
         max_reply_bytes: The maximum total size of the results that clients have not read yet. The default depends on
             the node's memory.
+        max_buffer_bytes: The maximum total size of all requests and results that the node holds. Further calls raise
+            `Overloaded`. The default depends on the node's memory.
         max_unapplied_entries: The maximum number of committed entries that this node has not yet applied. Further
             proposals raise `Overloaded`.
         max_inflight_bytes: The maximum size of the entries in flight to one peer, and of the clients' calls in flight.
@@ -174,6 +176,7 @@ class Config:
         log_cache_size: Size | None = None,
         drain_timeout: Duration | None = None,
         max_reply_bytes: Size | None = None,
+        max_buffer_bytes: Size | None = None,
     ) -> None:
         if raft_config is not None and not isinstance(raft_config, RaftConfig):
             raise invalid("raft_config", raft_config, "must be a RaftConfig")
@@ -198,6 +201,7 @@ class Config:
         self.max_pending_proposals = max_pending_proposals
         self.max_pending_bytes: int | None = _bytes("max_pending_bytes", max_pending_bytes)
         self.max_reply_bytes: int | None = _bytes("max_reply_bytes", max_reply_bytes)
+        self.max_buffer_bytes: int | None = _bytes("max_buffer_bytes", max_buffer_bytes)
         self.max_inflight_bytes: int | None = _bytes("max_inflight_bytes", max_inflight_bytes)
         self.max_unapplied_entries = max_unapplied_entries
         self.snapshot_entries = snapshot_entries

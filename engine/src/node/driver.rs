@@ -26,16 +26,16 @@ use super::commit_timer::CommitTimer;
 use super::inbox::{last, Input};
 use super::open::{directory, Opened};
 use super::options::{LogRecord, NodeOptions, Sink};
-use super::shared::{NodeShared, FIRST_INTERNAL_TOKEN};
+use super::shared::NodeShared;
 use super::threads::{self, Threads, Work};
+use crate::budget::{Account, Charge};
 use crate::cluster::{NodeId, Uid};
 use crate::core::{Actions, BeforeClose, Core, CoreOptions, Micros};
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::LOG_DIR;
 use crate::log::DirectoryLock;
 use crate::machine::MachineRequest;
-use crate::reply_budget::{Account, Charge};
-use crate::request::{Completion, Token};
+use crate::request::{Completion, Token, FIRST_INTERNAL_TOKEN};
 use crate::status::{Event, Role};
 use crate::sys::locks::lock;
 use crate::sys::random::random_u64;
@@ -177,7 +177,7 @@ impl Driver {
         let (net, incoming) = mpsc::unbounded_channel();
         let config = TransportConfig {
             tls: opened.tls.clone(),
-            replies: shared.replies.clone(),
+            budget: shared.budget.clone(),
             elsewhere: options.peers.clone().unwrap_or_default(),
             ..TransportConfig::new(options.node_id, options.raft_addr.clone(), &options.config)
         };
@@ -216,8 +216,8 @@ impl Driver {
             now: 0,
         })
         .map_err(|error| of_directory(&options, error))?;
-        core.reply_budget = Some(shared.replies.clone());
-        let local_account = shared.replies.local_account();
+        core.budget = Some(shared.budget.clone());
+        let local_account = shared.budget.local_account();
         let (log_dir, lock) = (directory(&options).join(LOG_DIR), opened.lock.upgrade());
         divergence::record_restart(log_dir, lock, opened.diverged_at, opened.outcomes.clone(), core.digest_notes())
             .await?;
@@ -439,6 +439,7 @@ impl Driver {
             return;
         }
         self.forget_abandoned();
+        self.shared.budget.report_unsent(self.transport.longest_queue_bytes());
         self.answer_greetings();
         if let Some(Err(error)) = self.lock.upgrade().map(|directory| directory.keep()) {
             self.disk_failed(error);

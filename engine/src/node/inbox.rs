@@ -13,11 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use crate::budget::Charge;
 use crate::core::SnapshotFile;
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::machine::{MachineAnswer, Outcome};
-use crate::reply_budget::Charge;
 use crate::request::{Completion, Request, Ticket, Timeout, Token};
 
 /// An input to the driver from its own process.
@@ -125,6 +125,10 @@ pub(crate) struct Door {
 }
 
 impl Door {
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        self.queued_bytes.load(Ordering::Acquire)
+    }
+
     /// Subtracts requests that the driver has seen.
     pub(crate) fn taken(&self, requests: u64, bytes: u64) {
         self.queued.fetch_sub(requests, Ordering::AcqRel);

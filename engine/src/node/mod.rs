@@ -38,11 +38,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use crate::budget::ResultKind;
 use crate::config::Config;
 use crate::error::{Error, ErrorCode, Result};
 use crate::machine::{EarlyResult, MachineAnswer, Outcome};
-use crate::reply_budget::ResultKind;
-use crate::request::{Request, Ticket, Timeout, Token, MAX_ANSWER};
+use crate::request::{Request, Ticket, Timeout, Token, FIRST_INTERNAL_TOKEN, MAX_ANSWER};
 use crate::status::Status;
 use crate::sys::locks::lock;
 use crate::sys::runtime::Runtime;
@@ -50,7 +50,7 @@ pub use durations::{Durations, HistogramCounts};
 use inbox::{Bounds, Inbox, Input};
 use open::Opened;
 pub use options::{LogRecord, NodeOptions, Sink};
-use shared::{NodeShared, FIRST_INTERNAL_TOKEN};
+use shared::NodeShared;
 
 struct Inner {
     inbox: Inbox,
@@ -122,6 +122,7 @@ impl Node {
 
     fn submit_input(&self, input: Input, requests: u64, bytes: u64) -> Result<()> {
         self.check_process()?;
+        self.0.shared.budget.check_local(self.0.shared.door.queued_bytes(), bytes)?;
         self.0.inbox.submit(input, requests, bytes)
     }
 
@@ -225,7 +226,7 @@ impl Node {
     pub fn query_result(&self, id: u64, result: impl AsRef<[u8]> + Into<Vec<u8>>) -> Result<()> {
         self.check_process()?;
         let bytes = result.as_ref().len();
-        let admitted = (bytes <= MAX_ANSWER).then(|| self.0.shared.replies.admit(result, ResultKind::Query));
+        let admitted = (bytes <= MAX_ANSWER).then(|| self.0.shared.budget.admit(result, ResultKind::Query));
         self.0.inbox.send(match admitted.flatten() {
             Some((result, charge)) => Input::QueryAnswered(id, Ok(result), charge),
             None => Input::Answer(MachineAnswer::QueryResultDropped { id, bytes }),
@@ -236,7 +237,7 @@ impl Node {
     /// room for it, it is not copied, and its caller gets `ResultLost`.
     pub fn command_result(&self, id: u64, index: u64, result: &[u8]) -> Result<()> {
         self.check_process()?;
-        let (result, charge) = match self.0.shared.replies.admit(result, ResultKind::Command) {
+        let (result, charge) = match self.0.shared.budget.admit(result, ResultKind::Command) {
             Some((result, charge)) => (EarlyResult::Kept(result), charge),
             None => (EarlyResult::dropped(result), None),
         };

@@ -10,19 +10,15 @@ use super::inbox::{Door, Input};
 use super::open::Opened;
 use super::options::NodeOptions;
 use super::snapshot_io::SnapshotFiles;
-use crate::reply_budget::ReplyBudget;
-use crate::request::Token;
+use crate::budget::{Budget, Limits};
 use crate::status::{Role, Status};
-
-/// Tokens from this value up are internal to the node. Application tokens are below it.
-pub(crate) const FIRST_INTERNAL_TOKEN: Token = 1 << 63;
 
 pub(crate) struct NodeShared {
     pub status: Mutex<Status>,
     pub durations: Arc<Histograms>,
     pub files: SnapshotFiles,
     pub door: Arc<Door>,
-    pub replies: ReplyBudget,
+    pub budget: Budget,
     pub ended: Mutex<bool>,
     pub end: Condvar,
 }
@@ -59,13 +55,14 @@ impl NodeShared {
             certificate_expires: None,
             certificate_renewal_due: None,
             replies: None,
+            shares: Vec::new(),
         };
         NodeShared {
             status: Mutex::new(status),
             durations: Arc::default(),
             files: SnapshotFiles::new(opened.snapshots.clone()),
             door: Arc::default(),
-            replies: ReplyBudget::new(options.config.max_reply_bytes, move || drop(inbox.send(Input::RepliesRead))),
+            budget: Budget::new(Limits::of(&options.config), move || drop(inbox.send(Input::RepliesRead))),
             ended: Mutex::new(false),
             end: Condvar::new(),
         }

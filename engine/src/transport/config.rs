@@ -7,10 +7,10 @@ use std::time::Duration;
 use rustix::process::{getrlimit, Resource};
 
 use super::tls::Tls;
+use crate::budget::{Budget, Limits};
 use crate::cluster::NodeId;
 use crate::config::Config;
 use crate::error::ErrorCode;
-use crate::reply_budget::ReplyBudget;
 use crate::wire::StreamKind;
 
 /// One of the two streams that carry messages to a peer.
@@ -51,7 +51,7 @@ pub struct TransportConfig {
     /// Limit in bytes for each peer's bulk lane, on each side: for what is queued to be sent, and
     /// for what was received and is still held by the driver.
     pub max_inflight_bytes: usize,
-    pub replies: ReplyBudget,
+    pub budget: Budget,
     pub connect_timeout: Duration,
     /// Handshake timeout. A new stream that has not sent its `Hello` by then is closed.
     pub hello_timeout: Duration,
@@ -78,9 +78,9 @@ impl TransportConfig {
             elsewhere: BTreeMap::new(),
             // The length field of gRPC has 32 bits.
             max_frame: proposal.saturating_mul(4).max(64 << 20).min(u32::MAX as usize - 1024),
-            max_call: proposal.saturating_add(1 << 20),
+            max_call: usize::try_from(config.max_call_bytes()).unwrap_or(usize::MAX),
             max_inflight_bytes: usize::try_from(config.max_inflight_bytes).unwrap_or(usize::MAX),
-            replies: ReplyBudget::new(config.max_reply_bytes, || {}),
+            budget: Budget::new(Limits::of(config), || {}),
             connect_timeout: Duration::from_secs(2),
             hello_timeout: Duration::from_secs(5),
             keepalive: Duration::from_secs(5),

@@ -6,7 +6,7 @@ use std::io;
 use std::io::ErrorKind;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Context;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
@@ -23,12 +23,18 @@ pub(super) const PREFACE: usize = 24;
 /// stops sending on the connection.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 
+/// A connection yields to other tasks after reading this many bytes. HTTP/2 would otherwise buffer its whole window
+/// before a call has been charged to the budget, or rejected.
+const TURN_BYTES: usize = 128 << 10;
+
 /// Guards one connection, and closes it by failing a read.
 pub struct Guard {
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// The deadline for the preface. `None` once it has arrived.
     greeting: Option<Pin<Box<Sleep>>>,
     read: usize,
+    /// The bytes read since the connection last waited or yielded.
+    read_in_turn: usize,
     /// The deadline for a connection in a spare slot. `None` once a member has claimed the slot.
     spare: Option<Pin<Box<Sleep>>>,
     slot: ConnectionSlot,
@@ -58,10 +64,11 @@ impl Guard {
             }),
             greeting: Some(Box::pin(tokio::time::sleep(patience))),
             read: 0,
+            read_in_turn: 0,
             spare: slot.standing.waits().then(|| Box::pin(tokio::time::sleep(patience))),
             slot,
             caller: Arc::new(caller),
-            client: ClientUsage::new(&shared.config.replies, &shared.calls),
+            client: ClientUsage::new(&shared.config.budget),
             stall_check: Box::pin(tokio::time::sleep(shared.config.snapshot_stall)),
             stall_interval: shared.config.snapshot_stall,
             read_progress: None,
@@ -108,8 +115,19 @@ impl Guard {
         Ok(())
     }
 
+    /// Yields once if the connection has used up its turn.
+    pub fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.read_in_turn < TURN_BYTES {
+            return Poll::Ready(());
+        }
+        self.read_in_turn = 0;
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
     /// Records that `bytes` bytes were read. An error ends the connection.
     pub fn after_read(&mut self, cx: &mut Context<'_>, bytes: usize) -> io::Result<()> {
+        self.read_in_turn = if bytes == 0 { 0 } else { self.read_in_turn.saturating_add(bytes) };
         if self.greeting.is_some() {
             self.read = self.read.saturating_add(bytes);
             if self.read >= PREFACE {

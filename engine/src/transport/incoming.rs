@@ -6,14 +6,33 @@ use super::config::Lane;
 use super::peer::outgoing::Outgoing;
 use super::rpc::answer_slot::AnswerSlot;
 use super::unreachable::Unreachable;
+use crate::budget::FrameCharge;
 use crate::cluster::NodeId;
 use crate::error::{Error, Result};
 use crate::request::{Request, Timeout};
 use crate::wire::{Hello, Item, SnapshotHeader, Welcome};
 
-/// A received frame's share of its stream's byte budget, released on drop. Holding permits applies backpressure to
-/// the peer.
-pub type Permit = OwnedSemaphorePermit;
+/// Counts a received frame against its lane's limit and the node's budget, until it is dropped. Holding permits applies
+/// backpressure to the peer.
+#[derive(Debug)]
+pub struct Permit {
+    pub(super) _lane: OwnedSemaphorePermit,
+    /// `None` on the control lane, which never waits for the budget.
+    pub(super) charge: Option<FrameCharge>,
+}
+
+#[cfg(test)]
+impl From<OwnedSemaphorePermit> for Permit {
+    fn from(lane: OwnedSemaphorePermit) -> Self {
+        Permit { _lane: lane, charge: None }
+    }
+}
+
+impl Permit {
+    pub fn exceeds_total(&self) -> bool {
+        self.charge.as_ref().is_some_and(FrameCharge::exceeds_total)
+    }
+}
 
 /// An event for the driver.
 #[derive(Debug)]

@@ -40,7 +40,8 @@ pub fn serve(shared: Arc<TransportShared>, listeners: Vec<TcpListener>) -> Vec<J
         // limit of 20 such calls would close the connection, and calls that still have time left would get an
         // unknown outcome.
         .http2_max_pending_accept_reset_streams(Some(4 * STREAMS as usize))
-        .max_frame_size(256 << 10)
+        // Each connection keeps a buffer as large as the largest frame that it has read.
+        .max_frame_size(64 << 10)
         .http2_max_header_list_size(16 << 10);
     let (connections, incoming) = mpsc::channel(16);
     let limiter = Arc::new(ConnectionLimiter::new(config.max_connections));

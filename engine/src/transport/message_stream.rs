@@ -91,11 +91,40 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
         MessageReader { body, max_bytes, chunk: Bytes::new(), buffer: BytesMut::new(), length: None }
     }
 
+    /// Returns the length of the next message, or `None` at the end of the stream. Nothing is allocated for it yet.
+    /// Cancelling the call loses nothing.
+    pub async fn next_length(&mut self) -> Result<Option<usize>, Status> {
+        if self.length.is_none() {
+            let Some(mut prefix) = self.read(PREFIX).await? else { return Ok(None) };
+            if prefix.get_u8() != 0 {
+                return Err(Status::invalid_argument("compressed messages are not supported"));
+            }
+            let length = usize::try_from(prefix.get_u32()).unwrap_or(usize::MAX);
+            if length.saturating_sub(OVERHEAD) > self.max_bytes {
+                let text = format!("the message has {length} bytes, but this node's limit is {}", self.max_bytes);
+                return Err(Status::out_of_range(text));
+            }
+            self.length = Some(length);
+        }
+        Ok(self.length)
+    }
+
     /// Returns the next message, or `None` at the end of the stream. Cancelling the call loses nothing.
     pub async fn message(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some(length) = self.next_length().await? else { return Ok(None) };
+        let Some(mut message) = self.read(length).await? else { return Ok(None) };
+        self.length = None;
+        envelope::open(&mut message).map(Some)
+    }
+
+    /// Fills the buffer to `length` bytes, and takes it. Returns `None` at the end of the stream.
+    async fn read(&mut self, length: usize) -> Result<Option<Bytes>, Status> {
+        self.buffer.reserve(length.saturating_sub(self.buffer.len()));
         loop {
-            if let Some(message) = self.assemble()? {
-                return Ok(Some(message));
+            let count = length.saturating_sub(self.buffer.len()).min(self.chunk.len());
+            self.buffer.put((&mut self.chunk).take(count));
+            if self.buffer.len() >= length {
+                return Ok(Some(std::mem::take(&mut self.buffer).freeze()));
             }
             match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
                 Some(Ok(frame)) => self.chunk = frame.into_data().unwrap_or_default(),
@@ -104,31 +133,6 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
                 None if self.buffer.is_empty() && self.length.is_none() => return Ok(None),
                 None => return Err(Status::internal("the stream ended inside a message")),
             }
-        }
-    }
-
-    /// Returns `None` if the message needs more bytes than have been received.
-    fn assemble(&mut self) -> Result<Option<Bytes>, Status> {
-        loop {
-            let missing = self.length.unwrap_or(PREFIX).saturating_sub(self.buffer.len());
-            let count = missing.min(self.chunk.len());
-            self.buffer.put((&mut self.chunk).take(count));
-            if count < missing {
-                return Ok(None);
-            }
-            let mut complete = std::mem::take(&mut self.buffer).freeze();
-            if self.length.take().is_some() {
-                return envelope::open(&mut complete).map(Some);
-            }
-            if complete.get_u8() != 0 {
-                return Err(Status::invalid_argument("compressed messages are not supported"));
-            }
-            let length = usize::try_from(complete.get_u32()).unwrap_or(usize::MAX);
-            if length.saturating_sub(OVERHEAD) > self.max_bytes {
-                let text = format!("the message has {length} bytes, but this node's limit is {}", self.max_bytes);
-                return Err(Status::out_of_range(text));
-            }
-            (self.buffer, self.length) = (BytesMut::with_capacity(length), Some(length));
         }
     }
 }

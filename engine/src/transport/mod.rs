@@ -25,7 +25,7 @@
 //! - `access`: the requests that a certificate's role allows.
 //! - `rpc::limited_body`: the size of a client's call, and the bytes that a peer sends before its handshake is
 //!   accepted.
-//! - `rpc::call_budget`: the total size of the calls in flight.
+//! - [`crate::budget`]: the total size of the calls and frames that the node holds.
 //! - `rpc::calls_service`: the calls on a client's stream.
 //! - `rpc::encoded_answer` and `rpc::answer_stream`: the replies that a client has not read.
 //! - `service`: the number of streams, and the bytes of a peer's frames that the driver holds.
@@ -224,6 +224,12 @@ impl Transport {
             Some(queue) => queue.push(items),
             None => Err(items),
         }
+    }
+
+    /// The size of the longest queue of entries and forwards for a peer.
+    pub fn longest_queue_bytes(&self) -> usize {
+        let queued = |Peer { lanes: [_, bulk], .. }: &Peer| lock(bulk).as_ref().map_or(0, |queue| queue.bytes());
+        self.peers.values().map(queued).max().unwrap_or(0)
     }
 
     /// Streams a snapshot to a peer. [`Incoming::SnapshotSent`] reports how it ended, always and

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{poll_fn, Future};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -31,16 +31,15 @@ use super::connection_limiter::SpareSlot;
 use super::envelope::{Open, OVERHEAD};
 use super::guard::Accepted;
 use super::host_names::HostNames;
-use super::incoming::Incoming;
+use super::incoming::{Incoming, Permit};
 use super::message_stream::MessageReader;
 use super::peer::limits;
 use super::peer::snapshot::{self, SnapshotIntake};
 use super::rejection_log::RejectionLog;
 use super::rpc::backup;
-use super::rpc::call_budget::{CallBudget, PER_CALL};
 use super::rpc::calls_codec::MembersWire;
 use super::rpc::calls_service::calls;
-use super::rpc::codec::decode_call;
+use super::rpc::codec::decode_unary_call;
 use super::rpc::encoded_answer::EncodedAnswer;
 use super::rpc::gate::Gate;
 use super::rpc::home_cluster::{NodeCluster, CLUSTER};
@@ -48,6 +47,7 @@ use super::rpc::limited_body::LimitedBody;
 use super::rpc::raftify_py;
 use super::rpc::reply_body::{respond, Framing};
 use super::tls::{DialConfig, News};
+use crate::budget::{Budget, FrameCharge, PER_CALL};
 use crate::cluster::{NodeId, Uid};
 use crate::error::{ErrorCode, Result};
 use crate::request::Reply;
@@ -69,7 +69,6 @@ pub struct TransportShared {
     pub intake: Arc<dyn SnapshotIntake>,
     pub stop: watch::Receiver<bool>,
     streams: Arc<Semaphore>,
-    pub(super) calls: Arc<CallBudget>,
     /// The slots for call streams. Each stream may hold one message that is not yet charged to the budget.
     pub(super) call_streams: Arc<Semaphore>,
     /// The member list for clients.
@@ -100,10 +99,8 @@ impl TransportShared {
         intake: Arc<dyn SnapshotIntake>,
         stop: watch::Receiver<bool>,
     ) -> Self {
-        let calls = CallBudget::new(config.max_inflight_bytes.max(config.max_call.saturating_mul(2)));
         TransportShared {
             streams: Arc::new(Semaphore::new(config.max_streams.min(Semaphore::MAX_PERMITS))),
-            calls,
             call_streams: Arc::new(Semaphore::new(config.max_connections.min(Semaphore::MAX_PERMITS))),
             members: watch::Sender::default(),
             backups: Arc::new(Semaphore::new(backup::MOST)),
@@ -407,10 +404,10 @@ impl Inbound {
             let message = tokio::select! {
                 biased;
                 _ = &mut registration.replaced => return Err(Status::aborted("a newer stream replaced it")),
-                message = self.stream.message() => message?,
+                message = next_frame(&mut self.stream, lane, &self.shared.config.budget) => message?,
                 () = self.answers.closed() => return Ok(()),
             };
-            let Some(message) = message else { return Ok(()) };
+            let Some((message, charge)) = message else { return Ok(()) };
             let items = limits::decode_frame(&message)?;
             let bytes = message.len();
             let cost = bytes.saturating_add(PER_FRAME).saturating_add(items.len().saturating_mul(PER_ITEM));
@@ -422,11 +419,25 @@ impl Inbound {
                 _ = &mut registration.replaced => return Err(Status::aborted("a newer stream replaced it")),
                 permit = Arc::clone(&budget).acquire_many_owned(cost) => permit,
             };
-            let permit = permit.map_err(|_| Status::unavailable("closing"))?;
+            let permit = Permit { _lane: permit.map_err(|_| Status::unavailable("closing"))?, charge };
             let frame = Incoming::Frame { from, lane, items, bytes, permit };
             self.shared.incoming.send(frame).map_err(|_| Status::unavailable("the node is closing"))?;
         }
     }
+}
+
+/// Reads a frame, once the budget has room for it. Returns `None` at the end of the stream.
+async fn next_frame(
+    stream: &mut MessageReader<LimitedBody>,
+    lane: Lane,
+    budget: &Budget,
+) -> Result<Option<(Bytes, Option<FrameCharge>)>, Status> {
+    let Some(length) = stream.next_length().await? else { return Ok(None) };
+    let charge = match lane {
+        Lane::Control => None,
+        Lane::Bulk => Some(poll_fn(|cx| budget.poll_frame(length, cx.waker())).await),
+    };
+    Ok(stream.message().await?.map(|message| (message, charge)))
 }
 
 /// Rejects a client's call if its connection holds a spare slot, which is reserved for members.
@@ -482,7 +493,6 @@ where
 }
 
 async fn answer(gate: &Gate, message: Bytes) -> Result<Reply> {
-    let (request, timeout) = decode_call(&message)?;
-    drop(message);
+    let (request, timeout) = decode_unary_call(message)?;
     gate.ask(request, timeout).await
 }

@@ -81,6 +81,7 @@ impl AsyncRead for Socket {
         let this = &mut *self;
         if let Some(guard) = &mut this.guard {
             guard.before_read(cx)?;
+            std::task::ready!(guard.poll_turn(cx));
         }
         let before = buf.filled().len();
         let polled = this.carrier.poll_read(cx, buf);

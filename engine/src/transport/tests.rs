@@ -20,6 +20,7 @@ use super::envelope::Envelope;
 use super::host_names::HostNames;
 use super::rpc::client::{ask, Sent};
 use super::*;
+use crate::budget::{Budget, Limits};
 use crate::config::Config;
 use crate::error::{Error, ErrorCode};
 use crate::request::{Reply, Request};
@@ -637,7 +638,8 @@ fn connections_take_half_of_the_descriptors_at_most() {
 fn calls_of_which_only_the_headers_come_are_bounded_in_number() {
     run(async {
         // The budget has room for two empty calls.
-        let config = TransportConfig { max_inflight_bytes: 1, max_call: 1024, ..settings(1, "127.0.0.1:0") };
+        let budget = Budget::new(Limits { calls: 2048, ..Limits::of(&Default::default()) }, || {});
+        let config = TransportConfig { budget, ..settings(1, "127.0.0.1:0") };
         let mut host = Host::start(config).await;
         let addr = host.transport.local_addr();
         let patience = DialTimeouts { connect: Duration::from_secs(5), keepalive: Duration::from_secs(5) };

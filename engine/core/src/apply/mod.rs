@@ -8,6 +8,7 @@ pub(super) mod delay;
 #[cfg(test)]
 mod durable_machine_tests;
 pub(super) mod pipeline;
+mod result_index;
 pub(super) mod session_notes;
 pub(super) mod sessions;
 mod staged;

@@ -25,10 +25,15 @@ use crate::types::machine::{ApplyBatch, MachineRequest};
 use crate::types::machine_version::knows;
 use crate::types::request::Token;
 
+/// No further batch is passed to the state machine while it has this many bytes of commands, because it gets copies.
+const MAX_OUTSTANDING_BYTES: u64 = 4 << 20;
+
 pub(super) enum Outstanding {
     Apply {
         id: u64,
         last_index: u64,
+        /// The size of the commands.
+        bytes: u64,
         /// (index, term, request) of the commands whose proposer waits on this node.
         wanted: Vec<(u64, u64, u64)>,
         /// (index, term, name) of the commands of client sessions, whose outcomes are kept.
@@ -283,7 +288,13 @@ impl ApplyPipeline {
     /// The index at which the next batch starts, unless it must wait for a restore or for earlier batches.
     pub fn next_batch_index(&self, local: &Local) -> Option<u64> {
         let has_room = !self.restoring() && (self.outstanding.len() as u64) < local.config.machine_batches;
-        has_room.then_some(self.next_index)
+        (has_room && self.outstanding_bytes() < MAX_OUTSTANDING_BYTES).then_some(self.next_index)
+    }
+
+    /// The bytes of the commands that the state machine has been given and has not applied yet.
+    pub fn outstanding_bytes(&self) -> u64 {
+        let sizes = self.outstanding.iter().map(|o| if let Outstanding::Apply { bytes, .. } = o { *bytes } else { 0 });
+        sizes.fold(0, u64::saturating_add)
     }
 
     /// Reports once that the state machine has its starting state.
@@ -335,6 +346,8 @@ impl ApplyPipeline {
         own_session: Option<u64>,
         token_of: impl Fn(u64) -> Option<Token> + Copy,
     ) -> Result<Option<BatchResult>, Error> {
+        // The table may have come from a snapshot since the last batch.
+        self.sessions.limit_results(local.config.max_cached_result_bytes);
         let low = self.next_index;
         let version = local.cluster.machine_version_at(self.next_to_apply());
         let mut batch = BatchBuilder {
@@ -403,6 +416,7 @@ impl ApplyPipeline {
         self.outstanding.push_back(Outstanding::Apply {
             id,
             last_index,
+            bytes: batch.bytes() as u64,
             wanted,
             named,
             sets_version,

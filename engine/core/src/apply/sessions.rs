@@ -21,15 +21,18 @@
 //!   results, as of exactly the snapshot's index (S13 members at their index).
 //!
 //! The table is bounded by the number of sessions (the least recently used is evicted), the number of
-//! commands, and the total size of results.
+//! commands, and the total size of results. Only the last limit may differ between nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use prost::Message;
 
+use super::result_index::ResultIndex;
 use super::session_notes::{SessionEntry, SessionNotes};
 use crate::known_bugs::{self, Bug};
+use crate::types::budget::to_size;
+use crate::types::config::DEFAULT_MAX_CACHED_RESULT_BYTES;
 use crate::types::machine::Outcome;
 use crate::types::protobuf_fields::walk;
 use crate::types::rejection::Rejection;
@@ -38,8 +41,8 @@ use crate::types::request::{InSession, SESSION_WINDOW};
 /// The maximum number of completed commands that are remembered, across all sessions. It is part of the
 /// protocol.
 const COMMANDS: usize = 256 << 10;
-/// The maximum total size of cached results, in bytes.
-const RESULTS: usize = 16 << 20;
+/// Results up to this size are stored in their command's record, and are never evicted.
+const INLINE_BYTES: usize = 14;
 /// The maximum number of skipped entries that are remembered, for a state machine that is behind the
 /// snapshot. The list is part of the snapshot.
 const PASSED: usize = 4096;
@@ -89,30 +92,77 @@ pub(crate) enum Forecast {
 #[derive(Clone, Debug, PartialEq)]
 enum KnownResult {
     Pending,
-    Known(Result<Bytes, String>),
     Lost,
-    Rejected(Rejection),
+    /// A short result: its length, and its bytes.
+    Inline(u8, [u8; INLINE_BYTES]),
+    Boxed(Box<DoneResult>),
 }
 
+impl KnownResult {
+    fn returned(result: impl AsRef<[u8]>, to_bytes: impl FnOnce() -> Bytes) -> Self {
+        let (result, mut inline) = (result.as_ref(), [0; INLINE_BYTES]);
+        match inline.get_mut(..result.len()).zip(u8::try_from(result.len()).ok()) {
+            Some((place, len)) => {
+                place.copy_from_slice(result);
+                KnownResult::Inline(len, inline)
+            }
+            None => KnownResult::Boxed(Box::new(DoneResult::Returned(to_bytes()))),
+        }
+    }
+
+    fn rejected(rejection: &Rejection) -> Self {
+        KnownResult::Boxed(Box::new(DoneResult::Rejected(rejection.encode())))
+    }
+
+    fn stored(&self) -> Option<DoneResult> {
+        match self {
+            KnownResult::Pending | KnownResult::Lost => None,
+            KnownResult::Inline(len, bytes) => {
+                Some(DoneResult::Returned(Bytes::copy_from_slice(bytes.get(..usize::from(*len))?)))
+            }
+            KnownResult::Boxed(result) => Some(DoneResult::clone(result)),
+        }
+    }
+
+    /// The size of the result or the message, if there is one that can be evicted.
+    fn evictable_bytes(&self) -> Option<usize> {
+        let KnownResult::Boxed(result) = self else { return None };
+        match &**result {
+            DoneResult::Returned(bytes) => Some(bytes.len()),
+            DoneResult::Raised(text) => Some(text.len()),
+            DoneResult::Rejected(data) => {
+                Some(Rejection::from_encoded(data.clone()).message_len()).filter(|len| *len > 0)
+            }
+        }
+    }
+
+    /// Drops the result. A rejection keeps its error code.
+    fn evict(&mut self) {
+        *self = match self.stored() {
+            Some(DoneResult::Rejected(data)) => Self::rejected(&Rejection::from_encoded(data).without_message()),
+            _ => KnownResult::Lost,
+        };
+    }
+}
+
+/// A full table has [`COMMANDS`] of these, which must fit on the smallest node.
 #[derive(Clone, Debug, PartialEq)]
 struct AppliedCommand {
+    sequence: u64,
     index: u64,
     term: u64,
     result: KnownResult,
 }
 
 impl AppliedCommand {
-    /// Whether there is a result or a message that can be evicted.
-    fn is_cached(&self) -> bool {
-        matches!(self.result, KnownResult::Known(_)) || self.bytes() > 0
-    }
-
-    fn bytes(&self) -> usize {
-        match &self.result {
-            KnownResult::Known(Ok(bytes)) => bytes.len(),
-            KnownResult::Known(Err(text)) => text.len(),
-            KnownResult::Rejected(rejection) => rejection.message_len(),
-            KnownResult::Pending | KnownResult::Lost => 0,
+    fn earlier_apply(&self) -> EarlierApply {
+        let AppliedCommand { index, term, .. } = *self;
+        match self.result.stored() {
+            Some(DoneResult::Returned(bytes)) => EarlierApply::Known { index, term, result: Ok(bytes) },
+            Some(DoneResult::Raised(text)) => EarlierApply::Known { index, term, result: Err(text) },
+            Some(DoneResult::Rejected(data)) => EarlierApply::Rejected(Rejection::from_encoded(data)),
+            None if self.result == KnownResult::Pending => EarlierApply::Pending { index },
+            None => EarlierApply::Lost { index },
         }
     }
 }
@@ -122,7 +172,19 @@ struct Session {
     first_open: u64,
     /// The index of the session's newest entry.
     used: u64,
-    done: BTreeMap<u64, AppliedCommand>,
+    /// Sorted by sequence number.
+    done: VecDeque<AppliedCommand>,
+}
+
+impl Session {
+    /// Returns the position of a command in `done`, or the position at which to insert it.
+    fn find(&self, sequence: u64) -> Result<usize, usize> {
+        self.done.binary_search_by_key(&sequence, |done| done.sequence)
+    }
+
+    fn command_mut(&mut self, sequence: u64) -> Option<&mut AppliedCommand> {
+        self.done.get_mut(self.find(sequence).ok()?)
+    }
 }
 
 /// Identifies a command by its session and sequence number.
@@ -137,9 +199,8 @@ pub(crate) struct Sessions {
     used: BTreeMap<u64, u64>,
     /// The number of commands that are remembered, in all sessions together.
     commands: usize,
-    /// The index of each entry whose result is kept → its command.
-    results: BTreeMap<u64, CommandName>,
-    result_bytes: usize,
+    results: ResultIndex<CommandName>,
+    max_result_bytes: usize,
     /// The index up to which every entry has its verdict.
     at: u64,
     /// The indexes of skipped commands, ascending. The list is complete from `passed_from` on.
@@ -155,12 +216,18 @@ impl Sessions {
             open: BTreeMap::new(),
             used: BTreeMap::new(),
             commands: 0,
-            results: BTreeMap::new(),
-            result_bytes: 0,
+            results: ResultIndex::default(),
+            max_result_bytes: to_size(DEFAULT_MAX_CACHED_RESULT_BYTES),
             at,
             passed: VecDeque::new(),
             passed_from: 0,
         }
+    }
+
+    /// Sets the limit on the total size of cached results.
+    pub fn limit_results(&mut self, bytes: u64) {
+        self.max_result_bytes = to_size(bytes);
+        self.evict_results();
     }
 
     /// The index up to which every entry has its verdict.
@@ -248,7 +315,7 @@ impl Sessions {
         match self.judge(index, term, place) {
             SessionVerdict::Apply => {
                 let rejection = Rejection::decode(data);
-                self.record(index, (place.session, place.sequence), KnownResult::Rejected(rejection.clone()));
+                self.record(index, (place.session, place.sequence), KnownResult::rejected(&rejection));
                 SessionVerdict::Again(EarlierApply::Rejected(rejection))
             }
             verdict => verdict,
@@ -259,7 +326,7 @@ impl Sessions {
         let Some(session) = self.open.get(&place.session) else { return Forecast::Skipped };
         match place.sequence.checked_sub(session.first_open.max(place.first_open)) {
             None => Forecast::Skipped,
-            Some(_) if session.done.contains_key(&place.sequence) => Forecast::Skipped,
+            Some(_) if session.find(place.sequence).is_ok() => Forecast::Skipped,
             Some(above) if above >= SESSION_WINDOW => Forecast::BeyondWindow,
             Some(_) => Forecast::Applied,
         }
@@ -278,26 +345,28 @@ impl Sessions {
         self.used.insert(index, id);
         if first_open > session.first_open {
             session.first_open = first_open;
-            let open = session.done.split_off(&first_open);
-            let ended = std::mem::replace(&mut session.done, open);
-            self.commands = self.commands.saturating_sub(ended.len());
-            ended.values().for_each(|done| self.let_go(done));
+            let ended = session.done.partition_point(|done| done.sequence < first_open);
+            self.commands = self.commands.saturating_sub(ended);
+            session.done.drain(..ended).for_each(|done| let_go(&mut self.results, &done));
+            if session.done.capacity() / 2 > session.done.len().saturating_add(8) {
+                session.done.shrink_to_fit();
+            }
         }
-        let Some(session) = self.open.get_mut(&id) else { return SessionVerdict::Expired };
         let Some(above) = sequence.checked_sub(session.first_open) else { return SessionVerdict::Past };
-        let before = session.done.get(&sequence).filter(|_| !known_bugs::on(Bug::AppliesAgain));
-        if let Some(AppliedCommand { index, term, result }) = before.cloned() {
-            return SessionVerdict::Again(match result {
-                KnownResult::Pending => EarlierApply::Pending { index },
-                KnownResult::Known(result) => EarlierApply::Known { index, term, result },
-                KnownResult::Lost => EarlierApply::Lost { index },
-                KnownResult::Rejected(rejection) => EarlierApply::Rejected(rejection),
-            });
+        let found = session.find(sequence);
+        let before = found.ok().and_then(|at| session.done.get(at)).filter(|_| !known_bugs::on(Bug::AppliesAgain));
+        if let Some(before) = before {
+            return SessionVerdict::Again(before.earlier_apply());
         }
         if above >= SESSION_WINDOW {
             return SessionVerdict::Beyond;
         }
-        session.done.insert(sequence, AppliedCommand { index, term, result: KnownResult::Pending });
+        if session.done.len() == session.done.capacity() {
+            // Doubling would waste up to half of a full table.
+            session.done.reserve_exact((session.done.len() / 8).max(4));
+        }
+        let at = found.inspect(|at| drop(session.done.remove(*at))).unwrap_or_else(|at| at);
+        session.done.insert(at, AppliedCommand { sequence, index, term, result: KnownResult::Pending });
         self.commands = self.commands.saturating_add(1);
         self.bound();
         SessionVerdict::Apply
@@ -315,39 +384,36 @@ impl Sessions {
         let Some(gone) = self.open.remove(&session) else { return };
         self.used.remove(&gone.used);
         self.commands = self.commands.saturating_sub(gone.done.len());
-        gone.done.values().for_each(|done| self.let_go(done));
-    }
-
-    fn let_go(&mut self, done: &AppliedCommand) {
-        if self.results.remove(&done.index).is_some() {
-            self.result_bytes = self.result_bytes.saturating_sub(done.bytes());
-        }
+        gone.done.iter().for_each(|done| let_go(&mut self.results, done));
     }
 
     /// Caches the outcome of the command applied at `index`. `None` means that a durable state machine
     /// applied it before this start.
     pub fn record_result(&mut self, index: u64, name: CommandName, outcome: Option<&Outcome>) {
-        let result = outcome.map_or(KnownResult::Lost, |outcome| KnownResult::Known(outcome.clone().map(Bytes::from)));
+        let result = match outcome {
+            Some(Ok(result)) if result.len() <= self.max_result_bytes.max(INLINE_BYTES) => {
+                KnownResult::returned(result, || Bytes::copy_from_slice(result))
+            }
+            Some(Err(text)) => KnownResult::Boxed(Box::new(DoneResult::Raised(text.clone()))),
+            _ => KnownResult::Lost,
+        };
         self.record(index, name, result);
     }
 
     fn record(&mut self, index: u64, name: CommandName, result: KnownResult) {
-        let of = self.open.get_mut(&name.0).and_then(|session| session.done.get_mut(&name.1));
+        let of = self.open.get_mut(&name.0).and_then(|session| session.command_mut(name.1));
         let Some(done) = of.filter(|done| done.index == index && done.result == KnownResult::Pending) else { return };
         done.result = result;
-        if done.is_cached() {
-            self.result_bytes = self.result_bytes.saturating_add(done.bytes());
-            self.results.insert(index, name);
+        if let Some(bytes) = done.result.evictable_bytes() {
+            self.results.insert(index, bytes, name);
+            self.evict_results();
         }
-        while self.result_bytes > RESULTS {
-            let Some((_, (session, sequence))) = self.results.pop_first() else { return };
-            let oldest = self.open.get_mut(&session).and_then(|session| session.done.get_mut(&sequence));
-            if let Some(done) = oldest {
-                self.result_bytes = self.result_bytes.saturating_sub(done.bytes());
-                done.result = match &done.result {
-                    KnownResult::Rejected(rejection) => KnownResult::Rejected(rejection.without_message()),
-                    _ => KnownResult::Lost,
-                };
+    }
+
+    fn evict_results(&mut self) {
+        while let Some((session, sequence)) = self.results.pop_above(self.max_result_bytes) {
+            if let Some(done) = self.open.get_mut(&session).and_then(|session| session.command_mut(sequence)) {
+                done.result.evict();
             }
         }
     }
@@ -361,7 +427,7 @@ impl Sessions {
             id: *id,
             first_open: session.first_open,
             used: session.used,
-            done: session.done.iter().map(|(sequence, done)| DoneRecord::of(*sequence, done)).collect(),
+            done: session.done.iter().map(DoneRecord::of).collect(),
         });
         let passed = self.passed.iter().copied().collect();
         Table { sessions: sessions.collect(), passed, passed_from: self.passed_from }.encode_to_vec()
@@ -407,25 +473,31 @@ impl Sessions {
     }
 
     /// Adds one session from a snapshot's table. Returns `None` if any part of it is a duplicate.
-    fn take(&mut self, record: SessionRecord) -> Option<()> {
-        let mut session = Session { first_open: record.first_open, used: record.used, done: BTreeMap::new() };
+    fn take(&mut self, mut record: SessionRecord) -> Option<()> {
+        let done = VecDeque::with_capacity(record.done.len());
+        let mut session = Session { first_open: record.first_open, used: record.used, done };
+        record.done.sort_unstable_by_key(|done| done.sequence);
         for DoneRecord { sequence, index, term, result } in record.done {
             let result = match result {
-                Some(DoneResult::Returned(bytes)) => KnownResult::Known(Ok(bytes)),
-                Some(DoneResult::Raised(text)) => KnownResult::Known(Err(text)),
-                Some(DoneResult::Rejected(data)) => KnownResult::Rejected(Rejection::decode(&data)),
+                Some(DoneResult::Returned(bytes)) => KnownResult::returned(&bytes, || bytes.clone()),
+                Some(other) => KnownResult::Boxed(Box::new(other)),
                 None => KnownResult::Lost,
             };
-            let done = AppliedCommand { index, term, result };
-            if done.is_cached() {
-                self.result_bytes = self.result_bytes.saturating_add(done.bytes());
-                none_before(self.results.insert(index, (record.id, sequence)))?;
+            if let Some(bytes) = result.evictable_bytes() {
+                self.results.insert(index, bytes, (record.id, sequence)).then_some(())?;
             }
-            none_before(session.done.insert(sequence, done))?;
+            none_before(session.done.back().filter(|last| last.sequence == sequence))?;
+            session.done.push_back(AppliedCommand { sequence, index, term, result });
         }
         self.commands = self.commands.saturating_add(session.done.len());
         none_before(self.used.insert(session.used, record.id))?;
         none_before(self.open.insert(record.id, session))
+    }
+}
+
+fn let_go(results: &mut ResultIndex<CommandName>, done: &AppliedCommand) {
+    if let Some(bytes) = done.result.evictable_bytes() {
+        results.remove(done.index, bytes);
     }
 }
 
@@ -480,14 +552,8 @@ enum DoneResult {
 }
 
 impl DoneRecord {
-    fn of(sequence: u64, done: &AppliedCommand) -> Self {
-        let result = match &done.result {
-            KnownResult::Known(Ok(bytes)) => Some(DoneResult::Returned(bytes.clone())),
-            KnownResult::Known(Err(text)) => Some(DoneResult::Raised(text.clone())),
-            KnownResult::Rejected(rejection) => Some(DoneResult::Rejected(rejection.encode())),
-            KnownResult::Pending | KnownResult::Lost => None,
-        };
-        DoneRecord { sequence, index: done.index, term: done.term, result }
+    fn of(done: &AppliedCommand) -> Self {
+        DoneRecord { sequence: done.sequence, index: done.index, term: done.term, result: done.result.stored() }
     }
 }
 

@@ -1,10 +1,12 @@
 //! Tests of the table of client sessions by itself. Those in a node are in `client_session_tests`.
 
 use super::*;
+use crate::apply::result_index::OVERHEAD_BYTES;
 use crate::types::entry_context::{opened_session, Origin};
 use crate::types::error::{Error, ErrorCode};
 
 const TERM: u64 = 3;
+const RESULTS: usize = DEFAULT_MAX_CACHED_RESULT_BYTES as usize;
 
 fn place(session: u64, sequence: u64, first_open: u64) -> InSession {
     InSession { session, sequence, first_open, attempt: Default::default() }
@@ -120,6 +122,8 @@ fn what_is_kept_is_bounded() {
         })
         .collect();
     assert!(sessions.commands <= COMMANDS, "{}", sessions.commands);
+    let records: usize = sessions.open.values().map(|session| session.done.capacity()).sum();
+    assert!(records * size_of::<AppliedCommand>() < 23 << 19, "a full table takes under 11.5 MiB");
     assert_eq!(sessions.decide(next(), TERM, place(opened[0], 0, 0)), SessionVerdict::Expired);
     let newest = *opened.last().unwrap();
     assert_eq!(sessions.decide(next(), TERM, place(newest, SESSION_WINDOW, SESSION_WINDOW)), SessionVerdict::Apply);
@@ -129,26 +133,52 @@ fn what_is_kept_is_bounded() {
 #[test]
 fn results_are_let_go_of_oldest_first_and_verdicts_stay_as_they_were() {
     let (mut sessions, _) = table();
-    let large = RESULTS / 4;
+    let large = RESULTS / 4 - OVERHEAD_BYTES;
     for sequence in 1..=5 {
         let index = 10 + sequence;
         assert_eq!(sessions.decide(index, TERM, place(10, sequence, 1)), SessionVerdict::Apply);
         sessions.record_result(index, (10, sequence), Some(&Ok(vec![7; large])));
     }
-    assert_eq!(sessions.result_bytes, 4 * large);
+    assert_eq!(sessions.results.bytes(), RESULTS);
     assert_eq!(sessions.decide(16, TERM, place(10, 1, 1)), SessionVerdict::Again(EarlierApply::Lost { index: 11 }));
     let kept = SessionVerdict::Again(EarlierApply::Known { index: 12, term: TERM, result: Ok(vec![7; large].into()) });
     assert_eq!(sessions.decide(17, TERM, place(10, 2, 1)), kept);
     // A client that has been answered needs none of the results.
     assert_eq!(sessions.decide(18, TERM, place(10, 6, 6)), SessionVerdict::Apply);
-    assert_eq!((sessions.result_bytes, sessions.results.len()), (0, 0));
+    assert_eq!(sessions.results, ResultIndex::default());
     sessions.record_result(18, (10, 6), Some(&Ok(vec![7; 2 * RESULTS])));
-    assert_eq!(sessions.result_bytes, 0, "one that is larger than all that may be kept");
+    assert_eq!(sessions.results.bytes(), 0, "one that is larger than all that may be kept");
     assert_eq!(sessions.decide(19, TERM, place(10, 7, 6)), SessionVerdict::Apply);
     sessions.record_result(19, (10, 7), Some(&Ok(vec![7; large])));
     sessions.close(20, 10);
     assert_eq!((sessions.commands, sessions.used.len()), (0, 0));
-    assert_eq!((sessions.result_bytes, sessions.results.len()), (0, 0), "a session leaves its results to nobody");
+    assert_eq!(sessions.results, ResultIndex::default(), "a session leaves its results to nobody");
+}
+
+#[test]
+fn large_results_do_not_evict_the_smaller_ones_of_other_clients() {
+    let (mut sessions, _) = table();
+    sessions.open(11, 11);
+    let rejection = Rejection::new(ErrorCode::QuotaExceeded, "the state is full");
+    sessions.reject(12, TERM, place(10, 1, 1), &rejection.encode());
+    let small = [(2, 3), (3, 100), (4, 50_000), (5, 1 << 20)];
+    let large = [2 * RESULTS, RESULTS, RESULTS - 1000, RESULTS / 2, RESULTS / 2, RESULTS / 3, RESULTS / 3, RESULTS / 3];
+    let commands = small.map(|command| (10, command)).into_iter().chain((1..).zip(large).map(|command| (11, command)));
+    for (index, (session, (sequence, bytes))) in (13..).zip(commands) {
+        assert_eq!(sessions.decide(index, TERM, place(session, sequence, 1)), SessionVerdict::Apply);
+        sessions.record_result(index, (session, sequence), Some(&Ok(vec![7; bytes])));
+        assert!(sessions.results.bytes() <= RESULTS);
+    }
+    assert_eq!(sessions.decide(100, TERM, place(10, 1, 1)), SessionVerdict::Again(EarlierApply::Rejected(rejection)));
+    let newest = (11, (large.len() as u64, RESULTS / 3));
+    for (index, (session, (sequence, bytes))) in
+        (101..).zip(small.map(|command| (10, command)).into_iter().chain([newest]))
+    {
+        let verdict = sessions.decide(index, TERM, place(session, sequence, 1));
+        assert!(
+            matches!(verdict, SessionVerdict::Again(EarlierApply::Known { result: Ok(result), .. }) if result.len() == bytes)
+        );
+    }
 }
 
 #[test]
@@ -157,10 +187,9 @@ fn an_evicted_rejection_keeps_its_error_code() {
     let rejection = Rejection::new(ErrorCode::QuotaExceeded, "the state is full");
     let first = sessions.reject(11, TERM, place(10, 1, 1), &rejection.encode());
     assert_eq!(first, SessionVerdict::Again(EarlierApply::Rejected(rejection)));
-    assert_eq!(sessions.decide(12, TERM, place(10, 2, 1)), SessionVerdict::Apply);
-    sessions.record_result(12, (10, 2), Some(&Ok(vec![7; RESULTS])));
+    sessions.limit_results(0);
 
-    let restored = Sessions::decode(&sessions.encode(), 4096, 12).unwrap();
+    let restored = Sessions::decode(&sessions.encode(), 4096, 11).unwrap();
     for mut table in [sessions, restored] {
         let SessionVerdict::Again(EarlierApply::Rejected(evicted)) = table.decide(13, TERM, place(10, 1, 1)) else {
             panic!("the retry of a rejected command was not rejected");

@@ -42,7 +42,12 @@ impl Core {
             return;
         }
         self.follow_leadership();
+        let waiting = self.requests.uncommitted_bytes().saturating_add(self.prepare.held_bytes());
         let outcome = match self.prepare.holds_forward(&self.local, &self.peers, &self.pipeline, &forward) {
+            _ if self.is_over_budget && waiting >= self.local.config.max_proposal_size => Err(Error::not_done(
+                ErrorCode::Overloaded,
+                format!("commands of {waiting} bytes are waiting on the leader, and its max_buffer_bytes is full; try again later"),
+            )),
             true => match self.prepare.hold_forward(&self.local, &self.requests, from, forward) {
                 Ok(true) => return,
                 refused => refused.map(|_| None),
@@ -68,20 +73,18 @@ impl Core {
     }
 
     fn append_forwarded(&mut self, from: NodeId, forward: Forward) -> Result<Option<(u64, u64)>> {
-        // Copy the entries into their own allocation. The receive buffer may be much larger, and log entries
-        // are long-lived.
-        let data_len = forward.proposals.iter().map(|proposal| proposal.data.len()).fold(0usize, usize::saturating_add);
-        let mut entries = Entries::with_capacity(forward.proposals.len(), data_len);
+        let mut entries = Entries::for_shared(forward.proposals.iter().map(|proposal| &proposal.data));
         let mut bytes = self.requests.uncommitted_bytes();
         let behind = self.consensus.commit_index().saturating_sub(self.pipeline.applied());
         for proposal in forward.proposals {
             bytes = bytes.saturating_add(proposal.data.len() as u64);
             check_forwarded_size(&self.local, proposal.data.len() as u64)?;
             if bytes > self.local.config.max_uncommitted_size || behind > self.local.config.max_unapplied_entries {
-                return Err(Error::not_done(
-                    ErrorCode::Overloaded,
-                    "the leader has too many requests in progress; try again later",
-                ));
+                let text = format!(
+                    "the leader has too many requests in progress, with {bytes} uncommitted bytes (max_uncommitted_size) \
+                     and {behind} unapplied entries (max_unapplied_entries); try again later"
+                );
+                return Err(Error::not_done(ErrorCode::Overloaded, text));
             }
             let origin = Origin { node: from, start: forward.start, sequence: proposal.sequence };
             match EntryKind::from_number(proposal.kind) {
@@ -90,7 +93,7 @@ impl Core {
                     if kind == EntryKind::CommandInSession {
                         note_session(&mut context, proposal.place.map(InSession::from).unwrap_or_default());
                     }
-                    entries.push(Entry { context, ..Entry::default() }, &proposal.data);
+                    entries.push_shared(Entry { context, ..Entry::default() }, &proposal.data);
                 }
                 kind => {
                     return Ok(match self.propose_forwarded(kind, &proposal.data, origin)? {

@@ -22,6 +22,7 @@ pub(crate) mod status;
 mod submit;
 mod turn;
 mod upkeep;
+mod usage;
 mod verification;
 
 use crate::actions::Actions;
@@ -50,10 +51,10 @@ use crate::requests::Requests;
 use crate::rng::Rng;
 use crate::snapshot::Snapshots;
 use crate::switch::{AnnouncedChecks, Switch};
+use crate::types::budget::Budget;
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::config::Config;
 use crate::types::error::{Error, ErrorCode};
-use crate::types::reply_budget::ReplyBudget;
 use crate::types::status::Role;
 use crate::verification::Checks;
 
@@ -99,8 +100,10 @@ pub struct Core {
     pub certificate_expires: Option<u64>,
     /// Set by the driver, and only shown in the status.
     pub certificate_renewal_due: Option<u64>,
-    /// Set by the driver, and only shown in the status.
-    pub reply_budget: Option<ReplyBudget>,
+    /// Set by the driver. The core reports to it what it holds, and shows it in the status.
+    pub budget: Option<Budget>,
+    /// Set by the driver while it passes on a frame that the budget had no room for.
+    pub is_over_budget: bool,
     /// A non-fatal storage problem that the driver has reported.
     pub(crate) storage_error: Option<String>,
     pub(crate) out: Actions,

@@ -239,7 +239,8 @@ impl Core {
             own_address,
             certificate_expires: None,
             certificate_renewal_due: None,
-            reply_budget: None,
+            budget: None,
+            is_over_budget: false,
             storage_error: None,
             out: Actions::default(),
         };

@@ -15,7 +15,7 @@ use crate::peers::languages::languages;
 use crate::peers::table::PeerTable;
 use crate::prepare::quota::{enforced_quota, quota};
 use crate::types::cluster::NodeId;
-use crate::types::status::{PeerStatus, QuotaStatus, Role, Status};
+use crate::types::status::{PeerStatus, QuotaStatus, Resource, Role, ShareStatus, Status};
 
 /// The version of this library.
 pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -99,6 +99,11 @@ impl Core {
             })
             .collect();
         let replaced = &self.snapshots.catch_up.replaced;
+        let engine_shares = self.budget.iter().flat_map(|budget| budget.shares());
+        let limit = self.local.config.log_cache_size;
+        // What exceeds the limit counts as `buffers`.
+        let used = Some(self.consensus.log().cached_bytes().min(limit));
+        let log_cache = ShareStatus { resource: Resource::Memory, name: "log_cache".into(), limit, used, within: None };
         Status {
             node_id: self.local.id,
             addr: self.local.addr.clone(),
@@ -140,7 +145,8 @@ impl Core {
             release: Some(RELEASE.to_owned()),
             certificate_expires: self.certificate_expires,
             certificate_renewal_due: self.certificate_renewal_due,
-            replies: self.reply_budget.as_ref().map(|budget| budget.status()),
+            replies: self.budget.as_ref().map(|budget| budget.reply_status()),
+            shares: engine_shares.chain([log_cache]).chain(self.local.config.shares.iter().cloned()).collect(),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The order of the features' steps in a turn and in a tick.
 
+use super::usage::usage;
 use super::Core;
 use crate::actions::Actions;
 use crate::clock::Micros;
@@ -130,6 +131,10 @@ impl Core {
             }
             self.consensus.report_unsent();
             self.announced_checks.update(&self.local, &self.peers, &mut self.out);
+            if let Some(budget) = &self.budget {
+                let Core { local, consensus, pipeline, requests, queries, prepare, .. } = &*self;
+                budget.report(usage(local, consensus, pipeline, requests, queries, prepare));
+            }
             let limit = self.requests.forget_ended();
             let is_pending = |request: &u64| self.requests.get(*request).is_some();
             self.reads.forget(limit, is_pending);

@@ -72,6 +72,9 @@ pub struct LogCache {
     wanted: RefCell<Vec<WantedEntries>>,
     quota: SendQuota,
     fetched: RefCell<VecDeque<Arc<Vec<Entry>>>>,
+    fetched_bytes: u64,
+    /// The first turn after the newest fetch.
+    fetched_at: Option<Micros>,
     /// The member that raft wants to send a snapshot to, while no suitable one exists. A suitable snapshot
     /// lists the member (S13 members at their index), and the log continues from it.
     wanted_snapshot: Cell<Option<NodeId>>,
@@ -87,6 +90,9 @@ pub struct LogCache {
 
 /// The number of fetched runs of entries that are kept until raft asks for them again.
 const FETCHED_KEPT: usize = 16;
+/// Their maximum size. The newest run may be larger, and is then kept for `LARGE_FETCH_KEPT_US`.
+const FETCHED_KEPT_BYTES: u64 = 8 << 20;
+const LARGE_FETCH_KEPT_US: Micros = 1_000_000;
 const SIZE_STEP: u64 = 64 << 10;
 /// The maximum number of size estimates for the part of the log that is only on disk.
 const GUESSED: u64 = 1024;
@@ -103,6 +109,10 @@ fn header_only(entry: &Entry) -> eraftpb::Entry {
 
 fn data_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64
+}
+
+fn total_data_bytes(entries: &[Entry]) -> u64 {
+    entries.iter().map(data_bytes).fold(0, u64::saturating_add)
 }
 
 /// Returns roughly how many bytes the entry takes in the log.
@@ -128,13 +138,15 @@ impl LogCache {
             wanted: RefCell::default(),
             quota: SendQuota::default(),
             fetched: RefCell::default(),
+            fetched_bytes: 0,
+            fetched_at: None,
             wanted_snapshot: Cell::new(None),
             sizes: VecDeque::new(),
             compacted_bytes: 0,
             total_bytes: 0,
             withheld: 0,
         };
-        let held = entries.iter().map(data_bytes).fold(0, u64::saturating_add);
+        let held = total_data_bytes(&entries);
         let before = entries.first().map_or(state.last_index, |first| first.index.saturating_sub(1));
         log_cache.guess_sizes(before, state.bytes.saturating_sub(held));
         if let Some(first) = entries.first().map(|e| e.index) {
@@ -236,7 +248,7 @@ impl LogCache {
         while self.sizes.back().is_some_and(|(i, _)| *i >= index) {
             self.sizes.pop_back();
         }
-        self.fetched.borrow_mut().clear();
+        self.drop_fetched();
         self.last_index = index.saturating_sub(1);
     }
 
@@ -248,7 +260,7 @@ impl LogCache {
         self.bytes = 0;
         self.sizes.clear();
         self.compacted_bytes = self.total_bytes;
-        self.fetched.borrow_mut().clear();
+        self.drop_fetched();
         self.terms.clear();
         self.first_index = meta.index.saturating_add(1);
         self.prev_term = meta.term;
@@ -371,6 +383,10 @@ impl LogCache {
     pub fn begin_turn(&mut self, now: Micros, committed: u64) {
         let far = self.index_before_bytes(FAR_BEHIND).min(committed);
         self.quota.begin(now, LogPosition { committed, appended: self.total_bytes, far });
+        let fetched_at = *self.fetched_at.get_or_insert(now);
+        if self.fetched_bytes > FETCHED_KEPT_BYTES && now.saturating_sub(fetched_at) > LARGE_FETCH_KEPT_US {
+            self.drop_fetched();
+        }
     }
 
     pub fn take_wanted(&mut self) -> Vec<WantedEntries> {
@@ -384,6 +400,8 @@ impl LogCache {
     /// Stores entries from the log reader. Raft requests them again immediately.
     pub fn put_fetched(&mut self, entries: Vec<Entry>) {
         if !entries.is_empty() {
+            self.fetched_bytes = self.fetched_bytes.saturating_add(total_data_bytes(&entries));
+            self.fetched_at = None;
             self.fetched.get_mut().push_back(Arc::new(entries));
         }
     }
@@ -391,9 +409,31 @@ impl LogCache {
     /// Removes the oldest fetched entries. Those that raft was given have been sent by now.
     pub fn trim_fetched(&mut self) {
         let fetched = self.fetched.get_mut();
-        while fetched.len() > FETCHED_KEPT {
-            fetched.pop_front();
+        while fetched.len() > FETCHED_KEPT || (fetched.len() > 1 && self.fetched_bytes > FETCHED_KEPT_BYTES) {
+            let bytes = fetched.pop_front().map_or(0, |entries| total_data_bytes(&entries));
+            self.fetched_bytes = self.fetched_bytes.saturating_sub(bytes);
         }
+    }
+
+    fn drop_fetched(&mut self) {
+        self.fetched.get_mut().clear();
+        self.fetched_bytes = 0;
+    }
+
+    /// The bytes of the entries that were read from disk for peers.
+    pub fn fetched_bytes(&self) -> u64 {
+        self.fetched_bytes
+    }
+
+    /// The bytes of the entries in memory.
+    pub fn cached_bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The bytes that stay in memory as long as the entries after this index do.
+    pub fn cached_bytes_after(&self, index: u64) -> u64 {
+        let chunks = self.chunks.iter().rev().take_while(|chunk| chunk.end() > index.saturating_add(1));
+        chunks.map(|chunk| chunk.bytes).fold(0, u64::saturating_add)
     }
 
     /// Returns the full entries for these headers from raft, or `None` if any of them is no longer in memory.

@@ -98,6 +98,15 @@ impl PrepareStep {
         self.round.as_ref().map(|round| round.time_us)
     }
 
+    pub fn held_bytes(&self) -> u64 {
+        self.held.bytes()
+    }
+
+    /// The bytes of the commands that the state machine is judging.
+    pub fn round_bytes(&self) -> u64 {
+        self.round.as_ref().map_or(0, |round| round.bytes)
+    }
+
     pub fn state_grew(&mut self, bytes: u64) {
         self.growth.grew(bytes);
     }

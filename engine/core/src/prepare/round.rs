@@ -36,6 +36,8 @@ pub(super) struct Round {
     request: Option<u64>,
     pub time_us: u64,
     pub tickets: Vec<Ticket>,
+    /// The bytes of the commands that the state machine was given.
+    pub bytes: u64,
     verdicts: Option<Vec<PrepareVerdict>>,
 }
 
@@ -50,21 +52,19 @@ pub(crate) struct Judged {
 }
 
 impl Judged {
-    fn waiters(&self) -> impl Iterator<Item = (&Held, Waiter)> {
+    fn waiters(&self) -> impl Iterator<Item = (&Held, Waiter)> + Clone {
         self.proposals.iter().flat_map(|held| held.waiters.iter().map(move |waiter| (held, *waiter)))
     }
 
     /// Returns one entry for each waiter, and one for the fragment.
     pub(crate) fn entries(&self, local: &Local) -> Vec<Entry> {
-        // Copy the data, because the receive buffer of a forward may be much larger and entries are long-lived.
-        let bytes = self.waiters().fold(0usize, |bytes, (held, _)| bytes.saturating_add(held.data.len()));
-        let mut entries = Entries::with_capacity(self.proposals.len(), bytes);
+        let mut entries = Entries::for_shared(self.waiters().map(|(held, _)| &held.data));
         for (held, waiter) in self.waiters() {
             let mut context = Context { kind: held.kind, time_us: self.time_us, origin: waiter.origin }.encode();
             if let Some(place) = held.place {
                 note_session(&mut context, place);
             }
-            entries.push(Entry { context, ..Entry::default() }, &held.data);
+            entries.push_shared(Entry { context, ..Entry::default() }, &held.data);
         }
         let context = Context { kind: EntryKind::Fragment, time_us: self.time_us, origin: local.origin(u64::MAX) };
         let mut entries = entries.whole();
@@ -136,7 +136,8 @@ impl PrepareStep {
         let time_us = log_time.next(local.wall_us, local.now);
         let request = (asks && !tickets.is_empty()).then(|| pipeline.next_id());
         let verdicts = request.is_none().then(|| vec![PrepareVerdict::Log; tickets.len()]);
-        self.round = Some(Round { request, time_us, tickets, verdicts });
+        let bytes = request.map_or(0, |_| proposals.iter().map(|proposal| proposal.data.len() as u64).sum());
+        self.round = Some(Round { request, time_us, tickets, bytes, verdicts });
         let Some(id) = request else { return };
         self.dirty = true;
         out.machine.push(MachineRequest::Prepare(PrepareBatch {

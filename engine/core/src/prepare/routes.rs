@@ -49,7 +49,10 @@ impl PrepareStep {
         if count <= local.config.max_pending_proposals && bytes <= local.config.max_uncommitted_size {
             return Ok(());
         }
-        let text = format!("{count} commands with {bytes} bytes are waiting on the leader; retry with backoff");
+        let text = format!(
+            "{count} commands with {bytes} bytes are waiting on the leader, which exceeds max_pending_proposals or \
+             max_uncommitted_size; retry with backoff"
+        );
         Err(Error::not_done(ErrorCode::Overloaded, text))
     }
 

@@ -57,7 +57,7 @@ use deadlines::Deadlines;
 use lost_leader::Grace;
 use operation::{OnceCommand, Operation};
 use own_session::OwnSession;
-use pending::{Pending, PendingRequests, RequestState};
+use pending::{Pending, PendingBytes, PendingRequests, RequestState};
 use watches::Watches;
 
 /// The token for this node's internal requests, whose completions are discarded.
@@ -82,8 +82,7 @@ pub(crate) struct Requests {
     query_count: usize,
     /// The completions that the next poll returns.
     completions: Vec<Completion>,
-    /// Bytes of the commands that are pending here.
-    bytes: u64,
+    bytes: PendingBytes,
     /// Bytes of entries that this node appended as the leader and has not yet applied.
     uncommitted_bytes: u64,
     /// When this node last knew a leader.
@@ -126,6 +125,10 @@ impl Requests {
 
     pub fn get(&self, request: u64) -> Option<&Pending> {
         self.pending.get(request)
+    }
+
+    pub fn pending_bytes(&self) -> PendingBytes {
+        self.bytes
     }
 
     pub fn is_empty(&self) -> bool {
@@ -227,7 +230,7 @@ impl Requests {
     pub(crate) fn accept(&mut self, local: &Local, token: Token, operation: Operation, timeout: Option<Micros>) {
         let bytes = operation.command_len();
         let request = self.pending.next();
-        self.bytes = self.bytes.saturating_add(bytes);
+        self.bytes.update(token, &operation, |total| total.saturating_add(bytes));
         if let Some(timeout) = timeout {
             self.deadlines.add(local.now, timeout, request);
         }
@@ -282,7 +285,7 @@ impl Requests {
     /// Removes a request without a completion, because its caller already has a reply or is gone.
     pub(crate) fn forget(&mut self, request: u64) -> Option<Token> {
         let pending = self.pending.remove(request)?;
-        self.bytes = self.bytes.saturating_sub(pending.bytes);
+        self.bytes.update(pending.token, &pending.operation, |total| total.saturating_sub(pending.bytes));
         if let RequestState::Appended { index, .. } = pending.state {
             self.appended.remove(&index);
         }
@@ -488,7 +491,7 @@ mod tests {
         }
         core.forget_calls(&HashSet::from([1, 2, 3, 4]));
         let pending: Vec<Token> = core.requests.pending.iter().map(|(_, pending)| pending.token).collect();
-        assert_eq!((pending, core.requests.bytes), (vec![5], 5));
+        assert_eq!((pending, core.requests.bytes.all), (vec![5], 5));
         for turn in 2..100 {
             core.begin_turn(turn * 100_000, 1);
             core.tick();

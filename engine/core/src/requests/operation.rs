@@ -6,10 +6,10 @@ use super::own_session::OwnSession;
 use crate::apply::sessions::CommandName;
 use crate::clock::Micros;
 use crate::membership::change::Change;
+use crate::types::budget::Account;
 use crate::types::cluster::NodeId;
 use crate::types::entry_kind::{AdminCommand, EntryKind};
 use crate::types::error::Committed;
-use crate::types::reply_budget::Account;
 use crate::types::request::{Attempt, InSession};
 
 /// The operation of a request. Its payload is kept until it can no longer need to be resent.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::operation::Operation;
 use crate::clock::Micros;
-use crate::types::request::Token;
+use crate::types::request::{Token, FIRST_INTERNAL_TOKEN};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestState {
@@ -39,6 +39,29 @@ impl Pending {
     /// The time left in milliseconds, for a forwarded request. 0 means no deadline.
     pub fn timeout_ms(&self, now: Micros) -> u32 {
         self.time_left(now).map_or(0, |left| u32::try_from(left / 1000).map_or(0, |ms| ms.max(1)))
+    }
+}
+
+/// The bytes of the pending commands and queries.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PendingBytes {
+    pub all: u64,
+    /// Those of commands.
+    pub commands: u64,
+    /// Those that clients have sent, and not this node's application.
+    pub calls: u64,
+}
+
+impl PendingBytes {
+    /// Changes each total that this request counts towards.
+    pub fn update(&mut self, token: Token, operation: &Operation, change: impl Fn(u64) -> u64) {
+        self.all = change(self.all);
+        if !matches!(operation, Operation::Query(_)) {
+            self.commands = change(self.commands);
+        }
+        if token >= FIRST_INTERNAL_TOKEN {
+            self.calls = change(self.calls);
+        }
     }
 }
 

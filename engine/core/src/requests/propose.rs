@@ -49,10 +49,10 @@ impl Requests {
             ));
         }
         self.check_pending_limit(local)?;
-        if self.bytes.saturating_add(bytes) > config.max_pending_bytes {
+        if self.bytes.all.saturating_add(bytes) > config.max_pending_bytes {
             return overloaded(format!(
                 "commands of {} bytes are pending on this node, and max_pending_bytes is {}",
-                self.bytes, config.max_pending_bytes
+                self.bytes.all, config.max_pending_bytes
             ));
         }
         let behind = consensus.commit_index().saturating_sub(pipeline.applied());
@@ -71,7 +71,7 @@ impl Requests {
     /// Returns the number of unsent requests, an upper bound on their total size, and the size of each.
     pub(crate) fn unsent_sizes(&self) -> (u64, u64, impl Iterator<Item = u64> + '_) {
         let unsent = self.unsent.iter().filter_map(|request| self.get(*request));
-        (self.unsent.len() as u64, self.bytes, unsent.map(|pending| pending.operation.command_len()))
+        (self.unsent.len() as u64, self.bytes.all, unsent.map(|pending| pending.operation.command_len()))
     }
 
     /// Passes each unsent command to `hold`, with its request and its timeout, as if it were forwarded to the leader of

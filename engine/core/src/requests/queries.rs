@@ -34,10 +34,10 @@ use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::local::Local;
+use crate::types::budget::{Account, Reservation, ResultKind};
 use crate::types::checksum::crc64;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::{MachineQuery, Outcome};
-use crate::types::reply_budget::{Account, Reservation, ResultKind};
 use crate::types::request::{Query, Reply, Token, MAX_ANSWER};
 use crate::types::status::Role;
 
@@ -151,10 +151,10 @@ impl Requests {
             return self.watches.check(bytes);
         }
         self.check_pending_limit(local)?;
-        if self.bytes.saturating_add(bytes) > local.config.max_pending_bytes {
+        if self.bytes.all.saturating_add(bytes) > local.config.max_pending_bytes {
             return overloaded(format!(
                 "requests of {} bytes are pending on this node, and max_pending_bytes is {}",
-                self.bytes, local.config.max_pending_bytes
+                self.bytes.all, local.config.max_pending_bytes
             ));
         }
         Ok(())
@@ -162,6 +162,11 @@ impl Requests {
 }
 
 impl Queries {
+    /// The bytes of the queries that the application has been given.
+    pub fn asked_bytes(&self) -> u64 {
+        self.bytes
+    }
+
     fn has_room(&self) -> bool {
         self.asked.len() < ASKED && self.bytes < ASKED_BYTES
     }

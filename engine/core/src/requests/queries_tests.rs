@@ -1,7 +1,7 @@
 use super::*;
 use crate::test_cores::{leader, lone_leader, sent};
+use crate::types::budget::{Account, Budget};
 use crate::types::machine::{MachineAnswer, MachineQuery, MachineRequest, Outcome};
-use crate::types::reply_budget::{Account, ReplyBudget};
 use crate::types::request::{Query, Request, MAX_ANSWER};
 use crate::Core;
 
@@ -194,7 +194,7 @@ fn answer_all(core: &mut Core, size: usize) -> (usize, Vec<(Token, Result<Reply>
 
 #[test]
 fn a_client_with_many_queries_does_not_keep_another_waiting() {
-    let (mut core, budget) = (asked_leader(), ReplyBudget::new(1 << 20, || {}));
+    let (mut core, budget) = (asked_leader(), Budget::for_replies(1 << 20));
     let (greedy, other) = (budget.account(), budget.account());
     (1..=2000).for_each(|token| core.submit(token, question_of(&greedy, "slow", None), None));
     assert_eq!(serve(&mut core).queries.len(), super::query_queue::CLIENT_QUERIES);
@@ -205,14 +205,14 @@ fn a_client_with_many_queries_does_not_keep_another_waiting() {
 #[test]
 fn queries_wait_until_their_client_has_read_its_replies_and_run_at_most_twice() {
     for size in [100_000, 5_000_000] {
-        let (mut core, budget) = (asked_leader(), ReplyBudget::new(1 << 20, || {}));
+        let (mut core, budget) = (asked_leader(), Budget::for_replies(1 << 20));
         let (greedy, other) = (budget.account(), budget.account());
         (1..=20).for_each(|token| core.submit(token, question_of(&greedy, "large", None), None));
         let (mut runs, mut answered) = (0, 0);
         while answered < 20 {
             let (more, unread) = answer_all(&mut core, size);
             assert!(!unread.is_empty() && unread.iter().all(|(_, reply)| reply.is_ok()));
-            assert!(budget.status().size as usize <= size.max(1 << 19));
+            assert!(budget.reply_status().size as usize <= size.max(1 << 19));
             (runs, answered) = (runs + more, answered + unread.len());
             core.submit(0, question_of(&other, "medium", None), None);
             assert!(matches!(answer_all(&mut core, 10_000), (1, told) if told.len() == 1));
@@ -223,7 +223,7 @@ fn queries_wait_until_their_client_has_read_its_replies_and_run_at_most_twice() 
 
 #[test]
 fn a_query_that_times_out_in_the_queue_names_the_setting() {
-    let (mut core, account) = (asked_leader(), ReplyBudget::new(1000, || {}).account());
+    let (mut core, account) = (asked_leader(), Budget::for_replies(1000).account());
     (1..=2).for_each(|token| core.submit(token, question_of(&account, "large", None), Some(500_000)));
     let _unread = answer_all(&mut core, 10_000);
     core.begin_turn(2_000_000, 1);
@@ -234,14 +234,14 @@ fn a_query_that_times_out_in_the_queue_names_the_setting() {
 
 #[test]
 fn watchers_share_one_result_and_one_that_does_not_read_gets_it_later() {
-    let (mut core, budget) = (asked_leader(), ReplyBudget::new(1 << 20, || {}));
+    let (mut core, budget) = (asked_leader(), Budget::for_replies(1 << 20));
     let (slow, other) = (budget.account(), budget.account());
     core.submit(0, question_of(&slow, "large", None), None);
     let unread = answer_all(&mut core, 300_000);
     core.submit(1, question_of(&slow, "news", Some(0)), None);
     (2..=600).for_each(|token| core.submit(token, question_of(&other, "news", Some(0)), None));
     let (runs, told) = answer_all(&mut core, 100_000);
-    assert_eq!((runs, told.len(), budget.status().size), (1, 599, 400_000));
+    assert_eq!((runs, told.len(), budget.reply_status().size), (1, 599, 400_000));
     assert_eq!(answer_all(&mut core, 100_000).0, 0, "the slow client still has no room");
     drop((unread, told));
     assert!(matches!(answer_all(&mut core, 100_000), (1, told) if matches!(told.as_slice(), [(1, Ok(_))])));

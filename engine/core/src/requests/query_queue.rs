@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::types::reply_budget::{Account, Reservation};
+use crate::types::budget::{Account, Reservation};
 
 /// The maximum number of one client's queries in the application. Another client's query waits behind at most these.
 pub(super) const CLIENT_QUERIES: usize = 64;

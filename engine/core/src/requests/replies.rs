@@ -8,9 +8,9 @@ use crate::apply::batch::{BatchResult, DecidedRequest, SessionDecision};
 use crate::apply::sessions::{EarlierApply, SessionVerdict};
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
+use crate::types::budget::result_dropped;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::machine::Outcome;
-use crate::types::reply_budget::result_dropped;
 use crate::types::request::Reply;
 
 impl Requests {
@@ -98,7 +98,7 @@ fn not_applied_reply(index: u64, verdict: SessionVerdict) -> Result<Reply, Error
         }
         SessionVerdict::Again(EarlierApply::Lost { index } | EarlierApply::Pending { index }) => {
             let text =
-                "an earlier attempt was applied, but its result is no longer stored; a node keeps 16 MiB of results \
+                "an earlier attempt was applied, but its result is no longer stored; a node keeps up to 16 MiB of results \
                  for retries, and drops a reply that does not fit in max_reply_bytes";
             Error::new(ErrorCode::ResultLost, Committed::Yes, text).with_index(index).lasting()
         }

@@ -38,8 +38,8 @@ use super::Requests;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::local::Local;
+use crate::types::budget::Account;
 use crate::types::error::{Error, ErrorCode, Result};
-use crate::types::reply_budget::Account;
 use crate::types::request::{Reply, Token};
 
 /// The minimum interval between two results for a query's watchers, and the maximum pause between two scans.

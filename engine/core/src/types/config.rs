@@ -9,16 +9,20 @@ use super::error::{Error, Result};
 use super::key_text;
 use super::machine_version::{self, MachineVersion, PREPARE_FORMAT, SWITCH_FORMAT};
 use super::prepare::PrepareMode;
+use super::status::ShareStatus;
 
 /// The default of `max_proposal_size`: payloads of up to 16 MiB are accepted.
 pub const DEFAULT_MAX_PROPOSAL_SIZE: u64 = 16 << 20;
+
+/// The default of `max_cached_result_bytes`.
+pub(crate) const DEFAULT_MAX_CACHED_RESULT_BYTES: u64 = 16 << 20;
 
 /// The maximum length of a language name, in characters.
 const MAX_LANGUAGE: usize = 64;
 /// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
 pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
 /// The settings that the state machine changes at run time. They are not offered to operators.
-const SET_BY_MACHINE: [&str; 9] = [
+const SET_BY_MACHINE: [&str; 10] = [
     "activate_format",
     "machine_paused",
     "prepare_command_size",
@@ -26,6 +30,7 @@ const SET_BY_MACHINE: [&str; 9] = [
     "code_error",
     "code_notice",
     "store_notice",
+    "shares",
     "switch_blocker",
     "switch_checked_index",
 ];
@@ -167,6 +172,11 @@ settings! {
     max_pending_bytes: u64 = 256 << 20, number;
     /// The maximum total size of the results that clients have not read yet, in bytes. One more result may exceed it.
     max_reply_bytes: u64 = 256 << 20, number;
+    /// The maximum total size of all requests and results that this node holds, in bytes (S37, byte budget). `None`
+    /// means the sum of the limits of its shares.
+    max_buffer_bytes: Option<u64> = None, optional_number;
+    /// The maximum total size of the results that sessions keep for retries, in bytes.
+    max_cached_result_bytes: u64 = DEFAULT_MAX_CACHED_RESULT_BYTES, number;
     /// The maximum number of committed entries that this node has not applied yet. Above this, proposals fail
     /// with `Overloaded` (S14, two applied cursors).
     max_unapplied_entries: u64 = 1_000_000, number;
@@ -250,6 +260,8 @@ settings! {
     code_notice: Option<String> = None, code_text;
     /// Anything else that the state machine wants an operator to see in the status.
     store_notice: Option<String> = None, code_text;
+    /// The application's own shares of memory and disk, for the status.
+    shares: Vec<ShareStatus> = Vec::new(), shares;
     /// The maximum number of outstanding batches for the state machine; the next two fields limit the size of
     /// each. Not a public setting: the simulator makes them small.
     #[doc(hidden)]
@@ -403,6 +415,14 @@ fn code_text(name: &str, value: &str) -> Result<Option<String>> {
     Ok((!value.is_empty()).then(|| value.to_owned()))
 }
 
+fn shares(name: &str, value: &str) -> Result<Vec<ShareStatus>> {
+    let Some(text) = code_text(name, value)? else { return Ok(Vec::new()) };
+    serde_json::from_str(&text).map_err(|error| {
+        let form = r#"[{"resource": "memory" or "disk", "name", "limit", "used", "within"}]"#;
+        Error::config(name, format!("{error}; use a JSON list of the form {form}"))
+    })
+}
+
 fn seconds(name: &str, value: &str) -> Result<Duration> {
     value
         .parse::<f64>()
@@ -436,6 +456,11 @@ impl Config {
             }
         }
         Ok(())
+    }
+
+    /// The size of the largest encoded call of a client.
+    pub fn max_call_bytes(&self) -> u64 {
+        self.max_proposal_size.saturating_add(1 << 20)
     }
 
     /// Sets one field of a running node. Rejects settings that are fixed at startup, and invalid values; the
@@ -518,6 +543,7 @@ impl Config {
             ("max_uncommitted_size", self.max_uncommitted_size),
             ("max_pending_bytes", self.max_pending_bytes),
             ("max_inflight_bytes", self.max_inflight_bytes),
+            ("max_buffer_bytes", self.max_buffer_bytes.unwrap_or(u64::MAX)),
         ] {
             if value < self.max_proposal_size {
                 return refuse(

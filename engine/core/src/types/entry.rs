@@ -49,9 +49,30 @@ impl From<&Entry> for eraftpb::Entry {
 /// Collects entries, storing all their data in one shared buffer.
 pub type Entries = SharedBuffer<Entry>;
 
+/// Data of at least this size stays in the buffer in which it arrived. Smaller data is copied, because that buffer may
+/// be much larger and entries are long-lived.
+const UNCOPIED_BYTES: usize = 2 << 20;
+
 impl Entries {
+    /// Makes a buffer with room for this data, which [`Self::push_shared`] then adds.
+    pub fn for_shared<'d>(data: impl Iterator<Item = &'d Bytes> + Clone) -> Self {
+        let copied = data.clone().map(Bytes::len).filter(|len| *len < UNCOPIED_BYTES);
+        Self::with_capacity(data.count(), copied.fold(0, usize::saturating_add))
+    }
+
+    pub fn push_shared(&mut self, entry: Entry, data: &Bytes) {
+        match data.len() < UNCOPIED_BYTES {
+            true => self.push(entry, data),
+            false => self.push(Entry { data: data.clone(), ..entry }, &[]),
+        }
+    }
+
     pub fn whole(self) -> Vec<Entry> {
-        self.finish(|entry, data| entry.data = data)
+        self.finish(|entry, data| {
+            if !data.is_empty() {
+                entry.data = data;
+            }
+        })
     }
 }
 
@@ -65,6 +86,17 @@ mod tests {
         fn raft_has_the_same_entry(entry_type: i32, term: u64, index: u64, data: Vec<u8>, context: Vec<u8>) {
             let entry = Entry { entry_type, term, index, data: data.into(), context: context.into() };
             prop_assert_eq!(Entry::from(eraftpb::Entry::from(&entry)), entry);
+        }
+    }
+
+    #[test]
+    fn only_small_data_is_copied() {
+        let data = [10, UNCOPIED_BYTES, 0, UNCOPIED_BYTES - 1].map(|len| Bytes::from(vec![7; len]));
+        let mut entries = Entries::for_shared(data.iter());
+        data.iter().for_each(|data| entries.push_shared(Entry::default(), data));
+        for (entry, data) in entries.whole().iter().zip(&data) {
+            assert!(entry.data == data);
+            assert!(data.is_empty() || (entry.data.as_ptr() == data.as_ptr()) == (data.len() == UNCOPIED_BYTES));
         }
     }
 

@@ -2,6 +2,7 @@
 //! entries, errors, messages.
 
 pub mod address;
+pub mod budget;
 pub mod checksum;
 pub mod cluster;
 pub mod config;
@@ -22,7 +23,6 @@ pub mod prepare;
 pub mod protobuf_fields;
 pub mod raft_message;
 pub(crate) mod rejection;
-pub mod reply_budget;
 pub mod request;
 pub mod roll_call;
 pub mod shared_buffer;

@@ -22,6 +22,11 @@ impl Rejection {
         Rejection(Bytes::copy_from_slice(data))
     }
 
+    /// Shares the data that [`Self::encode`] returned.
+    pub fn from_encoded(data: Bytes) -> Self {
+        Rejection(data)
+    }
+
     pub fn encode(&self) -> Bytes {
         self.0.clone()
     }

@@ -2,14 +2,17 @@
 
 use bytes::Bytes;
 
+use crate::types::budget::Account;
 use crate::types::cluster::{ClusterState, NodeId};
 pub use crate::types::entry_kind::AdminCommand;
 use crate::types::error::Error;
 use crate::types::machine_version::MachineVersion;
-use crate::types::reply_budget::Account;
 
 /// Identifies a pending request. The caller chooses it, and the completion carries it.
 pub type Token = u64;
+
+/// Tokens from this value up are internal to the node, such as those of clients' calls. Application tokens are below it.
+pub const FIRST_INTERNAL_TOKEN: Token = 1 << 63;
 
 /// The maximum number of changes in one membership request. Planning takes time quadratic in their number.
 pub const MAX_CHANGES: usize = 1024;

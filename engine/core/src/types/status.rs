@@ -103,9 +103,32 @@ pub struct Status {
     /// The results that wait for clients. `None` in the status of an older node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replies: Option<ReplyStatus>,
+    /// The engine's shares of memory, and then those that the application has reported. Empty in the status of an
+    /// older node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shares: Vec<ShareStatus>,
 }
 
-/// The use of a node's reply budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Resource {
+    Memory,
+    Disk,
+}
+
+/// A part of a node's memory or disk, and its use. Sizes are in bytes.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct ShareStatus {
+    pub resource: Resource,
+    pub name: String,
+    pub limit: u64,
+    /// `None` if the use is not measured.
+    pub used: Option<u64>,
+    /// The name of the share that this one is a part of.
+    pub within: Option<String>,
+}
+
+/// The use of the budget's share for replies.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct ReplyStatus {
     /// The bytes of results that clients have not read yet.

@@ -108,6 +108,7 @@ impl Driver {
                 | "machine_paused"
                 | "prepare_command_size"
                 | "prepare_room"
+                | "shares"
                 | "store_notice"
                 | "switch_blocker"
                 | "switch_checked_index"

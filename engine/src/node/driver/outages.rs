@@ -215,6 +215,7 @@ mod tests {
             certificate_expires: None,
             certificate_renewal_due: None,
             replies: None,
+            shares: vec![],
         }
     }
 

@@ -6,8 +6,7 @@ use tokio::time::Instant;
 
 use super::Driver;
 use crate::error::{Committed, Error, ErrorCode};
-use crate::node::shared::FIRST_INTERNAL_TOKEN;
-use crate::request::{Completion, Reply};
+use crate::request::{Completion, Reply, FIRST_INTERNAL_TOKEN};
 use crate::status::{Event, Status};
 use crate::sys::locks::lock;
 use crate::transport::MembersWire;

@@ -15,8 +15,7 @@ use crate::core::{Append, EntrySlice, Outbound, PeerMessage, SnapshotSend};
 use crate::error::{Error, ErrorCode};
 use crate::log::SnapshotMeta;
 use crate::node::inbox::Input;
-use crate::node::shared::FIRST_INTERNAL_TOKEN;
-use crate::request::Token;
+use crate::request::{Token, FIRST_INTERNAL_TOKEN};
 use crate::snapshots::wire_header;
 use crate::transport::{decode_message, encode_entries, Encoded, Incoming, Lane, Outgoing, OutgoingKind, Permit};
 use crate::wire::{Hello, Item, ItemBody, SnapshotHeader, Verdict, Welcome};
@@ -65,6 +64,7 @@ impl Driver {
     pub(super) fn receive(&mut self, incoming: Incoming, permits: &mut Vec<Permit>) {
         match incoming {
             Incoming::Frame { from, items, bytes, permit, .. } => {
+                self.core.is_over_budget = permit.exceeds_total();
                 permits.push(permit);
                 for item in items {
                     self.item(from, item, bytes);

@@ -94,7 +94,9 @@ fn a_frame_counts_against_its_peers_budget_until_it_has_been_worked_in() {
         let (budget, left) = (Arc::new(Semaphore::new(10)), Arc::new(AtomicUsize::new(99)));
         let (network, frames) = mpsc::unbounded_channel();
         let permit = Arc::clone(&budget).try_acquire_many_owned(4).unwrap();
-        network.send(Incoming::Frame { from: 2, lane: Lane::Bulk, items: vec![], bytes: 4, permit }).unwrap();
+        network
+            .send(Incoming::Frame { from: 2, lane: Lane::Bulk, items: vec![], bytes: 4, permit: permit.into() })
+            .unwrap();
         let (seen, look) = (Arc::clone(&left), Arc::clone(&budget));
         let job = Box::new(move || seen.store(look.available_permits(), Ordering::Relaxed));
         driver.inbox.send(Input::Run(vec![], job)).unwrap();

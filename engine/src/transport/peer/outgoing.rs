@@ -9,7 +9,8 @@ use prost_raft::Message as _;
 use raft::eraftpb::Message;
 
 use crate::core::types::raft_message::{field_len, open, Encoded};
-use crate::wire::{Item, ItemBody};
+use crate::entry::APART;
+use crate::wire::{Forward, Item, ItemBody};
 
 /// The kind of an item, which tells the sender how to handle a failure to send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,13 +25,17 @@ pub enum OutgoingKind {
 pub struct Outgoing {
     what: OutgoingKind,
     head: Bytes,
-    /// Encoded entries. Items to other peers may share them.
+    /// Encoded entries or proposals. Items to other peers may share them.
     rest: Encoded,
 }
 
 /// Protobuf field numbers: of an item in its frame, and of a raft message in its item.
 const ITEM: u32 = 1;
 const RAFT: u32 = 1;
+/// Those of a forward in its item, of a proposal in its forward, and of the data in its proposal.
+const FORWARD: u32 = 2;
+const PROPOSAL: u32 = 4;
+const DATA: u32 = 2;
 /// Largest number of bytes that the tag and the length of a field take.
 const PER_FIELD: usize = 1 + 10;
 
@@ -46,6 +51,29 @@ impl Outgoing {
         open(RAFT, body, &mut head);
         message.encode_raw(&mut head);
         Outgoing { what: OutgoingKind::Raft, head: head.freeze(), rest: entries }
+    }
+
+    /// Encodes a forward without copying its large commands.
+    fn forward(mut forward: Forward) -> Self {
+        let (item_bytes, mut rest) = (forward.encoded_len(), Encoded::new());
+        let proposals = std::mem::take(&mut forward.proposals);
+        let shared: usize = proposals.iter().map(|proposal| proposal.data.len()).filter(|len| *len >= APART).sum();
+        let mut out = BytesMut::with_capacity(item_bytes.saturating_sub(shared).saturating_add(2 * PER_FIELD));
+        open(ITEM, field_len(item_bytes), &mut out);
+        open(FORWARD, item_bytes, &mut out);
+        forward.encode_raw(&mut out);
+        let head = out.split().freeze();
+        for mut proposal in proposals {
+            open(PROPOSAL, proposal.encoded_len(), &mut out);
+            let data = (proposal.data.len() >= APART).then(|| std::mem::take(&mut proposal.data));
+            proposal.encode_raw(&mut out);
+            if let Some(data) = data {
+                open(DATA, data.len(), &mut out);
+                rest.extend([out.split().freeze(), data]);
+            }
+        }
+        rest.extend((!out.is_empty()).then(|| out.freeze()));
+        Outgoing { what: OutgoingKind::Forward(forward.number), head, rest }
     }
 
     pub fn what(&self) -> OutgoingKind {
@@ -66,9 +94,9 @@ impl Outgoing {
 
 impl From<ItemBody> for Outgoing {
     fn from(body: ItemBody) -> Self {
-        let what = match &body {
+        let what = match body {
             ItemBody::Raft(_) => OutgoingKind::Raft,
-            ItemBody::Forward(forward) => OutgoingKind::Forward(forward.number),
+            ItemBody::Forward(forward) => return Outgoing::forward(forward),
             ItemBody::ForwardAnswer(_)
             | ItemBody::DigestReport(_)
             | ItemBody::DigestAnswer(_)
@@ -90,7 +118,7 @@ mod tests {
     use crate::core::types::raft_message::{decode_message, encode_entries};
     use crate::core::IncomingMessage;
     use crate::entry::Entry;
-    use crate::wire::{Forward, Frame};
+    use crate::wire::{ForwardedProposal, Frame};
     use proptest::prelude::*;
     use raft::eraftpb::MessageType;
 
@@ -111,6 +139,22 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_forward_arrives_as_it_was_and_shares_its_large_commands(
+            numbers: [u64; 4], sizes in prop::collection::vec(prop_oneof![0..40usize, APART - 2..3 * APART], 0..5),
+        ) {
+            let [term, start, number, to_start] = numbers;
+            let proposal = |size: usize| {
+                ForwardedProposal { sequence: term, data: vec![7; size].into(), kind: 1, place: None, timeout_ms: 9 }
+            };
+            let forward = Forward { term, start, number, proposals: sizes.into_iter().map(proposal).collect(), to_start };
+            let outgoing = Outgoing::from(ItemBody::Forward(forward.clone()));
+            for data in forward.proposals.iter().map(|proposal| &proposal.data).filter(|data| data.len() >= APART) {
+                prop_assert!(outgoing.rest.iter().any(|piece| piece.as_ptr() == data.as_ptr()));
+            }
+            prop_assert_eq!(frame([outgoing]).items, [Item { body: Some(ItemBody::Forward(forward)) }]);
+        }
+
         #[test]
         fn an_append_arrives_as_the_message_that_raft_meant(
             numbers: [u64; 6], reject: bool, data in prop::collection::vec(any::<Vec<u8>>(), 0..5), big in 0usize..40_000,

@@ -55,6 +55,10 @@ impl LaneQueue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub fn bytes(&self) -> usize {
+        self.state().bytes
+    }
+
     pub fn open(&self) {
         let mut state = self.state();
         if state.phase == QueuePhase::Greeting {

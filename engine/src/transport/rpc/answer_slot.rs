@@ -3,7 +3,7 @@
 use tokio::sync::oneshot;
 
 use super::answer_stream::AnswerStream;
-use super::call_budget::CallPermit;
+use crate::budget::CallCharge;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::Reply;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ struct Numbered {
     stream: Arc<AnswerStream>,
     number: u64,
     /// The call's budget permit. `None` once the reply has been sent.
-    booked: Option<CallPermit>,
+    booked: Option<CallCharge>,
 }
 
 impl From<oneshot::Sender<Result<Reply>>> for AnswerSlot {
@@ -35,7 +35,7 @@ impl From<oneshot::Sender<Result<Reply>>> for AnswerSlot {
 }
 
 impl AnswerSlot {
-    pub(in crate::transport) fn numbered(stream: &Arc<AnswerStream>, number: u64, booked: CallPermit) -> Self {
+    pub(in crate::transport) fn numbered(stream: &Arc<AnswerStream>, number: u64, booked: CallCharge) -> Self {
         AnswerSlot(Destination::Numbered(Numbered { stream: Arc::clone(stream), number, booked: Some(booked) }))
     }
 

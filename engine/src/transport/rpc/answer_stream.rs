@@ -15,10 +15,9 @@ use tokio::time::sleep;
 use tokio_stream::Stream;
 use tonic::Status;
 
-use super::call_budget::CallPermit;
 use super::encoded_answer::EncodedAnswer;
+use crate::budget::{Account, CallCharge};
 use crate::error::Result;
-use crate::reply_budget::Account;
 use crate::request::Reply;
 use crate::sys::locks::lock;
 use crate::transport::config::OPEN_CALLS;
@@ -35,11 +34,11 @@ struct AnswerMessage {
     end: BytesMut,
     bytes: usize,
     /// The permits of its calls.
-    booked: Option<CallPermit>,
+    booked: Option<CallCharge>,
 }
 
 impl AnswerMessage {
-    fn push(&mut self, answer: EncodedAnswer, booked: Option<CallPermit>) {
+    fn push(&mut self, answer: EncodedAnswer, booked: Option<CallCharge>) {
         self.bytes = self.bytes.saturating_add(answer.bytes());
         self.end.extend_from_slice(&answer.head);
         if !answer.tail.is_empty() {
@@ -130,7 +129,7 @@ impl AnswerStream {
 
     /// Queues a reply, unless the client has stopped waiting for it. `booked` is the call's budget permit, which is
     /// released when HTTP/2 takes the reply.
-    pub fn answer(&self, number: u64, answer: Result<Reply>, booked: Option<CallPermit>) {
+    pub fn answer(&self, number: u64, answer: Result<Reply>, booked: Option<CallCharge>) {
         let mut state = lock(&self.state);
         if !state.open.remove(&number) {
             return;
@@ -254,15 +253,14 @@ impl Drop for AnswersBody {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::budget::Budget;
     use crate::error::ErrorCode;
-    use crate::reply_budget::ReplyBudget;
-    use crate::transport::rpc::call_budget::CallBudget;
     use crate::transport::rpc::calls_codec::decode_answers;
 
     const BUDGET: usize = 100 << 20;
 
-    fn stream() -> (ReplyBudget, Arc<AnswerStream>) {
-        let budget = ReplyBudget::new(BUDGET as u64, || {});
+    fn stream() -> (Budget, Arc<AnswerStream>) {
+        let budget = Budget::for_replies(BUDGET as u64);
         let slot = Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().unwrap();
         let stream = AnswerStream::new(budget.account(), slot);
         (budget, stream)
@@ -332,17 +330,17 @@ mod tests {
 
     #[test]
     fn unread_answers_are_charged_until_they_are_read_or_the_client_is_gone() {
-        let ((replies, stream), calls) = (stream(), CallBudget::new(BUDGET));
-        let share = calls.share();
+        let (replies, stream) = stream();
+        let (share, calls) = (replies.call_account(), || replies.shares()[1].used.unwrap());
         for number in 0..5 {
             stream.open(number).unwrap();
             stream.answer(number, result(10 << 20), Some(share.take(1024).unwrap()));
         }
-        assert_eq!((replies.status().size, calls.free()), (50 << 20, BUDGET - 5 * 1024));
+        assert_eq!((replies.reply_status().size, calls()), (50 << 20, 5 * 1024));
         assert_eq!(taken(&stream), Poll::Ready(Some(Ok(vec![0]))));
-        assert_eq!((replies.status().size, calls.free()), (40 << 20, BUDGET - 4 * 1024));
+        assert_eq!((replies.reply_status().size, calls()), (40 << 20, 4 * 1024));
         drop(AnswersBody(Arc::clone(&stream)));
-        assert_eq!((replies.status().size, calls.free()), (0, BUDGET));
+        assert_eq!((replies.reply_status().size, calls()), (0, 0));
     }
 
     #[test]

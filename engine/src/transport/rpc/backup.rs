@@ -110,7 +110,7 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
 
 /// Sends a backup. The inner error is a local failure, to be reported to the client.
 async fn send(stream: &mut Inbound, asked: &BackupAsk) -> Result<Result<()>, Status> {
-    let account = stream.shared.config.replies.account();
+    let account = stream.shared.config.budget.account();
     let gate = Gate { shared: Arc::clone(&stream.shared), caller: Arc::clone(&stream.caller), account };
     let Ok(_place) = Arc::clone(&stream.shared.backups).try_acquire_owned() else {
         let text = format!("this node is already sending {MOST} backups; use another member, or try again later");

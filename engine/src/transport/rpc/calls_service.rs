@@ -11,10 +11,10 @@ use tonic::{Status, Streaming};
 
 use super::answer_slot::AnswerSlot;
 use super::answer_stream::{AnswerStream, AnswersBody, NotOpened};
-use super::call_budget::{CallShare, PER_CALL};
 use super::calls_codec::{decode_calls, encode_members, ClientMessage};
 use super::gate::Gate;
 use super::reply_body::{respond, Framing};
+use crate::budget::{CallAccount, PER_CALL};
 use crate::error::{Error, ErrorCode, Result};
 use crate::protobuf_fields::Malformed;
 use crate::request::{Request, Timeout};
@@ -39,7 +39,7 @@ pub async fn calls(shared: Arc<TransportShared>, from: Accepted, request: http::
     let limit = Some(CALLS_MESSAGE.saturating_add(OVERHEAD));
     let answers = AnswerStream::new(client.replies.clone(), slot);
     let reader = CallReader {
-        share: shared.calls.share(),
+        share: shared.config.budget.call_account(),
         gate: Gate { shared, caller, account: client.replies.clone() },
         calls: Streaming::new_request(Open, request.into_body(), None, limit),
         answers: Arc::clone(&answers),
@@ -67,7 +67,7 @@ async fn name_members(shared: &TransportShared, answers: &AnswerStream) -> Infal
 }
 
 struct CallReader {
-    share: Arc<CallShare>,
+    share: Arc<CallAccount>,
     gate: Gate,
     calls: Streaming<Bytes>,
     answers: Arc<AnswerStream>,

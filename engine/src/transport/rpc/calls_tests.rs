@@ -14,7 +14,6 @@ use tonic::body::Body;
 use tonic::Status;
 use tower::Service;
 
-use super::call_budget::CallBudget;
 use super::calls_codec::encode_numbered;
 use super::client::Sent;
 use super::client_connection::ClientConnection;
@@ -79,7 +78,7 @@ impl Service<http::Request<Body>> for Older {
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let caller = Arc::new(Caller { addr: ([127, 0, 0, 1], 7).into(), identity: None });
-        let client = ClientUsage::new(&settings(1, "").replies, &CallBudget::new(usize::MAX));
+        let client = ClientUsage::new(&settings(1, "").budget);
         request.extensions_mut().insert(Some(Accepted { standing: Default::default(), caller, client }));
         if request.uri().path() == CALLS {
             let unknown = Status::unimplemented("no such method").into_http();
@@ -209,7 +208,7 @@ fn whatever_comes_on_a_stream_of_calls_the_node_goes_on() {
 fn a_client_that_does_not_read_its_answers_is_cut_off_and_no_other_waits() {
     run(async {
         let config = TransportConfig { snapshot_stall: Duration::from_millis(300), ..settings(1, "127.0.0.1:0") };
-        let replies = config.replies.clone();
+        let replies = config.budget.clone();
         let mut host = Host::start(config).await;
         let addr = host.transport.local_addr();
         let channel = connect(&addr, &HostNames::default(), DialTimeouts::from(&settings(7, "")), None).await.unwrap();
@@ -229,7 +228,7 @@ fn a_client_that_does_not_read_its_answers_is_cut_off_and_no_other_waits() {
         }
         beside(&mut host.heard, async {
             let connection = connected(&addr).await;
-            while !unanswered.is_closed() || replies.status().size > 0 {
+            while !unanswered.is_closed() || replies.reply_status().size > 0 {
                 let answer = Ok(Reply::Applied { index: 3, term: 1, data: vec![] });
                 assert_eq!(ask(&connection, &propose(3)).await, answer);
             }

@@ -6,10 +6,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
 use prost::Message;
 
 use crate::cluster::ClusterState;
 use crate::core::types::machine_version::{MachineVersion, MAX_KNOWN};
+use crate::entry::APART;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::protobuf_fields::{walk, Malformed};
 use crate::request::{
@@ -37,8 +39,8 @@ pub(in crate::transport) struct CallWire {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 enum RequestWire {
-    #[prost(bytes, tag = "10")]
-    Propose(Vec<u8>),
+    #[prost(bytes = "bytes", tag = "10")]
+    Propose(Bytes),
     #[prost(message, tag = "11")]
     Read(()),
     #[prost(string, tag = "12")]
@@ -85,8 +87,8 @@ enum RequestWire {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct QueryWire {
-    #[prost(bytes = "vec", tag = "1")]
-    data: Vec<u8>,
+    #[prost(bytes = "bytes", tag = "1")]
+    data: Bytes,
     /// The query must be answered from a state that has applied at least this index.
     #[prost(uint64, tag = "2")]
     not_before: u64,
@@ -111,8 +113,8 @@ struct InSessionWire {
     sequence: u64,
     #[prost(uint64, tag = "3")]
     first_open: u64,
-    #[prost(bytes = "vec", tag = "4")]
-    data: Vec<u8>,
+    #[prost(bytes = "bytes", tag = "4")]
+    data: Bytes,
     /// Whether an earlier attempt may have reached a leader, or may still reach one.
     #[prost(bool, tag = "10")]
     retry: bool,
@@ -291,6 +293,22 @@ pub(in crate::transport) fn call_to_wire(request: &Request, timeout: Option<Dura
 /// Decodes a client's request. The error says what is wrong with the request, and can be sent as
 /// its answer.
 pub fn decode_call(bytes: &[u8]) -> Result<(Request, Timeout)> {
+    decode_call_from(bytes, bytes)
+}
+
+/// Like [`decode_call`], but a large command or query stays in the message's buffer, if that holds little else.
+pub fn decode_unary_call(message: Bytes) -> Result<(Request, Timeout)> {
+    if message.len() >= APART {
+        let call = decode_call_from(&message, message.clone())?;
+        if call.0.command_bytes() >= message.len() / 2 {
+            return Ok(call);
+        }
+    }
+    decode_call(&message)
+}
+
+/// `source` has the same content as `bytes`.
+fn decode_call_from(bytes: &[u8], source: impl Buf) -> Result<(Request, Timeout)> {
     let bad = |_: Malformed| Error::not_done(ErrorCode::InvalidArgument, "the request is malformed");
     let (mut changes, mut versions) = (0usize, 0usize);
     walk(bytes, &mut |tag, body| match tag {
@@ -317,7 +335,7 @@ pub fn decode_call(bytes: &[u8]) -> Result<(Request, Timeout)> {
             format!("the application announces {versions} versions; the limit is {MAX_KNOWN}"),
         ));
     }
-    let call = CallWire::decode(bytes).map_err(|error| bad(error.into()))?;
+    let call = CallWire::decode(source).map_err(|error| bad(error.into()))?;
     let timeout = call.timeout_ms.map_or(Timeout::None, |ms| Timeout::After(Duration::from_millis(ms)));
     let request = call.request.ok_or_else(|| {
         Error::not_done(
@@ -374,9 +392,9 @@ pub fn decode_answer(bytes: &[u8]) -> Result<Result<Reply>> {
 
 fn request_to_wire(request: &Request) -> RequestWire {
     match request {
-        Request::Propose(data) => RequestWire::Propose(data.to_vec()),
+        Request::Propose(data) => RequestWire::Propose(data.clone()),
         Request::ProposeInSession(InSession { session, sequence, first_open, attempt }, data) => {
-            let data = data.to_vec();
+            let data = data.clone();
             let (session, sequence, first_open) = (*session, *sequence, *first_open);
             let (retry, caller_timeout_ms) = (attempt.retry, Some(attempt.caller_timeout_ms));
             RequestWire::ProposeInSession(InSessionWire {
@@ -393,7 +411,7 @@ fn request_to_wire(request: &Request) -> RequestWire {
         Request::Read => RequestWire::Read(()),
         Request::Query(Query { data, not_before, seen, stale, .. }) => {
             let seen = if *stale { Some(UNSEEN_DIGEST) } else { *seen };
-            RequestWire::Query(QueryWire { data: data.to_vec(), not_before: *not_before, seen, stale: *stale })
+            RequestWire::Query(QueryWire { data: data.clone(), not_before: *not_before, seen, stale: *stale })
         }
         Request::ReserveId { addr } => RequestWire::ReserveId(addr.clone()),
         Request::Join { id, addr, directory, learner, versions, format } => RequestWire::Join(JoinWire {
@@ -434,7 +452,7 @@ fn older_callers_timeout_ms(attempt_ms: Option<u64>, command_bytes: usize) -> u3
 
 fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Request> {
     Ok(match request {
-        RequestWire::Propose(data) => Request::Propose(data.into()),
+        RequestWire::Propose(data) => Request::Propose(data),
         RequestWire::ProposeInSession(InSessionWire {
             session,
             sequence,
@@ -446,13 +464,13 @@ fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>) -> Result<Re
             let caller_timeout_ms =
                 caller_timeout_ms.unwrap_or_else(|| older_callers_timeout_ms(timeout_ms, data.len()));
             let attempt = Attempt { retry, caller_timeout_ms };
-            Request::ProposeInSession(InSession { session, sequence, first_open, attempt }, data.into())
+            Request::ProposeInSession(InSession { session, sequence, first_open, attempt }, data)
         }
         RequestWire::OpenSession(()) => Request::OpenSession,
         RequestWire::CloseSession(session) => Request::CloseSession(session),
         RequestWire::Read(()) => Request::Read,
         RequestWire::Query(QueryWire { data, not_before, seen, stale }) => {
-            Request::Query(Query { data: data.into(), not_before, seen: seen.filter(|_| !stale), stale, account: None })
+            Request::Query(Query { data, not_before, seen: seen.filter(|_| !stale), stale, account: None })
         }
         RequestWire::ReserveId(addr) => Request::ReserveId { addr },
         RequestWire::Join(JoinWire { id, addr, directory, learner, versions, format }) => {
@@ -745,7 +763,7 @@ pub(in crate::transport) mod tests {
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
-            let _ = decode_call(&bytes);
+            prop_assert_eq!(decode_call(&bytes), decode_unary_call(bytes.clone().into()));
             let _ = decode_answer(&bytes);
         }
     }
@@ -782,5 +800,12 @@ pub(in crate::transport) mod tests {
             let decoded = decode_answer(&encode_answer(&answer)).unwrap();
             assert_eq!(decoded.map_err(|error| error.committed).err(), (!fits).then_some(Committed::No));
         }
+    }
+
+    #[test]
+    fn a_large_command_is_not_copied_out_of_its_call() {
+        let message = Bytes::from(encode_call(&Request::Propose(vec![7; 1 << 20].into()), None));
+        let Ok((Request::Propose(data), _)) = decode_unary_call(message.clone()) else { panic!() };
+        assert!(data.len() == 1 << 20 && message.as_ptr_range().contains(&data.as_ptr()));
     }
 }

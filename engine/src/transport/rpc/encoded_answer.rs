@@ -5,8 +5,8 @@ use bytes::Bytes;
 use prost::encoding::{encode_key, encode_varint, uint64, WireType};
 
 use super::codec::{encode_answer, MAX_REPLY};
+use crate::budget::{result_dropped, Account, ResultKind, SMALL_REPLY_BYTES};
 use crate::error::{Committed, Result};
-use crate::reply_budget::{result_dropped, Account, ResultKind, SMALL_REPLY_BYTES};
 use crate::request::Reply;
 
 /// The most that the other fields of a reply add to its result.
@@ -34,7 +34,7 @@ impl EncodedAnswer {
         match account.hold(tail, ResultKind::Command) {
             Some(tail) => EncodedAnswer { head, tail },
             None => {
-                let mut error = result_dropped(committed, bytes, account.budget().limit());
+                let mut error = result_dropped(committed, bytes, account.budget().limits().replies);
                 error.index = index;
                 Self::split(Err(error))
             }
@@ -89,8 +89,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::budget::Budget;
     use crate::error::ErrorCode;
-    use crate::reply_budget::ReplyBudget;
     use crate::transport::rpc::calls_codec::decode_answers;
 
     fn decoded(encoded: EncodedAnswer, number: u64) -> Result<Reply> {
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_command_result_that_does_not_fit_is_reported_as_applied_and_lost() {
-        let account = ReplyBudget::new(10_000, || {}).account();
+        let account = Budget::for_replies(10_000).account();
         let answer = || EncodedAnswer::new(&account, Ok(Reply::Applied { index: 7, term: 1, data: vec![0; 50_000] }));
         let unread = answer();
         let error = decoded(answer(), 1).unwrap_err();

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::answer_slot::{unanswered, AnswerSlot};
+use crate::budget::Account;
 use crate::error::{Error, ErrorCode, Result};
-use crate::reply_budget::Account;
 use crate::request::{Reply, Request, Timeout};
 use crate::transport::access::{Action, Caller};
 use crate::transport::incoming::Incoming;

@@ -17,7 +17,7 @@ use http_body::{Frame, SizeHint};
 use tokio::time::Sleep;
 use tonic::Status;
 
-use super::call_budget::{CallPermit, CallShare};
+use crate::budget::{CallAccount, CallCharge};
 use crate::error::ErrorCode;
 use crate::transport::config::refuse;
 use crate::transport::message_stream::PREFIX;
@@ -31,7 +31,7 @@ pub enum Rule {
     Greeting(Arc<AtomicBool>),
     /// One message of at most `max` bytes may pass. Its bytes are taken from the budget, and are
     /// given back when the slot is dropped.
-    Call { max: usize, budget: Arc<CallShare>, slot: Arc<OnceLock<CallPermit>> },
+    Call { max: usize, budget: Arc<CallAccount>, slot: Arc<OnceLock<CallCharge>> },
 }
 
 pub struct LimitedBody {
@@ -52,8 +52,8 @@ impl LimitedBody {
     pub fn call(
         inner: tonic::body::Body,
         max: usize,
-        budget: Arc<CallShare>,
-        slot: Arc<OnceLock<CallPermit>>,
+        budget: Arc<CallAccount>,
+        slot: Arc<OnceLock<CallCharge>>,
         within: Duration,
     ) -> Self {
         Self::new(inner, Rule::Call { max, budget, slot }, Some(Box::pin(tokio::time::sleep(within))))
@@ -149,7 +149,11 @@ impl http_body::Body for LimitedBody {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::rpc::call_budget::CallBudget;
+    use crate::budget::{Budget, Limits};
+
+    fn budget(calls: usize) -> Budget {
+        Budget::new(Limits { calls, ..Limits::of(&Default::default()) }, || {})
+    }
 
     /// Returns the prefix that gRPC puts before a message of so many bytes.
     fn prefix(length: usize) -> Vec<u8> {
@@ -185,7 +189,12 @@ mod tests {
         limited.admit(&vec![0; 2 * GREETING]).unwrap();
     }
 
-    fn call(budget: &Arc<CallShare>, slot: &Arc<OnceLock<CallPermit>>, within: Duration, body: Silent) -> LimitedBody {
+    fn call(
+        budget: &Arc<CallAccount>,
+        slot: &Arc<OnceLock<CallCharge>>,
+        within: Duration,
+        body: Silent,
+    ) -> LimitedBody {
         let body = tonic::body::Body::new(body);
         LimitedBody::call(body, 1000, Arc::clone(budget), Arc::clone(slot), within)
     }
@@ -205,8 +214,8 @@ mod tests {
     #[test]
     fn a_call_is_one_message_that_is_booked_as_a_whole_until_it_is_answered() {
         crate::transport::tests::run(async {
-            let all = CallBudget::new(1500);
-            let budget = all.share();
+            let all = budget(1500);
+            let budget = all.call_account();
             for (story, bytes, refused) in [
                 ("one message", [prefix(1000), vec![0; 1000]].concat(), None),
                 ("more than is taken", prefix(1001), Some(ErrorCode::ProposalTooLarge)),
@@ -215,7 +224,7 @@ mod tests {
                 let mut limited = call(&budget, &Arc::default(), Duration::from_secs(60), Silent);
                 assert_eq!(code(limited.admit(&bytes)), refused, "{story}");
                 drop(limited);
-                assert_eq!(all.free(), 1500, "{story}");
+                assert_eq!(all.shares()[1].used, Some(0), "{story}");
             }
             let slot = Arc::default();
             let mut first = call(&budget, &slot, Duration::from_secs(60), Silent);
@@ -233,7 +242,7 @@ mod tests {
     #[test]
     fn a_call_that_does_not_go_on_is_given_up() {
         crate::transport::tests::run(async {
-            let mut limited = call(&CallBudget::new(1).share(), &Arc::default(), Duration::ZERO, Silent);
+            let mut limited = call(&budget(1).call_account(), &Arc::default(), Duration::ZERO, Silent);
             let end = std::future::poll_fn(|cx| http_body::Body::poll_frame(Pin::new(&mut limited), cx)).await;
             let refused = end.and_then(Result::err).map(Err);
             assert_eq!(refused.and_then(code), Some(ErrorCode::ConnectionFailed));

@@ -3,7 +3,6 @@
 pub(super) mod answer_slot;
 mod answer_stream;
 pub(crate) mod backup;
-pub(super) mod call_budget;
 pub(crate) mod call_stream;
 pub(super) mod calls_codec;
 pub(super) mod calls_service;

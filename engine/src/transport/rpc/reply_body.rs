@@ -16,24 +16,27 @@ use tokio_stream::Stream;
 use tonic::body::Body;
 use tonic::Status;
 
-use super::call_budget::{CallBudget, CallShare};
-use crate::reply_budget::{Account, ReplyBudget, SMALL_REPLY_BYTES};
+use crate::budget::{Account, Budget, CallAccount, SMALL_REPLY_BYTES};
 use crate::transport::envelope::{self, OVERHEAD};
 use crate::transport::message_stream::{put_prefix, CHUNK_BYTES, PREFIX};
 use crate::transport::service::HttpAnswer;
 
-/// One connection's use of the node's budgets.
+/// One connection's use of the node's budget.
 #[derive(Debug)]
 pub struct ClientUsage {
     pub replies: Account,
-    pub unary_calls: Arc<CallShare>,
+    pub unary_calls: Arc<CallAccount>,
     /// The number of large frames that HTTP/2 has taken.
     frames: AtomicU64,
 }
 
 impl ClientUsage {
-    pub fn new(replies: &ReplyBudget, calls: &Arc<CallBudget>) -> Arc<Self> {
-        Arc::new(ClientUsage { replies: replies.account(), unary_calls: calls.share(), frames: AtomicU64::new(0) })
+    pub fn new(budget: &Budget) -> Arc<Self> {
+        Arc::new(ClientUsage {
+            replies: budget.account(),
+            unary_calls: budget.call_account(),
+            frames: AtomicU64::new(0),
+        })
     }
 
     /// Returns `None` if no large reply is unread, and otherwise a number that changes as the client reads.

@@ -1,4 +1,4 @@
-//! The byte budget for the results that a node holds for its clients (`max_reply_bytes`).
+//! The share of the budget for the results that a node holds for its clients (`max_reply_bytes`).
 //!
 //! A result is charged from the moment the state machine returns it until its last byte has been written to a socket.
 //! Buffers are identified by their address, so one that many watchers share is charged once.
@@ -15,29 +15,25 @@
 use std::collections::btree_map::Entry;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
+use super::{fits_share, lock, sum, Budget, Ledger, Limits};
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::status::ReplyStatus;
 
 /// Results up to this size are not charged. The fixed cost of their call covers them.
 pub const SMALL_REPLY_BYTES: usize = 1024;
 
-/// Whether a client that holds `held` bytes of a budget may take `bytes` of the `free` ones. A lone client can take
-/// about half of the budget, and each of n clients about one part in n + 1.
-pub fn fits_share(held: usize, bytes: usize, free: usize) -> bool {
-    held.saturating_add(bytes) <= free.saturating_sub(free / 8)
-}
-
 /// Returns the error for a result that was dropped because the budget had no room for it.
 pub fn result_dropped(committed: Committed, bytes: usize, limit: usize) -> Error {
     let code = if committed == Committed::No { ErrorCode::Overloaded } else { ErrorCode::ResultLost };
     let text = format!(
         "the result of {bytes} bytes was dropped, because unread replies fill this client's share of \
-         max_reply_bytes ({limit}); make fewer calls with large results at a time, or raise that setting"
+         max_reply_bytes ({limit}), or what max_buffer_bytes leaves of it; make fewer calls with large results at a \
+         time, or raise those settings"
     );
     Error::new(code, committed, text)
 }
@@ -51,10 +47,6 @@ pub enum ResultKind {
 /// The address and length of a buffer.
 type BufferId = (usize, usize);
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 struct Buffer {
     charges: usize,
     /// `None` for the extra result.
@@ -62,25 +54,21 @@ struct Buffer {
 }
 
 #[derive(Default)]
-struct Ledger {
+pub(super) struct Replies {
     buffers: BTreeMap<BufferId, Buffer>,
     query_bytes: usize,
     command_bytes: usize,
     /// The size of the extra result, or 0.
-    extra_bytes: usize,
+    pub(super) extra_bytes: usize,
     /// The expected size of the results of running queries.
     reserved_bytes: usize,
     /// Whether a query is waiting for room.
-    is_awaited: bool,
+    pub(super) is_awaited: bool,
 }
 
-impl Ledger {
-    fn free(&self, limit: usize, kind: ResultKind) -> usize {
-        let free = limit.saturating_sub(self.query_bytes).saturating_sub(self.command_bytes);
-        match kind {
-            ResultKind::Query => free.min((limit / 2).saturating_sub(self.query_bytes)),
-            ResultKind::Command => free,
-        }
+impl Replies {
+    pub(super) fn bytes(&self) -> usize {
+        sum([self.query_bytes, self.command_bytes, self.extra_bytes])
     }
 
     fn total(&mut self, kind: Option<ResultKind>) -> &mut usize {
@@ -89,25 +77,6 @@ impl Ledger {
             Some(ResultKind::Command) => &mut self.command_bytes,
             None => &mut self.extra_bytes,
         }
-    }
-
-    fn has_room(&self, limit: usize, bytes: usize, kind: ResultKind) -> bool {
-        self.extra_bytes == 0 || fits_share(0, bytes, self.free(limit, kind))
-    }
-
-    fn charge(&mut self, limit: usize, id: BufferId, kind: ResultKind) -> bool {
-        if let Some(buffer) = self.buffers.get_mut(&id) {
-            buffer.charges = buffer.charges.saturating_add(1);
-            return true;
-        }
-        if !self.has_room(limit, id.1, kind) {
-            return false;
-        }
-        let kind = fits_share(0, id.1, self.free(limit, kind)).then_some(kind);
-        self.buffers.insert(id, Buffer { charges: 1, kind });
-        let total = self.total(kind);
-        *total = total.saturating_add(id.1);
-        true
     }
 
     fn release(&mut self, id: BufferId) {
@@ -121,42 +90,38 @@ impl Ledger {
     }
 }
 
-struct Shared {
-    limit: usize,
-    ledger: Mutex<Ledger>,
-    wake: Box<dyn Fn() + Send + Sync>,
-    accounts: AtomicU64,
-    dropped_queries: AtomicU64,
-    dropped_commands: AtomicU64,
-}
+impl Ledger {
+    fn free_for(&self, limits: &Limits, kind: ResultKind) -> usize {
+        let Replies { query_bytes, command_bytes, .. } = self.replies;
+        let held = query_bytes.saturating_add(command_bytes);
+        let free = limits.replies.saturating_sub(held).min(self.free_or_guaranteed(limits, held));
+        match kind {
+            ResultKind::Query => free.min((limits.replies / 2).saturating_sub(query_bytes)),
+            ResultKind::Command => free,
+        }
+    }
 
-/// The budget of one node. Clones share it, and any thread may use it.
-#[derive(Clone)]
-pub struct ReplyBudget(Arc<Shared>);
+    fn has_room(&self, limits: &Limits, bytes: usize, kind: ResultKind) -> bool {
+        self.replies.extra_bytes == 0 || fits_share(0, bytes, self.free_for(limits, kind))
+    }
 
-impl fmt::Debug for ReplyBudget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ReplyBudget").field(&self.0.limit).finish()
+    fn charge(&mut self, limits: &Limits, id: BufferId, kind: ResultKind) -> bool {
+        if let Some(buffer) = self.replies.buffers.get_mut(&id) {
+            buffer.charges = buffer.charges.saturating_add(1);
+            return true;
+        }
+        if !self.has_room(limits, id.1, kind) {
+            return false;
+        }
+        let kind = fits_share(0, id.1, self.free_for(limits, kind)).then_some(kind);
+        self.replies.buffers.insert(id, Buffer { charges: 1, kind });
+        let total = self.replies.total(kind);
+        *total = total.saturating_add(id.1);
+        true
     }
 }
 
-impl ReplyBudget {
-    /// `wake` is called when a waiting query may have got room. The core must then be polled.
-    pub fn new(limit: u64, wake: impl Fn() + Send + Sync + 'static) -> Self {
-        ReplyBudget(Arc::new(Shared {
-            limit: usize::try_from(limit).unwrap_or(usize::MAX),
-            ledger: Mutex::default(),
-            wake: Box::new(wake),
-            accounts: AtomicU64::new(1),
-            dropped_queries: AtomicU64::new(0),
-            dropped_commands: AtomicU64::new(0),
-        }))
-    }
-
-    pub fn limit(&self) -> usize {
-        self.0.limit
-    }
-
+impl Budget {
     /// Opens the account of a client's connection.
     pub fn account(&self) -> Account {
         self.open(self.0.accounts.fetch_add(1, Ordering::Relaxed))
@@ -182,11 +147,11 @@ impl ReplyBudget {
         if bytes <= SMALL_REPLY_BYTES {
             return Some((result.into(), None));
         }
-        let has_room = lock(&self.0.ledger).has_room(self.0.limit, bytes, kind);
+        let has_room = self.ledger().has_room(self.limits(), bytes, kind);
         if has_room {
             let result = result.into();
             let id = (result.as_ptr().addr(), bytes);
-            if lock(&self.0.ledger).charge(self.0.limit, id, kind) {
+            if self.ledger().charge(self.limits(), id, kind) {
                 return Some((result, Some(Charge { budget: self.clone(), account: None, id })));
             }
         }
@@ -202,19 +167,11 @@ impl ReplyBudget {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn released(&self, mut ledger: MutexGuard<'_, Ledger>) {
-        let is_awaited = std::mem::take(&mut ledger.is_awaited);
-        drop(ledger);
-        if is_awaited {
-            (self.0.wake)();
-        }
-    }
-
-    pub fn status(&self) -> ReplyStatus {
-        let ledger = lock(&self.0.ledger);
+    pub fn reply_status(&self) -> ReplyStatus {
+        let ledger = self.ledger();
         ReplyStatus {
-            size: ledger.query_bytes.saturating_add(ledger.command_bytes).saturating_add(ledger.extra_bytes) as u64,
-            limit: self.0.limit as u64,
+            size: ledger.replies.bytes() as u64,
+            limit: self.limits().replies as u64,
             delayed: self.0.dropped_queries.load(Ordering::Relaxed),
             dropped: self.0.dropped_commands.load(Ordering::Relaxed),
         }
@@ -234,7 +191,7 @@ struct Usage {
 /// Lock the ledger before `usage`.
 struct AccountState {
     id: u64,
-    budget: ReplyBudget,
+    budget: Budget,
     usage: Mutex<Usage>,
 }
 
@@ -259,7 +216,7 @@ impl Eq for Account {}
 impl Default for Account {
     /// Returns a local account without a limit.
     fn default() -> Self {
-        ReplyBudget::new(u64::MAX, || {}).local_account()
+        Budget::for_replies(u64::MAX).local_account()
     }
 }
 
@@ -272,7 +229,7 @@ impl Account {
         self.0.id == 0
     }
 
-    pub fn budget(&self) -> &ReplyBudget {
+    pub fn budget(&self) -> &Budget {
         &self.0.budget
     }
 
@@ -287,14 +244,14 @@ impl Account {
             return Some(result);
         }
         let (budget, id) = (&self.0.budget, (result.as_ptr().addr(), result.len()));
-        let mut ledger = lock(&budget.0.ledger);
+        let mut ledger = budget.ledger();
         let mut usage = lock(&self.0.usage);
-        let is_counted = ledger.buffers.get(&id).is_some_and(|buffer| buffer.kind.is_some());
-        let free = ledger.free(budget.0.limit, kind).saturating_add(if is_counted { id.1 } else { 0 });
+        let is_counted = ledger.replies.buffers.get(&id).is_some_and(|buffer| buffer.kind.is_some());
+        let free = ledger.free_for(budget.limits(), kind).saturating_add(if is_counted { id.1 } else { 0 });
         // A client's command results may take about three quarters of the budget before one is lost.
         let held = if kind == ResultKind::Command { usage.held_bytes / 4 } else { usage.held_bytes };
         let is_allowed = held == 0 || usage.buffers.contains_key(&id) || fits_share(held, id.1, free);
-        if !is_allowed || !ledger.charge(budget.0.limit, id, kind) {
+        if !is_allowed || !ledger.charge(budget.limits(), id, kind) {
             budget.count_dropped(kind);
             return None;
         }
@@ -316,18 +273,18 @@ impl Account {
         if bytes <= SMALL_REPLY_BYTES {
             return Some(Reservation::default());
         }
-        let mut ledger = lock(&self.0.budget.0.ledger);
+        let mut ledger = self.0.budget.ledger();
         let mut usage = lock(&self.0.usage);
-        let free = ledger.free(self.0.budget.0.limit, ResultKind::Query);
+        let free = ledger.free_for(self.0.budget.limits(), ResultKind::Query);
         let held = usage.held_bytes.saturating_add(usage.reserved_bytes);
-        let may_be_extra = ledger.extra_bytes == 0 && ledger.reserved_bytes <= free;
+        let may_be_extra = ledger.replies.extra_bytes == 0 && ledger.replies.reserved_bytes <= free;
         // A client that holds nothing never waits because of an estimate, since this result may be small.
         let may_run_alone = held == 0 && (!is_known || may_be_extra);
-        if !may_run_alone && !fits_share(held, bytes, free.saturating_sub(ledger.reserved_bytes)) {
-            ledger.is_awaited = true;
+        if !may_run_alone && !fits_share(held, bytes, free.saturating_sub(ledger.replies.reserved_bytes)) {
+            ledger.replies.is_awaited = true;
             return None;
         }
-        ledger.reserved_bytes = ledger.reserved_bytes.saturating_add(bytes);
+        ledger.replies.reserved_bytes = ledger.replies.reserved_bytes.saturating_add(bytes);
         usage.reserved_bytes = usage.reserved_bytes.saturating_add(bytes);
         Some(Reservation(Some((self.clone(), bytes))))
     }
@@ -353,15 +310,15 @@ impl AsRef<[u8]> for Held {
 
 /// Counts a buffer against the budget until it is dropped.
 pub struct Charge {
-    budget: ReplyBudget,
+    budget: Budget,
     account: Option<Account>,
     id: BufferId,
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        let mut ledger = lock(&self.budget.0.ledger);
-        ledger.release(self.id);
+        let mut ledger = self.budget.ledger();
+        ledger.replies.release(self.id);
         if let Some(account) = &self.account {
             let mut usage = lock(&account.0.usage);
             if let Entry::Occupied(mut replies) = usage.buffers.entry(self.id) {
@@ -383,8 +340,8 @@ pub(crate) struct Reservation(Option<(Account, usize)>);
 impl Drop for Reservation {
     fn drop(&mut self) {
         let Some((account, bytes)) = &self.0 else { return };
-        let mut ledger = lock(&account.0.budget.0.ledger);
-        ledger.reserved_bytes = ledger.reserved_bytes.saturating_sub(*bytes);
+        let mut ledger = account.0.budget.ledger();
+        ledger.replies.reserved_bytes = ledger.replies.reserved_bytes.saturating_sub(*bytes);
         let mut usage = lock(&account.0.usage);
         usage.reserved_bytes = usage.reserved_bytes.saturating_sub(*bytes);
     }
@@ -392,14 +349,16 @@ impl Drop for Reservation {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicU64;
+
     use proptest::prelude::*;
 
     use super::*;
 
     const KIB: usize = 1024;
 
-    fn budget(limit: usize) -> ReplyBudget {
-        ReplyBudget::new(limit as u64, || {})
+    fn budget(limit: usize) -> Budget {
+        Budget::for_replies(limit as u64)
     }
 
     fn result(bytes: usize) -> Bytes {
@@ -419,11 +378,11 @@ mod tests {
         let slice = replies[1].slice(..1);
         drop(replies);
         assert_eq!(
-            (budget.status().size, accounts.each_ref().map(Account::held_bytes)),
+            (budget.reply_status().size, accounts.each_ref().map(Account::held_bytes)),
             (40 * KIB as u64, [0, 40 * KIB])
         );
         drop(slice);
-        assert_eq!(budget.status().size, 0);
+        assert_eq!(budget.reply_status().size, 0);
     }
 
     #[test]
@@ -441,7 +400,7 @@ mod tests {
     fn a_waiting_query_is_woken_when_a_reply_has_been_read() {
         let wakes = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&wakes);
-        let budget = ReplyBudget::new(10 * KIB as u64, move || {
+        let budget = Budget::new(Limits { replies: 10 * KIB, ..*budget(0).limits() }, move || {
             counter.fetch_add(1, Ordering::Relaxed);
         });
         let (first, second) = (budget.account(), budget.account());
@@ -477,11 +436,11 @@ mod tests {
                 replies.extend(held.map(|held| (data, held)));
                 let buffers: BTreeMap<_, _> = replies.iter().map(|(data, _)| (data.as_ptr(), data.len())).collect();
                 let total: usize = buffers.values().sum();
-                prop_assert_eq!(budget.status().size, total as u64);
+                prop_assert_eq!(budget.reply_status().size, total as u64);
                 prop_assert!(total <= 100 * KIB + buffers.values().max().unwrap_or(&0));
             }
             drop(replies);
-            prop_assert_eq!((budget.status().size, accounts.each_ref().map(Account::held_bytes)), (0, [0; 4]));
+            prop_assert_eq!((budget.reply_status().size, accounts.each_ref().map(Account::held_bytes)), (0, [0; 4]));
         }
     }
 }
