@@ -5,7 +5,7 @@
 //! This module tracks each request from acceptance to completion, and decides what a failure means for the caller.
 //! Most requests are answered quickly, and [`fast_path`] tracks those together; every other request gets its own task.
 //! [`cluster`], [`attempts`] and [`search`] choose which node to contact and when to retry, and [`silence`] decides
-//! when to stop waiting for a reply. The network protocol is in `transport`.
+//! when to stop waiting for a reply. [`pacer`] limits the bytes in flight. The network protocol is in `transport`.
 //!
 //! Invariants (S15, three outcomes):
 //!
@@ -18,6 +18,7 @@ mod backup;
 mod cluster;
 mod fast_path;
 mod main_task;
+mod pacer;
 mod paused_nodes;
 mod repeat;
 mod search;

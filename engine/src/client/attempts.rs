@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout, Instant};
 
 use super::cluster::Cluster;
 use super::fast_path::{FirstAnswer, FirstSending};
+use super::pacer::InFlight;
 use super::search::Reason;
 use super::session_window::CommandSlot;
 use super::unjoined::attempt_on_member;
@@ -205,14 +206,18 @@ async fn until_final(
     // A retry after this time would probably get no reply before the deadline.
     let last_retry = deadline.and_then(|deadline| Instant::now().checked_add(for_the_node(deadline)));
     loop {
-        let first = first.take();
-        let addr = first
-            .as_ref()
-            .map_or_else(|| cluster.pick_for(&call.request(deadline, progress)), |first| first.route.addr.clone());
-        let result = match first {
-            Some(first) => go_on(cluster, &call.request(deadline, progress), first, patience, progress).await,
+        let (addr, result) = match first.take() {
+            Some(first) => {
+                let addr = first.route.addr.clone();
+                (addr, go_on(cluster, &call.request(deadline, progress), first, patience, progress).await)
+            }
             None => {
-                attempt_on_member(cluster, &call.request(deadline, progress), &addr, deadline, patience, progress).await
+                let in_flight = paced(cluster, &call.request(deadline, progress), last_retry, progress).await;
+                let request = call.request(deadline, progress);
+                let addr = cluster.pick_for(&request);
+                let result = attempt_on_member(cluster, &request, &addr, deadline, patience, progress).await;
+                in_flight.end(&result);
+                (addr, result)
             }
         };
         let error = match result {
@@ -292,6 +297,28 @@ async fn until_final(
     }
 }
 
+/// Waits until the client's window has room for a request. One that waits past `last_send` is never sent, because its
+/// outcome would probably be unknown.
+async fn paced(cluster: &Cluster, request: &Request, last_send: Option<Instant>, progress: &Progress) -> InFlight {
+    if let Some(in_flight) = cluster.pacer.try_send(request) {
+        return in_flight;
+    }
+    let earlier = progress.last();
+    lock(&progress.last).get_or_insert_with(|| {
+        let text =
+            "the request timed out behind this client's earlier ones, and was not sent; send less at a time, or \
+                    raise the timeout";
+        Error::not_done(ErrorCode::Timeout, text)
+    });
+    let in_flight = cluster.pacer.send(request).await;
+    if progress.earlier() == Committed::No && last_send.is_some_and(|last| Instant::now() > last) {
+        drop(in_flight);
+        return pending().await;
+    }
+    *lock(&progress.last) = earlier;
+    in_flight
+}
+
 /// Whether the remaining time is within the margin reserved for the node's reply.
 fn is_over(deadline: Option<Instant>) -> bool {
     deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) <= FOR_THE_ANSWER)
@@ -355,7 +382,7 @@ async fn go_on(
     patience: Option<Duration>,
     progress: &Progress,
 ) -> Result<Reply> {
-    let FirstSending { route, sent, answer, .. } = first;
+    let FirstSending { route, sent, answer, in_flight, .. } = first;
     route.addr.clone_into(&mut lock(&progress.asked));
     *lock(&progress.sent) = sent.clone();
     let asked = async {
@@ -364,7 +391,9 @@ async fn go_on(
             FirstAnswer::Awaited(asked) => asked.outcome(&route.addr, request).await,
         }
     };
-    outcome(cluster, request, (&route.addr, route.number), patience, &sent, asked).await
+    let result = outcome(cluster, request, (&route.addr, route.number), patience, &sent, asked).await;
+    in_flight.end(&result);
+    result
 }
 
 /// Waits for the reply to one attempt. `addr` and `number` identify the connection.

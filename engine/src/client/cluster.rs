@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::pacer::Pacer;
 use super::paused_nodes::PausedNodes;
 use super::shortcut::Shortcut;
 use super::silence::Monitors;
@@ -102,6 +103,7 @@ pub(super) struct Cluster {
     /// responds. Some may be unreachable from this client.
     learnt: Mutex<Vec<String>>,
     pub(super) shortcut: Shortcut,
+    pub(super) pacer: Pacer,
     pub(super) paused_nodes: Mutex<PausedNodes>,
     pub(super) monitors: Monitors,
     /// The channel on which connections report to the client, and the identity of the client's cluster.
@@ -127,6 +129,7 @@ impl Cluster {
             addrs,
             learnt: Mutex::default(),
             shortcut: Shortcut::default(),
+            pacer: Pacer::default(),
             paused_nodes: Mutex::default(),
             monitors: Monitors::default(),
             client,

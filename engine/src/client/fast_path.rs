@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::{sleep_until, Instant};
 
 use super::cluster::{Cluster, Route};
+use super::pacer::InFlight;
 use super::session_window::CommandSlot;
 use super::{for_the_node, RequestContext};
 use crate::error::Result;
@@ -30,6 +31,7 @@ struct FastCall {
     route: Arc<Route>,
     /// The number of the call on its stream.
     number: u64,
+    in_flight: InFlight,
 }
 
 /// The first attempt of a request, handed over to a task.
@@ -39,6 +41,7 @@ pub(super) struct FirstSending {
     pub(super) slot: Option<CommandSlot>,
     pub(super) sent: Sent,
     pub(super) answer: FirstAnswer,
+    pub(super) in_flight: InFlight,
 }
 
 pub(super) enum FirstAnswer {
@@ -58,8 +61,14 @@ pub(super) struct Unfinished {
 
 impl FastCall {
     fn unfinished(self, token: Token, sent: Sent, answer: FirstAnswer) -> Unfinished {
-        let FastCall { request, slot, timeout, accepted, route, .. } = self;
-        Unfinished { token, request, timeout, accepted, first: Some(FirstSending { route, slot, sent, answer }) }
+        let FastCall { request, slot, timeout, accepted, route, in_flight, .. } = self;
+        Unfinished {
+            token,
+            request,
+            timeout,
+            accepted,
+            first: Some(FirstSending { route, slot, sent, answer, in_flight }),
+        }
     }
 }
 
@@ -84,6 +93,7 @@ impl FastPath {
         if !in_time || self.calls.contains_key(&new.token) {
             return Some(new);
         }
+        let Some(in_flight) = context.cluster.pacer.try_send(&new.request) else { return Some(new) };
         let deadline = new.timeout.and_then(|timeout| new.accepted.checked_add(timeout));
         let slot = match &new.request {
             Request::ProposeInSession(_, data) => match context.session.free_slot(new.token) {
@@ -98,7 +108,8 @@ impl FastPath {
         let Some(number) = route.connection.submit(new.token, request, left) else { return Some(new) };
         let Unfinished { token, request, timeout, accepted, .. } = new;
         let slot = slot.map(|(_, slot)| slot);
-        self.calls.insert(token, FastCall { request, slot, timeout, accepted, route: Arc::clone(route), number });
+        self.calls
+            .insert(token, FastCall { request, slot, timeout, accepted, route: Arc::clone(route), number, in_flight });
         self.look_at.get_or_insert_with(|| accepted + LOOK);
         None
     }
@@ -117,8 +128,9 @@ impl FastPath {
             let Some(call) = self.calls.remove(&token) else { continue };
             let sent = outcome.is_sent();
             match outcome.of(&call.route.addr, &call.request) {
-                Ok(reply) => {
-                    completions.push(Completion { token, result: Ok(reply) });
+                result @ Ok(_) => {
+                    call.in_flight.end(&result);
+                    completions.push(Completion { token, result });
                     bytes = bytes.saturating_add(call.request.command_bytes());
                     good = Some(call.route);
                 }

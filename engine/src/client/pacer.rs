@@ -1,0 +1,197 @@
+//! Limits the bytes of a client's requests in flight to what the nodes accept.
+//!
+//! A node rejects a request that it has no room for, and the client then has to send all of it again. So the client
+//! keeps a window, as TCP does. It doubles with each round trip until the first `Overloaded`, then falls to the bytes
+//! that are still in flight, and from there it grows slowly. Requests beyond the window wait in arrival order.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use crate::budget::PER_CALL;
+use crate::error::{ErrorCode, Result};
+use crate::request::{Reply, Request};
+use crate::sys::locks::lock;
+
+/// Requests up to this size are never delayed, so a burst cannot hold up a lock or a lease.
+const UNPACED_BYTES: usize = 1 << 10;
+/// Requests up to about this size share a stream, on which they arrive in order.
+const STREAMED_BYTES: usize = 60 << 10;
+/// The first window for streamed requests. A node with the default settings accepts less from one client, so the
+/// window does not reorder what the node would have accepted.
+const FIRST_STREAMED_WINDOW_BYTES: usize = 32 << 20;
+/// The first window for larger requests. The smallest node accepts this much from one client.
+const FIRST_LARGE_WINDOW_BYTES: usize = 4 << 20;
+const MIN_WINDOW_BYTES: usize = 256 << 10;
+/// If no request ends for this long, the next one is sent anyway. Those in flight may be waiting for it, such as for
+/// the end of its transaction.
+const STALL: Duration = Duration::from_millis(250);
+
+/// The windows of one client. A node accounts for streamed and larger requests separately, and so does the client.
+pub(super) struct Pacer {
+    streamed: Arc<Lane>,
+    large: Arc<Lane>,
+}
+
+impl Default for Pacer {
+    fn default() -> Self {
+        Pacer { streamed: Lane::new(FIRST_STREAMED_WINDOW_BYTES), large: Lane::new(FIRST_LARGE_WINDOW_BYTES) }
+    }
+}
+
+impl Pacer {
+    /// Returns the lane of a request and the bytes that it takes there, or `None` if it is not paced.
+    fn lane(&self, request: &Request) -> Option<(&Arc<Lane>, usize)> {
+        let bytes = request.command_bytes();
+        let is_watch = matches!(request, Request::Query(query) if query.seen.is_some());
+        let lane = if bytes <= STREAMED_BYTES { &self.streamed } else { &self.large };
+        (bytes > UNPACED_BYTES && !is_watch).then_some((lane, bytes.saturating_add(PER_CALL)))
+    }
+
+    /// Returns `None` if the request would have to wait.
+    pub(super) fn try_send(&self, request: &Request) -> Option<InFlight> {
+        let Some((lane, bytes)) = self.lane(request) else { return Some(InFlight(None)) };
+        let _turn = lane.turn.try_lock().ok()?;
+        lane.take(bytes, false)
+    }
+
+    /// Waits until the request may be sent.
+    pub(super) async fn send(&self, request: &Request) -> InFlight {
+        let Some((lane, bytes)) = self.lane(request) else { return InFlight(None) };
+        let _turn = lane.turn.lock().await;
+        let mut is_stalled = false;
+        loop {
+            if let Some(in_flight) = lane.take(bytes, is_stalled) {
+                return in_flight;
+            }
+            is_stalled = timeout(STALL, lane.ended.notified()).await.is_err();
+        }
+    }
+}
+
+struct Window {
+    limit: usize,
+    in_flight: usize,
+    was_overloaded: bool,
+}
+
+impl Window {
+    /// Widens the window, because a node has accepted `bytes`. An unused window stays as it is.
+    fn grow(&mut self, bytes: usize) {
+        if self.in_flight.saturating_mul(2) <= self.limit {
+            return;
+        }
+        // After a rejection, it grows by a quarter of a request in each round trip.
+        let requests = self.limit.checked_div(bytes).unwrap_or(1).max(1);
+        let step = if self.was_overloaded { (bytes / 4).checked_div(requests).unwrap_or(0) } else { bytes };
+        self.limit = self.limit.saturating_add(step);
+    }
+}
+
+struct Lane {
+    window: Mutex<Window>,
+    /// Queues the waiting requests. Only the first one checks the window.
+    turn: tokio::sync::Mutex<()>,
+    ended: Notify,
+}
+
+impl Lane {
+    fn new(limit: usize) -> Arc<Self> {
+        let window = Mutex::new(Window { limit, in_flight: 0, was_overloaded: false });
+        Arc::new(Lane { window, turn: tokio::sync::Mutex::default(), ended: Notify::new() })
+    }
+
+    fn take(self: &Arc<Self>, bytes: usize, is_stalled: bool) -> Option<InFlight> {
+        let mut window = lock(&self.window);
+        let in_flight = window.in_flight;
+        if is_stalled {
+            window.grow(in_flight);
+        } else if in_flight > 0 && in_flight.saturating_add(bytes) > window.limit {
+            return None;
+        }
+        window.in_flight = in_flight.saturating_add(bytes);
+        Some(InFlight(Some((Arc::clone(self), bytes))))
+    }
+}
+
+/// Counts one attempt of a request against its window, until it is dropped.
+pub(super) struct InFlight(Option<(Arc<Lane>, usize)>);
+
+impl InFlight {
+    /// Ends the attempt, and adjusts the window to its result.
+    pub(super) fn end(self, result: &Result<Reply>) {
+        let Some((lane, bytes)) = &self.0 else { return };
+        let mut window = lock(&lane.window);
+        match result {
+            Err(error) if error.code == ErrorCode::Overloaded => {
+                window.limit = window.limit.min(window.in_flight.saturating_sub(*bytes)).max(MIN_WINDOW_BYTES);
+                window.was_overloaded = true;
+            }
+            Err(_) => {}
+            Ok(_) => window.grow(*bytes),
+        }
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        let Some((lane, bytes)) = &self.0 else { return };
+        let mut window = lock(&lane.window);
+        window.in_flight = window.in_flight.saturating_sub(*bytes);
+        lane.ended.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+    use crate::error::Error;
+
+    fn command(bytes: usize) -> Request {
+        Request::Propose(vec![0; bytes].into())
+    }
+
+    /// Returns how many attempts it takes to get `count` commands accepted by a node with room for `room` of them.
+    fn attempts(bytes: usize, count: usize, room: usize) -> usize {
+        let (pacer, request) = (Pacer::default(), command(bytes));
+        let (mut accepted, mut unsent, mut attempts) = (VecDeque::new(), count, 0);
+        while unsent > 0 {
+            let wave: Vec<InFlight> = std::iter::from_fn(|| pacer.try_send(&request)).take(unsent).collect();
+            attempts += wave.len();
+            for attempt in wave {
+                if accepted.len() < room {
+                    accepted.push_back(attempt);
+                    unsent -= 1;
+                } else {
+                    attempt.end(&Err(Error::not_done(ErrorCode::Overloaded, "full")));
+                }
+            }
+            accepted.pop_front().unwrap().end(&Ok(Reply::Done));
+        }
+        attempts
+    }
+
+    #[test]
+    fn a_burst_is_sent_little_more_than_once() {
+        for (bytes, count, room) in [(100 << 10, 1000, 70), (1 << 20, 200, 7), (6 << 20, 50, 1), (30 << 10, 5000, 240)]
+        {
+            let attempts = attempts(bytes, count, room);
+            assert!(attempts <= count * 4 / 3, "{attempts} attempts for {count} commands of {bytes} bytes");
+        }
+    }
+
+    #[test]
+    fn a_full_window_delays_no_small_command_and_no_large_one_forever() {
+        crate::transport::tests::run(async {
+            let (pacer, large) = (Pacer::default(), command(16 << 20));
+            let _unanswered = pacer.send(&large).await;
+            assert!(pacer.try_send(&large).is_none());
+            assert!(pacer.try_send(&command(100)).is_some() && pacer.try_send(&command(10_000)).is_some());
+            assert!(pacer.send(&large).await.0.is_some());
+        });
+    }
+}
