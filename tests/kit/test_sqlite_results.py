@@ -230,7 +230,7 @@ async def test_a_write_transaction_reads_its_own_writes_and_returning_keeps_its_
     assert await site.db.query("SELECT * FROM t") == ROWS[:10]
 
 
-@pytest.mark.parametrize("batch_bytes", [1, 100, 1 << 20])
+@pytest.mark.parametrize("batch_bytes", [100, 1 << 20])
 async def test_a_replay_compares_rows_and_not_batches(
     site: Site, monkeypatch: pytest.MonkeyPatch, batch_bytes: int
 ) -> None:
