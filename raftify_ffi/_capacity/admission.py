@@ -13,6 +13,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
+from msgspec import Struct
+
 from .._errors import Refused
 from .plan import MemoryPlan
 
@@ -27,7 +29,7 @@ class WorkShare:
 
     def __init__(self, plan: MemoryPlan) -> None:
         self.plan = plan
-        self.limit = plan.work
+        self.limit, self.small_result = plan.work, plan.small_result
         #: The bytes that the holder of the turn has reserved. Any thread may read this.
         self.used = 0
         self.turn = threading.Lock()
@@ -69,23 +71,20 @@ class WorkShare:
         self.turn.release()
 
 
-class Reservation:
+class Reservation(Struct):
     """The claim of one running query on the share. If `held` is not 0 at its end, it must call `share.end_turn`."""
 
-    __slots__ = ("_may_wait", "held", "share")
-
-    def __init__(self, share: WorkShare, may_wait: bool) -> None:
-        self.share = share
-        #: False on the event loop, which only runs queries that were quick a moment ago, and one at a time.
-        self._may_wait = may_wait
-        self.held = 0
+    share: WorkShare
+    #: False on the event loop, which only runs queries that were quick a moment ago, and one at a time.
+    may_wait: bool
+    held: int = 0
 
     def grow_to(self, what: str, needed: int) -> None:
         """Waits until the query may use that many bytes. Raises `Refused` if the node cannot afford them."""
         share = self.share
-        if needed <= max(self.held, share.plan.small_result):
+        if needed <= share.small_result or needed <= self.held:
             return
-        if self._may_wait and not self.held and needed <= share.limit:
+        if self.may_wait and not self.held and needed <= share.limit:
             if not share.turn.acquire(timeout=_MAX_QUERY_WAIT_S):
                 raise Refused(
                     f"{what} has waited for other large reads, and the limit is {_MAX_QUERY_WAIT_S} s; try again, or "

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from .limits import Limit
 
 #: Eviction starts once the size has reached the first fraction of a limit, and goes down to the second.
-_EVICT_FROM: Final = 0.95
+EVICT_FROM: Final = 0.95
 _EVICT_TO: Final = 0.92
 #: The pause after a sweep, as a multiple of the CPU time that it took, and its minimum.
 _SWEEP_PAUSE_FACTOR: Final = 20
@@ -40,7 +40,7 @@ class Evictable(NamedTuple):
 class Sweep(NamedTuple):
     """A search for entries that are no longer in use. Commands run between its steps."""
 
-    #: Takes a list of names, and drops those that are still unused.
+    #: Takes a list of names, and drops the ones that are still unused.
     command: Any
     #: Yields the unused names that each short step has found.
     steps: Iterator[list[str]]
@@ -73,7 +73,7 @@ class _RunningSweep:
 def _excess(limit: Limit, growth: int = 0) -> int:
     """Returns how many bytes to evict."""
     size = limit.size + growth
-    return 0 if size < limit.quota * _EVICT_FROM else max(1, int(size - limit.quota * _EVICT_TO))
+    return 0 if size < limit.quota * EVICT_FROM else max(1, int(size - limit.quota * _EVICT_TO))
 
 
 class Eviction:
@@ -99,12 +99,11 @@ class Eviction:
         """Called when the state has been replaced, or the node no longer leads. A sweep would keep it in memory."""
         self._sweeps, self._next_sweep_at = {}, {}
 
-    def check(self, prefix: str, quota: int, size: int) -> None:
+    def check(self, prefix: str) -> None:
         """Asks for an eviction if a limit is nearly reached, and something can give way."""
-        if size >= quota * _EVICT_FROM and prefix not in self._wanted:
-            limit = self._limit_of(prefix)
-            if limit is not None and self._evictable_size(limit):
-                self._want(prefix, 0)
+        limit = None if prefix in self._wanted else self._limit_of(prefix)
+        if limit is not None and _excess(limit) and self._evictable_size(limit):
+            self._want(prefix, 0)
 
     def make_room(self, limit: Limit, growth: int, wake: Callable[[], None]) -> bool:
         """Starts an eviction for a command, and has `wake` called after it. Returns False if that cannot help."""
@@ -146,11 +145,11 @@ class Eviction:
                 yield call
             if prefix in self._sweeps:
                 self._want(prefix, 0)
-            elif (limit := self._limit_of(prefix)) is not None:
-                self.check(prefix, limit.quota, limit.size)
+            else:
+                self.check(prefix)
 
     def _sweep(self, prefix: str, growth: int) -> Call | None:
-        """A sweep runs to its end even if there is room again, because nobody misses what it drops."""
+        """A sweep runs to its end even if there is room again, because it drops only unused entries."""
         if prefix not in self._sweeps:
             limit = self._limit_of(prefix)
             if limit is None or not _excess(limit, growth) or not self._may_sweep(prefix):

@@ -45,12 +45,8 @@ class Account(Measured):
         self.size += size
         if (ledger := self.ledger) is not None:
             ledger.total += size
-            # An application's command can pass any value, and must not fail on only the nodes that track a prefix.
-            if ledger.by_prefix and self.counts_by_prefix and isinstance(name, str):
-                start = name[: name.find(":") + 1]
-                if start in ledger.by_prefix:
-                    ledger.by_prefix[start] += size
-                    ledger.changed.add(start)
+            if ledger.by_prefix and self.counts_by_prefix:
+                ledger.charge_prefix(name, size)
 
     def resize(self, size: float) -> None:
         """Sets the size after a change of any number of names, whose prefixes must then be measured again."""
@@ -86,7 +82,11 @@ class Sizes(Account):
 
     def add(self, name: str, size: int) -> None:
         """Like `charge`, but also remembers the name."""
-        self.charge(name, size)
+        self.size += size  # `charge`, without a call for every write
+        if (ledger := self.ledger) is not None:
+            ledger.total += size
+            if ledger.by_prefix and self.counts_by_prefix:
+                ledger.charge_prefix(name, size)
         if total := self.by_name.pop(name, 0) + size:
             self.by_name[name] = total
 
@@ -111,8 +111,14 @@ class Ledger:
         self.changed: set[str] = set()
         self._accounts: dict[int, Account] = {}
 
+    def charge_prefix(self, name: str, size: float) -> None:
+        # An application's command can pass any value, and must not fail on only the nodes that track a prefix.
+        if isinstance(name, str) and (start := name[: name.find(":") + 1]) in self.by_prefix:
+            self.by_prefix[start] += size
+            self.changed.add(start)
+
     def attach(self, accounts: Iterable[Account], by_prefix: Iterable[Account]) -> None:
-        """Replaces the ledger's accounts. `by_prefix` are those of them that count towards prefixes."""
+        """Replaces the ledger's accounts. `by_prefix` is the subset that counts towards prefixes."""
         named = set(map(id, by_prefix))
         if named != {key for key, account in self._accounts.items() if account.counts_by_prefix}:
             self.by_prefix.clear()

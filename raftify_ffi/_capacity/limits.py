@@ -12,19 +12,24 @@ from typing import Protocol
 
 from .._errors import QuotaExceeded
 from .._model.quota import HEADROOM_FRACTION
-from .eviction import Evictable, Eviction, Path, Sweep
+from .eviction import EVICT_FROM, Evictable, Eviction, Path, Sweep
 from .ledger import Ledger, Measured
+
+
+class Quotas(Protocol):
+    @property
+    def limits(self) -> Mapping[str, int]: ...
+
+    @property
+    def changed_at(self) -> int:
+        """The index at which a limit last changed, or 0."""
 
 
 class Prefixes(Protocol):
     """What the method `__raftify_prefixes__` of a state returns, if it has one."""
 
     @property
-    def changed_at(self) -> int:
-        """The index at which a limit last changed, or 0."""
-
-    @property
-    def limits(self) -> Mapping[str, int]: ...
+    def quotas(self) -> Quotas: ...
 
     @property
     def containers(self) -> Sequence[Measured]:
@@ -116,10 +121,11 @@ class Limits:
 
     def _read_quotas(self) -> dict[str, int]:
         prefixes = self._state.prefixes
-        changed_at = 0 if prefixes is None else prefixes.changed_at
+        changed_at = 0 if prefixes is None else prefixes.quotas.changed_at
         if prefixes is not self._read_from or changed_at != self._changed_at:
             self._read_from, self._changed_at, ledger = prefixes, changed_at, self._state.ledger
-            self._quotas = {f"{prefix}:": quota for prefix, quota in prefixes.limits.items()} if prefixes else {}
+            limits = prefixes.quotas.limits if prefixes else {}
+            self._quotas = {f"{prefix}:": quota for prefix, quota in limits.items()}
             ledger.by_prefix = {start: size for start, size in ledger.by_prefix.items() if start in self._quotas}
             self._rooms, ledger.changed = {}, set(ledger.by_prefix)
         return self._quotas
@@ -144,9 +150,9 @@ class Limits:
 
     def room(self) -> int | None:
         """Returns the least room that any prefix has left. It also notices when something should give way."""
-        size, ledger = self._size.estimate(), self._state.ledger
-        if self._size.is_enforced and self._size.limit is not None:
-            self.eviction.check("", self._size.limit, size)
+        size, ledger, quota = self._size.estimate(), self._state.ledger, self._size.limit
+        if quota is not None and size >= quota * EVICT_FROM and self._size.is_enforced:
+            self.eviction.check("")
         if not (quotas := self._read_quotas()):
             return None
         if len(ledger.by_prefix) < len(quotas):  # one at a time, because measuring them all would block a large state
@@ -156,7 +162,8 @@ class Limits:
             for start in changed:
                 quota, size = quotas[start], self._size_of(start)
                 self._rooms[start] = quota - size
-                self.eviction.check(start[:-1], quota, size)
+                if size >= quota * EVICT_FROM:
+                    self.eviction.check(start[:-1])
             self._least_room = max(0, min(self._rooms.values()))
         return self._least_room if len(ledger.by_prefix) == len(quotas) else 0
 

@@ -29,9 +29,10 @@ class _Contents:
         self.parts: list[tuple[Path, Replicated]] = []
         self.containers: list[Measured] = []
         self.has_plain_fields = False
-        self._owners: list[Replicated] = []
-        self._names: list[str] = []
-        self._values: list[object] = []
+        #: For each part and container: the object that holds it, the name of that attribute, and its value.
+        self.owners: list[Replicated] = []
+        self.names: list[str] = []
+        self.values: list[object] = []
         self._add(root, ())
 
     def _add(self, owner: Replicated, path: Path) -> None:
@@ -52,13 +53,9 @@ class _Contents:
                 is_small = name in layout.derived or (part is None and layout.fields[name].annotation in (int, float))
                 self.has_plain_fields |= not is_small
                 continue
-            self._owners.append(owner)
-            self._names.append(name)
-            self._values.append(value)
-
-    def has_changed(self) -> bool:
-        """Returns whether a part or a container has been replaced. Commands have too many ways to intercept that."""
-        return any(map(is_not, map(dict.get, map(vars, self._owners), self._names), self._values))
+            self.owners.append(owner)
+            self.names.append(name)
+            self.values.append(value)
 
 
 def containers_in(parts: Iterable[Any]) -> list[Measured]:
@@ -78,7 +75,9 @@ class StateAccounts:
 
     def update(self, state: Replicated) -> None:
         """Follows a restore, an upgrade, or a command that has replaced a part or a table."""
-        if state is not self._state or self._contents.has_changed():
+        known = self._contents
+        current = map(dict.get, map(vars, known.owners), known.names)
+        if state is not self._state or any(map(is_not, current, known.values)):
             self._attach(state)
 
     def _attach(self, state: Replicated) -> None:

@@ -221,7 +221,8 @@ class Machine(Store, Digests, Quota):
         """Returns the function that applies the commands at these positions. Every node runs it for every command, so
         whatever cannot change within a batch is looked up here.
         """
-        self._raise_format(format)
+        if format > self.interface.format:
+            self._raise_format(format)
         moment, state, size, replays_until = self._moment, self.state, self.size, self._replays_until
         dispatcher = self._dispatcher
         name_at, signature_at = dispatcher.name_offset, dispatcher.by_prefix.get

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final
 
 import msgspec
 from msgspec import msgpack
@@ -82,7 +83,8 @@ def _no_part(interface: Interface, where: str, above: str, name: str) -> str:
     )
 
 
-class PartMethod(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class PartMethod:
     """A command or query of a part. Like a method of the root class, it takes the whole state."""
 
     target: ResolvedPath
@@ -118,16 +120,14 @@ class PartMethod(NamedTuple):
             return self.signature.ask(one, data, ended)
         answer = self.signature.run(one, data)
         # A command that raises never gets here, so it creates no part.
-        for part, there, key, one in reversed(passed):
+        for part, there, key, one in passed[::-1]:
             if one or (self.moment._format >= EMPTY_PART_FORMAT and part.keeps_data(one, self.moment)):
                 there[key] = one
             else:
                 there.pop(key, None)
         return answer
 
-    def ask(self, state: Any, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None) -> bytes:
-        """Runs a query."""
-        return self.run(state, data, ended)
+    ask = run
 
     def _first(self, part: Part) -> Any:
         if part.begins:

@@ -73,14 +73,10 @@ def answer_local_query(
         raise ApplyError(text_of(error), committed=False) from error
 
 
-def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None) -> bytes:
+def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None, is_wrapped: bool = False) -> bytes:
     """Answers a query from the current state. Any exception is sent to the caller."""
-    if (wrapped := unwrap_query(data)) is not None:
-        return result_prefix(machine.state.raft, machine.repair_index()) + _answer(machine, wrapped, ended)
-    return _answer(machine, data, ended)
-
-
-def _answer(machine: Machine, data: bytes, ended: Callable[[], None] | None) -> bytes:
+    if not is_wrapped and (wrapped := unwrap_query(data)) is not None:
+        return result_prefix(machine.state.raft, machine.repair_index()) + answer_query(machine, wrapped, ended, True)
     try:
         asked = read_call(data)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:

@@ -5,7 +5,7 @@ The prefix of a stored name is the text before its first colon, which is how a c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final
 
@@ -95,14 +95,6 @@ class Prefixes:
     #: Returns the names in a part that follow a name, in order and up to a number.
     name_page: Callable[[str, str | None, int], list[str]]
 
-    @property
-    def changed_at(self) -> int:
-        return self.quotas.changed_at
-
-    @property
-    def limits(self) -> Mapping[str, int]:
-        return self.quotas.limits
-
     def size(self, prefix: str) -> int:
         """Measures a prefix, which need not have a quota."""
         return int(sum(container.usage(f"{prefix}:") for container in self.containers))
@@ -117,7 +109,7 @@ class Prefixes:
 
     def scan(self) -> Iterator[PrefixUsage | None]:
         """Yields the prefixes with a quota, and then the others, in short steps that None separates."""
-        limits, others = dict(self.limits), set[str]()
+        limits, others = dict(self.quotas.limits), set[str]()
         for found in self._search():
             others.update(prefix for prefix in found if prefix and prefix not in limits and is_prefix(prefix))
             yield None

@@ -201,7 +201,7 @@ async def test_a_dict_set_makes_few_python_calls(raft_cluster: RaftClusters) -> 
             counts.append(0)
             sys.setprofile(count)
             try:
-                await values.set("key", number)
+                await values.set(f"new key {number}", number)
             finally:
                 sys.setprofile(None)
     # Background tasks add to some of the counts.

@@ -8,7 +8,6 @@ parts always is, because each of their commands keeps to its declared cost in ev
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
@@ -35,7 +34,7 @@ _ENTRY_OVERHEAD_BYTES: Final = 100
 
 
 def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
-    limit_of = cache(machine.limits.of)
+    by_prefix: dict[str, Limit | None] = {}
     cluster, prefixes = _cluster_limit(machine, batch), machine.limits.prefixes
 
     def verdict(command: bytes) -> Verdict:
@@ -46,8 +45,9 @@ def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bo
             growth = checked_growth(machine, call, inf if cluster is None else cluster.quota - cluster.size)
         except (Refused, QuotaExceeded) as error:
             return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
-        prefix = prefixes and prefixes.of_call(call)
-        limits = [limit for limit in (limit_of(prefix) if prefix else None, cluster) if limit is not None]
+        if (prefix := prefixes.of_call(call) if prefixes else "") and prefix not in by_prefix:
+            by_prefix[prefix] = machine.limits.of(prefix)
+        limits = [limit for limit in (by_prefix.get(prefix), cluster) if limit is not None]
         if not all(limit.has_room(growth + limit.pending) for limit in limits) and is_exempt(call):
             return command
         for limit in limits:

@@ -88,6 +88,8 @@ class StateSize:
             self._walk.steps.close()  # its reference cycle would keep the replaced state in memory
         #: The same figures for the running walk.
         self._walk = None
+        #: Whether it is in the middle of copying a container. Await `finish_copy` before the next commands.
+        self.is_copying = False
         self._found_steps = self._started_at = self._started_index = 0
         #: `written` in the middle of the last walk, the bytes since the one before, and the growth for each of them.
         self._seen_at, self._recent_written, self._growth = 0, 0, 1.0
@@ -141,7 +143,8 @@ class StateSize:
         self.accounts.update(self._state())
         self._counted, self._counted_at = int(self.accounts.ledger.total), self.written
         if self.accounts.is_complete:
-            self._measured, self._measured_at, self.is_guess, self._walk = _EMPTY_STATE_BYTES, self.written, False, None
+            self._measured, self._measured_at, self._walk = _EMPTY_STATE_BYTES, self.written, None
+            self.is_guess = self.is_copying = False
 
     def _needs_sample(self) -> bool:
         """Whether the main containers have doubled with items of unknown size. The last walk's pace is then too slow."""
@@ -174,11 +177,6 @@ class StateSize:
         self.limit, self.is_enforced = limit, is_enforced
         self._set_pace()
 
-    @property
-    def is_copying(self) -> bool:
-        """Whether the walk is in the middle of copying a container. Await `finish_copy` before the next commands."""
-        return self._walk is not None and self._walk.is_copying
-
     async def finish_copy(self) -> None:
         """Completes the copy in steps, between which the event loop runs."""
         with suppress(MemoryError):  # the last size stays
@@ -194,7 +192,7 @@ class StateSize:
             return 0.0
         begun = monotonic()
         # If a step raises, the next call starts a new walk.
-        running, self._walk = self._walk, None
+        running, self._walk, self.is_copying = self._walk, None, False
         if running is None:
             running, self._found_steps = SizeWalk(self._state()), 0
             self._started_at, self._started_index = self.written, self._index()
@@ -203,7 +201,7 @@ class StateSize:
             self._found_steps += 1
             self._debt = max(0.0, self._debt - 1)
             if self._found_steps > last_step or monotonic() - begun >= seconds:
-                self._walk = running
+                self._walk, self.is_copying = running, running.is_copying
                 break
         else:
             self._finish(running)

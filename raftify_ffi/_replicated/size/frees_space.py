@@ -14,6 +14,13 @@ if TYPE_CHECKING:
     from ..machine import Machine
 
 
+def _resolved(machine: Machine, path: bytes) -> ResolvedPath:
+    target: ResolvedPath | None = machine.part_methods.get(path)
+    if target is None:
+        machine.part_methods.keep(path, target := ResolvedPath(machine.interface, path), len(path))
+    return target
+
+
 def frees_space(machine: Machine, entry: bytes) -> bool:
     """Returns whether the call is marked as freeing space. An entry that is no valid call is accepted too: it adds
     nothing, and applying it gives the caller the right error.
@@ -23,7 +30,7 @@ def frees_space(machine: Machine, entry: bytes) -> bool:
     interface = machine.interface
     try:
         call = read_call(entry)
-        steps = ResolvedPath(interface, path).steps if (path := bytes(call.path)) else []
+        steps = _resolved(machine, path).steps if (path := bytes(call.path)) else []
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return True
     signature = (steps[-1][0] if steps else interface).layout.commands.get(call.name)

@@ -200,8 +200,12 @@ class ByteTable(TableBacked, Account):
             stored, self._large[number] = _LARGE, self._large[number] | {key: value}
             large_bytes += len(key) + len(value) + _LARGE_OVERHEAD_BYTES
         self._pages[number] = new = b"".join((page[:start], head, stored, page[end:]))
-        if (page_bytes := len(new) - len(page)) or large_bytes:
-            self.charge(name, _PAGE_FACTOR * page_bytes + large_bytes)
+        if growth := _PAGE_FACTOR * (len(new) - len(page)) + large_bytes:
+            self.size += growth  # `charge`, without a call for every write
+            if (ledger := self.ledger) is not None:
+                ledger.total += growth
+                if ledger.by_prefix and self.counts_by_prefix:
+                    ledger.charge_prefix(name, growth)
         self._changes += 1
         if len(new) > _MAX_PAGE_BYTES:
             self._split(number, head[2:] if old is None else b"")

@@ -350,9 +350,10 @@ class GroupedTable(TableBacked):
         return added
 
     def _add_keys(self, name: str, hex_count: bytes) -> None:
-        if self._counts.put(encode_text(name), hex_count, _with_sum, self._counts.next_position, name) is None:
-            self._counts.advance()
-            self._counts.charge("", self.GROUP_BYTES)
+        counts = self._counts
+        if counts.put(name.encode("utf-8", "surrogatepass"), hex_count, _with_sum, counts.next_position, name) is None:
+            counts.advance()
+            counts.charge("", self.GROUP_BYTES)
 
     def pop(self, name: str, key: bytes) -> bytes | None:
         """Removes a key if it exists, and returns its value."""

@@ -213,16 +213,15 @@ class Channels(Replicated):
         """Returns the channel's next messages."""
         chain = [number for number, _, _ in self._chain(name, cursor)]
         # A cursor is ahead of its channel only if the cluster was restored to an earlier state.
-        has_gap = (self.buffer[chain[-1]][1] if chain else self._last(name)) > cursor or cursor > self.channel_head(
-            name
-        )
+        before, head = self.buffer[chain[-1]][1] if chain else self._last(name), self.channel_head(name)
+        has_gap = before > cursor or cursor > head
         messages, size = [], 0
         while chain and size < _MAX_REPLY_BYTES:
             data = self.buffer[cursor := chain.pop()][2] or b""
             messages.append(data)
             size += len(data) + _OVERHEAD_BYTES
         reserve_result("the messages", 0, size)
-        return Delivery(has_gap, messages, cursor if chain else self.channel_head(name))
+        return Delivery(has_gap, messages, cursor if chain else head)
 
     @query
     def channel_page(self, start: str, after: str | None, limit: PageSize) -> list[ChannelInfo]:

@@ -65,14 +65,14 @@ def append(
 ) -> None:
     """Records a change that has been made to `items`, and discards the oldest ones that exceed the limits."""
     changes, versions = history["changes"], history["versions"]
-    versions[name] = versions.get(name, (history["gone"], 0))[0], version
+    versions[name] = versions[name][0] if name in versions else history["gone"], version
     changes[history["oldest"] + len(changes)] = tuple.__new__(Change, (name, key, data, version))  # twice as fast
     size = len(key) + len(data or b"")  # `change.size`, without a call for every write
     history["size"] += size
     if moment._format >= CHECKPOINT_FORMAT:
         # Each change also counts for its share of the limit on their number.
-        history["_checkpoint_room"] -= size + _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES
-        if history["_checkpoint_room"] < 0:
+        history["_checkpoint_room"] = room = history["_checkpoint_room"] - size - _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES
+        if room < 0:
             history["_checkpoint_version"], history["_checkpoint_room"] = version, _MAX_KEPT_BYTES // 2
             moment._changes("newest", ...)
             moment._changes("newest_with_prefix", ...)
@@ -104,7 +104,7 @@ def changes_after(
             complete_to = found[-1].version
             break
         found.append(change)
-        size += change.size
+        size += len(change.key) + len(change.data or b"")
     reserve_result("the changes", len(found), size + len(found) * len(name))
     return Changes(found, complete_to)
 

@@ -126,7 +126,7 @@ class Items(GroupedRows, Replicated):
         return self.groups.view(name, encode_text(key))
 
     def _live(self, record: _Record) -> Item | None:
-        return None if not record or 0 < _deadline_of(record) <= self.passed else _item_of(record)
+        return None if not record or (record[0] & 1 and _deadline_of(record) <= self.passed) else _item_of(record)
 
     def has(self, name: str, key: str) -> bool:
         """Returns whether a key is stored, even if it has expired."""
@@ -166,8 +166,8 @@ class Items(GroupedRows, Replicated):
         if version is None:
             data, version = data
         # If `data` is not bytes, this raises before anything has changed.
-        new = _record(data, version, self.deadline(name, key) or 0.0 if keeps_ttl else 0.0)
-        old = self.groups.put(name, encode_text(key), new, _HEADER_WITH_DEADLINE.size)
+        new = _record(data, version, self.deadline(name, key) or 0.0) if keeps_ttl else _HEADER.pack(2 * version) + data
+        old = self.groups.put(name, key.encode("utf-8", "surrogatepass"), new, _HEADER_WITH_DEADLINE.size)
         if old is not None and not keeps_ttl and (self.fresh or old[0] & 1):
             self._forget_ttl(name, key, old)
         if first and old is None:

@@ -239,7 +239,7 @@ class Dicts(Timed):
                     results.append(REJECTED)
             return results
         # Writes of one key take consecutive odd versions, so they can be stored in one pass.
-        first = self._next_version(1)
+        first = self._next_version(1, self.raft.index)
         versions = range(first, first + 2 * len(sizes), 2)
         self._last_version = versions[-1]
         self._store(name, values, ttls, versions, versions)
@@ -309,14 +309,14 @@ class Dicts(Timed):
             self.write(name, {key: data}, {}, {} if ttl is None else {key: ttl})
         return exists
 
-    def _next_version(self, changes: int) -> int:
+    def _next_version(self, changes: int, index: int) -> int:
         """Reserves versions for a write with this many changes, and returns the last one."""
         if not self._first_version:
             self._last_version = max([self.gone, *(newest for _, newest in self.versions.values())])
             self._first_version = self._last_version + 1
         span = 1 << max(changes - 1, 0).bit_length()
         # Following the log index keeps versions rising after a cluster is restored from a backup.
-        lowest = max(self._last_version, self.raft.index - 1) + span
+        lowest = max(self._last_version, index - 1) + span
         self.__dict__["_last_version"] = version = lowest + (span - lowest) % (2 * span)  # skips `__setattr__`
         return version
 
@@ -334,13 +334,13 @@ class Dicts(Timed):
                     return item.version  # no watched query needs to run again
             elif edit.key not in ttls:
                 keeps_ttl = edit.key
-        if self.raft._format >= CHANGE_VERSION_FORMAT:
+        if (moment := self.raft)._format >= CHANGE_VERSION_FORMAT:
             if None in values.values():
                 values = {key: data for key, data in values.items() if data is not None or self.items.has(name, key)}
-            version = self._next_version(len(values))
+            version = self._next_version(len(values), moment.index)
             self._store(name, values, ttls, repeat(version), range(version - len(values) + 1, version + 1), keeps_ttl)
         else:
-            version = self.raft.index
+            version = moment.index
             self._store(name, values, ttls, repeat(version), repeat(version), keeps_ttl)
         return version
 

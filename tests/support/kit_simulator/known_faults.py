@@ -68,7 +68,7 @@ KNOWN_FAULTS = {
     "changes_share_a_version": KnownFault(
         Dicts,
         "skipped|has not risen|a part of a write",
-        [(kit.Dicts._write, "self.raft._format >= CHANGE_VERSION_FORMAT", "False")],
+        [(kit.Dicts._write, "_format >= CHANGE_VERSION_FORMAT", "_format < 0")],
     ),
     "transaction_reads_twice": KnownFault(
         Dicts,
