@@ -9,10 +9,10 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
-from cluster import one_node
+from cluster import free_addrs, one_node, quick_config
 from msgspec import msgpack
 
-from raftify_ffi import Config, InvalidConfig, RaftServiceClient, Replicated, command
+from raftify_ffi import Config, InvalidConfig, Raft, RaftServiceClient, Replicated, command
 
 MIB = 1 << 20
 TIMEOUT_S = 120
@@ -34,7 +34,7 @@ class Sink(Replicated):
 
 @asynccontextmanager
 async def counting_proxy(addr: str) -> AsyncIterator[tuple[str, list[int]]]:
-    """Yields another address for a node, and the sizes of the chunks that clients have sent to it."""
+    """Yields the address for a node to advertise, and the sizes of the chunks that clients have sent to it."""
     sent: list[int] = []
     connections: list[asyncio.Task[None]] = []
 
@@ -69,12 +69,13 @@ async def shares_of(client: RaftServiceClient) -> dict[str, dict]:
     ],
 )
 async def test_a_burst_is_not_sent_several_times(tmp_path: Path, calls: int, size: int) -> None:
-    data = bytes(size)
+    data, (listen_addr,) = bytes(size), free_addrs(1)
     async with (
-        one_node(tmp_path, Sink(), **SMALL_NODE) as raft,
-        counting_proxy(raft.addr) as (addr, sent),
+        counting_proxy(listen_addr) as (addr, sent),
+        Raft.build(1, addr, Sink(), quick_config(tmp_path, listen_addr=listen_addr, **SMALL_NODE)) as raft,
         RaftServiceClient.connect(addr) as client,
     ):
+        await raft.within(TIMEOUT_S).call(Sink.put, b"")  # waits for the initial state
         # Without a session, a slow machine cannot make the client repeat a command that has timed out.
         entry = msgpack.encode(["Sink", 1, "put", {"data": data}])
         await asyncio.gather(*(client.propose(entry, timeout=TIMEOUT_S) for _ in range(calls)))
