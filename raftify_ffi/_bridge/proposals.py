@@ -188,8 +188,9 @@ class Outbox:
                 self._waiters.expect(waiter, range(at, at + len(its)), self._loop)
                 at += len(its)
             try:
-                self._submit(tokens, commands, timeout_ms)
-                return
+                if self._submit(tokens, commands, timeout_ms, True):
+                    return
+                self._waiters.forget(tokens)
             except RaftError:
                 # The call is all-or-nothing, so retry each part separately.
                 self._waiters.forget(tokens)
@@ -211,7 +212,8 @@ class Outbox:
         tokens = TOKENS.take(len(commands))
         self._waiters.expect(waiter, tokens, self._loop)
         try:
-            self._submit(tokens, commands, timeout_ms)
+            if self._submit(tokens, commands, timeout_ms, not isinstance(waiter, Batch)):
+                return
         except RaftError as error:
             self._waiters.forget(tokens)
             if isinstance(waiter, Batch):
@@ -226,6 +228,11 @@ class Outbox:
             self._refused(waiter, error)
             if not isinstance(error, Exception):
                 raise
+        else:
+            self._waiters.forget(tokens)
+            futures, half = cast("Sequence[asyncio.Future[bytes]]", waiter), len(commands) // 2
+            self._submit_part((futures[:half], commands[:half]), timeout_ms)
+            self._submit_part((futures[half:], commands[half:]), timeout_ms)
 
     def _submit_one(self, future: asyncio.Future[bytes], command: bytes, timeout_ms: int) -> None:
         token = TOKENS.one()
@@ -244,15 +251,20 @@ class Outbox:
             self._measures.failed(error)
         self._loop.call_soon(_fail, waiter, error)
 
-    def _submit(self, tokens: range, commands: Sequence[bytes], timeout_ms: int) -> None:
+    def _submit(self, tokens: range, commands: Sequence[bytes], timeout_ms: int, can_split: bool) -> bool:
+        """Returns False, and submits nothing, if the commands should be split. A node copies those of one call into
+        one buffer, which stays in memory as a whole even if the node has room for only one of them.
+        """
         count = len(commands)
         sizes = array("Q", map(len, commands))
         total = sum(sizes)
+        if total > _MAX_JOINED_BYTES and can_split and self._measures is not None:
+            return False
         # The buffers have to stay alive until the call has copied them.
         if total <= self._route.joined_bytes:
             lens = ffi.cast("uint64_t *", ffi.from_buffer(sizes))
             self._node.call(self._route.propose_row, tokens[0], b"".join(commands), total, lens, count, timeout_ms)
-            return
+            return True
         table = array("Q", bytes(24 * count))
         table[0::3] = array("Q", tokens)
         table[2::3] = sizes
@@ -260,6 +272,7 @@ class Outbox:
         table[1::3] = array("Q", [int(ffi.cast("uintptr_t", buffer)) for buffer in data])
         proposals = ffi.cast("raftify_proposal *", ffi.from_buffer(table))
         self._node.call(lib.raftify_propose_many, proposals, count, timeout_ms)
+        return True
 
     def give_up(self, waiter: asyncio.Future[bytes] | Batch) -> None:
         """Stops the library from retrying a cancelled caller's commands.
