@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
-import shutil
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -51,10 +50,33 @@ def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
                     yield from (int(row.removeprefix(label)) for row in rows if row.startswith(label))
 
 
-def node_disk(directories: Sequence[Path], local_members: int = 1) -> int:
-    """Returns the disk space that a node may use. Its own files are in `directories`, of which the first exists."""
-    used = 0
-    for file in (file for directory in directories for file in directory.rglob("*")):
-        with suppress(OSError):
-            used += file.lstat().st_blocks * 512
-    return used + shutil.disk_usage(directories[0]).free // local_members
+def _existing(path: Path) -> Path:
+    """Returns the path, or the nearest directory above it that exists."""
+    path = Path(os.path.realpath(path))
+    return next((one for one in (path, *path.parents) if os.path.exists(one)), path)
+
+
+def _disk_space(path: Path) -> tuple[int, int] | None:
+    """Returns the size and the free space of a path's file system. None if it does not tell, like an unlimited tmpfs."""
+    try:
+        disk = os.statvfs(_existing(path))
+    except OSError:
+        return None
+    block_bytes, blocks_for_root = disk.f_frsize or disk.f_bsize, disk.f_bfree - disk.f_bavail
+    return ((disk.f_blocks - blocks_for_root) * block_bytes, disk.f_bavail * block_bytes) if disk.f_blocks else None
+
+
+def disk_size(path: Path, local_members: int = 1) -> int:
+    """Returns a member's part of the disk that has this path. It does not depend on how full the disk is, so a database
+    that has fitted once always fits."""
+    space = _disk_space(path)
+    return 1 << 60 if space is None else space[0] // local_members
+
+
+def free_disk(path: Path) -> int | None:
+    space = _disk_space(path)
+    return None if space is None else space[1]
+
+
+def is_same_disk(one: Path, other: Path) -> bool:
+    return _existing(one).stat().st_dev == _existing(other).stat().st_dev

@@ -132,5 +132,22 @@ class DiskPlan:
 
     @property
     def state_quota(self) -> int:
-        """The default quota of an SQL database. A member that receives it holds up to four copies."""
+        """The default quota of an SQL database. A restore or a `VACUUM` holds up to four copies of it."""
         return max(1, self.total // 5)
+
+    @property
+    def max_wal_bytes(self) -> int:
+        return max(1, min(self.total // 16, 1024 * MIB))
+
+    def shares(self) -> dict[str, int]:
+        """The log grows to the size of the database between two snapshots. A restore or a `VACUUM` borrows the shares of
+        the log and of the next snapshot.
+        """
+        quota = self.state_quota
+        return {
+            "database": quota,
+            "snapshots": 2 * quota,
+            "log": quota,
+            "wal": self.max_wal_bytes,
+            "reserve": self.reserve,
+        }

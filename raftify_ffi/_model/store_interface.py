@@ -150,6 +150,8 @@ class Host(NamedTuple):
     set_disk_room: Callable[[DiskRoom | None], None] = lambda room: None
     #: Returns whether the node is low on disk space, so that the store should free what it can.
     is_disk_low: Callable[[], bool] = lambda: False
+    #: A path on the disk whose free space the node watches itself. Empty if it is unknown.
+    log_dir: str = ""
 
 
 class SwitchRequest(NamedTuple):

@@ -249,6 +249,22 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
     def state_size(self) -> int:
         return 0 if self.opened is None else self.opened.size_bytes
 
+    def snapshot_overhead(self) -> int:
+        """Returns the size of the free pages."""
+        opened = self.opened
+        return opened.file.total_bytes - opened.size_bytes if isinstance(opened, PageDatabase) else 0
+
+    def disk_usage(self) -> dict[str, tuple[int | None, int]]:
+        """Returns the limit and the use of the disk, in bytes, for the database, its write-ahead log and temporary files."""
+        if not isinstance(self.opened, PageDatabase):
+            return {}
+        usage, limits = self.opened.file.database.disk_usage(), self._settings.limits
+        return {
+            "database": (None, usage.file_bytes),
+            "wal": (limits.max_wal_bytes, usage.wal_bytes),
+            "temporary_files": (None, usage.temporary_bytes),
+        }
+
     @property
     def in_transaction(self) -> bool:
         return self.opened is not None and self.opened.leader.in_transaction
@@ -261,4 +277,4 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
 
     def interrupt(self) -> None:
         if self.opened is not None:
-            self.opened.leader.is_interrupted = True
+            self.opened.interrupt()

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import sqlite3
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, overload
 
+from .._capacity.host import disk_size
+from .._capacity.plan import DiskPlan
 from .._client.blocking import BlockingClient
 from .._client.client import RaftServiceClient
 from .._errors import Closed, InvalidArgument, InvalidConfig
@@ -18,7 +21,7 @@ from .._node.raft import Raft
 from .client.database import BlockingDatabase, Database
 from .flags import SINGLE_CALLER_FLAG
 from .format import read_command, read_entry
-from .node.limits import DEFAULT_MAX_RESULT_BYTES, WriteLimits
+from .node.limits import DEFAULT_MAX_RESULT_BYTES, DEFAULT_MAX_WAL_BYTES, PlannedSize, WriteLimits
 from .node.open_database import StoreSettings
 from .node.pages.database import PAGES_PREFIX
 from .node_store import SqlNodeStore
@@ -50,7 +53,7 @@ class SqliteStore:
         max_transaction_size: Only for a cluster that still replicates statements: how many bytes of SQL and
             parameters an interactive transaction may have.
         max_wal_bytes: How large the write-ahead log may grow before the node ends the read transactions and queries
-            that keep it from being reset.
+            that keep it from being reset. The default is a sixteenth of the disk, and at most 1 GiB.
         max_result_bytes: How large the result of one statement may be. It stops an endless query before that fills
             the client's disk.
         skip_schema_check: Only for a cluster that still replicates statements: switch to pages even if the bundled
@@ -76,7 +79,7 @@ class SqliteStore:
         max_write_memory: int = 256 << 20,
         max_write_bytes: int = 1 << 30,
         max_transaction_size: int = 15 << 20,
-        max_wal_bytes: int = 1 << 30,
+        max_wal_bytes: int = DEFAULT_MAX_WAL_BYTES,
         max_result_bytes: int = DEFAULT_MAX_RESULT_BYTES,
         skip_schema_check: bool = False,
     ) -> None:
@@ -173,8 +176,11 @@ class SqliteStore:
 
     def __raftify_store__(self) -> SqlNodeStore:
         """Returns the interface through which a node calls this store."""
+        limits = self._limits
+        if isinstance(limits.max_wal_bytes, PlannedSize):
+            limits = dataclasses.replace(limits, max_wal_bytes=DiskPlan(disk_size(self._path)).max_wal_bytes)
         settings = StoreSettings(
-            self._path, self._limits, self._on_connect, self._sqlite, self._versions, self._skip_schema_check
+            self._path, limits, self._on_connect, self._sqlite, self._versions, self._skip_schema_check
         )
         return SqlNodeStore(settings, self.query, self._set_node)
 

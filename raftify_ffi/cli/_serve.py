@@ -9,7 +9,7 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from .._capacity.host import local_members, node_disk, node_memory
+from .._capacity.host import disk_size, local_members, node_memory
 from .._capacity.plan import DiskPlan, MemoryPlan
 from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
@@ -88,7 +88,7 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
 @_option(
     "--state-quota",
     type=Size("none"),
-    help="Reject writes once the state has this size, such as 2GiB, or `none`.  [default: about a third of the memory; with --sql, a fifth of the disk space]",
+    help="Reject writes once the state has this size, such as 2GiB, or `none`.  [default: about a third of the memory; with --sql, a fifth of the disk]",
 )
 @_option("--sql", is_flag=True, help="Serve an SQLite database instead of the kit. Use it on every node.")
 @_option(
@@ -198,11 +198,13 @@ def _serve(
         if "max_proposal_size" not in file:
             config.max_proposal_size = plan.max_proposal_size
             config.validate()
+        disk_plan = DiskPlan(disk_size(database, members))
+        if sql and members > 1:
+            sql_settings.setdefault("max_wal_bytes", disk_plan.max_wal_bytes)
         if state_quota is not None:
             config.state_quota = state_quota
         elif config.state_quota is None:
-            directories = [database.parent, database.parent.with_name(f"node-{node_id}")]
-            config.state_quota = (DiskPlan(node_disk(directories, members)) if sql else plan).state_quota
+            config.state_quota = (disk_plan if sql else plan).state_quota
         store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
         unmap_large_buffers()
         if not sql and plan.is_small:

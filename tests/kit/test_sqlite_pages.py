@@ -294,9 +294,7 @@ async def test_a_request_that_would_fill_the_disk_is_rejected(tmp_path: Path, sm
         assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT_S) == [(20,)]
 
 
-async def test_a_node_stops_if_a_snapshot_cannot_record_its_index(
-    tmp_path: Path, small_disk: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_only_the_snapshot_fails_if_it_cannot_record_its_index(tmp_path: Path, small_disk: Path) -> None:
     path, filler = small_disk / "data.db", small_disk / "filler"
     async with one_node(tmp_path, SqliteStore(path)) as raft:
         await SqliteStore.on(raft).execute("CREATE TABLE t AS SELECT 1", timeout=TIMEOUT_S)
@@ -304,13 +302,12 @@ async def test_a_node_stops_if_a_snapshot_cannot_record_its_index(
             reader.executescript("BEGIN; SELECT * FROM t")  # the write-ahead log now has to grow
             with suppress(OSError):
                 filler.write_bytes(bytes(16 << 20))
-            with suppress(RaftError):
+            with pytest.raises(RaftError, match="disk is full"):
                 for extra in range(100):
                     await raft.set_state_quota((1 << 30) + extra, timeout=TIMEOUT_S)
                     await raft.snapshot()
-            await until(raft.is_finished)
-    assert "stopped, because its store failed" in caplog.text
-    filler.unlink()
+        filler.unlink()
+        await raft.snapshot()
     async with one_node(tmp_path, SqliteStore(path)) as raft:
         await SqliteStore.on(raft).execute("INSERT INTO t VALUES (2)", timeout=TIMEOUT_S)
         assert await SqliteStore.on(raft).query("SELECT * FROM t", timeout=TIMEOUT_S) == [(1,), (2,)]

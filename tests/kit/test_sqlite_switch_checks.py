@@ -18,6 +18,7 @@ from sqlite_clusters import TIMEOUT_S, pages_of
 from sqlite_store import opened
 
 from raftify_ffi import InvalidConfig, Refused
+from raftify_ffi._capacity.plan import DiskPlan
 from raftify_ffi._model.store_interface import SwitchRequest
 from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
 from raftify_ffi.kit import SqliteStore
@@ -183,17 +184,17 @@ async def test_the_disk_needs_room_for_the_copies_of_each_member_on_it(
     limit_free_space(monkeypatch, free := {})
 
     async def fits(megabytes: int, members: int = 3) -> bool:
-        free[tmp_path / "node-1"] = megabytes * 10**6
+        free[tmp_path / "node-1"] = megabytes * 10**6 + DiskPlan(1 << 40).reserve
         blocker = await blocker_of(path, monkeypatch, members)
         assert not blocker or "free some disk space" in blocker
         return not blocker
 
-    assert [await fits(34), await fits(36), await fits(14, 1), await fits(16, 1)] == [False, True, False, True]
+    assert [await fits(29), await fits(31), await fits(9, 1), await fits(11, 1)] == [False, True, False, True]
     (snapshots := tmp_path / "node-1" / "snapshots").mkdir()
     (snapshots / "1.snapshot").write_bytes(path.read_bytes())
-    assert [await fits(24), await fits(26)] == [False, True]
+    assert [await fits(19), await fits(21)] == [False, True]
     (tmp_path / "node-2").mkdir()
-    assert [await fits(49), await fits(52)] == [False, True]
+    assert [await fits(39), await fits(42)] == [False, True]
 
 
 def test_the_override_must_be_a_boolean() -> None:

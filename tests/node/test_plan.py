@@ -1,15 +1,12 @@
 """The plan fits into every node, and follows the limits that the machine sets."""
 
-import random
-import shutil
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from raftify_ffi import Config
-from raftify_ffi._capacity.host import cgroup_limits, node_disk
-from raftify_ffi._capacity.plan import MemoryPlan
+from raftify_ffi._capacity.host import cgroup_limits
+from raftify_ffi._capacity.plan import DiskPlan, MemoryPlan
 from raftify_ffi._model.native_config import NativeConfig
 
 MIB = 1 << 20
@@ -65,10 +62,15 @@ def test_cgroup_limits(tmp_path: Path, groups: str, files: dict[str, str], expec
     assert list(cgroup_limits(tmp_path)) == expected
 
 
-def test_the_disk_space_does_not_shrink_as_the_database_grows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    directories, free = [tmp_path, tmp_path / "absent"], 10 << 20
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
-    assert (node_disk(directories), node_disk(directories, 2)) == (10 << 20, 5 << 20)
-    (tmp_path / "data.db").write_bytes(random.randbytes(5 << 20))
-    free -= (tmp_path / "data.db").stat().st_blocks * 512
-    assert node_disk(directories) == 10 << 20
+def test_the_shares_of_the_disk_add_up_to_less_than_the_whole() -> None:
+    for total in (int(256 * MIB * 1.01**step) for step in range(1200)):
+        plan = DiskPlan(total)
+        assert min(plan.shares().values()) > 0 and sum(plan.shares().values()) < total
+        # A VACUUM has the file, a snapshot, its entries and the write-ahead log. It leaves half of the reserve free, and
+        # a node that is low on space keeps as much of its older log.
+        assert plan.state_quota * 4.1 + plan.reserve < total
+
+
+def test_a_large_disk_keeps_the_defaults_of_earlier_releases() -> None:
+    plan = DiskPlan(20 << 30)
+    assert (plan.state_quota, plan.max_wal_bytes, plan.reserve) == (4 << 30, 1 << 30, 256 * MIB)

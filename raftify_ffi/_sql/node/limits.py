@@ -28,6 +28,13 @@ DEFAULT_MAX_RESULT_BYTES: Final = 4 << 30
 DEADLINE_PASSED: Final = "did not finish before the caller's deadline; pass a larger timeout="
 
 
+class PlannedSize(int):
+    """The default of a setting, which the plan lowers on a small machine."""
+
+
+DEFAULT_MAX_WAL_BYTES: Final[int] = PlannedSize(1 << 30)
+
+
 @dataclass(frozen=True)
 class WriteLimits:
     """The settings of an `SqliteStore` that limit writes and queries."""
@@ -44,7 +51,7 @@ class WriteLimits:
     def __post_init__(self) -> None:
         for name, value in vars(self).items():
             is_time = name.endswith("timeout")
-            if type(value) not in ((int, float) if is_time else (int,)) or not 0 < value < math.inf:
+            if type(value) not in ((int, float) if is_time else (int, PlannedSize)) or not 0 < value < math.inf:
                 wanted = "a positive number of seconds" if is_time else "a positive integer, in bytes"
                 raise InvalidConfig(f"{name} must be {wanted}, not {value!r}", field=name, value=value)
 

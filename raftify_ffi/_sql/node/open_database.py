@@ -64,6 +64,9 @@ class OpenDatabase(ABC):
     @abstractmethod
     async def _close_file(self) -> None: ...
 
+    def interrupt(self) -> None:
+        self.leader.is_interrupted = True
+
     def _committed(self, tables: set[str] | None) -> None:
         """Called with the written tables, or None if anything may have changed."""
         self._watches.committed(tables)

@@ -10,6 +10,8 @@ use crate::storage;
 
 /// The largest batch that is applied on the event loop.
 const QUICK_MAX_PAGES: u64 = 512;
+/// A transaction on the file ends at the entry that exceeds this, so the pages of its earlier entries stay in memory.
+const MAX_BUFFERED_PAGES: u64 = 1024;
 
 /// Encodes the note of an entry: `[pages, tables]`. The tables are nil if the schema has changed. Notes are stored in
 /// logs, so later releases may only append items.
@@ -23,21 +25,28 @@ fn read_note(note: &[u8]) -> Result<(u64, Vec<&str>)> {
     Ok((pages, (0..note.array()?).map(|_| note.text()).collect::<Result<_>>()?))
 }
 
-fn is_quick(database: &storage::Database, entries: &[(u64, &[u8])]) -> bool {
-    let pages_of = |entry: &[u8]| Some(read_note(storage::outcome(entry).ok()?.note).ok()?.0);
-    let mut commands = entries.iter().filter(|(_, entry)| !entry.is_empty());
-    let pages = commands.try_fold(0_u64, |sum, (_, entry)| sum.checked_add(pages_of(entry)?));
-    pages.is_some_and(|pages| pages <= QUICK_MAX_PAGES)
-        && database.status().staged_bytes == 0
-        && !database.is_checkpoint_overdue()
+/// Returns how many pages an entry changes at most. A fragment changes none by itself.
+fn pages_of(entry: &[u8]) -> Option<u64> {
+    let mut note = Decoder(storage::outcome(entry).ok()?.note);
+    note.array().and_then(|_| note.unsigned()).ok()
 }
 
-/// Returns `[results, tables, used_bytes, changed_at]`.
+/// Applies the first entries of a batch, or all of them if it `must_be_quick`. Returns `[results, tables, used_bytes,
+/// changed_at]`.
 pub fn apply(database: &Database, entries: &[(u64, &[u8])], must_be_quick: bool) -> Result<Vec<u8>> {
-    if must_be_quick && !is_quick(&database.storage, entries) {
+    let (mut count, mut pages, mut has_fragments) = (0, 0_u64, database.storage.status().staged_bytes > 0);
+    for (_, entry) in entries {
+        let changed = if entry.is_empty() { Some(0) } else { pages_of(entry) };
+        (count, pages) = (count + 1, pages.saturating_add(changed.unwrap_or(0)));
+        has_fragments |= changed.is_none();
+        if pages > MAX_BUFFERED_PAGES {
+            break;
+        }
+    }
+    if must_be_quick && (pages > QUICK_MAX_PAGES || has_fragments || database.storage.is_checkpoint_overdue()) {
         return Err(Error::Stopped(Stop::NeedsThread));
     }
-    let outcomes = database.storage.apply(entries)?;
+    let outcomes = database.storage.apply(entries.get(..count).unwrap_or(entries), pages)?;
     let (mut out, mut tables, mut changed_at) = (Vec::new(), Some(BTreeSet::new()), 0);
     out.array(4).array(outcomes.len());
     for ((index, _), outcome) in entries.iter().zip(outcomes) {

@@ -5,7 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{c_int, c_void};
-use std::path::Path;
 use std::ptr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -13,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::error::{Error, Result, Stop};
 use super::rules::{Access, Effects};
+use crate::storage::Disk;
 
 /// How long a call may block the event loop, and the size of the largest value that it may build.
 const QUICK_TIME_LIMIT: Duration = Duration::from_millis(5);
@@ -39,7 +39,7 @@ pub struct Call<'a> {
     pub memory_left: Cell<i64>,
     until_poll: Cell<i64>,
     /// Where a query's temporary files go, and how many more bytes they may have.
-    pub directory: RefCell<Option<Arc<Path>>>,
+    pub disk: RefCell<Option<Arc<Disk>>>,
     pub bytes_left: Cell<u64>,
     /// The connection's `total_changes()` when the transaction began.
     pub earlier_changes: Cell<i64>,
@@ -93,7 +93,7 @@ impl<'a> Call<'a> {
             deadline: Cell::new(None),
             memory_left: Cell::new(i64::MAX / 2),
             until_poll: Cell::new(POLL_INTERVAL_BYTES),
-            directory: RefCell::new(None),
+            disk: RefCell::new(None),
             bytes_left: Cell::new(u64::MAX),
             earlier_changes: Cell::new(0),
             is_limited: Cell::new(true),

@@ -1,8 +1,5 @@
 //! A connection that answers queries from the committed file.
 
-use std::path::Path;
-use std::sync::Arc;
-
 use rusqlite::ffi;
 
 use super::call::{Call, QUICK_MAX_BYTES};
@@ -21,7 +18,6 @@ use crate::storage;
 const MAX_RESULT_BYTES: u64 = (64 << 20) - 4096;
 
 pub struct Reader {
-    directory: Option<Arc<Path>>,
     connection: Connection,
 }
 
@@ -62,7 +58,6 @@ impl Reader {
         db.execute("PRAGMA query_only = ON", &[])?;
         let memory = limits.memory_bytes.saturating_add(MAX_RESULT_BYTES);
         Ok(Reader {
-            directory: database.storage.path().parent().map(Arc::from),
             connection: Connection::new(db, database, Access::Read, memory, limits.value_bytes.max(MAX_RESULT_BYTES))?,
         })
     }
@@ -70,7 +65,7 @@ impl Reader {
     fn guarded<T>(&mut self, call: &Call<'_>, body: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
         let connection = &mut self.connection;
         connection.database.storage.check()?;
-        call.directory.replace(self.directory.clone());
+        call.disk.replace(Some(connection.database.storage.disk().clone()));
         call.bytes_left.set(connection.database.limits.write_bytes);
         let keeps_snapshot = connection.db.in_transaction() || connection.cursor.is_some();
         let refreshed = if keeps_snapshot { Ok(false) } else { connection.refresh() };

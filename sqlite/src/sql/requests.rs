@@ -80,7 +80,8 @@ fn open(request: &mut Decoder<'_>) -> Result<Vec<u8>> {
         fragment_bytes: request.unsigned()? as usize,
         entry_bytes: request.unsigned()? as usize,
     };
-    let options = storage::Options { max_wal_bytes: request.unsigned()?, ..Default::default() };
+    let (max_wal_bytes, reserve_bytes) = (request.unsigned()?, request.unsigned()?);
+    let options = storage::Options { max_wal_bytes, reserve_bytes, ..Default::default() };
     let storage = storage::Database::open(path, options)?;
     let backup = storage.backup().map(|path| path.as_os_str().as_bytes().to_vec());
     let number = handles::insert(Object::Database(Database::new(storage, limits)));
@@ -102,6 +103,14 @@ fn on_database(database: &Database, name: &str, request: &mut Decoder<'_>) -> Re
             return Ok(encoded(|out| numbers.into_iter().fold(out.array(numbers.len()), Encode::unsigned)));
         }
         "is_checkpoint_overdue" => return Ok(encoded(|out| out.boolean(storage.is_checkpoint_overdue()))),
+        "is_wal_full" => return Ok(encoded(|out| out.boolean(storage.is_wal_full()))),
+        "disk_usage" => {
+            let usage = storage.disk_usage();
+            return Ok(encoded(|out| {
+                out.array(6).unsigned(usage.file_bytes).unsigned(usage.wal_bytes).unsigned(usage.temporary_bytes);
+                out.boolean(usage.is_wal_too_large).boolean(usage.is_wal_pinned).boolean(usage.is_waiting)
+            }));
+        }
         "writer" => return Ok(created(Exclusive::Writer(Box::new(Writer::open(database.clone())?)))),
         "reader" => return Ok(created(Exclusive::Reader(Box::new(Reader::open(database.clone())?)))),
         "restore" => return Ok(created(Exclusive::Restore(Some((Box::new(storage.restore()?), database.clone()))))),
@@ -112,9 +121,13 @@ fn on_database(database: &Database, name: &str, request: &mut Decoder<'_>) -> Re
             return Ok(encoded(|out| out.array(3).unsigned(number).unsigned(applied).unsigned(pages)));
         }
         "check" => storage.check()?,
+        "wait_if_full" => storage.wait_if_full(request.boolean()?),
+        "require_room_to_restore" => storage.require_room_to_restore(request.blob()?)?,
         "reached" => storage.reached(request.unsigned()?)?,
         "adopt" => storage.adopt(request.unsigned()?).map(|()| database.schema_changed())?,
-        "empty_wal" => storage.empty_wal(&mut || database.waits_for_readers.store(true, Ordering::Relaxed))?,
+        "empty_wal" => {
+            storage.empty_wal(request.boolean()?, &mut || database.waits_for_readers.store(true, Ordering::Relaxed))?
+        }
         "has_waited_for_readers" => {
             return Ok(encoded(|out| out.boolean(database.waits_for_readers.swap(false, Ordering::Relaxed))))
         }
@@ -187,6 +200,7 @@ fn on_writer(writer: &mut Writer, call: &Call<'_>, name: &str, request: &mut Dec
     match name {
         "next_entry" => return Ok(writer.next_entry()?),
         "rollback" => writer.roll_back(),
+        "limit_disk" => writer.disk_limit = (request.unsigned()?, request.boolean()?),
         "start_round" => writer.start_round(),
         "discard" => writer.discard(),
         _ => return Ok(on_connection(writer.as_mut(), name, request)?),

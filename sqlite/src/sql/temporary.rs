@@ -4,9 +4,7 @@
 //! This is SQLite's default VFS. It passes all other files to the system's.
 
 use std::ffi::{c_char, c_int, c_void};
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::OnceLock;
 use std::{ptr, slice};
 
@@ -14,10 +12,8 @@ use rusqlite::ffi::{self, sqlite3_file};
 
 use super::call::with_current;
 use super::error::{Error, Result, Stop};
-use crate::storage::spare_bytes;
+use crate::storage::{Purpose, TemporaryFile};
 
-/// A file's growth between two checks of the disk.
-const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 const NO_SPACE: &str = "the query's temporary files would fill the node's disk; ask for less, or free some disk space";
 
 pub fn install() -> Result<()> {
@@ -47,8 +43,7 @@ static SYSTEM_OPEN: OnceLock<Open> = OnceLock::new();
 #[repr(C)]
 struct Handle {
     base: sqlite3_file,
-    file: File,
-    len: u64,
+    file: TemporaryFile,
 }
 
 static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
@@ -80,14 +75,15 @@ unsafe extern "C" fn open(
     flags: c_int,
     out_flags: *mut c_int,
 ) -> c_int {
-    let create = || with_current(|call| call.directory.borrow().as_deref().map(tempfile::tempfile_in)).flatten();
+    let create =
+        || with_current(|call| Some(TemporaryFile::create(call.disk.borrow().as_ref()?, Purpose::Query))).flatten();
     // SAFETY: these are SQLite's arguments. It provides `szOsFile` aligned bytes for the handle, and calls no method if
     // the method table is NULL.
     unsafe {
         (*handle).pMethods = ptr::null();
         match (name.is_null().then(create).flatten(), SYSTEM_OPEN.get()) {
             (Some(Ok(file)), _) => {
-                handle.cast::<Handle>().write(Handle { base: sqlite3_file { pMethods: &METHODS }, file, len: 0 });
+                handle.cast::<Handle>().write(Handle { base: sqlite3_file { pMethods: &METHODS }, file });
                 if let Some(out_flags) = out_flags.as_mut() {
                     *out_flags = flags;
                 }
@@ -107,23 +103,22 @@ impl Handle {
         unsafe { &mut *handle.cast() }
     }
 
-    /// Counts a change in size, and returns whether it is within the limit and leaves the node enough disk space.
-    fn resize(&mut self, len: u64) -> bool {
-        let old = std::mem::replace(&mut self.len, len);
-        let fits = with_current(|call| {
-            let left = call.bytes_left.get().saturating_add(old).checked_sub(len);
-            call.bytes_left.set(left.unwrap_or_else(|| {
-                call.stop(Stop::Bytes);
-                0
-            }));
-            let is_due = len / CHECK_INTERVAL_BYTES > old / CHECK_INTERVAL_BYTES;
-            let is_full = is_due && call.directory.borrow().as_deref().is_some_and(|path| spare_bytes(path) == 0);
-            if is_full {
+    /// Changes the file, unless the result would exceed `max_write_bytes`.
+    fn resize(&self, len: u64, change: impl FnOnce(&TemporaryFile) -> io::Result<()>) -> c_int {
+        let old = self.file.size_bytes();
+        let left = |len: u64| with_current(|call| call.bytes_left.get().saturating_add(old).checked_sub(len));
+        if left(len) == Some(None) {
+            with_current(|call| call.stop(Stop::Bytes));
+            return ffi::SQLITE_FULL;
+        }
+        let (code, left) = (code(change(&self.file)), left(self.file.size_bytes()).flatten());
+        with_current(|call| {
+            call.bytes_left.set(left.unwrap_or(0));
+            if code == ffi::SQLITE_FULL {
                 call.refuse(Error::operational(NO_SPACE));
             }
-            left.is_some() && !is_full
         });
-        fits.unwrap_or(true)
+        code
     }
 }
 
@@ -138,7 +133,7 @@ fn code(result: io::Result<()>) -> c_int {
 
 unsafe extern "C" fn close(handle: *mut sqlite3_file) -> c_int {
     // SAFETY: SQLite closes an open file once.
-    unsafe { handle.cast::<Handle>().read() }.resize(0);
+    unsafe { handle.cast::<Handle>().read() }.resize(0, |file| file.set_len(0));
     ffi::SQLITE_OK
 }
 
@@ -148,28 +143,25 @@ unsafe extern "C" fn read(handle: *mut sqlite3_file, buffer: *mut c_void, length
         buffer.cast::<u8>().write_bytes(0, length as usize);
         (Handle::of(handle), slice::from_raw_parts_mut(buffer.cast(), length as usize))
     };
-    code(handle.file.read_exact_at(buffer, offset as u64))
+    code(handle.file.read(offset as u64, buffer))
 }
 
 unsafe extern "C" fn write(handle: *mut sqlite3_file, bytes: *const c_void, length: c_int, offset: i64) -> c_int {
     // SAFETY: SQLite passes an open file, and this many bytes.
     let (handle, bytes) = unsafe { (Handle::of(handle), slice::from_raw_parts(bytes.cast(), length as usize)) };
-    if !handle.resize(handle.len.max(offset as u64 + length as u64)) {
-        return ffi::SQLITE_FULL;
-    }
-    code(handle.file.write_all_at(bytes, offset as u64))
+    let len = handle.file.size_bytes().max(offset as u64 + length as u64);
+    handle.resize(len, |file| file.write(offset as u64, bytes))
 }
 
 unsafe extern "C" fn truncate(handle: *mut sqlite3_file, len: i64) -> c_int {
     // SAFETY: SQLite passes an open file.
     let handle = unsafe { Handle::of(handle) };
-    handle.resize(len as u64);
-    code(handle.file.set_len(len as u64))
+    handle.resize(len as u64, |file| file.set_len(len as u64))
 }
 
 unsafe extern "C" fn file_size(handle: *mut sqlite3_file, size: *mut i64) -> c_int {
     // SAFETY: SQLite passes an open file, and a place for the answer.
-    unsafe { *size = Handle::of(handle).len as i64 };
+    unsafe { *size = Handle::of(handle).file.size_bytes() as i64 };
     ffi::SQLITE_OK
 }
 

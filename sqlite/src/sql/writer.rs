@@ -11,7 +11,7 @@ use super::command::Command;
 use super::connection::{Connection, Database};
 use super::error::{Error, Failure, Reply, Result, Stop};
 use super::functions::define_total_changes;
-use super::msgpack::{encoded, nothing, Encode};
+use super::msgpack::{encoded, nothing, Encode, Value};
 use super::raw::{Db, Statement};
 use super::rules::{Access, Effects, SETTING_PRAGMAS};
 use super::statements::{self, Answer, Statements};
@@ -55,6 +55,10 @@ pub struct Writer {
     /// Whether the overlay may have a schema that the file will never get.
     has_own_schema: bool,
     has_own_settings: bool,
+    /// Whether a `VACUUM` has turned the journal off.
+    lacks_journal: bool,
+    /// The disk space that the members have for the next writes, and whether those free space.
+    pub disk_limit: (u64, bool),
 }
 
 impl AsMut<Connection> for Writer {
@@ -79,6 +83,8 @@ impl Writer {
             may_batch: None,
             has_own_schema: false,
             has_own_settings: false,
+            lacks_journal: false,
+            disk_limit: (u64::MAX, false),
         })
     }
 
@@ -177,6 +183,7 @@ impl Writer {
     }
 
     fn limit_size(&self, max_size: Option<u64>) {
+        self.overlay.limit_disk(self.disk_limit.0, self.disk_limit.1);
         if let Some(bytes) = max_size {
             self.overlay.limit_size(bytes);
         }
@@ -232,6 +239,10 @@ impl Writer {
             self.may_batch = None;
         }
         self.overlay.begin(db.connection(), self.connection.database.limits.write_bytes)?;
+        if self.lacks_journal {
+            db.execute("PRAGMA main.journal_mode = DELETE", &[])?;
+            self.lacks_journal = false;
+        }
         if self.has_own_settings {
             SETTING_PRAGMAS.iter().try_for_each(|name| db.execute(&format!("PRAGMA {name} = OFF"), &[]).map(drop))?;
             self.has_own_settings = false;
@@ -285,6 +296,14 @@ impl Writer {
         }
         self.transaction.effects.changes_schema = true; // it can change row ids
         self.connection.invalidate();
+        if self.overlay.check_rewrite(self.overlay.used_bytes()?).is_err() {
+            // This fails if a table of the application has the name `dbstat`.
+            self.overlay.check_rewrite(self.content_bytes().unwrap_or(0))?;
+            call.check()?;
+        }
+        // The overlay can undo it, and a journal would be another copy of the database.
+        self.lacks_journal = true;
+        self.connection.db.execute("PRAGMA main.journal_mode = OFF", &[])?;
         self.connection.db.execute("VACUUM", &[])?;
         call.check()?;
         call.lift_limits();
@@ -292,6 +311,14 @@ impl Writer {
         result.array(command.count);
         (0..command.count).for_each(|_| Answer::empty().append_to(&mut result, !command.is_from_old_client));
         self.first_entry(result)
+    }
+
+    /// Returns the least size that the database can have after a `VACUUM`. It reads every page.
+    fn content_bytes(&self) -> Result<u64> {
+        let sql = "SELECT sum(pgsize - unused - 12) FROM dbstat('main') WHERE pagetype <> 'internal'";
+        let mut sum = self.connection.db.prepare(sql)?;
+        sum.step()?;
+        Ok(if let Value::Integer(bytes) = sum.column(0)? { bytes.try_into().unwrap_or(0) } else { 0 })
     }
 
     fn finish(&mut self, call: &Call<'_>, result: Vec<u8>) -> Result<Vec<u8>> {

@@ -1,5 +1,7 @@
 //! Applies a batch of entries to the committed file, in one transaction.
 
+use std::mem;
+
 use super::entry::{self, malformed, Commit, Entry, Header};
 use super::error::{Error, Result};
 use super::file::CommittedFile;
@@ -12,21 +14,27 @@ pub(super) struct Staged {
     spill: Spill,
     bytes: Scratch,
     lengths: Vec<usize>,
+    /// Whether applying frees each fragment's disk space as it goes. It cannot be repeated then.
+    pub(super) is_released: bool,
 }
 
 impl Staged {
     pub(super) fn new(spill: Spill) -> Self {
-        Staged { bytes: Scratch::new(spill.clone()), lengths: Vec::new(), spill }
+        Staged { bytes: Scratch::new(spill.clone()), lengths: Vec::new(), is_released: false, spill }
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
         self.bytes.len()
     }
 
-    pub(super) fn clear(&mut self) {
-        if !self.lengths.is_empty() {
-            *self = Staged::new(self.spill.clone());
-        }
+    /// Removes the fragments, and returns them if there were any.
+    pub(super) fn clear(&mut self) -> Option<Staged> {
+        (!self.lengths.is_empty()).then(|| mem::replace(self, Staged::new(self.spill.clone())))
+    }
+
+    fn truncate(&mut self, count: usize) -> Result<()> {
+        self.lengths.truncate(count);
+        Ok(self.bytes.set_len(self.lengths.iter().sum::<usize>() as u64)?)
     }
 
     fn push(&mut self, fragment: &[u8]) -> Result<()> {
@@ -40,6 +48,9 @@ impl Staged {
         for &length in &self.lengths {
             fragment.resize(length, 0);
             self.bytes.read(offset, &mut fragment)?;
+            if self.is_released {
+                self.bytes.release(offset, offset + length as u64);
+            }
             visit(&Entry::decode(&fragment)?)?;
             offset += length as u64;
         }
@@ -47,12 +58,30 @@ impl Staged {
     }
 }
 
-/// Returns the header of each entry, or `None` for an empty command. After an error, nothing has been committed, but
-/// `file` no longer describes the disk.
+/// Returns the header of each entry, or `None` for an empty command. After an error, nothing has been committed, and the
+/// same fragments are staged as before, but `file` must be rolled back.
 pub(super) fn apply<'a>(
     file: &mut CommittedFile,
     staged: &mut Staged,
     entries: &[(u64, &'a [u8])],
+) -> Result<Vec<Option<Header<'a>>>> {
+    let (count, mut earlier) = (staged.lengths.len(), None);
+    let clear = |staged: &mut Staged| earlier = earlier.take().or(staged.clear());
+    let headers = apply_entries(file, staged, entries, clear);
+    if headers.is_err() {
+        if let Some(earlier) = earlier {
+            *staged = earlier;
+        }
+        staged.truncate(count)?;
+    }
+    headers
+}
+
+fn apply_entries<'a>(
+    file: &mut CommittedFile,
+    staged: &mut Staged,
+    entries: &[(u64, &'a [u8])],
+    mut clear: impl FnMut(&mut Staged),
 ) -> Result<Vec<Option<Header<'a>>>> {
     file.begin()?;
     let mut batch = Batch { file, changed: PageMap::new(staged.spill.clone()), is_last: false, previous: 0 };
@@ -61,13 +90,13 @@ pub(super) fn apply<'a>(
         let entry = if bytes.is_empty() { None } else { Some(Entry::decode(bytes)?) };
         headers.push(entry.as_ref().map(|entry| entry.header));
         let Some(entry) = entry else {
-            staged.clear();
+            clear(staged);
             applied = Some(index);
             continue;
         };
         let Header { position, base, commit } = entry.header;
         if position == 0 {
-            staged.clear();
+            clear(staged);
         }
         if position as usize != staged.lengths.len() {
             return Err(Error::damaged(format!("an earlier part of the transaction at log index {index} is missing")));
@@ -81,7 +110,7 @@ pub(super) fn apply<'a>(
         };
         (batch.is_last, batch.previous) = (headers.len() == entries.len(), 0);
         staged.for_each(|fragment| batch.patch(fragment, &commit))?;
-        staged.clear();
+        clear(staged);
         batch.patch(&entry, &commit)?;
         batch.end_transaction(index, &commit)?;
         schema_changed |= commit.schema_changed;

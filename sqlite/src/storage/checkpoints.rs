@@ -5,10 +5,13 @@
 //! load. So once the WAL is large, applying waits for one checkpoint. To keep that one short, several others run back to
 //! back before it. Each moves only the pages written during the previous one.
 //!
-//! A reader also prevents the reset. So once the WAL exceeds `max_wal_bytes`, applying waits while the node ends its own
-//! readers and truncates it.
+//! A reader also prevents the reset. So once the WAL is full, applying waits while the node ends its own readers and
+//! truncates it. It is full above `max_wal_bytes`, or sooner if the disk is running short.
 
-use std::path::Path;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -16,14 +19,16 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{ErrorCode, Row};
 
+use super::damage::with_suffix;
+use super::disk::Disk;
 use super::error::Result;
 use super::failure::Failure;
-use super::lock;
 use super::page::PAGE_BYTES;
 use super::pager::{Pager, BUSY_TIMEOUT};
+use super::{lock, locks};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The WAL size (64 MB) above which applying waits for it to be emptied.
+/// The WAL size (64 MB) above which applying waits for it to be emptied, unless half of `max_wal_bytes` is less.
 const LARGE_WAL_PAGES: u64 = 16384;
 /// The WAL size (256 MB) above which applying waits however long it takes, because the disk is too busy for a short
 /// checkpoint.
@@ -61,8 +66,26 @@ struct Progress {
     pages: u64,
     /// The size above which the WAL is large. It is raised while a reader keeps pages from being moved.
     large_pages: u64,
-    /// The size above which the WAL is full. It is raised if a reader cannot be ended.
-    full_pages: u64,
+    wal: Wal,
+}
+
+/// The last measurement of the WAL's file.
+#[derive(Clone, Copy)]
+pub(super) struct Wal {
+    pub(super) bytes: u64,
+    limit_bytes: u64,
+    /// Its size when a reader could not be ended, or 0. The next attempt comes once it has grown by the limit again.
+    pub(super) pinned_bytes: u64,
+}
+
+impl Wal {
+    pub(super) fn exceeds_limit(&self) -> bool {
+        self.bytes > self.limit_bytes
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes > self.limit_bytes.saturating_add(self.pinned_bytes)
+    }
 }
 
 struct Worker {
@@ -70,12 +93,26 @@ struct Worker {
     /// end, which blocks the Raft log on the same disk until all pages are written.
     pagers: Mutex<(Pager, Pager)>,
     progress: Mutex<Progress>,
-    max_pages: u64,
+    path: PathBuf,
+    disk: Arc<Disk>,
+    max_bytes: u64,
+    large_pages: u64,
     failure: Arc<Failure>,
 }
 
 impl Worker {
+    fn measure(&self) -> Wal {
+        let bytes = fs::metadata(with_suffix(&self.path, "-wal")).map_or(0, |file| file.len());
+        let reserve = self.disk.reserve_bytes();
+        let limit_bytes =
+            if self.disk.is_tight(reserve / 2) { self.max_bytes.min(reserve / 4) } else { self.max_bytes };
+        let wal = &mut lock(&self.progress).wal;
+        *wal = Wal { bytes, limit_bytes, pinned_bytes: if bytes < wal.pinned_bytes { 0 } else { wal.pinned_bytes } };
+        *wal
+    }
+
     fn run_if_written(&self) {
+        self.measure();
         {
             let mut progress = lock(&self.progress);
             progress.is_running = std::mem::take(&mut progress.is_written);
@@ -117,8 +154,7 @@ impl Worker {
         let mut progress = lock(&self.progress);
         progress.took = started.elapsed();
         progress.pages = pages.into();
-        progress.full_pages = progress.full_pages.min(progress.pages + self.max_pages);
-        progress.large_pages = if moved == pages { LARGE_WAL_PAGES } else { LARGE_WAL_PAGES.max(2 * progress.pages) };
+        progress.large_pages = if moved == pages { self.large_pages } else { self.large_pages.max(2 * progress.pages) };
         Ok(())
     }
 }
@@ -127,11 +163,21 @@ pub(super) struct Checkpoints {
     worker: Arc<Worker>,
     /// The thread ends when the sender is dropped.
     thread: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
+    /// The database file, once [`Self::allocate`] has needed it.
+    file: Mutex<Option<File>>,
 }
 
 impl Checkpoints {
-    pub(super) fn start(path: &Path, max_wal_bytes: u64, failure: Arc<Failure>) -> Result<Self> {
-        let max_pages = max_wal_bytes / PAGE_BYTES as u64;
+    /// `writer` is the connection that applies entries.
+    pub(super) fn start(
+        path: &Path,
+        writer: &Pager,
+        max_bytes: u64,
+        disk: Arc<Disk>,
+        failure: Arc<Failure>,
+    ) -> Result<Self> {
+        let large_pages = LARGE_WAL_PAGES.min(max_bytes / 2 / PAGE_BYTES as u64);
+        writer.db.execute_batch(&format!("PRAGMA journal_size_limit = {}", large_pages * PAGE_BYTES as u64))?;
         let worker = Arc::new(Worker {
             pagers: Mutex::new((Pager::open(path, BUSY_TIMEOUT)?, Pager::open(path, BUSY_TIMEOUT)?)),
             progress: Mutex::new(Progress {
@@ -139,12 +185,16 @@ impl Checkpoints {
                 is_running: false,
                 took: Duration::ZERO,
                 pages: 0,
-                large_pages: LARGE_WAL_PAGES,
-                full_pages: max_pages,
+                large_pages,
+                wal: Wal { bytes: 0, limit_bytes: max_bytes, pinned_bytes: 0 },
             }),
-            max_pages,
+            path: path.into(),
+            disk,
+            max_bytes,
+            large_pages,
             failure,
         });
+        worker.measure();
         let (open, closed) = mpsc::channel();
         let background = worker.clone();
         let thread = thread::Builder::new().name("raftify-sqlite".into()).spawn(move || {
@@ -152,50 +202,81 @@ impl Checkpoints {
                 background.run_if_written();
             }
         })?;
-        Ok(Checkpoints { worker, thread: Some((open, thread)) })
+        Ok(Checkpoints { worker, thread: Some((open, thread)), file: Mutex::default() })
     }
 
     pub(super) fn written(&self) {
         lock(&self.worker.progress).is_written = true;
     }
 
+    pub(super) fn measure(&self) -> Wal {
+        self.worker.measure()
+    }
+
+    /// Returns the disk space that the database file has.
+    pub(super) fn file_bytes(&self) -> u64 {
+        fs::metadata(&self.worker.path).map_or(0, |file| file.len().max(file.blocks().saturating_mul(512)))
+    }
+
+    /// Sets space aside for the database file to grow to this size. Otherwise the disk could fill up while the new pages
+    /// are in the WAL, and no checkpoint could ever free that. Fails only if the disk is full.
+    pub(super) fn allocate(&self, bytes: u64) -> io::Result<()> {
+        #[cfg(target_os = "linux")]
+        {
+            let mut opened = lock(&self.file);
+            let file = match &mut *opened {
+                Some(file) => file,
+                none => none.insert(File::options().write(true).open(&self.worker.path)?),
+            };
+            let len = file.metadata()?.len();
+            let flags = rustix::fs::FallocateFlags::KEEP_SIZE;
+            if let Err(error @ rustix::io::Errno::NOSPC) =
+                rustix::fs::fallocate(file, flags, len, bytes.saturating_sub(len))
+            {
+                return Err(error.into());
+            }
+        }
+        let _ = bytes;
+        Ok(())
+    }
+
     pub(super) fn is_overdue(&self) -> bool {
         let progress = lock(&self.worker.progress);
         let is_large = !progress.is_running && progress.pages > progress.large_pages;
-        progress.pages > progress.full_pages
-            || is_large && (progress.took < SHORT_CHECKPOINT || progress.pages > HUGE_WAL_PAGES)
+        progress.wal.is_full() || is_large && (progress.took < SHORT_CHECKPOINT || progress.pages > HUGE_WAL_PAGES)
     }
 
     /// Moves all pages, so that the next transaction resets the WAL unless someone is reading. `restart` must begin that
     /// transaction. If its argument is true it must first call [`truncate_wal`], and otherwise return true.
     pub(super) fn empty_wal(
         &self,
+        truncate: bool,
         mut restart: impl FnMut(bool) -> Result<bool>,
         end_old_reads: &mut dyn FnMut(),
     ) -> Result<()> {
         let worker = &*self.worker;
         let mut pagers = lock(&worker.pagers);
         worker.checkpoint(&mut pagers)?;
-        let is_full = {
-            let progress = lock(&worker.progress);
-            progress.pages > progress.full_pages
-        };
+        let wal = worker.measure();
+        let truncate = truncate || wal.exceeds_limit();
         let deadline = Instant::now() + TRUNCATE_TIMEOUT;
-        while !restart(is_full)? {
+        while !restart(truncate)? {
+            if !wal.is_full() {
+                return Ok(());
+            }
             if Instant::now() > deadline {
-                // Another process is reading, or a snapshot is being sent.
-                let mut progress = lock(&worker.progress);
-                progress.full_pages = progress.pages + worker.max_pages;
+                lock(&worker.progress).wal.pinned_bytes = wal.bytes;
                 return Ok(());
             }
             end_old_reads();
             thread::sleep(TRUNCATE_RETRY_DELAY);
         }
+        worker.measure();
         let mut progress = lock(&worker.progress);
-        if is_full {
-            (progress.large_pages, progress.full_pages) = (LARGE_WAL_PAGES, worker.max_pages);
+        if truncate {
+            progress.large_pages = worker.large_pages;
         }
-        if progress.large_pages == LARGE_WAL_PAGES {
+        if progress.large_pages == worker.large_pages {
             progress.pages = 0;
         }
         Ok(())
@@ -208,5 +289,6 @@ impl Drop for Checkpoints {
             drop(open);
             let _ = thread.join();
         }
+        lock(&self.file).take().into_iter().for_each(locks::close);
     }
 }

@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::disk::{Disk, Purpose};
 use super::error::{Error, ErrorKind, Result};
 use super::file::CommittedFile;
 use super::locks;
@@ -49,13 +50,13 @@ pub(super) fn is_marked(path: &Path) -> bool {
 }
 
 /// Saves a marked file and empties it. Returns the empty file, and the path of the backup.
-pub(super) fn rebuild(path: &Path, timeout: Duration) -> Result<(CommittedFile, PathBuf)> {
+pub(super) fn rebuild(path: &Path, disk: &Disk, timeout: Duration) -> Result<(CommittedFile, PathBuf)> {
     let lock = || CommittedFile::lock(Pager::open(path, timeout)?, timeout);
     let locked = match lock() {
         Err(error) if error.kind() == ErrorKind::InUse => return Err(error),
         locked => locked,
     };
-    let backup = save(path).map_err(|error| {
+    let backup = save(path, disk).map_err(|error| {
         let error = Error::from(error);
         Error::new(error.kind(), format!("the file is damaged, and could not be saved as a backup: {}", error.reason()))
     })?;
@@ -78,7 +79,7 @@ pub(super) fn rebuild(path: &Path, timeout: Duration) -> Result<(CommittedFile, 
 }
 
 /// Keeps the first backup and the latest one, so that a node that restarts in a loop cannot fill the disk.
-fn save(path: &Path) -> io::Result<PathBuf> {
+fn save(path: &Path, disk: &Disk) -> io::Result<PathBuf> {
     let first = with_suffix(path, ".damaged");
     let backup = if first.exists() { with_suffix(path, ".damaged-latest") } else { first };
     let partial = with_suffix(path, ".damaged-partial");
@@ -88,6 +89,7 @@ fn save(path: &Path) -> io::Result<PathBuf> {
         remove(&partial)?;
         remove(&target)?;
         if source.exists() {
+            disk.require(source.metadata()?.len(), Purpose::Apply)?;
             copy(&source, &partial).inspect_err(|_| drop(remove(&partial)))?;
             fs::rename(&partial, target)?;
         }

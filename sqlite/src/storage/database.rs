@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,22 +11,29 @@ use rusqlite::{Connection, OpenFlags};
 
 use super::apply::{apply, Staged};
 use super::checkpoints::{truncate_wal, Checkpoints};
-use super::entry::Outcome;
+use super::disk::{Disk, Purpose};
+use super::entry::{Entry, Outcome};
 use super::error::{Error, ErrorKind, Result};
 use super::failure::Failure;
 use super::file::{inspect, CommittedFile, Mode};
 use super::locks::Claim;
 use super::overlay::{Layers, Overlay};
+use super::page::PAGE_BYTES;
 use super::pager::{connect, BUSY_TIMEOUT};
-use super::restore::Restore;
+use super::restore::{snapshot_mode, Restore};
 use super::scratch::Spill;
 use super::snapshot::Snapshot;
 use super::{damage, lock, page, vfs};
+
+/// The size of a page in the write-ahead log, with its header and its share of the index.
+const WAL_FRAME_BYTES: u64 = PAGE_BYTES as u64 + 32;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The size of the write-ahead log above which [`Database::empty_wal`] ends readers.
     pub max_wal_bytes: u64,
+    /// The disk space that stays free. [`Purpose`] says what may use a part of it.
+    pub reserve_bytes: u64,
     /// How much memory the overlay, a batch, the staged fragments and each temporary file may use before they spill.
     pub spill_bytes: usize,
     /// How long to wait for a locked file, because a killed process may not have exited yet.
@@ -34,7 +42,12 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Options { max_wal_bytes: 1 << 30, spill_bytes: 4 << 20, open_timeout: Duration::from_secs(10) }
+        Options {
+            max_wal_bytes: 1 << 30,
+            reserve_bytes: 0,
+            spill_bytes: 4 << 20,
+            open_timeout: Duration::from_secs(10),
+        }
     }
 }
 
@@ -62,6 +75,20 @@ impl Status {
             staged_bytes: staged.size_bytes(),
         }
     }
+}
+
+/// How a database uses its disk.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskUsage {
+    pub file_bytes: u64,
+    pub wal_bytes: u64,
+    pub temporary_bytes: u64,
+    /// Whether the write-ahead log should be truncated.
+    pub is_wal_too_large: bool,
+    /// Whether a reader that [`Database::empty_wal`] could not end has prevented that.
+    pub is_wal_pinned: bool,
+    /// Whether a restore or a large transaction waits for disk space halfway.
+    pub is_waiting: bool,
 }
 
 /// Returns the mode of a file that no node of this process has open.
@@ -117,15 +144,17 @@ impl Database {
     fn open_file(path: &Path, options: Options) -> Result<Self> {
         let path = create(path)?;
         let claim = Claim::new(&path)?;
+        let disk = Disk::new(path.parent().unwrap_or(&path).into(), options.reserve_bytes);
         let (file, backup) = match load(&path, options.open_timeout)? {
             Some(file) => (file, None),
-            None => damage::rebuild(&path, options.open_timeout).map(|(file, backup)| (file, Some(backup)))?,
+            None => damage::rebuild(&path, &disk, options.open_timeout).map(|(file, backup)| (file, Some(backup)))?,
         };
-        let spill = Spill { directory: path.parent().unwrap_or(&path).into(), memory_bytes: options.spill_bytes };
-        let staged = Staged::new(spill.clone());
+        disk.database_bytes.store(u64::from(file.page_count()) * PAGE_BYTES as u64, Relaxed);
+        let spill = Spill { disk: disk.clone(), purpose: Purpose::Write, memory_bytes: options.spill_bytes };
+        let staged = Staged::new(Spill { purpose: Purpose::Apply, ..spill.clone() });
         let failure = Arc::new(Failure::new(path.clone()));
         Ok(Database(Arc::new(Shared {
-            checkpoints: Checkpoints::start(&path, options.max_wal_bytes, failure.clone())?,
+            checkpoints: Checkpoints::start(&path, &file.pager, options.max_wal_bytes, disk, failure.clone())?,
             _claim: claim.renewed(&path)?,
             status: Mutex::new(Status::of(&file, &staged)),
             state: Mutex::new(State { file: Some(file), staged, layers: Layers::new(spill.clone()) }),
@@ -150,6 +179,51 @@ impl Database {
         *lock(&self.0.status)
     }
 
+    pub fn disk(&self) -> &Arc<Disk> {
+        &self.0.spill.disk
+    }
+
+    /// Never waits for a batch or a checkpoint.
+    pub fn disk_usage(&self) -> DiskUsage {
+        let wal = self.0.checkpoints.measure();
+        DiskUsage {
+            file_bytes: self.0.checkpoints.file_bytes(),
+            wal_bytes: wal.bytes,
+            temporary_bytes: self.disk().temporary_bytes(),
+            is_wal_too_large: wal.exceeds_limit(),
+            is_wal_pinned: wal.pinned_bytes > 0,
+            is_waiting: self.disk().is_waiting.load(Relaxed),
+        }
+    }
+
+    /// Sets whether work that cannot be repeated waits if the disk fills up. Otherwise it stops the database.
+    pub fn wait_if_full(&self, may_wait: bool) {
+        self.disk().may_wait.store(may_wait, Relaxed);
+    }
+
+    /// Fails unless the disk has room to restore a snapshot, given its first 100 bytes.
+    pub fn require_room_to_restore(&self, header: &[u8]) -> Result<()> {
+        snapshot_mode(header)?;
+        let mut first = page::ZEROS;
+        first.iter_mut().zip(header).for_each(|(byte, given)| *byte = *given);
+        let page_count = page::page_count(&first);
+        self.require_room(u64::from(page_count) * WAL_FRAME_BYTES, page_count).map_err(|error| self.report(error))
+    }
+
+    /// Fails unless the write-ahead log can grow by this much, and the file to this many pages.
+    fn require_room(&self, wal_bytes: u64, page_count: u32) -> Result<()> {
+        let (disk, checkpoints) = (self.disk(), &self.0.checkpoints);
+        let file_bytes = u64::from(page_count) * PAGE_BYTES as u64;
+        let growth = file_bytes.saturating_sub(disk.database_bytes.load(Relaxed));
+        if disk.require(wal_bytes.saturating_add(growth), Purpose::Apply)? {
+            checkpoints.measure();
+            if file_bytes > checkpoints.file_bytes() && disk.is_tight(wal_bytes.saturating_add(file_bytes)) {
+                checkpoints.allocate(file_bytes)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if the file was found damaged, or if a write, a checkpoint or a sync has failed. The node must then stop.
     pub fn check(&self) -> Result<()> {
         self.0.failure.check()
@@ -160,19 +234,35 @@ impl Database {
         self.report(Error::damaged(reason))
     }
 
-    /// Applies committed entries, each with its log index, in one transaction. Any error stops the database.
+    /// Applies committed entries, each with its log index, in one transaction. `pages` is how many they change at most.
     ///
     /// A fragment is staged, and does not move the applied index. An empty command drops the staged fragments.
-    pub fn apply<'a>(&self, entries: &[(u64, &'a [u8])]) -> Result<Vec<Outcome<'a>>> {
+    ///
+    /// If the disk is full, the call has no effect and can be repeated, unless [`Self::check`] fails. Any other error
+    /// stops the database.
+    pub fn apply<'a>(&self, entries: &[(u64, &'a [u8])], pages: u64) -> Result<Vec<Outcome<'a>>> {
         self.change(Mode::Pages, |file, staged, layers| {
-            let headers = apply(file, staged, entries)?;
+            let commit_of = |entry| Entry::decode(entry).ok().and_then(|entry| entry.header.commit);
+            let page_count = entries.iter().rev().find_map(|(_, entry)| commit_of(entry)).map(|last| last.page_count);
+            let wal_bytes = pages.saturating_mul(WAL_FRAME_BYTES);
+            // On a small disk, the write-ahead log takes over the space of the fragments.
+            let releases = page_count.is_some() && staged.size_bytes() > 0 && self.disk().is_tight(wal_bytes);
+            let released = if releases { staged.size_bytes() } else { 0 };
+            let most_pages = file.page_count().saturating_add(pages.try_into().unwrap_or(u32::MAX));
+            self.require_room(wal_bytes.saturating_sub(released), page_count.unwrap_or(0).min(most_pages))?;
+            let headers = if releases {
+                staged.is_released = true;
+                self.disk().waiting_if_full(|| apply(file, staged, entries)).map_err(|error| self.stop(error))?
+            } else {
+                apply(file, staged, entries)?
+            };
             headers.iter().flatten().for_each(|header| layers.applied(header));
             Ok(headers.iter().map(|header| header.map(|header| header.outcome()).unwrap_or_default()).collect())
         })
     }
 
     /// Records that everything up to this index was applied. The last entries need not have been commands. Staged
-    /// fragments stay staged, and the index must be below theirs (S34).
+    /// fragments stay staged, and the index must be below theirs (S34). It fails like [`Self::apply`].
     pub fn reached(&self, index: u64) -> Result<()> {
         self.change(Mode::Pages, |file, _, _| {
             if index > file.applied() {
@@ -197,12 +287,17 @@ impl Database {
         self.0.checkpoints.is_overdue()
     }
 
-    /// Lets SQLite reuse the write-ahead log, and blocks meanwhile. If it exceeds `max_wal_bytes`, this calls
-    /// `end_old_reads` until it can be truncated, for at most two seconds.
-    pub fn empty_wal(&self, end_old_reads: &mut dyn FnMut()) -> Result<()> {
+    /// Returns whether the write-ahead log has grown so much that [`Self::empty_wal`] would end readers.
+    pub fn is_wal_full(&self) -> bool {
+        self.0.checkpoints.measure().is_full()
+    }
+
+    /// Lets SQLite reuse the write-ahead log, and blocks meanwhile. It truncates the file if that is too large, or with
+    /// `truncate`. If it is full, this calls `end_old_reads` until it can be truncated, for at most two seconds.
+    pub fn empty_wal(&self, truncate: bool, end_old_reads: &mut dyn FnMut()) -> Result<()> {
         let restart =
-            |is_full: bool| self.with(|file, _| file.restart(|pager| Ok(!is_full || truncate_wal(pager)?))?);
-        self.0.checkpoints.empty_wal(restart, end_old_reads)
+            |truncate: bool| self.with(|file, _| file.restart(|pager| Ok(!truncate || truncate_wal(pager)?))?);
+        self.0.checkpoints.empty_wal(truncate, restart, end_old_reads)
     }
 
     /// Pins the committed state.
@@ -251,7 +346,7 @@ impl Database {
         crate::sql::unlimited(|| work(self.usable(file, Mode::Pages)?, layers).map_err(|error| self.report(error)))
     }
 
-    /// Runs work that changes the committed file. After a failure, the hashes no longer describe it.
+    /// Runs work that changes the committed file. A failure stops the database, unless only the disk was full.
     fn change<T>(
         &self,
         mode: Mode,
@@ -259,13 +354,19 @@ impl Database {
     ) -> Result<T> {
         let State { file, staged, layers } = &mut *self.state();
         let file = self.usable(file, mode)?;
-        let result = work(file, staged, layers).map_err(|error| self.stop(error))?;
+        let result = work(file, staged, layers).map_err(|error| {
+            if error.kind() != ErrorKind::DiskFull || mode != Mode::Pages {
+                return self.stop(error);
+            }
+            file.roll_back().map_or_else(|other| self.stop(other), |()| error.at(self.path()))
+        })?;
         self.changed(file, staged);
         Ok(result)
     }
 
     pub(super) fn changed(&self, file: &CommittedFile, staged: &Staged) {
         *lock(&self.0.status) = Status::of(file, staged);
+        self.disk().database_bytes.store(u64::from(file.page_count()) * PAGE_BYTES as u64, Relaxed);
         self.0.checkpoints.written();
     }
 

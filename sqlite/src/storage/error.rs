@@ -114,6 +114,9 @@ impl From<rusqlite::Error> for Error {
         if error.sqlite_error().is_some_and(|error| error.extended_code.get() == ffi::SQLITE_IOERR_FSYNC) {
             return Error::new(ErrorKind::SyncFailed, "a sync has failed, so the disk may have lost some writes");
         }
+        if error.sqlite_error().is_some_and(|error| error.extended_code.get() == ffi::SQLITE_IOERR_SHMSIZE) {
+            return Error::new(ErrorKind::DiskFull, "the index of the write-ahead log cannot grow");
+        }
         let kind = match error.sqlite_error_code() {
             Some(ErrorCode::DatabaseBusy) => {
                 return Error::new(ErrorKind::InUse, "another program writes to this file");

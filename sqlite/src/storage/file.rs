@@ -16,8 +16,8 @@ use super::pager::{Pager, BUSY_TIMEOUT};
 
 /// - A power loss may lose the last transactions, but they are replayed from the Raft log.
 /// - `checkpoints.rs` runs checkpoints off the write path.
-const SETTINGS: &str = "PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 0; \
-    PRAGMA journal_size_limit = 67108864; PRAGMA cache_size = -8192; PRAGMA temp_store = MEMORY";
+const SETTINGS: &str =
+    "PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 0; PRAGMA cache_size = -8192; PRAGMA temp_store = MEMORY";
 
 /// How a file or a snapshot is replicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +63,8 @@ pub(super) struct CommittedFile {
     hashes: Vec<u64>,
     checksum: u64,
     applied: u64,
+    /// Whether the hashes describe pages that are not committed.
+    is_changed: bool,
 }
 
 impl CommittedFile {
@@ -87,6 +89,7 @@ impl CommittedFile {
             hashes: Vec::new(),
             checksum: 0,
             applied: 0,
+            is_changed: false,
             pager,
         })
     }
@@ -209,6 +212,7 @@ impl CommittedFile {
     /// Records the new content of a page, or of the page after the last. The caller writes it to the pager before the
     /// commit, unless it is page 1. Returns false if the number would leave a gap.
     pub(super) fn record(&mut self, number: u32, page: &Page) -> bool {
+        self.is_changed = true;
         if number == 1 {
             *self.first = *page;
         }
@@ -225,6 +229,7 @@ impl CommittedFile {
     }
 
     pub(super) fn truncate(&mut self, page_count: u32) {
+        self.is_changed |= page_count < self.page_count();
         self.checksum ^= page::checksum(self.hashes.get(page_count as usize..).unwrap_or_default());
         self.hashes.truncate(page_count as usize);
     }
@@ -254,11 +259,23 @@ impl CommittedFile {
         }
         self.pager.write(1, &first)?;
         self.pager.run("COMMIT")?;
-        (self.applied, self.committed_pages) = (stamp.applied, page_count);
+        (self.applied, self.committed_pages, self.is_changed) = (stamp.applied, page_count, false);
         if schema_changed {
             self.pager.clear_cache();
         }
         self.begin()
+    }
+
+    /// Returns to the committed state, after applying has failed.
+    pub(super) fn roll_back(&mut self) -> Result<()> {
+        self.restart(|_| ())?;
+        if std::mem::take(&mut self.is_changed) {
+            let stamp = self.scan()?;
+            if (stamp.checksum, stamp.applied) != (Some(self.checksum), self.applied) {
+                return Err(Error::damaged("the pages do not match their checksum"));
+            }
+        }
+        Ok(())
     }
 
     /// Rolls back the open transaction, runs `work`, and begins a new one.

@@ -1,7 +1,7 @@
 //! File locks that work next to another copy of SQLite in the same process, such as Python's.
 //!
 //! POSIX locks belong to the process. Two copies of SQLite therefore do not see each other's locks, and closing a
-//! descriptor in one releases the locks of the other. On Linux, this module replaces four system calls of the bundled
+//! descriptor in one releases the locks of the other. On Linux, this module replaces these system calls of the bundled
 //! copy:
 //!
 //! - `fcntl` takes open file description (OFD) locks. They conflict with this process's POSIX locks, and only their own
@@ -9,6 +9,7 @@
 //! - `close` waits until nobody else has a lock on the file, since it would release the other copy's locks.
 //! - `open` and `mmap` keep descriptors and mappings from a forked child. Either would keep an OFD lock alive after
 //!   this process has died.
+//! - `pwrite` can wait for disk space (`disk.rs`).
 
 use std::fs;
 use std::io;
@@ -98,11 +99,12 @@ mod system {
     use std::path::Path;
     use std::sync::atomic::{AtomicI32, Ordering};
     use std::sync::Mutex;
-    use std::{mem, process, ptr};
+    use std::{io, mem, process, ptr};
 
     use rusqlite::ffi;
 
     use super::lock;
+    use crate::storage::disk::wait_for_space;
 
     /// SQLite never uses descriptor 0.
     const NONE: c_int = 0;
@@ -119,6 +121,8 @@ mod system {
             (c"close", close as *const ()),
             (c"fcntl", fcntl as *const ()),
             (c"mmap", mmap as *const ()),
+            (c"pwrite", pwrite as *const ()),
+            (c"pwrite64", pwrite as *const ()),
         ];
         // SAFETY: SQLite casts each pointer back to the type of the call that it replaces. It calls `fcntl` as a
         // variadic function, whose integer and pointer arguments Linux passes like fixed ones. No file is open yet.
@@ -207,6 +211,16 @@ mod system {
         unsafe {
             (*argument.cast::<libc::flock>()).l_pid = 0;
             libc::fcntl(descriptor, command, argument)
+        }
+    }
+
+    unsafe extern "C" fn pwrite(descriptor: c_int, bytes: *const c_void, length: usize, offset: libc::off_t) -> isize {
+        loop {
+            // SAFETY: these are SQLite's arguments for this call.
+            let written = unsafe { libc::pwrite(descriptor, bytes, length, offset) };
+            if written >= 0 || io::Error::last_os_error().kind() != io::ErrorKind::StorageFull || !wait_for_space() {
+                return written;
+            }
         }
     }
 

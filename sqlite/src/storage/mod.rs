@@ -8,6 +8,7 @@ mod checkpoints;
 mod damage;
 mod database;
 mod diff;
+mod disk;
 mod entry;
 mod error;
 mod failure;
@@ -27,7 +28,8 @@ mod tests;
 mod vfs;
 mod write_lock;
 
-pub use database::{file_mode, Database, Options, Status};
+pub use database::{file_mode, Database, DiskUsage, Options, Status};
+pub use disk::{Disk, Purpose, TemporaryFile};
 pub use entry::{outcome, Outcome, ENTRY_OVERHEAD_BYTES};
 pub use error::{Error, ErrorKind, Result};
 pub use file::Mode;
@@ -36,7 +38,6 @@ pub use overlay::{Overlay, Piece};
 pub use page::PAGE_BYTES;
 pub use pager::applied_index;
 pub use restore::{snapshot_mode, Export, Restore};
-pub use scratch::spare_bytes;
 pub use snapshot::Snapshot;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -9,21 +9,22 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::atomic::Ordering;
 
 use rusqlite::{ffi, Connection};
 
 use super::database::Database;
+use super::disk::Purpose;
 use super::entry::{self, Commit, Header, MAX_BODY_BYTES, MAX_RECORD_BYTES};
 use super::error::{Error, ErrorKind, Result};
 use super::file::CommittedFile;
 use super::page::{self, Counters, Journal, Page, LOCK_PAGE, PAGE_BYTES, ZEROS};
 use super::page_map::PageMap;
-use super::scratch::{spare_bytes, Spill};
+use super::scratch::Spill;
 
-/// A command with more pages (1 MiB) is logged only if the disk has room to apply it.
-const LARGE_COMMAND_PAGES: usize = 256;
-/// A node holds a changed page in its log, among the staged fragments and in the write-ahead log, all at once.
-const COPIES_WHILE_APPLYING: u64 = 3;
+/// The disk space for a changed page, which is in the Raft log and in the write-ahead log at once. An added page needs as
+/// much again, in the file and in the next snapshot.
+const DISK_BYTES_PER_PAGE: u64 = 2 * (PAGE_BYTES as u64 + 32);
 
 /// One entry of a command.
 #[derive(Debug, PartialEq, Eq)]
@@ -73,6 +74,23 @@ impl Overlay {
         self.0.state().layers.max_size = max_size;
     }
 
+    /// Makes the running command fail if the entries of this round need more than `room` bytes of a member's disk. With
+    /// `frees_space`, it may use a part of this disk's reserve.
+    pub fn limit_disk(&self, room: u64, frees_space: bool) {
+        self.0.disk().frees_space.store(frees_space, Ordering::Relaxed);
+        let layers = &mut self.0.state().layers;
+        // The transaction's own temporary files may have lowered the room since its last statement.
+        layers.room = room.max(layers.room.min(room.saturating_add(layers.command.spilled_bytes())));
+    }
+
+    /// Fails if the running command's limits do not let it rewrite this many bytes of pages.
+    pub fn check_rewrite(&self, bytes: u64) -> Result<()> {
+        let (layers, pages) = (&self.0.state().layers, bytes / PAGE_BYTES as u64);
+        layers.check_size(bytes)?;
+        layers.spill.disk.require(layers.check_room(pages)?, Purpose::Write)?;
+        Ok(())
+    }
+
     /// Returns why the command cannot continue. SQLite reports this only as an I/O error or a full disk.
     pub fn failure(&self) -> Option<Error> {
         self.0.state().layers.failure.clone()
@@ -94,7 +112,7 @@ impl Overlay {
     ///
     /// An entry has at most `fragment_bytes`, or else one page, or else only the result and the note, plus
     /// [`ENTRY_OVERHEAD_BYTES`](super::ENTRY_OVERHEAD_BYTES). Later commands build on this one as soon as you have its
-    /// last entry, so you must log that entry or call [`Self::discard`].
+    /// last entry, so you must log that entry or call [`Self::discard`]. After a fragment, they must wait until it is applied.
     pub fn next_entry(&self, writer: &Connection, result: &[u8], note: &[u8], fragment_bytes: usize) -> Result<Piece> {
         require_no_transaction(writer)?;
         if u32::try_from(result.len() + note.len()).is_err() {
@@ -147,6 +165,8 @@ struct Encoded {
     entries: u32,
     last_page: u32,
     checksum: u64,
+    /// Whether the disk is so small that the entries must take over the space of the encoded pages.
+    frees_pages: bool,
 }
 
 pub(super) struct Layers {
@@ -162,7 +182,9 @@ pub(super) struct Layers {
     encoded: Option<Encoded>,
     max_bytes: u64,
     max_size: u64,
+    room: u64,
     page_count_at_begin: u32,
+    file_pages_at_begin: u32,
     temporary_bytes: u64,
     /// While this is set, the connection's caches are out of date, and it can neither read nor write.
     failure: Option<Error>,
@@ -182,7 +204,9 @@ impl Layers {
             encoded: None,
             max_bytes: 0,
             max_size: u64::MAX,
+            room: u64::MAX,
             page_count_at_begin: 0,
+            file_pages_at_begin: 0,
             temporary_bytes: 0,
             failure: None,
             is_connected: false,
@@ -211,6 +235,7 @@ impl Layers {
         self.page_count = self.base(file).page_count;
         self.schema_cookie_at_begin = self.counters.schema;
         (self.max_bytes, self.max_size, self.page_count_at_begin) = (max_bytes, u64::MAX, self.page_count);
+        (self.room, self.file_pages_at_begin) = (u64::MAX, file.page_count());
         is_stale
     }
 
@@ -290,7 +315,8 @@ impl Layers {
         } else if number != LOCK_PAGE {
             self.command.write(number, page)?;
         }
-        self.check_size(self.command.len() as u64 * PAGE_BYTES as u64)
+        self.check_size(self.command.len() as u64 * PAGE_BYTES as u64)?;
+        self.check_room(self.command.len() as u64).map(drop)
     }
 
     /// SQLite never writes a new page that it has freed again. Such a page is all zeros, whatever the file had there
@@ -326,21 +352,14 @@ impl Layers {
         Error::new(ErrorKind::OverQuota, format!("the database would exceed {} bytes", self.max_size))
     }
 
-    /// Members tend to have equal disks, so a transaction that does not fit here would stop all of them, at every start.
-    fn check_disk_space(&self, file: &CommittedFile) -> Result<()> {
-        if self.command.len() <= LARGE_COMMAND_PAGES {
-            return Ok(());
+    /// Returns the disk space that a member needs for this round, if the command changes this many pages.
+    fn check_room(&self, pages: u64) -> Result<u64> {
+        let added = u64::from(self.page_count.saturating_sub(self.file_pages_at_begin));
+        let needed = if pages == 0 { 0 } else { (self.round.len() as u64 + pages + added) * DISK_BYTES_PER_PAGE };
+        if needed > self.room {
+            return Err(Error::new(ErrorKind::DiskFull, "the members' disks have too little free space"));
         }
-        let changed = (self.round.len() + self.command.len()) as u64;
-        let added = u64::from(self.page_count.saturating_sub(file.page_count()));
-        let needed = (COPIES_WHILE_APPLYING * changed + added) * PAGE_BYTES as u64;
-        let spare = spare_bytes(&self.spill.directory);
-        if needed > spare {
-            let (needed, spare) = (needed.div_ceil(1 << 20), spare >> 20);
-            let reason = format!("applying this transaction needs {needed} MiB, and the disk can spare {spare} MiB");
-            return Err(Error::new(ErrorKind::DiskFull, reason));
-        }
-        Ok(())
+        Ok(needed)
     }
 
     fn start_encoding(&self, file: &mut CommittedFile, base: Version) -> Result<Encoded> {
@@ -356,12 +375,14 @@ impl Layers {
                 return Err(self.over_quota());
             }
         }
-        self.check_disk_space(file)?;
+        let (needed, spilled) = (self.check_room(self.command.len() as u64)?, self.command.spilled_bytes());
+        self.spill.disk.require(needed.saturating_sub(spilled), Purpose::Write)?;
+        let frees_pages = spilled > 0 && self.spill.disk.is_tight(needed + spilled);
         let mut checksum = base.checksum;
         for number in (self.page_count..base.page_count).map(|before| before + 1) {
             checksum ^= self.read_base(file, number, &mut page)?;
         }
-        Ok(Encoded { entries: 0, last_page: 0, checksum })
+        Ok(Encoded { entries: 0, last_page: 0, checksum, frees_pages })
     }
 
     fn next_entry(&mut self, file: &mut CommittedFile, result: &[u8], note: &[u8], max_bytes: usize) -> Result<Piece> {
@@ -370,7 +391,7 @@ impl Layers {
             Some(encoded) => encoded,
             None => self.start_encoding(file, base)?,
         };
-        let mut body = Vec::with_capacity(512);
+        let (mut body, first_page) = (Vec::with_capacity(512), encoded.last_page);
         let (mut old, mut new) = (ZEROS, ZEROS);
         let is_last = loop {
             let fits = |bytes: usize| body.is_empty() || body.len() + bytes <= max_bytes;
@@ -395,6 +416,9 @@ impl Layers {
             entry::push_page(&mut body, number, &old, &new);
         };
         let mut header = Header { position: encoded.entries, base: base.checksum, commit: None };
+        if encoded.frees_pages && (!is_last || encoded.entries > 0) {
+            self.command.free_disk_space(first_page..=encoded.last_page);
+        }
         if !is_last {
             self.encoded = Some(Encoded { entries: encoded.entries + 1, ..encoded });
             return Ok(Piece::Fragment(header.encode(&body)));

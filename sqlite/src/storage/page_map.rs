@@ -1,18 +1,20 @@
 //! Changed pages, in memory up to a budget and then on disk.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::error::Result;
+use super::disk::TemporaryFile;
+use super::error::{Error, Result};
 use super::page::{Page, PAGE_BYTES};
 use super::scratch::Spill;
 
 enum Slot {
     Zeros,
     Memory(Box<Page>),
-    Disk(Arc<File>, u64),
+    Disk(Arc<TemporaryFile>, u64),
+    /// A page whose disk space has been freed.
+    Released,
 }
 
 pub(super) struct PageMap {
@@ -21,7 +23,7 @@ pub(super) struct PageMap {
     /// The size of the pages in memory.
     memory_bytes: usize,
     /// The file for further pages, and the offset of the next one.
-    file: Option<(Arc<File>, u64)>,
+    file: Option<(Arc<TemporaryFile>, u64)>,
 }
 
 impl PageMap {
@@ -56,6 +58,11 @@ impl PageMap {
         self.slots.len()
     }
 
+    /// Returns the size of the file that this map shares with its other layer.
+    pub(super) fn spilled_bytes(&self) -> u64 {
+        self.file.as_ref().map_or(0, |(_, end)| *end)
+    }
+
     /// Returns the lowest page number above this one.
     pub(super) fn next_after(&self, number: u32) -> Option<u32> {
         self.slots.range(number.checked_add(1)?..).next().map(|(number, _)| *number)
@@ -67,7 +74,8 @@ impl PageMap {
             None => return Ok(false),
             Some(Slot::Zeros) => page.fill(0),
             Some(Slot::Memory(stored)) => *page = **stored,
-            Some(Slot::Disk(file, offset)) => file.read_exact_at(page, *offset)?,
+            Some(Slot::Disk(file, offset)) => file.read(*offset, page)?,
+            Some(Slot::Released) => return Err(Error::misuse("the previous transaction has not been applied yet")),
         }
         Ok(true)
     }
@@ -75,7 +83,7 @@ impl PageMap {
     pub(super) fn write(&mut self, number: u32, page: &Page) -> Result<()> {
         match self.slots.entry(number).or_insert(Slot::Zeros) {
             Slot::Memory(stored) => **stored = *page,
-            Slot::Disk(file, offset) => file.write_all_at(page, *offset)?,
+            Slot::Disk(file, offset) => file.write(*offset, page)?,
             slot if self.memory_bytes + PAGE_BYTES <= self.spill.memory_bytes => {
                 *slot = Slot::Memory(Box::new(*page));
                 self.memory_bytes += PAGE_BYTES;
@@ -85,7 +93,7 @@ impl PageMap {
                     Some(file) => file,
                     none => none.insert((Arc::new(self.spill.create()?), 0)),
                 };
-                file.write_all_at(page, *end)?;
+                file.write(*end, page)?;
                 *slot = Slot::Disk(file.clone(), *end);
                 *end += PAGE_BYTES as u64;
             }
@@ -97,6 +105,22 @@ impl PageMap {
     pub(super) fn write_zeros(&mut self, number: u32) {
         let replaced = self.slots.insert(number, Slot::Zeros);
         self.release(replaced);
+    }
+
+    /// Frees the disk space of these pages. Reading them fails afterwards.
+    pub(super) fn free_disk_space(&mut self, numbers: RangeInclusive<u32>) {
+        let Some((file, _)) = &self.file else { return };
+        let mut offsets = Vec::new();
+        for (_, slot) in self.slots.range_mut(numbers) {
+            if let Slot::Disk(_, offset) = *slot {
+                offsets.push(offset);
+                *slot = Slot::Released;
+            }
+        }
+        offsets.sort_unstable();
+        for run in offsets.chunk_by(|one, next| one + PAGE_BYTES as u64 == *next) {
+            file.release(run.first().copied().unwrap_or(0), (run.len() * PAGE_BYTES) as u64);
+        }
     }
 
     pub(super) fn remove(&mut self, number: u32) {

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-use super::checkpoints::truncate_wal;
 use super::damage::sync_directory_of;
 use super::database::Database;
 use super::error::{Error, ErrorKind, Result};
@@ -103,12 +102,13 @@ impl Restore {
     /// Takes the next chunk, of any size. An error ends the restore.
     pub fn write(&mut self, chunk: &[u8]) -> Result<()> {
         let pager = &self.file.as_ref().ok_or_else(ended)?.pager;
-        let written = self.incoming.push(chunk, |number, page| {
-            if number % SYNC_PAGES == 0 {
+        let write = |number: u32, page: &Page| {
+            if number.is_multiple_of(SYNC_PAGES) {
                 pager.sync_wal()?;
             }
             pager.write(number, page)
-        });
+        };
+        let written = self.database.disk().waiting_if_full(|| self.incoming.push(chunk, write));
         written.map_err(|error| {
             self.end();
             self.database.report(error)
@@ -120,14 +120,13 @@ impl Restore {
         let file = self.file.as_mut().ok_or_else(ended)?;
         let received = std::mem::take(&mut self.incoming).finish().map_err(|error| self.database.report(error))?;
         file.replace(&received.first, received.hashes);
-        let committed = match received.applied {
+        let committed = self.database.disk().waiting_if_full(|| match received.applied {
             Some(applied) => file.commit(applied, true),
             None => file.adopt(0),
-        };
+        });
         committed.map_err(|error| self.database.stop(error))?;
         self.end();
-        self.database.empty_wal(&mut || ())?;
-        self.database.with(|file, _| file.restart(truncate_wal)?).map(drop)
+        self.database.empty_wal(true, &mut || ())
     }
 
     /// Rolls back anything that is not committed, and returns the file.

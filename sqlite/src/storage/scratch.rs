@@ -1,33 +1,21 @@
 //! Temporary data that moves from memory to disk when it grows.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::Arc;
 
-/// A request leaves this much of the disk free, or an eighth of a small disk. A node that runs out of space must stop.
-const RESERVED_BYTES: u64 = 256 << 20;
-
-/// Returns how many more bytes a request may use in this directory. It is unlimited if the file system does not tell.
-pub fn spare_bytes(directory: &Path) -> u64 {
-    let Some(disk) = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0) else { return u64::MAX };
-    let bytes = |blocks: u64| blocks.saturating_mul(if disk.f_frsize == 0 { disk.f_bsize } else { disk.f_frsize });
-    bytes(disk.f_bavail).saturating_sub(RESERVED_BYTES.min(bytes(disk.f_blocks) / 8))
-}
+use super::disk::{Disk, Purpose, TemporaryFile};
 
 /// Where and when temporary data spills to disk.
 #[derive(Clone)]
 pub(super) struct Spill {
-    /// The database's directory. The system's temporary directory is often small, or in memory.
-    pub(super) directory: Arc<Path>,
+    pub(super) disk: Arc<Disk>,
+    pub(super) purpose: Purpose,
     pub(super) memory_bytes: usize,
 }
 
 impl Spill {
-    /// Creates a private file without a name, so a crash leaves nothing behind.
-    pub(super) fn create(&self) -> io::Result<File> {
-        tempfile::tempfile_in(&self.directory)
+    pub(super) fn create(&self) -> io::Result<TemporaryFile> {
+        TemporaryFile::create(&self.disk, self.purpose)
     }
 }
 
@@ -35,7 +23,7 @@ impl Spill {
 pub(super) struct Scratch {
     spill: Spill,
     memory: Vec<u8>,
-    file: Option<File>,
+    file: Option<TemporaryFile>,
     len: u64,
 }
 
@@ -51,7 +39,7 @@ impl Scratch {
     pub(super) fn set_len(&mut self, len: u64) -> io::Result<()> {
         if self.file.is_none() && len > self.spill.memory_bytes as u64 {
             let file = self.spill.create()?;
-            file.write_all_at(&self.memory, 0)?;
+            file.write(0, &self.memory)?;
             (self.file, self.memory) = (Some(file), Vec::new());
         }
         match &self.file {
@@ -67,16 +55,23 @@ impl Scratch {
         let end = offset + bytes.len() as u64;
         self.set_len(end.max(self.len))?;
         if let Some(file) = &self.file {
-            return file.write_all_at(bytes, offset);
+            return file.write(offset, bytes);
         }
         self.memory.get_mut(offset as usize..end as usize).ok_or(io::ErrorKind::UnexpectedEof)?.copy_from_slice(bytes);
         Ok(())
     }
 
+    /// Frees the disk space of the bytes before `end`, which must not be read again.
+    pub(super) fn release(&self, start: u64, end: u64) {
+        // A file system frees only whole blocks.
+        let start = start - start % (64 << 10);
+        self.file.iter().for_each(|file| file.release(start, end - start));
+    }
+
     /// Fills the buffer. The bytes must have been written.
     pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         match &self.file {
-            Some(file) => file.read_exact_at(buffer, offset),
+            Some(file) => file.read(offset, buffer),
             None => io::Read::read_exact(&mut self.memory.get(offset as usize..).unwrap_or_default(), buffer),
         }
     }

@@ -8,16 +8,13 @@ cluster just takes a snapshot.
 from __future__ import annotations
 
 import contextlib
-import os
 import sqlite3
 from pathlib import Path
-from typing import Final
 
+from ...._capacity.host import disk_size, free_disk
+from ...._capacity.plan import DiskPlan
 from ...._model.quota import format_size
 from ...._model.store_interface import SwitchRequest
-
-#: The space for the Raft log and for the database's growth until the switch: this much, and a tenth of the database.
-_MARGIN_BYTES: Final = 4 << 20
 
 
 def check_disk(db: sqlite3.Connection, path: Path, request: SwitchRequest) -> str:
@@ -32,10 +29,8 @@ def check_disk(db: sqlite3.Connection, path: Path, request: SwitchRequest) -> st
         needs = [(directory, snapshot_bytes), (file_directory, wal_bytes)]
     for place, needed in needs:
         sharers = sum(_device(directory.with_name(f"node-{member}")) == _device(place) for member in request.members)
-        needed = (needed + size // 10 + _MARGIN_BYTES) * max(1, sharers)
-        disk = os.statvfs(place)
-        free = disk.f_bavail * (disk.f_frsize or disk.f_bsize)
-        if disk.f_blocks and free < needed:  # a file system without a limit reports no blocks
+        needed = needed * max(1, sharers) + DiskPlan(disk_size(place)).reserve
+        if (free := free_disk(place)) is not None and free < needed:
             return (
                 f"the disk of {place} has {format_size(free)} free, and the switch needs {format_size(needed)} for "
                 "copies of the database; free some disk space, or enlarge the disk"

@@ -9,11 +9,15 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Final, TypeVar
 
+from ...._apply.applier import MachineStopped
 from ...._apply.faults import LocalFault
-from ...._errors import Refused
+from ...._capacity.host import disk_size
+from ...._capacity.plan import DiskPlan
+from ...._errors import Closed, DiskFull, Refused
 from ...._model.digests import DigestPart, StateDigest
 from ...._model.store_interface import Apply, Batch, Host
 from ...._model.store_requests import ENTRY
@@ -25,6 +29,7 @@ from ..limits import Watchdog, WriteLimits
 from ..open_database import OpenDatabase, StoreSettings
 from ..queries import Queries
 from ..watches import Watches
+from .disk import DiskKeeper
 from .file import PageFile
 from .leader import PageLeader
 from .library import Damaged, NeedsThread
@@ -53,19 +58,31 @@ class PageDatabase(OpenDatabase):
         self.watchdog = Watchdog()
         self._on_connect, limits = settings.on_connect, settings.limits
         self._on_damage = partial(tell, asyncio.get_running_loop(), host.fail)
+        self._notices: dict[str, str] = {}
         self._writer = self._with_user_functions(file.database.writer())
-        self.leader = PageLeader(file, self._writer, limits, self.watchdog, host)
+        self.leader = PageLeader(file, self._writer, limits, self.watchdog, self._host_for("leader", host))
 
         def connect() -> PageReader:
             return PageReader(self._with_user_functions(file.database.reader()), limits, self.watchdog, self._on_damage)
 
         super().__init__(Queries(connect, lambda: file.changed_at, limits, self.watchdog, file.workers), watches)
+        self._disk = DiskKeeper(file, settings.path, self._host_for("disk", host), self.queries.end_old_reads)
         self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
+
+    def _host_for(self, part: str, host: Host) -> Host:
+        """Gives a part of the store its own share of the node's one notice."""
+
+        def set_notice(text: str) -> None:
+            self._notices[part] = text
+            host.set_notice(". Also, ".join(filter(None, self._notices.values())))
+
+        return host._replace(set_notice=set_notice)
 
     def _check(self) -> None:
         """Stops the node after a failed checkpoint, which an idle node would not notice otherwise."""
         try:
             self.file.database.check()
+            self._disk.check()
         except Exception as error:
             self._on_damage(error)
         else:
@@ -78,7 +95,10 @@ class PageDatabase(OpenDatabase):
         """`convert` turns a statement-based file into pages, on a thread."""
         path, max_entry_bytes = settings.path, host.max_proposal_size
         fragment_bytes = min(_FRAGMENT_BYTES, max_entry_bytes // 2)
-        database = await in_thread(partial(Database, path, settings.limits, fragment_bytes, max_entry_bytes))
+        reserve_bytes = DiskPlan(disk_size(path)).reserve
+        database = await in_thread(
+            partial(Database, path, settings.limits, fragment_bytes, max_entry_bytes, reserve_bytes)
+        )
         with closing_on_error(database):
             if database.backup is not None:
                 host.warn(f"{path} was damaged, so the node rebuilds it; the old file is {database.backup}")
@@ -111,37 +131,42 @@ class PageDatabase(OpenDatabase):
         data = batch.data
         entries = [(index, data[at : at + size]) for index, at, size, _, _ in ENTRY.iter_unpack(batch.table)]
         try:
-            return self._results(self.file.apply(entries, quick=True))
-        except NeedsThread:
+            return _replies(self._applied(self.file.apply(entries, quick=True)))
+        except (NeedsThread, DiskFull):
             return self._apply_later(entries)
         except Exception as error:
             return failing_apply(error)
 
     async def _apply_later(self, entries: Sequence[tuple[int, bytes]]) -> Apply:
-        def apply() -> Applied:
-            if self.file.database.is_checkpoint_overdue:
-                self.file.database.empty_wal(self.queries.end_old_reads)
-            return self.file.apply(entries)
-
+        results: list[bytes] = []
         try:
-            return self._results(await self.file.workers.write(apply))
+            while rest := entries[len(results) :]:
+                results += self._applied(await self._disk.write(partial(self.file.apply, rest)))
         except Exception as error:
+            if self.leader.is_interrupted and isinstance(error, (Closed, DiskFull)):
+                raise MachineStopped from error  # the log still has the entries
             return failing_apply(error)
+        return _replies(results)
 
-    def _results(self, applied: Applied) -> Apply:
+    def _applied(self, applied: Applied) -> list[bytes]:
         self._committed(None if applied.tables is None else set(applied.tables))
-        results = iter(applied.results)
-        return lambda _command: next(results)
+        return applied.results
+
+    def interrupt(self) -> None:
+        super().interrupt()
+        self._disk.stop()
 
     def reached(self, index: int) -> None:
         try:
             self.file.database.reached(index)
+        except DiskFull:
+            raise  # it had no effect, and only the snapshot fails
         except Exception as error:  # a node survives a failed snapshot, but the file is unusable after a failed write
             self._on_damage(error)
             raise
 
     def snapshot(self) -> SnapshotChunks:
-        return SnapshotChunks(self.file.database.snapshot(), self._on_damage)
+        return SnapshotChunks(self.file.database.snapshot(), self._disk, self._on_damage)
 
     async def digest(self, cursor: bytes) -> StateDigest:
         if cursor and not cursor.startswith(_CURSOR_PREFIX):
@@ -161,10 +186,13 @@ class PageDatabase(OpenDatabase):
 
     async def _replace_content(self, chunks: Iterable[bytes]) -> None:
         await self.leader.discard()
-        await self.file.workers.write(partial(self.file.restore, chunks))
+        head = await in_thread(partial(next, chunks := iter(chunks), b""))
+        await self._disk.write(partial(self.file.database.require_room_to_restore, head[:100]))
+        await self.file.workers.write(partial(self.file.restore, chain([head], chunks)))
 
     async def _close_file(self) -> None:
         self._next_check.cancel()
+        self._disk.stop()
         await in_thread(partial(self.file.close, self._writer.close))
 
 
@@ -176,6 +204,11 @@ def try_on_connect(on_connect: Callable[[Connection], object], limits: WriteLimi
         contextlib.closing(database.reader()) as reader,
     ):
         on_connect(reader)
+
+
+def _replies(results: list[bytes]) -> Apply:
+    remaining = iter(results)
+    return lambda _command: next(remaining)
 
 
 def failing_apply(error: Exception) -> Apply:
@@ -194,8 +227,9 @@ def _reject_unprepared(_command: bytes) -> bytes:
 class SnapshotChunks(AsyncIterator[bytes]):
     """Yields a snapshot. It is checked against its checksum as it is read."""
 
-    def __init__(self, snapshot: Snapshot, on_damage: Callable[[Exception], object]) -> None:
-        self._snapshot, self._on_damage = snapshot, on_damage
+    def __init__(self, snapshot: Snapshot, disk: DiskKeeper, on_damage: Callable[[Exception], object]) -> None:
+        self._snapshot, self._disk, self._on_damage = snapshot, disk, on_damage
+        disk.open_snapshots.add(snapshot)
 
     async def __anext__(self) -> bytes:
         try:
@@ -207,4 +241,7 @@ class SnapshotChunks(AsyncIterator[bytes]):
         raise StopAsyncIteration
 
     async def aclose(self) -> None:
-        await in_thread(self._snapshot.close)
+        try:
+            await in_thread(self._snapshot.close)
+        finally:
+            self._disk.open_snapshots.discard(self._snapshot)

@@ -5,13 +5,14 @@ Every command is its own transaction, so any failure is a rejection without an e
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from ...._errors import QuotaExceeded, Refused
-from ...._model.prepare import FULL, WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
+from ...._errors import DiskFull, QuotaExceeded, Refused
+from ...._model.prepare import FULL, WAIT, DiskRoom, Fragment, PrepareBatch, Proposal, Reply, Verdict
 from ...._model.quota import format_size
 from ...._model.store_interface import Host
 from ...controls import check_command, check_in_transaction, frees_space
@@ -21,6 +22,7 @@ from ...syntax import Kind, classify, is_write
 from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
 from ..transfers import Transfer, batch_bytes, cursor_lost
 from ..write_lock import BATCH_TIME_LIMIT_S, OpenTransaction, WriteLock
+from .disk import rounded_room
 from .file import PageFile
 from .library import WRITE_FAILURES, NeedsThread, Stopped
 from .native import Commit, Writer
@@ -35,6 +37,10 @@ _MAX_AUTOCOMMIT_ANSWER_BYTES: Final = 64 << 10
 #: How far a transaction may take the database beyond its quota. Small writes can therefore reach the quota, which makes
 #: the cluster report it, and they need not look it up.
 _QUOTA_MARGIN_BYTES: Final = 256 << 10
+#: How long a `VACUUM` waits for the members to finish their snapshots and compact their logs, and how often it tries.
+_VACUUM_WAIT_S: Final = 5.0
+_VACUUM_RETRY_DELAY_S: Final = 0.25
+_UNLIMITED_BYTES: Final = 1 << 63
 
 
 class PageLeader(WriteLock[OpenTransaction]):
@@ -47,9 +53,13 @@ class PageLeader(WriteLock[OpenTransaction]):
         self._has_fragments = False
         #: Whether the current batch has logged anything.
         self._has_logged = False
+        self._disk: DiskRoom | None = None
+        #: The writer's room, and whether its transaction only frees space.
+        self._room, self._frees_space = _UNLIMITED_BYTES, False
+        self._vacuum_waits_until = 0.0
 
     def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
-        self._has_logged = False
+        self._has_logged, self._disk = False, batch.disk
         if self._has_fragments:
             return self._continue_fragments(batch)
         verdicts: list[Verdict] = []
@@ -65,13 +75,14 @@ class PageLeader(WriteLock[OpenTransaction]):
         """Returns the verdicts for the quick writes at the start of a batch."""
         verdicts: list[Verdict] = []
         ends = time.monotonic() + _LOOP_TIME_LIMIT_S
+        self._limit_disk(False)
         write = partial(self._writer.write, quick=True, max_size=self._file.size_bytes + _QUOTA_MARGIN_BYTES)
         for command, _ in batch.proposals:
             if len(command) > _MAX_LOOP_COMMAND_BYTES or read_request(command) is not None:
                 break
             try:
                 verdicts.append(self._run_command(command, read_texts(command), batch, write))
-            except (NeedsThread, Stopped):
+            except (NeedsThread, Stopped, DiskFull):
                 break
             except WRITE_FAILURES as error:
                 verdicts.append(self._rejection(error))
@@ -119,9 +130,21 @@ class PageLeader(WriteLock[OpenTransaction]):
             return run(*arguments, None if deadline is None else max(0.0, deadline - time.monotonic()))
 
     def _within_quota(self, run: Callable[..., T], statements: list[list[Any]]) -> Callable[..., T]:
-        """Limits a call of the writer, unless its statements are accepted above the quota."""
-        quota = None if frees_space(statements) else self._host.state_quota()
+        """Limits a call of the writer to the members' disks, and to the quota unless its statements free space."""
+        frees = frees_space(statements)
+        self._limit_disk(frees and (self._open is None or self._frees_space))
+        quota = None if frees else self._host.state_quota()
         return run if quota is None else partial(run, max_size=quota + _QUOTA_MARGIN_BYTES)
+
+    def _limit_disk(self, frees: bool) -> None:
+        disk = self._disk
+        room = _UNLIMITED_BYTES if disk is None else rounded_room(disk.for_freeing if frees else disk.for_growth)
+        if (room, frees) != (self._room, self._frees_space):
+            self._room, self._frees_space = room, frees
+            self._writer.limit_disk(room, frees)
+
+    def _lack_of_room(self, error: DiskFull) -> str:
+        return f"it needs more disk space than is left: {(self._disk and self._disk.reason) or error}"
 
     def _interruption(self) -> str:
         if (tx := self._open) is not None and tx.id in self._watchdog.cancelled:
@@ -145,6 +168,11 @@ class PageLeader(WriteLock[OpenTransaction]):
             refused.data = {} if error.statement is None else {"statement": error.statement}
         elif isinstance(error, Refused):
             refused = error
+        elif isinstance(error, DiskFull):
+            advice = (
+                "To free space, delete in smaller batches" if self._frees_space else "A smaller write may still fit"
+            )
+            refused = LimitExceeded(f"the write was rolled back, because {self._lack_of_room(error)}. {advice}")
         else:
             refused = LimitExceeded(f"the write was rolled back, because of an error on the leader: {error}")
         data = {**(refused.data or {}), "in_transaction": self._open is not None and self._writer.in_transaction}
@@ -165,6 +193,7 @@ class PageLeader(WriteLock[OpenTransaction]):
         deadline, follows_other_writes = proposal.deadline, self._has_logged
         if follows_other_writes:  # a slow write starts the next batch, so that it does not delay the earlier ones
             deadline = time.monotonic() + BATCH_TIME_LIMIT_S
+        statements = []
         try:
             statements = read_texts(proposal.command)
             write = partial(self._watched, self._within_quota(self._writer.write, statements), deadline=deadline)
@@ -172,13 +201,40 @@ class PageLeader(WriteLock[OpenTransaction]):
         except WRITE_FAILURES as error:
             if follows_other_writes and isinstance(error, Stopped) and error.reason == "deadline":
                 return WAIT, True
+            if isinstance(error, (Stopped, DiskFull)) and any(classify(sql).verb == "VACUUM" for (sql,) in statements):
+                verdict = self._vacuum_verdict(error, proposal)
+                return verdict, verdict is WAIT
             return self._write_rejection(error), False
+
+    def _vacuum_verdict(self, error: Stopped | DiskFull, proposal: Proposal) -> Verdict:
+        """A `VACUUM` cannot be split, so its errors name other ways out."""
+        size, limits, now = self._file.size_bytes, self._limits, time.monotonic()
+        if isinstance(error, DiskFull):
+            if now > self._vacuum_waits_until + _VACUUM_WAIT_S:
+                self._vacuum_waits_until = now + _VACUUM_WAIT_S
+            if now < min(self._vacuum_waits_until, (proposal.deadline or math.inf) - 4 * _VACUUM_RETRY_DELAY_S):
+                time.sleep(_VACUUM_RETRY_DELAY_S)
+                return WAIT
+            reason = (
+                f"{self._lack_of_room(error)}. It needs up to {format_size(2 * size)}, and less after you delete rows"
+            )
+        elif error.reason == "max_write_bytes":
+            reason = (
+                f"it rewrites the whole database, which exceeds max_write_bytes={limits.max_write_bytes}; raise that "
+                f"setting of SqliteStore on every node, as with --sql-setting max_write_bytes={(size * 9 // 8 >> 20) + 1}MiB"
+            )
+        elif error.reason == "write_timeout":
+            reason = f"it exceeded write_timeout={limits.write_timeout:g} seconds; raise that setting of SqliteStore"
+        else:
+            return self._rejection(error)
+        return self._rejection(LimitExceeded(f"the VACUUM had no effect, because {reason}"))
 
     def _autocommit(self, request: Request, batch: PrepareBatch) -> Verdict:
         writer, options = self._writer, request.begin or Begin()
         try:
             check_in_transaction(read_texts(request.command), options.foreign_keys)
             if not batch.full:
+                self._limit_disk(False)
                 writer.begin(options.foreign_keys, options.last_row_id)
                 max_size = self._file.size_bytes + _QUOTA_MARGIN_BYTES
                 run = partial(writer.run, max_size=max_size, batch_bytes=_MAX_AUTOCOMMIT_ANSWER_BYTES)
@@ -199,6 +255,7 @@ class PageLeader(WriteLock[OpenTransaction]):
             self._writer.begin(options.foreign_keys, options.last_row_id)
         except WRITE_FAILURES as error:
             return self._rejection(error)
+        self._limit_disk(True)  # until it runs a statement that adds data
         return OpenTransaction(id, options)
 
     def _roll_back(self) -> None:

@@ -7,7 +7,7 @@ from typing import Any, Final
 from msgspec import msgpack
 
 from ...._apply.faults import LocalFault
-from ...._errors import Closed, DirectoryInUse, Refused, StorageError, WrongDirectory
+from ...._errors import Closed, DirectoryInUse, DiskFull, Refused, StorageError, WrongDirectory
 from ...._ffi.library import ffi, lib
 from ...errors import ROLLED_BACK, sql_error
 
@@ -39,7 +39,7 @@ WRITE_FAILURES: Final = (Refused, Stopped, StorageError)
 _ERRORS: Final[dict[str, type[Exception]]] = {
     "closed": Closed,
     "damaged": Damaged,
-    "disk_full": StorageError,
+    "disk_full": DiskFull,
     "foreign": WrongDirectory,
     "in_use": DirectoryInUse,
     "internal": LocalFault,

@@ -26,6 +26,7 @@ from .library import call
 
 Mode = Literal["empty", "statements", "pages"]
 
+PAGE_BYTES: Final = 4096
 _READER_POLL_INTERVAL_S: Final = 0.02
 
 
@@ -61,6 +62,19 @@ class Status(NamedTuple):
     used_bytes: int
 
 
+class DiskUsage(NamedTuple):
+    """How a database uses its disk."""
+
+    file_bytes: int
+    wal_bytes: int
+    temporary_bytes: int
+    is_wal_too_large: bool
+    #: Whether a reader that `empty_wal` could not end keeps it so large.
+    is_wal_pinned: bool
+    #: Whether a restore or a large transaction waits for disk space halfway.
+    is_waiting: bool
+
+
 def file_mode(path: Path) -> Mode:
     """Returns the mode of a file that no node of this process has open."""
     mode: Mode = call("file_mode", os.fsencode(path))
@@ -91,7 +105,7 @@ class Database:
     """A node's committed file. Opening it checks all pages. A statement-based file supports only `adopt` and `restore`.
 
     Large transactions are split into entries of about `fragment_bytes`. A write is refused if its answers would make
-    an entry exceed `max_entry_bytes`.
+    an entry exceed `max_entry_bytes`. Queries and writes leave `reserve_bytes` of the disk free.
 
     Raises:
         DirectoryInUse: Another node has the file open.
@@ -99,13 +113,19 @@ class Database:
     """
 
     def __init__(
-        self, path: Path, limits: WriteLimits, fragment_bytes: int = 1 << 20, max_entry_bytes: int = 1 << 30
+        self,
+        path: Path,
+        limits: WriteLimits,
+        fragment_bytes: int = 1 << 20,
+        max_entry_bytes: int = 1 << 30,
+        reserve_bytes: int = 0,
     ) -> None:
         sizes = [limits.max_write_memory, limits.max_write_bytes, limits.max_value_bytes]
-        sizes += [fragment_bytes, max_entry_bytes, limits.max_wal_bytes]
+        sizes += [fragment_bytes, max_entry_bytes, limits.max_wal_bytes, reserve_bytes]
         self._id, backup = call(
             "open", os.fsencode(path), float(limits.write_timeout), *(min(size, 1 << 60) for size in sizes)
         )
+        self.reserve_bytes = reserve_bytes
         #: Where the file was saved, if it was damaged. The database is then empty.
         self.backup = None if backup is None else Path(os.fsdecode(backup))
 
@@ -114,13 +134,28 @@ class Database:
         return Status(*call("status", self._id))
 
     def apply(self, entries: Sequence[tuple[int, bytes]], *, quick: bool = False) -> Applied:
-        """Applies entries, each given with its log index. With `quick`, it raises `NeedsThread` for a large batch, and
-        while a checkpoint is overdue. Any other error is permanent."""
+        """Applies entries, each given with its log index. It may stop after a large one, and has a result for each that
+        it has applied. With `quick`, it raises `NeedsThread` instead, and also while a checkpoint is overdue.
+
+        After `DiskFull`, the call can be repeated unless `check` raises. Any other error is permanent.
+        """
         return Applied(*call("apply", self._id, quick, entries))
 
     def check(self) -> None:
         """Raises the error that has stopped the database, such as a failed sync in the background. Never blocks."""
         call("check", self._id)
+
+    def disk_usage(self) -> DiskUsage:
+        """Never waits for a batch or a checkpoint."""
+        return DiskUsage(*call("disk_usage", self._id))
+
+    def wait_if_full(self, may_wait: bool) -> None:
+        """Sets whether work that cannot be repeated waits if the disk fills up. Otherwise it fails permanently."""
+        call("wait_if_full", self._id, may_wait)
+
+    def require_room_to_restore(self, head: bytes) -> None:
+        """Raises `DiskFull` unless the disk has room for a snapshot, given its first 100 bytes."""
+        call("require_room_to_restore", self._id, head)
 
     def reached(self, index: int) -> None:
         """Records that everything up to this index was applied."""
@@ -135,9 +170,14 @@ class Database:
         """Whether applying must wait for `empty_wal`."""
         return bool(call("is_checkpoint_overdue", self._id))
 
-    def empty_wal(self, end_old_reads: Callable[[], None]) -> None:
-        """Lets SQLite reuse the write-ahead log. While readers keep a full one from being truncated, another thread
-        calls `end_old_reads`."""
+    @property
+    def is_wal_full(self) -> bool:
+        """Whether `empty_wal` would end readers."""
+        return bool(call("is_wal_full", self._id))
+
+    def empty_wal(self, end_old_reads: Callable[[], None], truncate: bool = False) -> None:
+        """Lets SQLite reuse the write-ahead log, and truncates it if it is too large, or with `truncate`. While readers
+        keep a full one from being truncated, another thread calls `end_old_reads`."""
         done = threading.Event()
 
         def poll() -> None:
@@ -149,7 +189,7 @@ class Database:
         call("has_waited_for_readers", self._id)
         start_daemon(poll, "raftify-sqlite", awaited=False)
         try:
-            call("empty_wal", self._id)
+            call("empty_wal", self._id, truncate)
         finally:
             done.set()
 
@@ -240,6 +280,11 @@ class Writer(Connection):
 
     `BEGIN`, `COMMIT` and `PRAGMA foreign_keys` in a command have no effect, so check them with `controls.py`.
     """
+
+    def limit_disk(self, room: int, frees_space: bool) -> None:
+        """Makes later writes raise `DiskFull` if a round's entries need more than `room` bytes of a member's disk. With
+        `frees_space`, they may use half of this disk's reserve."""
+        self._run("limit_disk", room, frees_space)
 
     def start_round(self) -> None:
         """Drops the pages of entries that were never applied. All logged entries must have been applied."""

@@ -87,7 +87,7 @@ impl Member {
         while self.given < log.len() {
             let end = log.len().min(self.given + random.pick(&[1, 3, 1000]));
             let batch: Vec<_> = (self.given..end).map(|offset| (offset as u64 + 1, &log[offset][..])).collect();
-            let outcomes = self.node().database.apply(&batch).unwrap();
+            let outcomes = self.node().database.apply(&batch, 0).unwrap();
             for ((_, entry), applied) in batch.iter().zip(outcomes) {
                 assert_eq!(applied, outcome(entry).unwrap_or_default());
             }
@@ -198,7 +198,7 @@ impl Cluster {
                 assert_eq!(member.node().database.status(), Status { staged_bytes: 0, ..expected });
                 member.given = expected.applied as usize;
             }
-            3 => member.node().database.empty_wal(&mut || ()).unwrap(),
+            3 => member.node().database.empty_wal(false, &mut || ()).unwrap(),
             4 | 5 => {
                 member.catch_up(&self.log, random);
                 assert!(contents(&member.node().reader) == contents(&self.model));

@@ -119,11 +119,11 @@ fn staged_fragments_outlast_a_snapshot_and_do_not_move_the_applied_index() {
     let entries = node.prepare(&fill(100, 2000));
     let batch: Vec<_> = (10..).zip(entries.iter().map(Vec::as_slice)).collect();
     let (last, fragments) = batch.split_last().unwrap();
-    node.database.apply(fragments).unwrap();
+    node.database.apply(fragments, 0).unwrap();
     assert_eq!(node.database.status().applied, 0);
     node.database.reached(9).unwrap();
     let snapshot = node.database.snapshot().unwrap();
-    node.database.apply(&[*last]).unwrap();
+    node.database.apply(&[*last], 0).unwrap();
     assert_eq!((snapshot.applied(), snapshot.page_count()), (9, 1));
     assert_eq!((node.database.status().applied, node.database.status().staged_bytes), (last.0, 0));
 }
@@ -138,7 +138,7 @@ fn a_node_copies_a_schema_that_its_sqlite_cannot_parse() {
     restore(&Database::open(&path, OPTIONS).unwrap(), &snapshot).unwrap();
 
     let follower = Database::open(&path, OPTIONS).unwrap();
-    follower.apply(&[(3, &leader.run("INSERT INTO t (data) VALUES (2)").concat())]).unwrap();
-    follower.empty_wal(&mut || ()).unwrap();
+    follower.apply(&[(3, &leader.run("INSERT INTO t (data) VALUES (2)").concat())], 0).unwrap();
+    follower.empty_wal(false, &mut || ()).unwrap();
     assert!(follower.backup().is_none() && pages(&follower) == pages(&leader.database));
 }

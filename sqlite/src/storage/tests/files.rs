@@ -190,7 +190,7 @@ fn a_full_wal_becomes_overdue_and_is_truncated_once_its_readers_end() {
     node.reader.execute_batch("BEGIN; SELECT * FROM sqlite_schema").unwrap();
     node.run(&fill(100, 2000));
     wait_until(|| node.database.is_checkpoint_overdue());
-    node.database.empty_wal(&mut || node.reader.execute_batch("COMMIT").unwrap()).unwrap();
+    node.database.empty_wal(false, &mut || node.reader.execute_batch("COMMIT").unwrap()).unwrap();
     assert!(node.reader.is_autocommit() && !node.database.is_checkpoint_overdue());
     assert_eq!(with_suffix(&path, "-wal").metadata().unwrap().len(), 0);
 }
@@ -201,7 +201,7 @@ fn an_emptied_wal_is_reused() {
     let node = Node::open(&path);
     for _ in 0..5 {
         node.run(&fill(100, 2000));
-        node.database.empty_wal(&mut || ()).unwrap();
+        node.database.empty_wal(false, &mut || ()).unwrap();
     }
     assert!(with_suffix(&path, "-wal").metadata().unwrap().len() < 300_000);
 }

@@ -20,7 +20,8 @@ use tempfile::TempDir;
 use super::*;
 
 const NO_LIMIT: u64 = u64::MAX;
-const OPTIONS: Options = Options { max_wal_bytes: 1 << 30, spill_bytes: 16 << 10, open_timeout: Duration::ZERO };
+const OPTIONS: Options =
+    Options { max_wal_bytes: 1 << 30, reserve_bytes: 0, spill_bytes: 16 << 10, open_timeout: Duration::ZERO };
 
 /// The seed is the same each time. `PROPTEST_RNG_SEED` gives others, and `PROPTEST_CASES` more.
 fn seeded(cases: u32) -> Config {
@@ -178,7 +179,7 @@ impl Node {
     /// Applies entries, at the indexes after the applied one.
     fn apply(&self, entries: &[Vec<u8>]) -> Result<()> {
         let indexes = self.database.status().applied + 1..;
-        self.database.apply(&indexes.zip(entries.iter().map(Vec::as_slice)).collect::<Vec<_>>()).map(drop)
+        self.database.apply(&indexes.zip(entries.iter().map(Vec::as_slice)).collect::<Vec<_>>(), 0).map(drop)
     }
 
     /// Runs a command and applies it.

@@ -37,11 +37,11 @@ fn write_until_killed(path: &Path) -> ! {
         );
         let entries = node.prepare(&change);
         let indexes = index + 1 - entries.len() as u64..;
-        node.database.apply(&indexes.zip(entries.iter().map(Vec::as_slice)).collect::<Vec<_>>()).unwrap();
+        node.database.apply(&indexes.zip(entries.iter().map(Vec::as_slice)).collect::<Vec<_>>(), 0).unwrap();
         println!("reached {index}");
         match index % 7000 {
             0 => restore(&node.database, &snapshot_bytes(node.database.snapshot().unwrap()).unwrap()).unwrap(),
-            3000 => node.database.empty_wal(&mut || ()).unwrap(),
+            3000 => node.database.empty_wal(false, &mut || ()).unwrap(),
             _ => {}
         }
     }
@@ -105,11 +105,12 @@ fn a_full_disk_fails_a_command_or_stops_the_node_without_damage() {
             assert!(node.writer.execute_batch(&fill(100, 3000)).is_err());
             assert_eq!(node.overlay.failure().map(|error| error.kind()), Some(ErrorKind::DiskFull));
             node.prepare(&fill(1, 1));
-            assert!(node.apply(&log[1]).is_err());
+            assert_eq!(kind(node.apply(&log[1])), Some(ErrorKind::DiskFull));
+            assert_eq!((node.database.check().is_ok(), node.database.status().staged_bytes), (true, 0));
         } else {
             assert!(restore(&node.database, &snapshot).is_err());
+            assert!(node.database.check().is_err());
         }
-        assert!(node.database.check().is_err());
         assert_eq!(number(&node.reader, "SELECT count(*) FROM t"), 1);
         drop(node);
         let node = Node::with_options(&path, Options { spill_bytes, ..OPTIONS });
@@ -158,7 +159,7 @@ mod syncs {
             let database = if place == "background checkpoint" { with_failing_syncs(open) } else { open() };
             match place {
                 "background checkpoint" => wait_until(|| database.check().is_err()),
-                "blocking checkpoint" => assert!(with_failing_syncs(|| database.empty_wal(&mut || ())).is_err()),
+                "blocking checkpoint" => assert!(with_failing_syncs(|| database.empty_wal(false, &mut || ())).is_err()),
                 _ => assert!(with_failing_syncs(|| database.reached(100)).is_err()),
             }
             assert_eq!(kind(database.reached(200)), Some(ErrorKind::SyncFailed), "{place}");

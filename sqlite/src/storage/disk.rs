@@ -1,0 +1,182 @@
+//! The disk of a database: how much of it each kind of work may use, and the temporary files on it.
+
+use std::cell::RefCell;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The most that one kind of work writes between two checks of the free space.
+const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+thread_local! {
+    /// The disk for which this thread's writes wait if it is full.
+    static WAITS_FOR: RefCell<Option<Arc<Disk>>> = const { RefCell::new(None) };
+}
+
+/// What needs disk space. As the disk fills up, they fail in this order.
+#[derive(Clone, Copy)]
+pub enum Purpose {
+    /// A query leaves the reserve free. Large temporary files also leave room for the next snapshot and for writes.
+    Query,
+    /// A write on the leader leaves the reserve free, or half of it if the write frees space.
+    Write,
+    /// Applying leaves a quarter of the reserve free, so that it can finish what the log has accepted.
+    Apply,
+}
+
+pub struct Disk {
+    /// The database's directory. The system's temporary directory is often small, or in memory.
+    directory: PathBuf,
+    reserve_bytes: u64,
+    pub(super) database_bytes: AtomicU64,
+    temporary_bytes: AtomicU64,
+    /// How many more bytes each purpose may write before the next check.
+    credit_bytes: [AtomicU64; 3],
+    /// Whether the leader's running write frees space.
+    pub(super) frees_space: AtomicBool,
+    /// Whether [`Self::waiting_if_full`] may wait, and whether it does now.
+    pub(super) may_wait: AtomicBool,
+    pub(super) is_waiting: AtomicBool,
+}
+
+impl Disk {
+    pub(super) fn new(directory: PathBuf, reserve_bytes: u64) -> Arc<Self> {
+        Arc::new(Disk {
+            directory,
+            reserve_bytes,
+            database_bytes: AtomicU64::default(),
+            temporary_bytes: AtomicU64::default(),
+            credit_bytes: Default::default(),
+            frees_space: AtomicBool::default(),
+            may_wait: AtomicBool::default(),
+            is_waiting: AtomicBool::default(),
+        })
+    }
+
+    pub(super) fn reserve_bytes(&self) -> u64 {
+        self.reserve_bytes
+    }
+
+    pub(super) fn temporary_bytes(&self) -> u64 {
+        self.temporary_bytes.load(Relaxed)
+    }
+
+    /// The space is unlimited if the file system does not tell.
+    fn free_bytes(&self) -> u64 {
+        let disk = rustix::fs::statvfs(&self.directory).ok().filter(|disk| disk.f_blocks > 0);
+        disk.map_or(u64::MAX, |disk| {
+            disk.f_bavail.saturating_mul(if disk.f_frsize == 0 { disk.f_bsize } else { disk.f_frsize })
+        })
+    }
+
+    fn reserve_and_snapshot_bytes(&self) -> u64 {
+        self.reserve_bytes.saturating_add(self.database_bytes.load(Relaxed))
+    }
+
+    /// Returns whether writing this much would leave too little for the reserve and the next snapshot.
+    pub(super) fn is_tight(&self, bytes: u64) -> bool {
+        self.free_bytes() < self.reserve_and_snapshot_bytes().saturating_add(bytes)
+    }
+
+    /// Fails unless there is room to write this much. Returns whether it has looked, which it does only now and then
+    /// for small writes.
+    pub(super) fn require(&self, bytes: u64, purpose: Purpose) -> io::Result<bool> {
+        let ([query, write, apply], quarter) = (&self.credit_bytes, self.reserve_bytes / 4);
+        let (credit, kept) = match purpose {
+            Purpose::Query if self.temporary_bytes() > quarter => (query, self.reserve_and_snapshot_bytes() + quarter),
+            Purpose::Query => (query, self.reserve_bytes),
+            Purpose::Write if self.frees_space.load(Relaxed) => (write, 2 * quarter),
+            Purpose::Write => (write, self.reserve_bytes),
+            Purpose::Apply => (apply, quarter),
+        };
+        if credit.fetch_update(Relaxed, Relaxed, |credit| credit.checked_sub(bytes)).is_ok() {
+            return Ok(false);
+        }
+        let left = self.free_bytes().saturating_sub(kept).checked_sub(bytes);
+        credit.store(left.unwrap_or(0).min(CHECK_INTERVAL_BYTES), Relaxed);
+        left.map(|_| true)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::StorageFull, "the disk has too little free space"))
+    }
+
+    /// Runs work that could not be repeated after a failure. If the disk fills up, SQLite's writes wait for space.
+    pub(super) fn waiting_if_full<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
+        WAITS_FOR.set(Some(self.clone()));
+        let result = work();
+        WAITS_FOR.set(None);
+        self.is_waiting.store(false, Relaxed);
+        result
+    }
+}
+
+/// Called after a write of SQLite has found the disk full. Returns whether to repeat it.
+#[cfg_attr(not(all(target_os = "linux", target_pointer_width = "64")), allow(dead_code))]
+pub(super) fn wait_for_space() -> bool {
+    let Some(disk) = WAITS_FOR.with_borrow(Clone::clone).filter(|disk| disk.may_wait.load(Relaxed)) else {
+        return false;
+    };
+    disk.is_waiting.store(true, Relaxed);
+    std::thread::sleep(RETRY_DELAY);
+    true
+}
+
+/// A private file without a name, so a crash leaves nothing behind. It grows only while the disk has room.
+pub struct TemporaryFile {
+    file: File,
+    disk: Arc<Disk>,
+    purpose: Purpose,
+    len: AtomicU64,
+}
+
+impl TemporaryFile {
+    pub fn create(disk: &Arc<Disk>, purpose: Purpose) -> io::Result<Self> {
+        let file = tempfile::tempfile_in(&disk.directory)?;
+        Ok(TemporaryFile { file, disk: disk.clone(), purpose, len: AtomicU64::new(0) })
+    }
+
+    pub fn size_bytes(&self) -> u64 {
+        self.len.load(Relaxed)
+    }
+
+    pub fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.file.read_exact_at(buffer, offset)
+    }
+
+    pub fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let end = offset + bytes.len() as u64;
+        if let Some(growth) = end.checked_sub(self.size_bytes()) {
+            self.disk.require(growth, self.purpose)?;
+            self.count(end);
+        }
+        self.file.write_all_at(bytes, offset)
+    }
+
+    pub fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len).map(|()| self.count(len))
+    }
+
+    /// Frees the space of bytes that are never read again, if the file system can.
+    pub(super) fn release(&self, offset: u64, len: u64) {
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::fs::{fallocate, FallocateFlags};
+            let _ = fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len);
+        }
+        let _ = (offset, len);
+    }
+
+    fn count(&self, len: u64) {
+        self.disk.temporary_bytes.fetch_add(len.wrapping_sub(self.len.swap(len, Relaxed)), Relaxed);
+    }
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        self.count(0);
+    }
+}
