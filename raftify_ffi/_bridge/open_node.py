@@ -20,6 +20,7 @@ from .._model.paths import expand_path
 from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
 from .._model.store_interface import Store
+from .._model.store_kind import SQL_STORE
 from .format_request import format_to_request
 from .stored_kind import check_directory
 
@@ -75,9 +76,10 @@ class Opening:
     def _open(self) -> Any:
         store = self._store
         prepare = "always" if store.prepare_step else "quota" if store.quota else "never"
-        plan = MemoryPlan(node_memory(local_members(self._peers or {}, self._node_id)))
+        plan = MemoryPlan(node_memory(local_members(self._peers or {}, self._node_id)), store.kind == SQL_STORE)
         settings = {
             "log_cache_size": plan.log_cache,
+            "max_cached_result_bytes": plan.cached_results,
             **plan.buffer_limits(self._config.max_proposal_size),
             **self._config.settings(),
             **self._settings,
@@ -92,6 +94,7 @@ class Opening:
         }
         if store.quota is not None:
             store.quota.set_memory(plan.total)
+        settings.setdefault("max_buffer_bytes", plan.buffers_for(settings))
         if store.quota is not None and store.quota.in_memory and "state_quota" not in settings:
             settings["state_quota"], settings["enforce_state_quota"] = MemoryPlan(node_memory()).state_quota, False
         if store.supported_versions:

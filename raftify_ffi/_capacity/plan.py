@@ -5,8 +5,10 @@ From 256 MiB of each, the shares add up to less than the whole. A setting that t
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from .._model.sizes import DEFAULT_MAX_PROPOSAL_BYTES
 
@@ -57,6 +59,11 @@ class MemoryPlan:
         return min(self.total // 64, 64 * MIB)
 
     @property
+    def cached_results(self) -> int:
+        """The part of `bookkeeping` for the results that sessions keep for retries."""
+        return min(self.total // 64, 16 * MIB)
+
+    @property
     def state_quota(self) -> int:
         """The default quota of a state in memory."""
         return max((self.total - 160 * MIB) // 3, self.total // 16)
@@ -101,6 +108,11 @@ class MemoryPlan:
         """All of the engine's buffers together."""
         room = self.total // 4 if self.holds_sql else self._divisible - self.state - self.work
         return max(min(room, sum(self.buffer_limits(0).values())), 3 * self.max_proposal_size)
+
+    def buffers_for(self, settings: Mapping[str, Any]) -> int:
+        """Returns `buffers`, raised by as much as these settings exceed the default limits of its parts."""
+        excess = sum(max(settings[name] - limit, 0) for name, limit in self.buffer_limits(0).items())
+        return min(self.buffers + excess, sys.maxsize)
 
     @property
     def sql_pool(self) -> int:

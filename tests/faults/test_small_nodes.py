@@ -9,18 +9,19 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 
 import pytest
-from limited_nodes import SERVE, TIMEOUT_S, LimitedNodes
+from limited_nodes import SERVE, SERVE_SQL, TIMEOUT_S, LimitedNodes
 from msgspec import msgpack
 from polling import eventually
 
-from raftify_ffi import BlockingClient, Overloaded, QuotaExceeded, Refused, connect_blocking, kit
+from raftify_ffi import BlockingClient, QuotaExceeded, RaftServiceClient, Refused, connect_blocking, kit
+from raftify_ffi._capacity.plan import MemoryPlan
 
 pytestmark = [
     pytest.mark.deep,
@@ -144,16 +145,33 @@ def test_a_node_at_its_quota_survives_a_snapshot_a_catch_up_and_a_restart(
             nodes.wait_for_index(other, direct.status().applied_index)
 
 
-async def flood(addrs: list[str], value: bytes) -> None:
-    """Six clients each send the value three times, concurrently. It must not fit the quota."""
+async def flood(addrs: list[str], send: Callable[[RaftServiceClient], Awaitable[object]]) -> None:
+    """Six clients each make the call three times, concurrently. Small calls keep working meanwhile."""
 
-    async def send(addr: str) -> None:
-        async with kit.connect(addr).within(TIMEOUT_S) as shared:
-            calls = (shared.dict(f"flood{number}").set("key", value) for number in range(3))
-            for outcome in await asyncio.gather(*calls, return_exceptions=True):
-                assert isinstance(outcome, (QuotaExceeded, Refused, Overloaded)), outcome
+    async def send_three(addr: str) -> None:
+        async with RaftServiceClient.connect(addr) as client:
+            await asyncio.gather(*(send(client) for _ in range(3)))
 
-    await asyncio.gather(*map(send, addrs * 2))
+    flooding = asyncio.gather(*map(send_three, addrs * 2))
+    async with RaftServiceClient.connect(*addrs) as client:
+        while not flooding.done():
+            await client.status(timeout=TIMEOUT_S)
+            await asyncio.wait([flooding], timeout=0.1)
+    await flooding
+
+
+@contextmanager
+def within_the_budget(nodes: LimitedNodes, plan: MemoryPlan) -> Iterator[None]:
+    """Checks that no node's resident memory rises by more than its buffers, its log cache and the documented margin:
+    the call and the frame that may exceed the budget.
+    """
+    before = {node_id: nodes.reset_peak_mb(node_id) for node_id in nodes.addrs}
+    with nodes.phase("flood"):
+        yield
+    allowed = (plan.buffers + plan.log_cache + 2 * plan.max_proposal_size) >> 20
+    grown = {node_id: nodes.peak_mb(node_id) - size for node_id, size in before.items()}
+    print(f"grown by {grown} MiB, with a budget of {plan.buffers >> 20} MiB")
+    assert max(grown.values()) <= allowed
 
 
 @pytest.mark.parametrize("memory_mb", sorted({*MEMORY_MB, 400}))
@@ -163,15 +181,39 @@ def test_a_node_at_its_quota_survives_a_flood_of_its_largest_commands(tmp_path: 
         client = stack.enter_context(connect_blocking(*nodes.addrs.values()))
         eventually("the initial state", lambda: accepts_writes(client), TIMEOUT_S)
         files = kit.on(client).within(TIMEOUT_S).dict("files")
-        value = bytes(min(client.status().quota.limit // 5, 16 << 20) - 1000)
+        plan = MemoryPlan(memory_mb << 20)
+        value = bytes(plan.max_proposal_size - 1000)
         with nodes.phase("filled"):
             files.set("large", value)
             with suppress(QuotaExceeded):
                 for number in count():
                     large_values(client, number)
-        with nodes.phase("flood"):
-            asyncio.run(flood(list(nodes.addrs.values()), value))
-            assert files.get("large") == value
+
+        async def send(client: RaftServiceClient) -> None:
+            # `Overloaded` would mean that the command never got through to the state machine.
+            with pytest.raises((QuotaExceeded, Refused)):
+                await kit.on(client).within(TIMEOUT_S).dict("flood").set("key", value)
+
+        with within_the_budget(nodes, plan):
+            asyncio.run(flood(list(nodes.addrs.values()), send))
+        assert files.get("large") == value
+
+
+@pytest.mark.parametrize("memory_mb", MEMORY_MB)
+def test_an_sql_node_stays_within_its_budget_in_a_flood_of_its_largest_commands(tmp_path: Path, memory_mb: int) -> None:
+    plan = MemoryPlan(memory_mb << 20, holds_sql=True)
+    value = bytes(plan.max_proposal_size - 1000)
+
+    async def send(client: RaftServiceClient) -> None:
+        await kit.SqliteStore.on(client).execute("INSERT INTO sizes VALUES (length(?))", [value], timeout=TIMEOUT_S)
+
+    with ExitStack() as stack:
+        nodes = LimitedNodes(tmp_path, memory_mb, SERVE_SQL, stack)
+        db = kit.SqliteStore.on(stack.enter_context(connect_blocking(*nodes.addrs.values())))
+        db.execute("CREATE TABLE sizes (size INTEGER)", timeout=TIMEOUT_S)
+        with within_the_budget(nodes, plan):
+            asyncio.run(flood(list(nodes.addrs.values()), send))
+        assert list(db.execute("SELECT count(*), min(size) FROM sizes", timeout=TIMEOUT_S)) == [(18, len(value))]
 
 
 def test_no_node_keeps_the_buffers_of_large_commands(tmp_path: Path) -> None:

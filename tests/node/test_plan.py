@@ -42,7 +42,16 @@ def test_a_large_node_can_fill_all_its_buffers_at_once(holds_sql):
 @pytest.mark.parametrize("max_proposal_size", [1000, 16 * MIB, 1024 * MIB])
 def test_the_engine_accepts_the_buffers_for_any_proposal_size(memory, max_proposal_size):
     limits = MemoryPlan(memory).buffer_limits(max_proposal_size)
+    limits["max_buffer_bytes"] = MemoryPlan(memory).buffers_for(limits)
     NativeConfig({**Config().settings(), **limits, "max_proposal_size": max_proposal_size})
+
+
+def test_a_raised_limit_raises_the_total_of_the_buffers():
+    plan = MemoryPlan(256 * MIB)
+    limits = plan.buffer_limits(plan.max_proposal_size)
+    assert plan.buffers_for({**limits, "max_reply_bytes": 1}) == plan.buffers
+    assert plan.buffers_for({**limits, "max_pending_bytes": 132 * MIB}) == plan.buffers + 100 * MIB
+    NativeConfig({"max_buffer_bytes": plan.buffers_for({**limits, "max_uncommitted_size": 2**64 - 1})})
 
 
 @pytest.mark.parametrize(

@@ -117,6 +117,15 @@ class LimitedNodes:
     def mapped_mb(self, node_id: int) -> int:
         return self._memory_kb(self.processes[node_id])["VmData"] >> 10
 
+    def peak_mb(self, node_id: int) -> int:
+        return self._memory_kb(self.processes[node_id])["VmHWM"] >> 10
+
+    def reset_peak_mb(self, node_id: int) -> int:
+        """Lowers the node's peak to its current resident memory, and returns that."""
+        self.check_alive()
+        Path(f"/proc/{self.processes[node_id].pid}/clear_refs").write_text("5")
+        return self.peak_mb(node_id)
+
     def _watch(self, stopped: threading.Event) -> None:
         while not stopped.wait(0.02):
             self._enforce_limit()
