@@ -17,8 +17,13 @@ def local_members(nodes: Mapping[int, str], node_id: int) -> int:
 
 def node_memory(local_members: int = 1) -> int:
     """Returns the memory that this process may use, if that many members share its machine."""
+    return min([_resident_limit() // local_members, *mapped_limits()])
+
+
+def mapped_limits() -> list[int]:
+    """Returns the limits that count mapped memory, such as the unused part of a thread's stack."""
     rlimits = (resource.getrlimit(which)[0] for which in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
-    return min([_resident_limit() // local_members, *(limit for limit in rlimits if limit > 0)])
+    return [limit for limit in rlimits if limit > 0]
 
 
 def _resident_limit() -> int:

@@ -152,6 +152,8 @@ class Host(NamedTuple):
     is_disk_low: Callable[[], bool] = lambda: False
     #: A path on the disk whose free space the node watches itself. Empty if it is unknown.
     log_dir: str = ""
+    #: The node's memory in bytes, or 0 for all that this process may use.
+    memory: int = 0
 
 
 class SwitchRequest(NamedTuple):

@@ -29,6 +29,7 @@ from .._apply.replies import text_of
 from .._bridge.cross_loop import stands_still
 from .._bridge.open_node import Opening
 from .._bridge.proposals import Outboxes
+from .._capacity.host import local_members, node_memory
 from .._errors import ApplyError, Closed, RaftError, Removed, StateDiverged, error_from_json
 from .._ffi.event_queue import Record
 from .._ffi.library import lib
@@ -213,6 +214,7 @@ class RunningNode(NodeCalls):
             self._set_store_notice,
             self._store_failed,
             self._state_quota,
+            memory=node_memory(local_members(self._peers or {}, self.node_id)),
         )
         return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
 

@@ -66,7 +66,8 @@ HEARTBEAT_INTERVAL_S: Final = 1.0
 OWN_TABLE: Final = "_raftify"
 
 _COMMAND: Final = msgpack.Decoder(list[list[Any]])
-_QUERY: Final = msgpack.Decoder(tuple[str, list[Any] | dict[str, Any], float | None])
+_PARAMETERS: Final[msgpack.Decoder[list[Any] | dict[str, Any]]] = msgpack.Decoder(list[Any] | dict[str, Any])
+_QUERY: Final = msgpack.Decoder(tuple[str, msgspec.Raw, float | None])
 
 
 class Call(msgspec.Struct, array_like=True):
@@ -172,7 +173,8 @@ class SessionQuery(msgspec.Struct, array_like=True):
 
     id: bytes
     sql: str
-    parameters: list[Any] | dict[str, Any]
+    #: They stay encoded, because decoding can multiply their size.
+    parameters: msgspec.Raw
     seconds: float | None
     #: Whether it belongs to the read transaction with this id, and the log index of that transaction's first read.
     in_transaction: bool = False
@@ -460,6 +462,12 @@ def read_texts(command: bytes) -> list[list[Any]]:
         raise _malformed_command(error) from None
 
 
+def count_statements(command: bytes) -> int:
+    """Returns an upper bound on the number of statements in a command, without decoding it."""
+    width = {b"\xdc": 2, b"\xdd": 4}.get(command[:1])  # a shorter header has at most 15 items
+    return 15 if width is None else min(int.from_bytes(command[1 : 1 + width], "big"), len(command))
+
+
 def _are_simple_and_valid(statements: list[list[Any]]) -> bool:
     """Returns whether every statement is SQL with one list of supported parameters. This is four times faster than
     checking them one by one."""
@@ -492,16 +500,26 @@ def check_parameters(row: Any) -> None:
         )
 
 
+def _malformed_query(error: Exception) -> Refused:
+    return Refused(
+        f"{NO_QUERY} ({error}); use SqliteStore.on(…).query(…), or raftify_cli sql", code="sqlite3.ProgrammingError"
+    )
+
+
 def read_query(data: bytes) -> SessionQuery:
-    """Decodes a query of either form. The plain one has an empty id."""
+    """Decodes a query of either form, except for its parameters. The plain one has an empty id."""
     try:
         if data.startswith(_SESSION_QUERY_PREFIX):
-            query = _SESSION_QUERY.decode(memoryview(data)[2:])
-        else:
-            query = SessionQuery(b"", *_QUERY.decode(data))
+            return _SESSION_QUERY.decode(memoryview(data)[2:])
+        return SessionQuery(b"", *_QUERY.decode(data))
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        raise Refused(
-            f"{NO_QUERY} ({error}); use SqliteStore.on(…).query(…), or raftify_cli sql", code="sqlite3.ProgrammingError"
-        ) from None
-    check_parameters(query.parameters)
-    return query
+        raise _malformed_query(error) from None
+
+
+def read_parameters(query: SessionQuery) -> list[Any] | dict[str, Any]:
+    try:
+        parameters = _PARAMETERS.decode(query.parameters)
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise _malformed_query(error) from None
+    check_parameters(parameters)
+    return parameters

@@ -15,9 +15,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from .._apply.faults import LocalFault
+from .._capacity.host import node_memory
+from .._capacity.plan import MemoryPlan
 from .._errors import Closed
 from .._model.digests import StateDigest
 from .._model.prepare import PrepareBatch, Verdict
@@ -39,6 +41,15 @@ if TYPE_CHECKING:
 
 #: Nodes compare their states only while they all have the same number.
 _DIGEST_VERSION: Final = 1
+
+
+class PoolUsage(NamedTuple):
+    """The state of SQL's memory pool."""
+
+    limit: int
+    used: int
+    #: The number of calls that are waiting for memory.
+    waiting: int
 
 
 class SqlNodeStore(Store, Digests, Quota, Prepare):
@@ -89,6 +100,8 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
 
     async def open(self) -> int:
         """An empty file starts with pages, until the bootstrap entry or a snapshot says otherwise."""
+        plan = MemoryPlan(self.host.memory or node_memory(), holds_sql=True)
+        self._settings = self._settings._replace(limits=self._settings.limits.planned(plan))
         has_pages = bool(self.switch_version) and await in_thread(lambda: native.file_mode(self._path)) != "statements"
         if self._settings.on_connect is not None and not has_pages:
             await in_thread(partial(try_on_connect, self._settings.on_connect, self._settings.limits))
@@ -264,6 +277,11 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
             "wal": (limits.max_wal_bytes, usage.wal_bytes),
             "temporary_files": (None, usage.temporary_bytes),
         }
+
+    def pool_usage(self) -> PoolUsage:
+        """Never blocks. Only the bundled SQLite reports its use."""
+        usage = self.opened.file.database.pool_usage() if isinstance(self.opened, PageDatabase) else (0, 0)
+        return PoolUsage(self._settings.limits.max_pool_memory, *usage)
 
     @property
     def in_transaction(self) -> bool:

@@ -21,7 +21,14 @@ from .._node.raft import Raft
 from .client.database import BlockingDatabase, Database
 from .flags import SINGLE_CALLER_FLAG
 from .format import read_command, read_entry
-from .node.limits import DEFAULT_MAX_RESULT_BYTES, DEFAULT_MAX_WAL_BYTES, PlannedSize, WriteLimits
+from .node.limits import (
+    DEFAULT_MAX_POOL_MEMORY,
+    DEFAULT_MAX_RESULT_BYTES,
+    DEFAULT_MAX_WAL_BYTES,
+    DEFAULT_MAX_WRITE_MEMORY,
+    PlannedSize,
+    WriteLimits,
+)
 from .node.open_database import StoreSettings
 from .node.pages.database import PAGES_PREFIX
 from .node_store import SqlNodeStore
@@ -48,7 +55,7 @@ class SqliteStore:
         write_timeout: How long the statements of one transaction may run.
         idle_timeout: How long an interactive transaction may wait for its next statement.
         max_write_memory: How many bytes of memory SQLite may use for a write. A value or row may have a quarter
-            of that.
+            of that. The default is at most half of `max_pool_memory`.
         max_write_bytes: How many bytes one transaction may write to disk.
         max_transaction_size: Only for a cluster that still replicates statements: how many bytes of SQL and
             parameters an interactive transaction may have.
@@ -56,6 +63,8 @@ class SqliteStore:
             that keep it from being reset. The default is a sixteenth of the disk, and at most 1 GiB.
         max_result_bytes: How large the result of one statement may be. It stops an endless query before that fills
             the client's disk.
+        max_pool_memory: How many bytes of memory all SQL connections and results on the node may use together. The
+            default depends on the node's memory.
         skip_schema_check: Only for a cluster that still replicates statements: switch to pages even if the bundled
             SQLite rejects some views, triggers or constraints. Statements that use them then fail.
 
@@ -76,11 +85,12 @@ class SqliteStore:
         versions: Sequence[str] | None = None,
         write_timeout: Duration = 60.0,
         idle_timeout: Duration = 10.0,
-        max_write_memory: int = 256 << 20,
+        max_write_memory: int = DEFAULT_MAX_WRITE_MEMORY,
         max_write_bytes: int = 1 << 30,
         max_transaction_size: int = 15 << 20,
         max_wal_bytes: int = DEFAULT_MAX_WAL_BYTES,
         max_result_bytes: int = DEFAULT_MAX_RESULT_BYTES,
+        max_pool_memory: int | None = None,
         skip_schema_check: bool = False,
     ) -> None:
         self._limits = WriteLimits(
@@ -91,6 +101,7 @@ class SqliteStore:
             max_transaction_size,
             max_wal_bytes,
             max_result_bytes,
+            DEFAULT_MAX_POOL_MEMORY if max_pool_memory is None else max_pool_memory,
         )
         sqlite = sqlite3.sqlite_version
         if sqlite3.sqlite_version_info < _OLDEST_SQLITE:

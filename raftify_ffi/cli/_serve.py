@@ -9,7 +9,7 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from .._capacity.host import disk_size, local_members, node_memory
+from .._capacity.host import disk_size, local_members, mapped_limits, node_memory
 from .._capacity.plan import DiskPlan, MemoryPlan
 from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
@@ -207,7 +207,7 @@ def _serve(
             config.state_quota = (disk_plan if sql else plan).state_quota
         store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
         unmap_large_buffers()
-        if not sql and plan.is_small:
+        if plan.is_small and (not sql or mapped_limits()):  # otherwise SQL's threads are faster with heaps of their own
             use_small_threads()
         run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
 

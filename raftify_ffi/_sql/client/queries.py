@@ -21,6 +21,7 @@ from ..format import (
     ID_BYTES,
     BatchHeader,
     Fetch,
+    read_parameters,
     read_query,
     read_rows,
     split_batch,
@@ -49,7 +50,7 @@ async def run_query(
         if not str(refusal).startswith(NO_QUERY):
             raise
         # Release 0.1.0 knows only plain queries. The parameters may have been an iterator.
-        last = await transfer.receive(write_query(sql, read_query(query).parameters, limit))
+        last = await transfer.receive(write_query(sql, read_parameters(read_query(query)), limit))
     return transfer.spool.result(read_rows(last), read_rows)
 
 

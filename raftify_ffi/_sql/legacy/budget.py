@@ -21,9 +21,12 @@ import msgspec
 from msgspec import msgpack
 
 from ..._errors import Refused
+from ..._util.allocator import release_free_memory
 from ..node.limits import DEADLINE_PASSED, RunningSql, WriteLimits
 
 _SQLITE_LIMIT_LENGTH: Final = 0
+#: The memory of an encoded row besides its bytes.
+_ROW_OVERHEAD_BYTES: Final = 112
 
 
 def limit_values(db: sqlite3.Connection, size: int) -> None:
@@ -99,6 +102,10 @@ class EncodedRows:
         self.rows: list[msgspec.Raw] = []
         self._limit = self._left = limit
 
+    @property
+    def size_bytes(self) -> int:
+        return self._limit - self._left
+
     def take(self, cursor: sqlite3.Cursor) -> None:
         """Fetches all rows of a statement."""
         try:
@@ -113,6 +120,43 @@ class EncodedRows:
                 self.rows.append(msgspec.Raw(encoded))
         finally:
             cursor.close()  # an unfinished statement would lock its tables
+
+
+class QueryMemory:
+    """Applies `max_pool_memory` to the running queries together. `sqlite3` cannot make one wait, or tell how much each
+    has allocated. So once the process has grown too much, the query with the largest result fails."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._lock = threading.Lock()
+        #: The results of the running queries, oldest first, and the resident memory when none was running.
+        self._results: list[EncodedRows] = []
+        self._before = 0
+        self._is_exceeded = False
+
+    @contextlib.contextmanager
+    def counting(self, rows: EncodedRows, resident: int) -> Iterator[None]:
+        with self._lock:
+            self._before = self._before if self._results else resident
+            self._results.append(rows)
+        try:
+            yield
+        finally:
+            if self._is_exceeded:  # otherwise the next largest would fail for the same memory
+                self._is_exceeded = False
+                rows.rows.clear()
+                release_free_memory()
+            with self._lock:
+                self._results.remove(rows)
+
+    def must_stop(self, rows: EncodedRows, resident: int) -> bool:
+        with self._lock:
+            results = sum(one.size_bytes for one in self._results)
+            decoded = results + _ROW_OVERHEAD_BYTES * sum(len(one.rows) for one in self._results)
+            is_full = max(resident - self._before, decoded) + results > self._limit  # each result is copied at its end
+            must_stop = is_full and rows is max(self._results, key=lambda one: one.size_bytes, default=None)
+            self._is_exceeded |= must_stop
+            return must_stop
 
 
 _stopped_by: Final[ContextVar[RunningSql | None]] = ContextVar("stopped_by", default=None)

@@ -13,6 +13,7 @@ from ..node.limits import WriteLimits
 from ..node.open_database import OpenDatabase, StoreSettings
 from ..node.queries import Queries
 from ..node.watches import Watches
+from .budget import QueryMemory
 from .copies import SnapshotChunks, remove_copies, restore
 from .digests import SqlDigests
 from .file import DatabaseFile
@@ -32,7 +33,7 @@ class StatementDatabase(OpenDatabase):
             file, limits.max_wal_bytes, self._committed, lambda: self.queries.end_old_reads(), fail
         )
         self.leader = StatementLeader(writer, limits, host)
-        connect = partial(StatementReader, file.path, limits, writer.watchdog)
+        connect = partial(StatementReader, file.path, limits, writer.watchdog, QueryMemory(limits.max_pool_memory))
         super().__init__(Queries(connect, lambda: file.changed_at, limits, writer.watchdog, writer.workers), watches)
 
     @classmethod

@@ -14,11 +14,11 @@ from msgspec import msgpack
 from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
 from ..errors import QUERY_WRITES, refusal_of
-from ..format import OWN_TABLE, SessionQuery
+from ..format import OWN_TABLE, SessionQuery, read_parameters
 from ..node.limits import Watchdog, WriteLimits
-from ..node.queries import TOO_MUCH_MEMORY, KnownQuery, Reader, too_many_temporary_files
+from ..node.queries import KnownQuery, Reader, stopped_by_limit
 from ..syntax import classify
-from .budget import EncodedRows, limit_values, resident_bytes, stopping_functions, written_bytes
+from .budget import EncodedRows, QueryMemory, limit_values, resident_bytes, stopping_functions, written_bytes
 from .file import BUSY_TIMEOUT_PRAGMA, connect
 from .plans import LOOP_TIME_LIMIT_S, limit_time, plan_of
 from .rules import QueryRules
@@ -31,8 +31,8 @@ MAX_RESULT_BYTES: Final = (64 << 20) - 4096
 class StatementReader(Reader):
     """A read-only connection of `sqlite3`."""
 
-    def __init__(self, path: Path, limits: WriteLimits, watchdog: Watchdog) -> None:
-        self._limits, self._watchdog = limits, watchdog
+    def __init__(self, path: Path, limits: WriteLimits, watchdog: Watchdog, memory: QueryMemory) -> None:
+        self._limits, self._watchdog, self._memory = limits, watchdog, memory
         self._db = db = connect(path)
         db.executescript(f"PRAGMA query_only = ON; PRAGMA foreign_keys = ON; {BUSY_TIMEOUT_PRAGMA}")
         limit_values(db, max(limits.max_value_bytes, MAX_RESULT_BYTES))
@@ -44,6 +44,7 @@ class StatementReader(Reader):
         return self._db.in_transaction
 
     def begin(self) -> int:
+        self._db.execute("PRAGMA cache_size = -128")  # in KiB, because many read transactions can be open
         self._db.execute("BEGIN")
         ((applied,),) = self._db.execute(f"SELECT ifnull(max(applied), 0) FROM {OWN_TABLE}").fetchall()
         return int(applied)
@@ -51,14 +52,15 @@ class StatementReader(Reader):
     def run_on_loop(self, query: SessionQuery) -> bytes | None:
         try:
             limit_time(self._db, time.monotonic() + LOOP_TIME_LIMIT_S)
-            return _rows(self._db, query.sql, query.parameters)
+            return _rows(self._db, query, EncodedRows(MAX_RESULT_BYTES))
         except sqlite3.Error:
             return None
 
     def run(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
         self._rules = self._rules or QueryRules(self._db)
         limits, thread_id = self._limits, threading.get_native_id()
-        most_memory = resident_bytes() + limits.max_write_memory + 2 * MAX_RESULT_BYTES
+        rows, before = EncodedRows(MAX_RESULT_BYTES), resident_bytes()
+        most_memory = before + limits.max_write_memory + 2 * MAX_RESULT_BYTES
         most_written = 0  # set by the first check, which short queries never reach
 
         def check() -> str:
@@ -68,28 +70,34 @@ class StatementReader(Reader):
             written = written_bytes(thread_id)
             most_written = most_written or written + limits.max_write_bytes
             if written > most_written:
-                return too_many_temporary_files(limits)
-            return TOO_MUCH_MEMORY if resident_bytes() > most_memory else ""
+                return stopped_by_limit(limits, "max_write_bytes")
+            if self._memory.must_stop(rows, resident := resident_bytes()):
+                return stopped_by_limit(limits, "max_pool_memory")
+            return stopped_by_limit(limits, "max_write_memory") if resident > most_memory else ""
 
-        with self._watchdog.watching(self._db, check) as watch, stopping_functions(watch):
+        with (
+            self._memory.counting(rows, before),
+            self._watchdog.watching(self._db, check) as watch,
+            stopping_functions(watch),
+        ):
             try:
-                return _rows(self._db, query.sql, query.parameters, self.read_index)
+                return _rows(self._db, query, rows, self.read_index)
             except (sqlite3.Error, sqlite3.Warning) as error:
                 raise _error_of_query(error, self._rules, watch.reason) from None
 
     def inspect(self, query: SessionQuery) -> KnownQuery:
-        return _inspect(self._db, query.sql, query.parameters)
+        return _inspect(self._db, query.sql, read_parameters(query))
 
     def close(self) -> None:
         self._db.close()
 
 
-def _rows(db: sqlite3.Connection, sql: str, parameters: Any, read_index: int | None = None) -> bytes:
+def _rows(db: sqlite3.Connection, query: SessionQuery, rows: EncodedRows, read_index: int | None = None) -> bytes:
+    sql, parameters = query.sql, read_parameters(query)
     cursor = db.execute(
         sql if type(parameters) is dict or not parameters else with_numbered_parameters(sql), parameters
     )
     columns = [name for name, *_ in cursor.description or ()]
-    rows = EncodedRows(MAX_RESULT_BYTES)
     rows.take(cursor)
     return msgpack.encode((columns, rows.rows) if read_index is None else (columns, rows.rows, read_index))
 

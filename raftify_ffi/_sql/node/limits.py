@@ -10,10 +10,11 @@ import math
 import threading
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Protocol
 
+from ..._capacity.plan import MemoryPlan
 from ..._errors import InvalidConfig, Refused
 from ..._util.threads import start_daemon
 from ..format import HEARTBEAT_INTERVAL_S
@@ -33,6 +34,10 @@ class PlannedSize(int):
 
 
 DEFAULT_MAX_WAL_BYTES: Final[int] = PlannedSize(1 << 30)
+DEFAULT_MAX_WRITE_MEMORY: Final[int] = PlannedSize(256 << 20)
+DEFAULT_MAX_POOL_MEMORY: Final[int] = PlannedSize(1 << 60)
+#: A smaller pool would be full of the connections of read transactions.
+_MIN_POOL_BYTES: Final = 32 << 20
 
 
 @dataclass(frozen=True)
@@ -47,6 +52,7 @@ class WriteLimits:
     max_wal_bytes: int
     #: The default also serves the pickles of older releases.
     max_result_bytes: int = DEFAULT_MAX_RESULT_BYTES
+    max_pool_memory: int = DEFAULT_MAX_POOL_MEMORY
 
     def __post_init__(self) -> None:
         for name, value in vars(self).items():
@@ -54,6 +60,19 @@ class WriteLimits:
             if type(value) not in ((int, float) if is_time else (int, PlannedSize)) or not 0 < value < math.inf:
                 wanted = "a positive number of seconds" if is_time else "a positive integer, in bytes"
                 raise InvalidConfig(f"{name} must be {wanted}, not {value!r}", field=name, value=value)
+        if (size := self.max_pool_memory) < _MIN_POOL_BYTES:
+            raise InvalidConfig(
+                f"max_pool_memory must be at least {_MIN_POOL_BYTES} bytes, not {size}",
+                field="max_pool_memory",
+                value=size,
+            )
+
+    def planned(self, plan: MemoryPlan) -> WriteLimits:
+        """Fits the default sizes to a node. One write may then use half of the pool."""
+        pool, write = self.max_pool_memory, self.max_write_memory
+        pool = plan.sql_pool if isinstance(pool, PlannedSize) else pool
+        write = min(int(write), pool // 2) if isinstance(write, PlannedSize) else write
+        return replace(self, max_pool_memory=pool, max_write_memory=write)
 
     @property
     def heartbeat_timeout(self) -> float:
@@ -65,8 +84,21 @@ class WriteLimits:
         """The limit for one value or row. SQLite cannot be interrupted while it builds one, and makes a few copies."""
         return min(max(self.max_write_memory // 4, 1 << 20), MAX_VALUE_BYTES)
 
+    @property
+    def value_limit(self) -> str:
+        return (
+            f"a value or row may have {self.max_value_bytes} bytes; store less in one, or raise max_write_memory of "
+            "SqliteStore"
+        )
+
+    @property
+    def pool_is_full(self) -> str:
+        return f"was the largest when the node's SQL memory reached max_pool_memory={self.max_pool_memory} bytes"
+
     def exceeded(self, setting: str) -> str:
         """Describes a write that was stopped by this setting."""
+        if setting == "max_pool_memory":
+            return f"{self.pool_is_full}; split the work, retry later, or raise that setting of SqliteStore"
         values = {
             "write_timeout": f"{self.write_timeout:g} seconds",
             "max_write_bytes": self.max_write_bytes,

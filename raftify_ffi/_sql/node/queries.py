@@ -6,6 +6,8 @@ event loop, and return to a thread if they fail or take too long.
 Slow queries have threads of their own, so that they never delay the others. If all of those are busy when a query turns
 out to be slow, it is stopped, and starts again once one is free. Cancelling the task that awaits a query stops its SQL.
 
+On a thread, a query also waits while the node's memory pool is full (`sqlite/src/sql/pool/`).
+
 A read transaction keeps its own connection, which sees one snapshot. If that connection is gone, or is on
 another node, a new one can replace it as long as the data has not changed.
 
@@ -33,7 +35,6 @@ from .limits import Watchdog, WriteLimits
 from .transfers import Transfer, cursor_lost
 from .workers import Workers
 
-TOO_MUCH_MEMORY: Final = "the query needs too much memory; ask for less"
 #: The number of threads for new queries, and again for slow ones.
 _MAX_THREADS: Final = 8
 #: The CPU time of a query that may run on the event loop, and the duration after which a query counts as slow.
@@ -42,13 +43,27 @@ _SLOW_QUERY_S: Final = 0.25
 _MAX_READ_TRANSACTIONS: Final = 128
 #: How long a read may take even if it keeps a full write-ahead log from being truncated.
 _READ_GRACE_S: Final = 0.5
-_MAX_KNOWN_QUERIES: Final = 4096
-_MAX_KNOWN_SQL_LENGTH: Final = 16_384
+#: The memory for what is known about queries, and for each of them besides its SQL.
+_MAX_KNOWN_BYTES: Final = 4 << 20
+_KNOWN_QUERY_BYTES: Final = 512
+MAX_KNOWN_SQL_LENGTH: Final = 16_384
 _MUST_WAIT: Final = "the query must wait for a thread"
 
 
-def too_many_temporary_files(limits: WriteLimits) -> str:
-    return f"the query's temporary files exceeded max_write_bytes={limits.max_write_bytes}; ask for less"
+def stopped_by_limit(limits: WriteLimits, setting: str) -> str:
+    """Describes a query that was stopped by this setting. Returns an empty string for any other reason."""
+    reasons = {
+        "max_write_bytes": f"the query's temporary files exceeded max_write_bytes={limits.max_write_bytes}; ask for less",
+        "max_write_memory": f"the query needs too much memory for max_write_memory={limits.max_write_memory} bytes; ask "
+        "for less, or raise that setting of SqliteStore",
+        "max_pool_memory": f"the query was stopped, because it {limits.pool_is_full}; ask for less, retry later, or raise "
+        "that setting of SqliteStore",
+    }
+    return reasons.get(setting, "")
+
+
+def _known_size(sql: str) -> int:
+    return _KNOWN_QUERY_BYTES + len(sql) * (1 if sql.isascii() else 4)
 
 
 def _deadline(seconds: float | None) -> float:
@@ -95,6 +110,10 @@ class Reader(ABC):
         """Like `run`, but returns the next batch. A reader that sends whole results does not override it."""
         raise cursor_lost()
 
+    def delivered(self) -> None:
+        """Called on the event loop once it has an answer, which then no longer counts against the memory pool."""
+        return None
+
     @abstractmethod
     def inspect(self, query: SessionQuery) -> KnownQuery:
         """Describes the query that has just run."""
@@ -130,6 +149,7 @@ class Queries:
         self._transactions: dict[bytes, tuple[Reader, asyncio.TimerHandle]] = {}
         #: Replaced when the schema changes.
         self._known: dict[str, KnownQuery] = {}
+        self._known_bytes = 0
         #: Reads that began before this `time.monotonic()` must end.
         self._oldest_read = -math.inf
         #: The cursors that have ended for that reason. Repeating their queries would fill the log again.
@@ -147,7 +167,7 @@ class Queries:
             reader.close()
         if self._loop_reader is not None:
             self._loop_reader.close()
-        self._known, self._idle, self._loop_reader = {}, [], None
+        self._known, self._known_bytes, self._idle, self._loop_reader = {}, 0, [], None
 
     def answer(self, data: bytes) -> bytes | Awaitable[bytes]:
         if data.startswith(CANCEL_PREFIX):
@@ -224,14 +244,21 @@ class Queries:
             reader.began = began
             self._keep(query.id, reader)
         elif known is self._known and not self._closing:
+            reader.delivered()
             self._idle.append(reader)
-            if len(known) >= _MAX_KNOWN_QUERIES:
-                del known[next(iter(known))]
-            if len(query.sql) <= _MAX_KNOWN_SQL_LENGTH:
-                known[query.sql] = found
+            if len(query.sql) <= MAX_KNOWN_SQL_LENGTH:
+                self._remember(query.sql, found)
         else:
             reader.close()
         return answer
+
+    def _remember(self, sql: str, found: KnownQuery) -> None:
+        if sql not in self._known:
+            self._known_bytes += _known_size(sql)
+        self._known[sql] = found
+        while self._known_bytes > _MAX_KNOWN_BYTES:
+            del self._known[oldest := next(iter(self._known))]
+            self._known_bytes -= _known_size(oldest)
 
     def _answer_on_thread(
         self, reader: Reader | None, query: SessionQuery, must_stop: Callable[[], str]
@@ -328,6 +355,7 @@ class Queries:
         # SQLite ends a transaction after some errors.
         if self._closing or id in self._watchdog.cancelled or (reader.transfer is None and not reader.in_transaction):
             return reader.close()
+        reader.delivered()
         self._end_transaction(id)  # a retry of the query may have begun another
         if len(self._transactions) >= _MAX_READ_TRANSACTIONS:
             self._end_transaction(next(iter(self._transactions)))

@@ -56,6 +56,10 @@ class Transfer:
         self._reply = write_batch(self.header, answer)
         return self._reply
 
+    @property
+    def kept_bytes(self) -> int:
+        return len(self._reply)
+
     def is_next(self, after: BatchHeader | None) -> bool:
         """Returns whether a request asks for the batch that has not been read yet."""
         return after is not None and after == self.header

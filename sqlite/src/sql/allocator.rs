@@ -1,5 +1,5 @@
-//! SQLite's allocator, which charges the call on the current thread. SQLite's own heap limit is global, so it would also
-//! hit the connection that applies entries.
+//! SQLite's allocator, which charges the call on the current thread, and through it the node's pool. SQLite's own heap
+//! limit is global, so it would also hit the connection that applies entries.
 
 use std::ffi::{c_int, c_void};
 use std::ptr;
@@ -17,6 +17,9 @@ struct System {
     free: unsafe extern "C" fn(*mut c_void),
     size: unsafe extern "C" fn(*mut c_void) -> c_int,
 }
+
+/// What SQLite and the C library add to each block.
+const BLOCK_OVERHEAD_BYTES: c_int = 24;
 
 static SYSTEM: OnceLock<System> = OnceLock::new();
 static IS_INSTALLED: OnceLock<bool> = OnceLock::new();
@@ -53,8 +56,11 @@ fn may_allocate(bytes: c_int) -> bool {
     bytes <= 0 || with_current(|call| call.may_allocate(bytes.into())).unwrap_or(true)
 }
 
-fn charge(bytes: c_int) {
-    with_current(|call| call.memory_left.set(call.memory_left.get() - i64::from(bytes)));
+fn charge(bytes: c_int, blocks: c_int) {
+    with_current(|call| {
+        call.memory_left.set(call.memory_left.get() - i64::from(bytes));
+        call.meter.count(i64::from(bytes) + i64::from(blocks * BLOCK_OVERHEAD_BYTES));
+    });
 }
 
 unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
@@ -63,7 +69,7 @@ unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
     unsafe {
         let block = (system.allocate)(bytes);
         if !block.is_null() {
-            charge((system.size)(block));
+            charge((system.size)(block), 1);
         }
         block
     }
@@ -76,7 +82,7 @@ unsafe extern "C" fn reallocate(old: *mut c_void, bytes: c_int) -> *mut c_void {
         let before = (system.size)(old);
         let block = if may_allocate(bytes - before) { (system.reallocate)(old, bytes) } else { ptr::null_mut() };
         if !block.is_null() {
-            charge((system.size)(block) - before);
+            charge((system.size)(block) - before, 0);
         }
         block
     }
@@ -86,7 +92,7 @@ unsafe extern "C" fn free(block: *mut c_void) {
     if let Some(system) = SYSTEM.get() {
         // SAFETY: SQLite passes a live block, which the system's allocator has returned.
         unsafe {
-            charge(-(system.size)(block));
+            charge(-(system.size)(block), -1);
             (system.free)(block);
         }
     }

@@ -11,12 +11,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::error::{Error, Result, Stop};
+use super::pool::Meter;
+use super::regexp::Pattern;
 use super::rules::{Access, Effects};
 use crate::storage::Disk;
 
 /// How long a call may block the event loop, and the size of the largest value that it may build.
 const QUICK_TIME_LIMIT: Duration = Duration::from_millis(5);
 pub const QUICK_MAX_BYTES: usize = 256 << 10;
+/// A call with larger buffers may become a cursor, so it must wait its turn before it fills its first batch.
+const SMALL_BUFFER_BYTES: usize = 1 << 20;
 /// The allocator reads the clock after this many bytes.
 const POLL_INTERVAL_BYTES: i64 = 64 << 10;
 
@@ -25,6 +29,22 @@ pub type Callback<'a> = &'a dyn Fn(&[u8]) -> Vec<u8>;
 
 thread_local! {
     static CURRENT: Cell<*const Call<'static>> = const { Cell::new(ptr::null()) };
+}
+
+#[derive(Clone, Copy)]
+pub struct Options {
+    pub number: u64,
+    /// The time until the caller's deadline.
+    pub seconds: Option<f64>,
+    /// Whether it runs on the event loop.
+    pub is_quick: bool,
+    /// Whether the pool may delay or fail the call. Its memory is counted either way.
+    pub is_pooled: bool,
+}
+
+impl Options {
+    /// For the library's own work on a connection, which only closing it interrupts.
+    pub const UNPOOLED: Options = Options { number: u64::MAX, seconds: None, is_quick: false, is_pooled: false };
 }
 
 pub struct Call<'a> {
@@ -38,6 +58,11 @@ pub struct Call<'a> {
     /// How many more bytes SQLite may allocate.
     pub memory_left: Cell<i64>,
     until_poll: Cell<i64>,
+    pub meter: &'a Meter<'a>,
+    is_pooled: bool,
+    buffer_bytes: Cell<usize>,
+    /// The patterns of `REGEXP` that it has compiled, the latest first.
+    pub patterns: RefCell<Vec<Pattern>>,
     /// Where a query's temporary files go, and how many more bytes they may have.
     pub disk: RefCell<Option<Arc<Disk>>>,
     pub bytes_left: Cell<u64>,
@@ -77,13 +102,8 @@ pub fn unlimited<T>(body: impl FnOnce() -> T) -> T {
 }
 
 impl<'a> Call<'a> {
-    pub fn new(
-        interrupted: &'a AtomicU64,
-        number: u64,
-        seconds: Option<f64>,
-        is_quick: bool,
-        callback: Callback<'a>,
-    ) -> Self {
+    pub fn new(interrupted: &'a AtomicU64, options: Options, callback: Callback<'a>, meter: &'a Meter<'a>) -> Self {
+        let Options { number, seconds, is_quick, is_pooled } = options;
         let call = Call {
             interrupted,
             number,
@@ -93,6 +113,10 @@ impl<'a> Call<'a> {
             deadline: Cell::new(None),
             memory_left: Cell::new(i64::MAX / 2),
             until_poll: Cell::new(POLL_INTERVAL_BYTES),
+            meter,
+            is_pooled,
+            buffer_bytes: Cell::new(0),
+            patterns: RefCell::default(),
             disk: RefCell::new(None),
             bytes_left: Cell::new(u64::MAX),
             earlier_changes: Cell::new(0),
@@ -143,6 +167,8 @@ impl<'a> Call<'a> {
             self.stop(Stop::Interrupt);
         } else if let Some((_, reason)) = self.deadline.get().filter(|(end, _)| Instant::now() >= *end) {
             self.stop(reason);
+        } else if self.is_pooled && self.meter.must_stop() {
+            self.stop(self.lack_of_room());
         }
         self.stop.get().is_some()
     }
@@ -169,12 +195,55 @@ impl<'a> Call<'a> {
             self.stop(Stop::NeedsThread);
         } else if bytes > self.memory_left.get() {
             self.stop(Stop::Memory);
+        } else if !self.make_room(bytes) {
+            return false;
         } else if self.until_poll.get() > bytes {
             self.until_poll.set(self.until_poll.get() - bytes);
             return true;
         }
         self.until_poll.set(POLL_INTERVAL_BYTES);
         !self.poll()
+    }
+
+    pub fn may_wait(&self) -> bool {
+        self.is_pooled && !self.is_quick
+    }
+
+    /// Waits until the pool has room for an allocation. Returns false if the call must stop instead.
+    #[inline]
+    fn make_room(&self, bytes: i64) -> bool {
+        let gives_up = || self.poll();
+        let has_room = !(self.is_pooled && self.is_limited.get())
+            || self.meter.make_room(bytes, self.may_wait().then_some(&gives_up));
+        if !has_room {
+            self.stop(self.lack_of_room());
+        }
+        has_room
+    }
+
+    fn lack_of_room(&self) -> Stop {
+        match self.is_quick {
+            true => Stop::NeedsThread,
+            false => Stop::Pool,
+        }
+    }
+
+    /// Charges the pool for memory outside SQLite, until the call ends. Call it before you allocate.
+    pub fn charge(&self, bytes: usize) -> Result<()> {
+        if self.buffer_bytes.get() + bytes > SMALL_BUFFER_BYTES {
+            self.meter.is_large.set(true);
+        }
+        if !self.make_room(bytes as i64) {
+            return self.check();
+        }
+        self.meter.count(bytes as i64);
+        self.buffer_bytes.set(self.buffer_bytes.get() + bytes);
+        Ok(())
+    }
+
+    pub fn refund(&self, bytes: usize) {
+        self.buffer_bytes.set(self.buffer_bytes.get() - bytes);
+        self.meter.count(-(bytes as i64));
     }
 
     pub fn refuse(&self, error: Error) {
@@ -192,6 +261,12 @@ impl<'a> Call<'a> {
 
     pub fn is_stopped(&self) -> bool {
         self.stop.get().is_some()
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        self.refund(self.buffer_bytes.get());
     }
 }
 

@@ -56,13 +56,13 @@ impl<'a> Command<'a> {
 /// Validates a row of parameters, and returns their number.
 pub fn skip_parameters(decoder: &mut Decoder<'_>) -> Result<usize> {
     let unsupported = || Error::programming("parameters are numbers, text, bytes and nothing, in a list or a map");
-    let (count, items) = match decoder.item()? {
+    let (count, items) = match decoder.item().map_err(|_| unsupported())? {
         Item::Array(count) => (count, count),
         Item::Map(count) => (count, 2 * count),
         _ => return Err(unsupported()),
     };
     for _ in 0..items {
-        match decoder.item()? {
+        match decoder.item().map_err(|_| unsupported())? {
             Item::Value(Value::Text(text)) if std::str::from_utf8(text).is_err() => {
                 return Err(malformed("a string is not valid UTF-8"))
             }

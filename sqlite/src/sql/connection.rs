@@ -10,8 +10,9 @@ use rusqlite::ffi;
 use super::call::{on_progress, Call};
 use super::error::{Error, Result};
 use super::functions::{self, Definition};
-use super::msgpack::{encoded, Encode};
+use super::msgpack::Encode;
 use super::plan::Plan;
+use super::pool::Pool;
 use super::prepared::{Prepared, Rows};
 use super::raw::Db;
 use super::rules::{authorize, Access};
@@ -26,6 +27,7 @@ const MAX_CACHED_SQL_BYTES: usize = 16 << 10;
 const CACHE_GENERATION_BYTES: usize = 1 << 20;
 /// The memory for a connection's caches of pages and statements, which is added to its limit.
 const CACHE_BYTES: i64 = 8 << 20;
+const RESET_SCHEMA: &str = "PRAGMA writable_schema = RESET";
 
 /// The settings of an `SqliteStore`.
 #[derive(Clone, Copy)]
@@ -44,14 +46,16 @@ pub struct Limits {
 pub struct Database {
     pub storage: storage::Database,
     pub limits: Limits,
+    pub pool: Arc<Pool>,
     /// Set while readers keep a full write-ahead log from being truncated.
     pub waits_for_readers: Arc<AtomicBool>,
     schema_changes: Arc<AtomicU64>,
 }
 
 impl Database {
-    pub fn new(storage: storage::Database, limits: Limits) -> Self {
-        Database { storage, limits, waits_for_readers: Arc::default(), schema_changes: Arc::default() }
+    pub fn new(storage: storage::Database, limits: Limits, pool_bytes: u64) -> Self {
+        let pool = Pool::new(pool_bytes);
+        Database { storage, limits, pool, waits_for_readers: Arc::default(), schema_changes: Arc::default() }
     }
 
     /// Makes the connections drop what they know about the schema. SQLite itself does not notice new statistics, and
@@ -79,7 +83,7 @@ pub struct Connection {
     older: HashMap<String, (Prepared, usize)>,
     recent_bytes: usize,
     /// How many more bytes SQLite may allocate for this connection.
-    memory_left: i64,
+    pub memory_left: i64,
     /// The names of users' functions that are not deterministic.
     pub volatile: BTreeSet<String>,
     /// Declared last, so that the connection is closed before the file.
@@ -118,12 +122,15 @@ impl Connection {
         definition.register(&self.db)
     }
 
-    /// Runs a call on the connection that `owner` has, and counts its memory.
-    pub fn serve<O: AsMut<Connection>, T>(owner: &mut O, call: &Call<'_>, body: impl FnOnce(&mut O) -> T) -> T {
-        call.memory_left.set(owner.as_mut().memory_left);
-        let result = call.enter(|| body(owner));
-        owner.as_mut().memory_left = call.memory_left.get();
-        result
+    /// Frees what can be read or prepared again. A transaction and a cursor continue.
+    pub fn drop_caches(&mut self) -> Result<()> {
+        (self.recent, self.older, self.recent_bytes) = Default::default();
+        // The writer's schema may have changes that exist nowhere else yet.
+        if matches!(self.access, Access::Read) && self.cursor.is_none() {
+            self.db.execute(RESET_SCHEMA, &[])?;
+        }
+        self.db.release_pages();
+        Ok(())
     }
 
     /// Drops the cached statements, and caches no others until the next `refresh`.
@@ -147,7 +154,7 @@ impl Connection {
     /// This also reconnects the virtual tables.
     pub fn reload_schema(&mut self) -> Result<()> {
         self.invalidate();
-        self.db.execute("PRAGMA writable_schema = RESET", &[]).map(drop)
+        self.db.execute(RESET_SCHEMA, &[]).map(drop)
     }
 
     /// Runs `body` under the rules for users' SQL.
@@ -177,7 +184,9 @@ impl Connection {
 
     /// Encodes `[answer, has_more_rows]`.
     pub fn batch(&self, answer: &[u8]) -> Vec<u8> {
-        encoded(|out| out.array(2).blob(answer).boolean(self.cursor.is_some()))
+        let mut out = Vec::with_capacity(answer.len() + 8);
+        out.array(2).blob(answer).boolean(self.cursor.is_some());
+        out
     }
 
     /// Runs `body` with a user's statement. Afterwards, `call.effects` has what the statement may have changed. If the

@@ -27,6 +27,8 @@ pub enum Stop {
     Deadline,
     WriteTimeout,
     Memory,
+    /// The node's memory pool is full, and this call is the largest.
+    Pool,
     Bytes,
     Quota,
     /// The work is too slow for the event loop.
@@ -122,6 +124,7 @@ impl Error {
                     Stop::Deadline => ("stopped", "deadline"),
                     Stop::WriteTimeout => ("stopped", "write_timeout"),
                     Stop::Memory => ("stopped", "max_write_memory"),
+                    Stop::Pool => ("stopped", "max_pool_memory"),
                     Stop::Bytes => ("stopped", "max_write_bytes"),
                     Stop::Quota => ("stopped", "quota"),
                     Stop::NeedsThread => ("needs_thread", "this SQL is too slow for the event loop"),

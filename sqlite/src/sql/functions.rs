@@ -166,10 +166,20 @@ fn invoke(
     arguments: &[Value<'_>],
     finish: impl FnOnce(Value<'_>),
 ) -> Result<()> {
+    // The request has one copy of each argument. Python's takes up to four bytes for each byte of text.
+    let copies = arguments.iter().map(|argument| match argument {
+        Value::Text(text) if !text.is_ascii() => 5 * text.len(),
+        Value::Text(data) | Value::Blob(data) => 2 * data.len(),
+        _ => 0,
+    });
+    let copies = copies.sum();
+    call.charge(copies)?;
     let mut request = Vec::new();
     request.array(4).text(method).unsigned(number as u64).unsigned(instance).array(arguments.len());
     arguments.iter().fold(&mut request, |request, argument| request.value(*argument));
     let reply = unlimited(|| (call.callback)(&request));
+    drop(request);
+    call.refund(copies);
     let mut reply = Decoder(&reply);
     let reason = match reply.array().and_then(|_| reply.boolean()) {
         Ok(true) => return reply.value().map(finish),

@@ -15,6 +15,7 @@ mod handles;
 mod limit_clause;
 mod msgpack;
 mod plan;
+mod pool;
 mod prepared;
 mod raw;
 mod reader;

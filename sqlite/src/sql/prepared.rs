@@ -14,6 +14,10 @@ use super::syntax::Kind;
 
 /// The length at which `sqlite3` cuts the message about invalid text.
 const MAX_DECODE_MESSAGE_BYTES: usize = 198;
+/// The most that a value and its row add to the value's size.
+const MAX_HEADER_BYTES: usize = 16;
+/// A buffer doubles up to this size, and then grows by an eighth, because its unused part is charged too.
+const MAX_DOUBLING_BYTES: usize = 32 << 10;
 
 pub struct Prepared {
     pub statement: Statement,
@@ -129,6 +133,8 @@ pub struct Rows {
     columns: Vec<u8>,
     data: Vec<u8>,
     count: usize,
+    /// The size that has been charged to the pool.
+    charged_bytes: usize,
     max_bytes: usize,
     /// The size at which the statement pauses. A larger row is a batch of its own.
     batch_bytes: usize,
@@ -137,11 +143,25 @@ pub struct Rows {
 impl Rows {
     pub fn new(max_bytes: usize, batch_bytes: Option<u64>) -> Self {
         let batch_bytes = batch_bytes.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
-        Rows { columns: Vec::new(), data: Vec::new(), count: 0, max_bytes, batch_bytes }
+        Rows { columns: Vec::new(), data: Vec::new(), count: 0, charged_bytes: 0, max_bytes, batch_bytes }
     }
 
     pub fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    /// Makes room for a value, or a name. The charge lasts until the call ends, and covers one copy: each step from here
+    /// to Python makes one, and then frees its source.
+    #[inline]
+    fn reserve(&mut self, call: &Call<'_>, size: usize) -> Result<()> {
+        let needed = self.columns.len() + self.data.len() + size + MAX_HEADER_BYTES;
+        if needed > self.charged_bytes {
+            let charged = needed + (self.data.len() / 8).max((needed + 64).min(MAX_DOUBLING_BYTES));
+            call.charge(2 * (charged - self.charged_bytes))?;
+            self.charged_bytes = charged;
+            self.data.reserve_exact(charged - self.columns.len() - self.data.len());
+        }
+        Ok(())
     }
 
     /// Adds the current row and those after it. Returns whether it has stopped at a row that did not fit in the batch.
@@ -160,6 +180,7 @@ impl Rows {
                 if with_types {
                     name = format!("{name}\0{}", statement.declared_type(index)).into();
                 }
+                self.reserve(call, name.len())?;
                 self.columns.text(&name);
             }
         }
@@ -181,6 +202,7 @@ impl Rows {
                     });
                 }
                 call.need_thread_if(self.data.len() + size > 4 * QUICK_MAX_BYTES)?;
+                self.reserve(call, size)?;
                 match value {
                     Value::Text(text) if std::str::from_utf8(text).is_err() => {
                         return Err(invalid_text(&statement.column_name(index), text))
@@ -199,6 +221,8 @@ impl Rows {
         if self.columns.is_empty() {
             out.array(0);
         }
+        // A vector that grew by doubling for the items that follow would map twice the result.
+        out.reserve(self.columns.len() + self.data.len() + 4 * MAX_HEADER_BYTES);
         out.extend_from_slice(&self.columns);
         out.array(self.count).extend_from_slice(&self.data);
     }

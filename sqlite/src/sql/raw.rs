@@ -12,6 +12,9 @@ use super::error::{Error, Result};
 use super::msgpack::Value;
 use super::syntax::skip_blanks;
 
+/// A message can quote a value of any size, and is copied several times on its way to the client.
+const MAX_MESSAGE_BYTES: usize = 256 << 10;
+
 /// Converts a string from SQLite.
 ///
 /// # Safety
@@ -116,6 +119,12 @@ impl Db {
         unsafe { ffi::sqlite3_txn_state(self.handle(), ptr::null()) != ffi::SQLITE_TXN_NONE }
     }
 
+    /// Frees the cached pages that nothing is using.
+    pub fn release_pages(&self) {
+        // SAFETY: the handle is live.
+        unsafe { ffi::sqlite3_db_release_memory(self.handle()) };
+    }
+
     pub fn set_last_row_id(&self, row_id: i64) {
         // SAFETY: the handle is live.
         unsafe { ffi::sqlite3_set_last_insert_rowid(self.handle(), row_id) }
@@ -148,11 +157,13 @@ impl Db {
         if code == ffi::SQLITE_OK {
             return Ok(());
         }
-        // SAFETY: the handle is live, and the message is copied before the next call.
-        let (extended, message) =
-            unsafe { (ffi::sqlite3_extended_errcode(self.handle()), lossy(ffi::sqlite3_errmsg(self.handle()))) };
+        // SAFETY: the handle is live. The message is never NULL, and is copied before the next call.
+        let (extended, message) = unsafe {
+            (ffi::sqlite3_extended_errcode(self.handle()), CStr::from_ptr(ffi::sqlite3_errmsg(self.handle())))
+        };
+        let message = message.to_bytes();
         let code = if extended & 0xff == code & 0xff { extended } else { code };
-        Err(Error::Sqlite(code, message.unwrap_or_default().into()))
+        Err(Error::Sqlite(code, String::from_utf8_lossy(message.get(..MAX_MESSAGE_BYTES).unwrap_or(message)).into()))
     }
 
     /// Prepares one statement, or nothing if the text is blank.

@@ -90,6 +90,7 @@ impl Reader {
         skip_parameters(&mut parameters.clone())?;
         let mut rows = Rows::new(MAX_RESULT_BYTES as usize, batch_bytes);
         self.guarded(call, |connection| {
+            call.charge(sql.len() + parameters.0.len())?; // Python has copied them into the request
             if checks_integrity(sql) {
                 // FTS5 would compare the rows with its cached index, and report a later write as corruption.
                 call.need_thread_if(true)?;

@@ -2,7 +2,6 @@
 //! time, and has a limit on its steps.
 
 use std::borrow::Cow;
-use std::cell::RefCell;
 
 use super::call::Call;
 use super::error::{Error, Result};
@@ -14,29 +13,41 @@ const MAX_STATES: usize = 20_000;
 /// One match may visit this many states.
 const MAX_STEPS: usize = 2_000_000;
 const MAX_CACHED_PATTERNS: usize = 8;
+/// The memory for each state of a pattern, and for each byte of its text.
+const STATE_BYTES: usize = 128;
 const MATCH: usize = 0;
-
-thread_local! {
-    static CACHE: RefCell<Vec<Pattern>> = const { RefCell::new(Vec::new()) };
-}
 
 /// Evaluates `value REGEXP pattern`.
 pub fn regexp(call: &Call<'_>, pattern: Value<'_>, value: Value<'_>) -> Result<Option<bool>> {
     if pattern == Value::Null || value == Value::Null {
         return Ok(None);
     }
-    let (pattern, value) = (text_of(pattern)?, text_of(value)?);
+    // Each invalid byte becomes a character of three bytes.
+    let copied = |value| match value {
+        Value::Text(text) if std::str::from_utf8(text).is_err() => 3 * text.len(),
+        _ => 0,
+    };
+    let copies = copied(pattern) + copied(value);
+    call.charge(copies)?;
+    let result = search(call, &text_of(pattern)?, &text_of(value)?);
+    call.refund(copies);
+    result.map(Some)
+}
+
+fn search(call: &Call<'_>, pattern: &str, value: &str) -> Result<bool> {
     call.check()?;
-    CACHE.with_borrow_mut(|cache| {
-        if let Some(found) = cache.iter().find(|one| one.text == pattern) {
-            return found.search(&value).map(Some);
-        }
-        let compiled = Pattern::new(&pattern)?;
-        let result = compiled.search(&value).map(Some);
-        cache.truncate(MAX_CACHED_PATTERNS - 1);
-        cache.insert(0, compiled);
-        result
-    })
+    let mut cache = call.patterns.borrow_mut();
+    if let Some(found) = cache.iter().find(|one| one.text == pattern) {
+        return found.search(value);
+    }
+    if let Some(oldest) = (cache.len() == MAX_CACHED_PATTERNS).then(|| cache.pop()).flatten() {
+        call.refund(oldest.memory_bytes());
+    }
+    let compiled = Pattern::new(pattern)?;
+    call.charge(compiled.memory_bytes())?;
+    let result = compiled.search(value);
+    cache.insert(0, compiled);
+    result
 }
 
 /// Converts a value as Python's `str` does.
@@ -60,7 +71,7 @@ enum Condition {
     Character(usize),
 }
 
-struct Pattern {
+pub struct Pattern {
     text: String,
     sets: Vec<CharacterSet>,
     /// The condition and the successors of each state.
@@ -74,6 +85,10 @@ impl Pattern {
         let mut pattern = Pattern { text: text.into(), sets, states: vec![(Condition::Always, Vec::new())], start: 0 };
         pattern.start = pattern.compile(&root, MATCH)?;
         Ok(pattern)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        (self.states.len() + self.text.len()) * STATE_BYTES
     }
 
     fn add(&mut self, condition: Condition, successors: Vec<usize>) -> Result<usize> {

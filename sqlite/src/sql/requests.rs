@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use super::apply::apply;
-use super::call::{unlimited, Call, Callback};
+use super::call::{unlimited, Call, Callback, Options};
 use super::connection::{Connection, Database, Limits};
-use super::error::{catch, Error, Reply, Result};
+use super::error::{catch, Error, Reply, Result, Stop};
 use super::functions::Definition;
 use super::handles::{self, Exclusive, Object, Slot};
 use super::msgpack::{encoded, nothing, Decoder, Encode, Value};
@@ -80,11 +80,13 @@ fn open(request: &mut Decoder<'_>) -> Result<Vec<u8>> {
         fragment_bytes: request.unsigned()? as usize,
         entry_bytes: request.unsigned()? as usize,
     };
-    let (max_wal_bytes, reserve_bytes) = (request.unsigned()?, request.unsigned()?);
-    let options = storage::Options { max_wal_bytes, reserve_bytes, ..Default::default() };
+    let (max_wal_bytes, reserve_bytes, pool_bytes) = (request.unsigned()?, request.unsigned()?, request.unsigned()?);
+    // The writer's overlay and its temporary files each keep this much in memory, and spill the rest.
+    let spill_bytes = storage::Options::default().spill_bytes.min((pool_bytes / 32) as usize);
+    let options = storage::Options { max_wal_bytes, reserve_bytes, spill_bytes, ..Default::default() };
     let storage = storage::Database::open(path, options)?;
     let backup = storage.backup().map(|path| path.as_os_str().as_bytes().to_vec());
-    let number = handles::insert(Object::Database(Database::new(storage, limits)));
+    let number = handles::insert(Object::Database(Database::new(storage, limits, pool_bytes - 2 * spill_bytes as u64)));
     Ok(encoded(|out| out.array(2).unsigned(number).value(backup.as_deref().map_or(Value::Null, Value::Blob))))
 }
 
@@ -111,8 +113,11 @@ fn on_database(database: &Database, name: &str, request: &mut Decoder<'_>) -> Re
                 out.boolean(usage.is_wal_too_large).boolean(usage.is_wal_pinned).boolean(usage.is_waiting)
             }));
         }
-        "writer" => return Ok(created(Exclusive::Writer(Box::new(Writer::open(database.clone())?)))),
-        "reader" => return Ok(created(Exclusive::Reader(Box::new(Reader::open(database.clone())?)))),
+        "writer" | "reader" => return Slot::connect(database, name == "writer").map(created),
+        "pool_usage" => {
+            let (used, waiting) = database.pool.usage();
+            return Ok(encoded(|out| out.array(2).unsigned(used).unsigned(waiting as u64)));
+        }
         "restore" => return Ok(created(Exclusive::Restore(Some((Box::new(storage.restore()?), database.clone()))))),
         "snapshot" => {
             let snapshot = storage.snapshot()?;
@@ -141,19 +146,14 @@ fn on_exclusive(slot: &Slot, name: &str, request: &mut Decoder<'_>, callback: Ca
         slot.interrupted.fetch_max(request.unsigned()?, Ordering::Relaxed);
         return Ok(nothing());
     }
-    let start = |request: &mut Decoder<'_>| -> Result<Call<'_>> {
-        let (number, seconds, is_quick) = (request.unsigned()?, request.optional(Decoder::real)?, request.boolean()?);
-        Ok(Call::new(&slot.interrupted, number, seconds, is_quick, callback))
-    };
+    if let Some(account) = &slot.account {
+        if name != "delivered" {
+            return on_call(slot, name, request, callback);
+        }
+        account.delivered(request.unsigned()?);
+        return Ok(nothing());
+    }
     match (&mut *slot.lock()?, name) {
-        (Exclusive::Writer(writer), _) => {
-            let call = start(request)?;
-            return Connection::serve(&mut **writer, &call, |writer| on_writer(writer, &call, name, request));
-        }
-        (Exclusive::Reader(reader), _) => {
-            let call = start(request)?;
-            return Ok(Connection::serve(&mut **reader, &call, |reader| on_reader(reader, &call, name, request))?);
-        }
         (Exclusive::Snapshot(snapshot), "read") => {
             let pages = snapshot.read(request.unsigned()? as usize)?;
             return Ok(encoded(|out| out.blob(&pages)));
@@ -177,6 +177,21 @@ fn on_exclusive(slot: &Slot, name: &str, request: &mut Decoder<'_>, callback: Ca
     Ok(nothing())
 }
 
+fn on_call(slot: &Slot, name: &str, request: &mut Decoder<'_>, callback: Callback<'_>) -> Reply {
+    let options = Options {
+        number: request.unsigned()?,
+        seconds: request.optional(Decoder::real)?,
+        is_quick: request.boolean()?,
+        is_pooled: request.boolean()?,
+    };
+    slot.call(options, callback, |object, call| match object {
+        Exclusive::Writer(writer) => on_writer(writer, call, name, request),
+        Exclusive::Reader(reader) => Ok(on_reader(reader, call, name, request)?),
+        _ if name == "in_transaction" => Ok(encoded(|out| out.boolean(false))),
+        _ => Err(Error::Stopped(Stop::Pool).into()),
+    })
+}
+
 /// Closes the cursor before a request that does other work on its connection.
 fn close_abandoned_cursor(connection: &mut Connection, request: &str) {
     connection.cursor.take_if(|_| !matches!(request, "fetch" | "in_transaction"));
@@ -194,6 +209,7 @@ fn on_writer(writer: &mut Writer, call: &Call<'_>, name: &str, request: &mut Dec
             return writer.run(call, command, max_size, request.optional(Decoder::unsigned)?);
         }
         "fetch" => return writer.fetch(call, request.unsigned()?),
+        "reserve" => return writer.reserve(call, request.unsigned()?),
         "commit" => return writer.commit(call, request.blob()?),
         _ => call.lift_limits(),
     }

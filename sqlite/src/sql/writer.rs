@@ -11,7 +11,7 @@ use super::command::Command;
 use super::connection::{Connection, Database};
 use super::error::{Error, Failure, Reply, Result, Stop};
 use super::functions::define_total_changes;
-use super::msgpack::{encoded, nothing, Encode, Value};
+use super::msgpack::{nothing, Encode, Value};
 use super::raw::{Db, Statement};
 use super::rules::{Access, Effects, SETTING_PRAGMAS};
 use super::statements::{self, Answer, Statements};
@@ -136,6 +136,13 @@ impl Writer {
         })
     }
 
+    /// Charges the pool for memory that Python is about to use, until it has delivered its results.
+    pub fn reserve(&mut self, call: &Call<'_>, bytes: u64) -> Reply {
+        call.charge(bytes as usize).inspect_err(|_| self.roll_back())?;
+        call.meter.hand_over(bytes);
+        Ok(nothing())
+    }
+
     pub fn commit(&mut self, call: &Call<'_>, result: &[u8]) -> Reply {
         self.must_be_open()?;
         self.guarded(call, true, |writer| writer.finish(call, result.to_vec()))
@@ -150,8 +157,10 @@ impl Writer {
             Piece::Fragment(entry) => (entry, true),
             Piece::Last(entry) => (entry, false),
         };
-        let reply = encoded(|out| out.array(3).blob(&entry).boolean(is_fragment).boolean(committed.changed_pages));
+        let changed_pages = committed.changed_pages;
         self.committed = is_fragment.then_some(committed);
+        let mut reply = Vec::with_capacity(entry.len() + 8);
+        reply.array(3).blob(&entry).boolean(is_fragment).boolean(changed_pages);
         Ok(reply)
     }
 
@@ -282,6 +291,7 @@ impl Writer {
         has_row_ids: bool,
         batch_bytes: Option<u64>,
     ) -> Result<Vec<u8>> {
+        call.charge(command.statements.0.len())?; // Python has copied it into the request
         let Writer { connection, may_batch, transaction: Transaction { effects, position, .. }, .. } = self;
         Statements { connection, call, effects, may_batch, position }.run(command, has_row_ids, batch_bytes)
     }

@@ -34,7 +34,8 @@ pub struct Options {
     pub max_wal_bytes: u64,
     /// The disk space that stays free. [`Purpose`] says what may use a part of it.
     pub reserve_bytes: u64,
-    /// How much memory the overlay, a batch, the staged fragments and each temporary file may use before they spill.
+    /// How much memory the overlay, a batch, the staged fragments and the writer's temporary files may each use before
+    /// they spill.
     pub spill_bytes: usize,
     /// How long to wait for a locked file, because a killed process may not have exited yet.
     pub open_timeout: Duration,
@@ -150,8 +151,13 @@ impl Database {
             None => damage::rebuild(&path, &disk, options.open_timeout).map(|(file, backup)| (file, Some(backup)))?,
         };
         disk.database_bytes.store(u64::from(file.page_count()) * PAGE_BYTES as u64, Relaxed);
-        let spill = Spill { disk: disk.clone(), purpose: Purpose::Write, memory_bytes: options.spill_bytes };
-        let staged = Staged::new(Spill { purpose: Purpose::Apply, ..spill.clone() });
+        let spill = Spill {
+            disk: disk.clone(),
+            purpose: Purpose::Write,
+            memory_bytes: options.spill_bytes,
+            scratch_bytes: Arc::default(),
+        };
+        let staged = Staged::new(Spill { purpose: Purpose::Apply, scratch_bytes: Arc::default(), ..spill.clone() });
         let failure = Arc::new(Failure::new(path.clone()));
         Ok(Database(Arc::new(Shared {
             checkpoints: Checkpoints::start(&path, &file.pager, options.max_wal_bytes, disk, failure.clone())?,

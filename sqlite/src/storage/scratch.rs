@@ -1,6 +1,7 @@
 //! Temporary data that moves from memory to disk when it grows.
 
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
 use super::disk::{Disk, Purpose, TemporaryFile};
@@ -11,6 +12,8 @@ pub(super) struct Spill {
     pub(super) disk: Arc<Disk>,
     pub(super) purpose: Purpose,
     pub(super) memory_bytes: usize,
+    /// How much of `memory_bytes` its [`Scratch`] files use together. One statement can have any number of them.
+    pub(super) scratch_bytes: Arc<AtomicUsize>,
 }
 
 impl Spill {
@@ -36,11 +39,27 @@ impl Scratch {
         self.len
     }
 
+    /// Makes room for this many bytes in memory, and returns whether it could.
+    fn reserve(&mut self, len: u64) -> bool {
+        let (capacity, shared) = (self.memory.capacity(), &self.spill.scratch_bytes);
+        let most = capacity + self.spill.memory_bytes.saturating_sub(shared.load(Ordering::Relaxed));
+        if len > capacity as u64 && len <= most as u64 {
+            self.memory.reserve_exact((2 * capacity).clamp(len as usize, most) - self.memory.len());
+            shared.fetch_add(self.memory.capacity() - capacity, Ordering::Relaxed);
+        }
+        len <= most as u64
+    }
+
+    fn free_memory(&mut self) {
+        self.spill.scratch_bytes.fetch_sub(std::mem::take(&mut self.memory).capacity(), Ordering::Relaxed);
+    }
+
     pub(super) fn set_len(&mut self, len: u64) -> io::Result<()> {
-        if self.file.is_none() && len > self.spill.memory_bytes as u64 {
+        if self.file.is_none() && !self.reserve(len) {
             let file = self.spill.create()?;
             file.write(0, &self.memory)?;
-            (self.file, self.memory) = (Some(file), Vec::new());
+            self.file = Some(file);
+            self.free_memory();
         }
         match &self.file {
             Some(file) if len < self.len => file.set_len(len)?,
@@ -74,5 +93,11 @@ impl Scratch {
             Some(file) => file.read(offset, buffer),
             None => io::Read::read_exact(&mut self.memory.get(offset as usize..).unwrap_or_default(), buffer),
         }
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        self.free_memory();
     }
 }

@@ -108,11 +108,14 @@ class PageDatabase(OpenDatabase):
 
     async def reindex(self) -> list[str]:
         """Completes the conversion of a statement-based file, and returns warnings."""
-        with self.watchdog.watching(self._writer, lambda: "stopping" if self.leader.is_interrupted else ""):
+        with (
+            self.watchdog.watching(self._writer, lambda: "stopping" if self.leader.is_interrupted else ""),
+            self._writer.ignoring_pool(),
+        ):
             return await self.file.workers.write(partial(rebuild_computed_indexes, self.file, self._writer))
 
     def _with_user_functions(self, connection: C) -> C:
-        with closing_on_error(connection):
+        with closing_on_error(connection), connection.ignoring_pool():  # this may be the event loop
             if self._on_connect is not None:
                 self._on_connect(connection)
         return connection

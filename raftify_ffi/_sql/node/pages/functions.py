@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import abc
+import contextlib
 import itertools
 import operator
 import sqlite3
@@ -52,10 +53,22 @@ class UserFunctions(abc.ABC):
         self._callback: Any = ffi.NULL
         self._numbers: list[int] = []
         self._calls = 0
+        self._is_pooled = True
+
+    @contextlib.contextmanager
+    def ignoring_pool(self) -> Iterator[None]:
+        """Keeps the memory pool from delaying or failing the block's calls. It still counts their memory."""
+        self._is_pooled = False
+        try:
+            yield
+        finally:
+            self._is_pooled = True
 
     def _run(self, request: str, *arguments: object, seconds: float | None = None, quick: bool = False) -> Any:
         self._calls += 1
-        return call(request, self._id, self._calls, seconds, quick, *arguments, callback=self._callback)
+        return call(
+            request, self._id, self._calls, seconds, quick, self._is_pooled, *arguments, callback=self._callback
+        )
 
     def execute(self, sql: str, parameters: Parameters = ()) -> Cursor:
         """Runs a query on this node, for example to find out which functions SQLite has."""

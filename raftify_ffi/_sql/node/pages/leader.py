@@ -17,7 +17,7 @@ from ...._model.quota import format_size
 from ...._model.store_interface import Host
 from ...controls import check_command, check_in_transaction, frees_space
 from ...errors import stale_snapshot
-from ...format import NO_RESULTS, Action, Begin, Request, read_request, read_texts
+from ...format import NO_RESULTS, Action, Begin, Request, count_statements, read_request, read_texts
 from ...syntax import Kind, classify, is_write
 from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
 from ..transfers import Transfer, batch_bytes, cursor_lost
@@ -32,6 +32,8 @@ T = TypeVar("T")
 #: A batch moves to a thread after this long, and at a command of this size.
 _LOOP_TIME_LIMIT_S: Final = 0.01
 _MAX_LOOP_COMMAND_BYTES: Final = 256 << 10
+#: The memory that a decoded statement needs besides its text.
+_STATEMENT_BYTES: Final = 200
 #: A session may have to keep the answer to an autocommit request for a retry.
 _MAX_AUTOCOMMIT_ANSWER_BYTES: Final = 64 << 10
 #: How far a transaction may take the database beyond its quota. Small writes can therefore reach the quota, which makes
@@ -91,13 +93,20 @@ class PageLeader(WriteLock[OpenTransaction]):
         return verdicts
 
     async def _prepare_later(self, batch: PrepareBatch, judge: Callable[[], list[Verdict]]) -> list[Verdict]:
-        return self._schedule_waiting(batch, await self._file.workers.write(judge))
+        return self._schedule_waiting(batch, await self._on_thread(judge))
 
     async def _continue_fragments(self, batch: PrepareBatch) -> list[Verdict]:
-        verdict = await self._file.workers.write(self._next_entry)
+        verdict = await self._on_thread(self._next_entry)
         if not self._has_fragments:
             batch.wake()  # this batch does not count the waiting commands
         return [verdict]
+
+    async def _on_thread(self, judge: Callable[[], T]) -> T:
+        try:
+            return await self._file.workers.write(judge)
+        finally:
+            transfer = None if self._open is None else self._open.transfer
+            self._writer.delivered(0 if transfer is None else transfer.kept_bytes)
 
     def forget_transaction(self) -> None:
         if self._open is not None:
@@ -128,6 +137,13 @@ class PageLeader(WriteLock[OpenTransaction]):
         """Makes a call of the writer that stops if its transaction is cancelled or the node stops."""
         with self._watchdog.watching(self._writer, self._interruption):
             return run(*arguments, None if deadline is None else max(0.0, deadline - time.monotonic()))
+
+    def _read_texts(self, command: bytes, deadline: float | None) -> list[list[Any]]:
+        """Decodes the SQL of a command, once the pool has room for it."""
+        if len(command) > _MAX_LOOP_COMMAND_BYTES:
+            size = len(command) + _STATEMENT_BYTES * count_statements(command)
+            self._watched(self._writer.reserve, size, deadline=deadline)
+        return read_texts(command)
 
     def _within_quota(self, run: Callable[..., T], statements: list[list[Any]]) -> Callable[..., T]:
         """Limits a call of the writer to the members' disks, and to the quota unless its statements free space."""
@@ -168,6 +184,8 @@ class PageLeader(WriteLock[OpenTransaction]):
             refused.data = {} if error.statement is None else {"statement": error.statement}
         elif isinstance(error, Refused):
             refused = error
+            if (error.data or {}).get("sqlite_errorname") == "SQLITE_TOOBIG":
+                refused = Refused(f"{error}: {self._limits.value_limit}", code=error.code, data=error.data)
         elif isinstance(error, DiskFull):
             advice = (
                 "To free space, delete in smaller batches" if self._frees_space else "A smaller write may still fit"
@@ -195,7 +213,7 @@ class PageLeader(WriteLock[OpenTransaction]):
             deadline = time.monotonic() + BATCH_TIME_LIMIT_S
         statements = []
         try:
-            statements = read_texts(proposal.command)
+            statements = self._read_texts(proposal.command, deadline)
             write = partial(self._watched, self._within_quota(self._writer.write, statements), deadline=deadline)
             return self._run_command(proposal.command, statements, batch, write), False
         except WRITE_FAILURES as error:
@@ -232,7 +250,9 @@ class PageLeader(WriteLock[OpenTransaction]):
     def _autocommit(self, request: Request, batch: PrepareBatch) -> Verdict:
         writer, options = self._writer, request.begin or Begin()
         try:
-            check_in_transaction(read_texts(request.command), options.foreign_keys)
+            check_in_transaction(
+                self._read_texts(request.command, time.monotonic() + BATCH_TIME_LIMIT_S), options.foreign_keys
+            )
             if not batch.full:
                 self._limit_disk(False)
                 writer.begin(options.foreign_keys, options.last_row_id)
@@ -270,7 +290,7 @@ class PageLeader(WriteLock[OpenTransaction]):
                 answers = self._watched(writer.fetch, batch_bytes(request.header), deadline=proposal.deadline)
                 return self._reply(tx, transfer, answers)
             if request.action is Action.RUN:
-                statements = read_texts(request.command)
+                statements = self._read_texts(request.command, proposal.deadline)
                 check_in_transaction(statements, tx.options.foreign_keys)
                 if batch.full and not frees_space(statements):
                     self._abort("the database has reached its quota")

@@ -20,7 +20,7 @@ class Stopped(Exception):
     """A limit or `interrupt()` has stopped a call. A write's transaction has been rolled back.
 
     Attributes:
-        reason: `interrupt`, `deadline`, `write_timeout`, `max_write_memory`, `max_write_bytes` or `quota`.
+        reason: `interrupt`, `deadline`, `write_timeout`, `quota`, or the setting that limits its memory or bytes.
         statement: The position of the statement in its command, if one was running.
     """
 

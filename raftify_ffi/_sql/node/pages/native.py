@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
+import msgspec
+
 from ...._errors import Closed
 from ...._util.threads import start_daemon
 from ...format import Parameters, Rows, read_answers, read_rows, write_statement
@@ -121,9 +123,9 @@ class Database:
         reserve_bytes: int = 0,
     ) -> None:
         sizes = [limits.max_write_memory, limits.max_write_bytes, limits.max_value_bytes]
-        sizes += [fragment_bytes, max_entry_bytes, limits.max_wal_bytes, reserve_bytes]
+        sizes += [fragment_bytes, max_entry_bytes, limits.max_wal_bytes, reserve_bytes, limits.max_pool_memory]
         self._id, backup = call(
-            "open", os.fsencode(path), float(limits.write_timeout), *(min(size, 1 << 60) for size in sizes)
+            "open", os.fsencode(path), float(limits.write_timeout), *(min(int(size), 1 << 60) for size in sizes)
         )
         self.reserve_bytes = reserve_bytes
         #: Where the file was saved, if it was damaged. The database is then empty.
@@ -132,6 +134,11 @@ class Database:
     def status(self) -> Status:
         """Returns the committed state. Never blocks."""
         return Status(*call("status", self._id))
+
+    def pool_usage(self) -> tuple[int, int]:
+        """Returns the bytes of the memory pool that are in use, and the number of waiting calls. Never blocks."""
+        used, waiting = call("pool_usage", self._id)
+        return used, waiting
 
     def apply(self, entries: Sequence[tuple[int, bytes]], *, quick: bool = False) -> Applied:
         """Applies entries, each given with its log index. It may stop after a large one, and has a result for each that
@@ -241,6 +248,9 @@ class Connection(UserFunctions):
 
     With `batch_bytes`, a statement pauses once its rows have that size, and becomes the connection's cursor. `fetch`
     continues it, and the last batch is empty. An error closes the cursor, and so does any other call that runs SQL.
+
+    A call waits while the memory pool is full, and raises `Stopped` if it is the largest. The pool can also close a read
+    connection between the calls of a transaction or a cursor. Every further call then raises `Stopped`.
     """
 
     #: Whether the latest answer is a batch that `fetch` continues.
@@ -250,6 +260,12 @@ class Connection(UserFunctions):
         answer: bytes
         answer, self.has_more_rows = self._run(request, *arguments, seconds=seconds, quick=quick)
         return answer
+
+    def delivered(self, kept_bytes: int = 0) -> None:
+        """Tells the pool that the results have left Python, except for `kept_bytes`. Until then, it counts each reply of
+        more than 256 KiB, and other calls may be waiting for that memory."""
+        with contextlib.suppress(Closed):
+            call("delivered", self._id, kept_bytes)
 
     def interrupt(self) -> None:
         """Makes the running call raise `Stopped`. It never affects a later call. Thread-safe."""
@@ -322,6 +338,10 @@ class Writer(Connection):
         """Returns answers with the next batch of rows. The last has the statement's row count and row id."""
         return self._batch("fetch", batch_bytes, seconds=seconds)
 
+    def reserve(self, size: int, seconds: float | None = None) -> None:
+        """Charges the pool for memory in Python, until `delivered`. A failure rolls back."""
+        self._run("reserve", size, seconds=seconds)
+
     def commit(self, result: bytes, seconds: float | None = None) -> Commit:
         """Commits the open transaction. It stays open if a deferred constraint fails."""
         return Commit(*self._run("commit", result, seconds=seconds))
@@ -348,7 +368,7 @@ class Reader(Connection):
     def query(
         self,
         sql: str,
-        parameters: Parameters,
+        parameters: Parameters | msgspec.Raw,
         seconds: float | None = None,
         read_index: int | None = None,
         *,
@@ -363,10 +383,10 @@ class Reader(Connection):
         """Returns an answer with the next batch of rows."""
         return self._batch("fetch", read_index, batch_bytes)
 
-    def tables_read(self, sql: str) -> frozenset[str] | None:
+    def tables_read(self, sql: str, seconds: float | None = None) -> frozenset[str] | None:
         """Returns the tables that a query reads, in lower case, or None if its result depends on anything else. The
         answer holds until the schema changes."""
-        tables = self._run("tables_read", sql)
+        tables = self._run("tables_read", sql, seconds=seconds)
         return None if tables is None else frozenset(tables)
 
     def begin(self) -> int:
