@@ -56,7 +56,9 @@ class PageLeader(WriteLock[OpenTransaction]):
         #: Whether the current batch has logged anything.
         self._has_logged = False
         self._disk: DiskRoom | None = None
-        #: The writer's room, and whether its transaction only frees space.
+        #: Whether the latest transaction has run a statement that does not free space.
+        self._has_added = False
+        #: The arguments of the latest `Writer.limit_disk`.
         self._room, self._frees_space = _UNLIMITED_BYTES, False
         self._vacuum_waits_until = 0.0
 
@@ -148,7 +150,8 @@ class PageLeader(WriteLock[OpenTransaction]):
     def _within_quota(self, run: Callable[..., T], statements: list[list[Any]]) -> Callable[..., T]:
         """Limits a call of the writer to the members' disks, and to the quota unless its statements free space."""
         frees = frees_space(statements)
-        self._limit_disk(frees and (self._open is None or self._frees_space))
+        self._has_added = not frees or (self._has_added and self._open is not None)
+        self._limit_disk(not self._has_added)
         quota = None if frees else self._host.state_quota()
         return run if quota is None else partial(run, max_size=quota + _QUOTA_MARGIN_BYTES)
 
@@ -275,7 +278,7 @@ class PageLeader(WriteLock[OpenTransaction]):
             self._writer.begin(options.foreign_keys, options.last_row_id)
         except WRITE_FAILURES as error:
             return self._rejection(error)
-        self._limit_disk(True)  # until it runs a statement that adds data
+        self._has_added = False
         return OpenTransaction(id, options)
 
     def _roll_back(self) -> None:
