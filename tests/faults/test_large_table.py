@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from limited_nodes import TIMEOUT_S, LimitedNodes
+from limited_nodes import SERVE_SQL, TIMEOUT_S, LimitedNodes
 from locations import PROGRAMS
+from sqlite_clusters import connect
 
 from raftify_ffi import dbapi
+from raftify_ffi.kit import SqliteStore
 
 TABLE_MB = 1000
 NODE_MB = 256
@@ -54,3 +57,18 @@ def test_a_table_is_read_whole_with_little_memory(tmp_path: Path) -> None:
             assert count_keys(*arguments) == TABLE_MB * ROWS_PER_MB, arguments
         # Drawing a table is too slow for all of it.
         assert count_keys("cli", "-o", "table", f"{everything} LIMIT {10 * ROWS_PER_MB}") == 10 * ROWS_PER_MB
+
+
+async def test_one_client_receives_many_large_results_at_once(tmp_path: Path) -> None:
+    """Together they need more than a node's memory pool, and more than the queries that it runs for one connection."""
+    sql = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 25) SELECT zeroblob(100000) FROM n"
+
+    async def count_rows() -> int:
+        return len(await SqliteStore.on(client).query(sql, timeout=TIMEOUT_S))
+
+    with ExitStack() as stack:
+        nodes = LimitedNodes(tmp_path, NODE_MB, SERVE_SQL, stack)
+        async with connect(*nodes.addrs.values()) as client:
+            await count_rows()
+            with nodes.phase("queries"):
+                assert await asyncio.gather(*(count_rows() for _ in range(150))) == [25] * 150

@@ -10,6 +10,7 @@ import asyncio
 import os
 import random
 import time
+from functools import partial
 from typing import Any, Final
 
 from ..._client.caller import Caller
@@ -30,6 +31,7 @@ from ..format import (
     write_session_query,
 )
 from .attempts import RETRY_DELAY_S, request_header, start_cancel
+from .query_window import window_of
 from .results import Result, Spool
 from .write_gate import remaining
 
@@ -78,38 +80,46 @@ class QueryTransfer:
 
     async def receive(self, query: bytes) -> bytes:
         """Fills the spool, and returns the last batch."""
-        header, limit = None, self._limit
+        header, window = None, window_of(self._caller)
         try:
             while True:
-                header, answer = split_batch(await self._first_batch(query, limit))
-                while header is not None:
-                    self._keep(answer)
-                    if (reply := await self._next_batch(header)) is None:
-                        break
-                    header, answer = split_batch(reply)
-                else:
+                header, answer = split_batch(await window.send(partial(self._first_batch, query), self._time_left))
+                if header is None:
                     return answer
+                with window.transfer():
+                    if (last := await self._later_batches(header, answer)) is not None:
+                        return last
                 await self._start_again()
-                limit = remaining(self._limit, self._started)
         except BaseException as error:
             self.spool.discard()
             if header is not None and not self._keeps_snapshot and not isinstance(error, GeneratorExit):
                 start_cancel(self._caller, self._id)
-            is_late = isinstance(error, RaftTimeout) or (
-                isinstance(error, Refused) and remaining(self._limit, self._started) == 0
-            )
+            is_late = isinstance(error, RaftTimeout) or (isinstance(error, Refused) and self._time_left() == 0)
             if self._received_bytes and is_late:
                 raise self._timed_out() from error
             raise
 
-    async def _first_batch(self, query: bytes, limit: float | None) -> bytes:
+    def _time_left(self) -> float | None:
+        return remaining(self._limit, self._started)
+
+    async def _first_batch(self, query: bytes) -> bytes:
+        limit = self._time_left()
         if self._is_stale:
             return await self._caller.ask_stale(query, limit)
         return (await self._caller.ask(query, None, limit)).data
 
+    async def _later_batches(self, header: BatchHeader | None, answer: bytes) -> bytes | None:
+        """Returns the last batch, or None if the cursor is lost."""
+        while header is not None:
+            self._keep(answer)
+            if (reply := await self._next_batch(header)) is None:
+                return None
+            header, answer = split_batch(reply)
+        return answer
+
     async def _next_batch(self, after: BatchHeader) -> bytes | None:
         """Returns None if the node does not have the cursor. Its snapshot is fixed, so the request needs no leader."""
-        limit = remaining(self._limit, self._started)
+        limit = self._time_left()
         if limit == 0:
             raise RaftTimeout("the deadline has passed")
         try:
