@@ -257,8 +257,8 @@ class Connection(UserFunctions):
     has_more_rows = False
 
     def _batch(self, request: str, *arguments: object, seconds: float | None = None, quick: bool = False) -> bytes:
-        answer: bytes
-        answer, self.has_more_rows = self._run(request, *arguments, seconds=seconds, quick=quick)
+        batch: tuple[bytes, bool] = self._run(request, *arguments, seconds=seconds, quick=quick)
+        answer, self.has_more_rows = batch
         return answer
 
     def delivered(self, kept_bytes: int = 0) -> None:
