@@ -201,6 +201,20 @@ async def test_a_client_does_not_repeat_the_query_on_another_node(raft_cluster: 
     assert len(runs) == 1 and raised.value.code == "sqlite3.OperationalError" and not raised.value.retryable
 
 
+async def test_a_clients_waiting_queries_do_not_block_its_cursors(raft_cluster: RaftClusters, tmp_path: Path) -> None:
+    cluster = await raft_cluster(
+        lambda _: SqliteStore(tmp_path / "data.db", max_pool_memory=POOL, idle_timeout=3600), nodes=1
+    )
+
+    async def count() -> int:
+        return len(
+            await SqliteStore.on(client).query(f"{NUMBERS.format(2)} SELECT zeroblob(6e5) FROM n", timeout=TIMEOUT_S)
+        )
+
+    async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
+        assert await asyncio.gather(*(count() for _ in range(80))) == [2] * 80
+
+
 @pytest.mark.parametrize(
     ("memory_mb", "settings", "value_mb", "fits"),
     [(256, {}, 9, True), (256, {}, 11, False), (256, {"max_write_memory": 256 * MIB}, 11, True), (4096, {}, 11, True)],

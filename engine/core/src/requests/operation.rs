@@ -65,6 +65,7 @@ impl OnceCommand {
 pub(crate) struct PendingQuery {
     pub data: Bytes,
     pub account: Account,
+    pub is_stale: bool,
     /// The size of a result that was dropped, or 0.
     pub last_size: usize,
 }

@@ -65,6 +65,7 @@ pub(super) struct Asked {
     asker: Asker,
     /// The client whose turn it took.
     account: Account,
+    is_stale: bool,
     reservation: Reservation,
     bytes: u64,
     /// When the query was passed to the application.
@@ -174,7 +175,7 @@ impl Queries {
     fn remove(&mut self, id: u64) -> Option<Asked> {
         let asked = self.asked.remove(&id)?;
         self.bytes = self.bytes.saturating_sub(asked.bytes);
-        self.ready.finished(&asked.account);
+        self.ready.finished(&asked.account, asked.is_stale);
         Some(asked)
     }
 
@@ -199,7 +200,7 @@ impl Queries {
             return Ok(Operation::Watch(data));
         }
         requests.query_count = requests.query_count.saturating_add(1);
-        Ok(Operation::Query(PendingQuery { data, account, last_size: 0 }))
+        Ok(Operation::Query(PendingQuery { data, account, is_stale: stale, last_size: 0 }))
     }
 
     /// Accepts a stale query, and queues it for the application immediately.
@@ -231,7 +232,7 @@ impl Queries {
             return false;
         };
         *state = RequestState::Queued;
-        self.ready.push(&query.account, request);
+        self.ready.push(&query.account, query.is_stale, request);
         true
     }
 
@@ -256,7 +257,7 @@ impl Queries {
                 Operation::Watch(query) => watches.needs_run(query, request, applied, at),
                 _ => None,
             };
-            let Some(Admitted { request, account, reservation }) = self.ready.pop(last_size) else { return };
+            let Some(Admitted { request, account, is_stale, reservation }) = self.ready.pop(last_size) else { return };
             let id = self.next_id.saturating_add(1);
             let (asker, data) = match pending.get_mut(request) {
                 Some(Pending { operation: Operation::Query(query), state, .. }) => {
@@ -272,7 +273,7 @@ impl Queries {
             let (bytes, changes) = (data.len() as u64, watches.changes);
             (self.next_id, self.bytes) = (id, self.bytes.saturating_add(bytes));
             out.queries.push(MachineQuery { id, data, is_watched: matches!(asker, Asker::Watchers(_)) });
-            self.asked.insert(id, Asked { asker, account, reservation, bytes, at, applied, changes });
+            self.asked.insert(id, Asked { asker, account, is_stale, reservation, bytes, at, applied, changes });
         }
     }
 
@@ -321,7 +322,7 @@ impl Queries {
     fn run_again(&mut self, requests: &mut Requests, request: u64, size: usize) {
         if let Some(Pending { operation: Operation::Query(query), state, .. }) = requests.pending.get_mut(request) {
             (*state, query.last_size) = (RequestState::Queued, size);
-            self.ready.push_front(&query.account, request);
+            self.ready.push_front(&query.account, query.is_stale, request);
         }
     }
 

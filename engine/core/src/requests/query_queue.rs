@@ -1,5 +1,8 @@
 //! The queries that are ready for the application. Each client has its own queue, and the clients take turns. So a
 //! client with many queries, or with unread replies, delays mostly itself.
+//!
+//! A client's stale queries count as those of a second client. They fetch the rest of large SQL results, which its other
+//! queries may be waiting for in the application.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,6 +10,9 @@ use crate::types::budget::{Account, Reservation};
 
 /// The maximum number of one client's queries in the application. Another client's query waits behind at most these.
 pub(super) const CLIENT_QUERIES: usize = 64;
+
+/// The id of a client's account, and whether the queries are stale.
+type Key = (u64, bool);
 
 struct Client {
     account: Account,
@@ -21,38 +27,40 @@ struct Client {
 pub(super) struct Admitted {
     pub request: u64,
     pub account: Account,
+    pub is_stale: bool,
     pub reservation: Reservation,
 }
 
 #[derive(Default)]
 pub(super) struct QueryQueue {
-    /// The clients with ready or running queries, by account.
-    clients: BTreeMap<u64, Client>,
+    /// The clients with ready or running queries.
+    clients: BTreeMap<Key, Client>,
     /// The clients with ready queries, in the order of their turns.
-    turns: VecDeque<u64>,
+    turns: VecDeque<Key>,
     /// The clients that cannot start a query in this round.
-    blocked: Vec<u64>,
+    blocked: Vec<Key>,
     len: usize,
 }
 
 impl QueryQueue {
-    fn ready(&mut self, account: &Account) -> &mut VecDeque<u64> {
+    fn ready(&mut self, account: &Account, is_stale: bool) -> &mut VecDeque<u64> {
+        let id = (account.id(), is_stale);
         let new = || Client { account: account.clone(), ready: VecDeque::new(), running: 0, has_turn: false };
-        let client = self.clients.entry(account.id()).or_insert_with(new);
+        let client = self.clients.entry(id).or_insert_with(new);
         if !std::mem::replace(&mut client.has_turn, true) {
-            self.turns.push_back(account.id());
+            self.turns.push_back(id);
         }
         self.len = self.len.saturating_add(1);
         &mut client.ready
     }
 
-    pub fn push(&mut self, account: &Account, request: u64) {
-        self.ready(account).push_back(request);
+    pub fn push(&mut self, account: &Account, is_stale: bool, request: u64) {
+        self.ready(account, is_stale).push_back(request);
     }
 
     /// Queues a request whose query must run again, ahead of its client's other requests.
-    pub fn push_front(&mut self, account: &Account, request: u64) {
-        self.ready(account).push_front(request);
+    pub fn push_front(&mut self, account: &Account, is_stale: bool, request: u64) {
+        self.ready(account, is_stale).push_front(request);
     }
 
     /// Starts a round. The clients that were blocked in the last one go first.
@@ -84,21 +92,22 @@ impl QueryQueue {
             self.turns.push_back(id);
             if let Some(reservation) = reservation {
                 client.running = client.running.saturating_add(1);
-                return Some(Admitted { request, account: client.account.clone(), reservation });
+                return Some(Admitted { request, account: client.account.clone(), is_stale: id.1, reservation });
             }
         }
         None
     }
 
     /// Records that an admitted query has left the application.
-    pub fn finished(&mut self, account: &Account) {
-        if let Some(client) = self.clients.get_mut(&account.id()) {
+    pub fn finished(&mut self, account: &Account, is_stale: bool) {
+        let id = (account.id(), is_stale);
+        if let Some(client) = self.clients.get_mut(&id) {
             client.running = client.running.saturating_sub(1);
-            self.remove_if_idle(account.id());
+            self.remove_if_idle(id);
         }
     }
 
-    fn remove_if_idle(&mut self, id: u64) {
+    fn remove_if_idle(&mut self, id: Key) {
         if self.clients.get(&id).is_some_and(|client| client.running == 0 && !client.has_turn) {
             self.clients.remove(&id);
         }

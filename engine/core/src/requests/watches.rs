@@ -332,7 +332,7 @@ impl Watches {
             for (request, watcher) in &mut watched.watchers {
                 if watcher.queued.is_none() && watcher.is_due(applied, current) {
                     (watcher.queued, has_queued) = (Some(now), true);
-                    queue.push(&watcher.account, *request);
+                    queue.push(&watcher.account, false, *request);
                 }
             }
             return has_queued;
