@@ -148,7 +148,17 @@ if TYPE_CHECKING:
     )
     from ._model.peers import InitialRole, Peer, Peers
     from ._model.raft_config import RaftConfig, ReadOnlyOption
-    from ._model.status import LibraryFormat, PeerStatus, QuotaStatus, ReplyStatus, Role, SnapshotInfo, Status, Versions
+    from ._model.status import (
+        DiskStatus,
+        LibraryFormat,
+        PeerStatus,
+        QuotaStatus,
+        ReplyStatus,
+        Role,
+        SnapshotInfo,
+        Status,
+        Versions,
+    )
     from ._model.store import Applied, StateMachine
     from ._model.ticket import ClusterJoinTicket
     from ._model.tls import TlsConfig
@@ -233,6 +243,7 @@ _EXPORTS: Final = {
     "_model.peers": ("InitialRole", "Peer", "Peers"),
     "_model.raft_config": ("RaftConfig", "ReadOnlyOption"),
     "_model.status": (
+        "DiskStatus",
         "LibraryFormat",
         "PeerStatus",
         "QuotaStatus",
@@ -294,6 +305,7 @@ __all__ = [
     "DiskFull",
     "DiskHung",
     "DiskRecovered",
+    "DiskStatus",
     "EncodingError",
     "Entry",
     "EntryType",

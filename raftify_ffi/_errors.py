@@ -428,7 +428,7 @@ class StorageError(RaftError):
 
 @_status(-16)
 class DiskFull(StorageError):
-    """The disk is full, or the log has reached its `disk_quota`."""
+    """The disk is full, or the log has reached its `disk_quota`. A running node raises it while it is paused."""
 
 
 @_status(-17)

@@ -213,20 +213,33 @@ def sql_addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 @pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A directory on a file system of 16 MiB."""
+def small_disks(tmp_path: Path) -> Iterator[Callable[[int], Path]]:
+    """Returns a function that creates a directory on a file system of that many MiB."""
     from skips import need, not_applicable
 
     need("mount")
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    done = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=16m", "tmpfs", str(disk)], capture_output=True, text=True
-    )
-    if done.returncode != 0:
-        not_applicable(f"mounting is not permitted here: {done.stderr.strip()}")
-    yield disk
-    subprocess.run(["umount", "-l", str(disk)], check=False)
+    disks: list[Path] = []
+
+    def mount(size_mb: int) -> Path:
+        disk = tmp_path / f"disk{len(disks) or ''}"
+        disk.mkdir()
+        done = subprocess.run(
+            ["mount", "-t", "tmpfs", "-o", f"size={size_mb}m", "tmpfs", str(disk)], capture_output=True, text=True
+        )
+        if done.returncode != 0:
+            not_applicable(f"mounting is not permitted here: {done.stderr.strip()}")
+        disks.append(disk)
+        return disk
+
+    yield mount
+    for disk in disks:
+        subprocess.run(["umount", "-l", str(disk)], check=False)
+
+
+@pytest.fixture
+def small_disk(small_disks: Callable[[int], Path]) -> Path:
+    """A directory on a file system of 16 MiB."""
+    return small_disks(16)
 
 
 @pytest.fixture

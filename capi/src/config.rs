@@ -92,6 +92,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   log_cache_size                67108864   bytes of applied entries that stay in memory
 ///   log_engine                    segment    or "lmdb"; used when the directory is created
 ///   disk_quota                    0          maximum size of the log; 0: no limit
+///   disk_reserve                  33554432   free disk space that commands which add data must leave
 ///   tick_interval                 0.1        length of a tick
 ///   request_timeout               5          timeout for RAFTIFY_TIMEOUT_DEFAULT
 ///   conf_change_request_timeout   30         the same, for membership and leadership changes
@@ -128,6 +129,8 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   prepare                       never      when the leader's state machine judges commands: see below
 ///   prepare_command_size          0          size of commands that are always judged: see below
 ///   prepare_room                  -          bytes left below the state machine's own limit: see below
+///   snapshot_overhead             0          bytes of a snapshot beyond the reported size of the state
+///   store_disk_room               -          disk space that the state machine has: see below
 ///   state_quota                   0          size of state that this member can hold; 0: no limit
 ///   enforce_state_quota           true       reject commands at state_quota; false: only report it
 ///   answers_queries               false      the state machine answers queries: see below
@@ -211,6 +214,10 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// The second selects all commands whenever the unapplied ones might add that many bytes to the state. Update
 /// it with raftify_node_set before you answer an APPLY that has reduced it. Other commands may be delivered
 /// along with the selected ones.
+///
+/// "store_disk_room": "GROWTH FREEING REASON", or empty. Set it with raftify_node_set while the state machine has
+/// less disk space than its node sees. The numbers are the bytes that commands may still take if they add data,
+/// and if they free space. With "0 0", the node accepts no commands, and its status shows the reason.
 ///
 /// "state_quota": the cluster uses the smallest value among the members that enforce theirs, unless
 /// raftify_set_state_quota has set one.

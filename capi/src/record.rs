@@ -98,10 +98,14 @@ pub const RAFTIFY_EVENT_QUERY_CANCELLED: i32 = 15;
 /// to discard the work that it has not committed, for example because the node has lost leadership. It
 /// needs an answer too.
 pub const RAFTIFY_EVENT_PREPARE: i32 = 14;
-/// The state has reached an enforced quota.
+/// The state has reached an enforced quota, or the disks lack room for more data.
 pub const RAFTIFY_PREPARE_FULL: u32 = 1;
 /// The leader is waiting for the open transaction to end. Set only after raftify_prepare_done_in_transaction.
 pub const RAFTIFY_PREPARE_DRAINING: u32 = 2;
+/// The commands are followed by { uint64 for_growth; uint64 for_freeing; uint8 reason[] }: the bytes of disk space
+/// that the leader and a majority have for commands that add data and for those that free space, and a UTF-8 text
+/// for errors, which names the nodes. Set only with "prepare" set to "always".
+pub const RAFTIFY_PREPARE_DISK: u32 = 4;
 /// Pull form, with the setting "digest_version": hash one slice of the state at exactly `index`, and change
 /// nothing. `token` is the request's number, and `data` is the slice's cursor. Answer with raftify_digest_done,
 /// in order with the other requests.
@@ -360,14 +364,20 @@ fn packed_proposals(batch: &PrepareBatch) -> Vec<u8> {
     data.extend(batch.waiting.to_le_bytes());
     data.extend(batch.format.to_le_bytes());
     let flag = |is_set, flag| if is_set { flag } else { 0 };
-    data.extend(
-        (flag(batch.full, RAFTIFY_PREPARE_FULL) | flag(batch.draining, RAFTIFY_PREPARE_DRAINING)).to_le_bytes(),
-    );
+    let flags = flag(batch.full, RAFTIFY_PREPARE_FULL)
+        | flag(batch.draining, RAFTIFY_PREPARE_DRAINING)
+        | flag(batch.disk.is_some(), RAFTIFY_PREPARE_DISK);
+    data.extend(flags.to_le_bytes());
     for proposal in &batch.proposals {
         data.extend(proposal.timeout.unwrap_or(u64::MAX).to_le_bytes());
         // A command is at most 1 GiB (Config::validate).
         data.extend(u32::try_from(proposal.data.len()).unwrap_or(u32::MAX).to_le_bytes());
         data.extend_from_slice(&proposal.data);
+    }
+    if let Some(disk) = &batch.disk {
+        data.extend(disk.room.for_growth.to_le_bytes());
+        data.extend(disk.room.for_freeing.to_le_bytes());
+        data.extend_from_slice(disk.reason.as_bytes());
     }
     data
 }

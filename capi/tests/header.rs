@@ -237,6 +237,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         versions: Some(VersionStatus { in_force: 1, since_index: 1, known: [(1, vec![1])].into(), refused: true }),
         format: Some(FormatStatus { active: 1, since_index: 1, supported: [(1, 2)].into(), waiting_for: vec![1] }),
         languages: Some(String::new()),
+        disk: None,
         quota: Some(raftify_engine::status::QuotaStatus { size: 0, limit: None, enforced: false }),
         code_notice: Some(String::new()),
         store_notice: Some(String::new()),

@@ -22,6 +22,7 @@ mod fragments;
 mod known_bugs;
 mod resets;
 mod rules;
+mod short_disks;
 mod sim;
 mod stories;
 mod switches;
@@ -51,7 +52,8 @@ fn base() -> u64 {
 fn is_selected(seed: u64) -> bool {
     let Ok(flag) = std::env::var("RAFTIFY_SIM_ONLY") else { return true };
     let profile = serde_json::to_value(Profile::drawn(&mut sim::draws::Draws::new(seed))).unwrap();
-    profile[&flag].as_bool().expect("RAFTIFY_SIM_ONLY names a flag of the profile")
+    let value = profile.get(&flag).expect("RAFTIFY_SIM_ONLY names a flag of the profile");
+    value.as_bool().unwrap_or(!value.is_null())
 }
 
 /// Shrinks the failed run, writes its script to a file, and prints how to replay it.

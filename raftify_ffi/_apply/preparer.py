@@ -10,7 +10,7 @@ from typing import Final
 from .._errors import QuotaExceeded, Refused
 from .._ffi.library import lib
 from .._ffi.logs import NodeLog
-from .._model.prepare import FULL, WAIT, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
+from .._model.prepare import FULL, WAIT, DiskRoom, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
 from .._model.store_interface import Store
 from .._model.store_requests import PrepareRequest
 from .replies import text_of
@@ -18,6 +18,8 @@ from .replies import text_of
 #: The layouts of a PREPARE record: time_us, waiting, format, flags; then timeout_us and len before each command.
 _HEADER: Final = struct.Struct("<QQII")
 _COMMAND: Final = struct.Struct("<QI")
+#: What follows the commands under RAFTIFY_PREPARE_DISK, before the reason: for_growth, for_freeing.
+_DISK: Final = struct.Struct("<QQ")
 _NO_TIMEOUT: Final = (1 << 64) - 1
 #: The header of a verdict for `raftify_prepare_done`: verdict, len.
 _VERDICT: Final = struct.Struct("<II")
@@ -42,10 +44,14 @@ class Preparer:
             await self.discard()
             return b"", False
         time_us, waiting, format, flags = _HEADER.unpack_from(request.data)
-        proposals = _proposals_of(request)
+        proposals, end = _proposals_of(request)
+        disk = None
+        if flags & lib.RAFTIFY_PREPARE_DISK:
+            for_growth, for_freeing = _DISK.unpack_from(request.data, end)
+            disk = DiskRoom(for_growth, for_freeing, request.data[end + _DISK.size :].decode())
         full, draining = bool(flags & lib.RAFTIFY_PREPARE_FULL), bool(flags & lib.RAFTIFY_PREPARE_DRAINING)
         version = request.version or 1
-        batch = PrepareBatch(proposals, time_us / 1e6, version, format, full, waiting, self._wake, draining)
+        batch = PrepareBatch(proposals, time_us / 1e6, version, format, full, waiting, self._wake, draining, disk)
         verdicts: Sequence[Verdict]
         if (step := self._store.prepare_step) is None:
             assert self._store.quota is not None
@@ -78,7 +84,8 @@ class Preparer:
             return False
 
 
-def _proposals_of(request: PrepareRequest) -> list[Proposal]:
+def _proposals_of(request: PrepareRequest) -> tuple[list[Proposal], int]:
+    """Returns the commands, and the offset at which they end."""
     data, received, at = request.data, request.received, _HEADER.size
     proposals = []
     for _ in range(request.commands):
@@ -86,7 +93,7 @@ def _proposals_of(request: PrepareRequest) -> list[Proposal]:
         at += _COMMAND.size + size
         deadline = None if timeout_us == _NO_TIMEOUT else received + timeout_us / 1e6
         proposals.append(Proposal(data[at - size : at], deadline))
-    return proposals
+    return proposals, at
 
 
 def _pack(verdict: Verdict, command: bytes) -> bytes:

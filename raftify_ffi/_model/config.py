@@ -94,6 +94,8 @@ class Config:
         log_engine: The log format for a new directory, `"segment"` or `"lmdb"`. An existing directory keeps its
             format.
         disk_quota: The maximum size of the log on disk.
+        disk_reserve: The free disk space that commands which add data must leave. Deletes may use half of it. By
+            default, it follows from the size of the disk.
         state_quota: The size of state that this node can hold. The cluster uses the smallest value among its members,
             unless `Raft.set_state_quota` has set one. At the quota, commands that add data raise `QuotaExceeded`.
             By default, a `Replicated` class only gets a warning when it nears what the memory can hold. 0 means none.
@@ -177,6 +179,7 @@ class Config:
         drain_timeout: Duration | None = None,
         max_reply_bytes: Size | None = None,
         max_buffer_bytes: Size | None = None,
+        disk_reserve: Size | None = None,
     ) -> None:
         if raft_config is not None and not isinstance(raft_config, RaftConfig):
             raise invalid("raft_config", raft_config, "must be a RaftConfig")
@@ -210,6 +213,7 @@ class Config:
         self.log_cache_size: int | None = _bytes("log_cache_size", log_cache_size)
         self.log_engine = log_engine
         self.disk_quota: int | None = _bytes("disk_quota", disk_quota)
+        self.disk_reserve: int | None = _bytes("disk_reserve", disk_reserve)
         self.state_quota: int | None = _bytes("state_quota", state_quota)
         self.enforce_state_quota = enforce_state_quota
         self.drain_timeout: float | None = _or_default("drain_timeout", drain_timeout)

@@ -21,7 +21,7 @@ class Proposal(NamedTuple):
 
 
 class DiskRoom(NamedTuple):
-    """How many bytes of log entries a node, or a cluster, still has disk space for (S37, disk space)."""
+    """How many bytes of disk space commands may still take, on a node or in a cluster (S38, disk space)."""
 
     #: For commands that add data.
     for_growth: int

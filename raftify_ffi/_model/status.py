@@ -96,6 +96,17 @@ class QuotaStatus:
 
 
 @dataclass(frozen=True)
+class DiskStatus:
+    """How much disk space a node has. If it is `short` or `paused`, `Status.error` says what to do."""
+
+    #: `ok`; `low` while the node frees what it can; `short` if it has room only for commands that free space; or
+    #: `paused` if it accepts no commands.
+    state: str
+    #: The bytes of disk space that new data may still take, after the reserve and the next snapshot.
+    room: int
+
+
+@dataclass(frozen=True)
 class ReplyStatus:
     """The results that a node holds until its clients have read them."""
 
@@ -162,6 +173,8 @@ class Status:
     replies: ReplyStatus | None = None
     #: Why this node keeps its SQL cluster from switching to pages, and how to fix that.
     switch_blocker: str | None = None
+    #: The node's disk space. None if the node is not running, or is too old to report it.
+    disk: DiskStatus | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""

@@ -114,6 +114,11 @@ def metrics_of(
         page.counter(
             "dropped_results_total", "Number of command results that exceeded the reply budget.", replies.dropped
         )
+    if (space := status.disk) is not None:
+        page.gauge("disk_room_bytes", "The disk space that new data may still take.", space.room)
+        page.gauge(
+            "disk_paused", "Whether a full disk keeps the node from accepting commands.", int(space.state == "paused")
+        )
     if disk is not None:
         page.gauge("disk_size_bytes", "The size of the file system with the node's directory.", disk.size)
         page.gauge("disk_free_bytes", "The space that is available on that file system.", disk.free)

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
-from members import CALM, PATIENCE, Died, Member, cluster_of
+from members import CALM, PATIENCE, Member, cluster_of
 from skips import need, not_applicable
 from stores import Journal, KeyValue
 
@@ -426,46 +426,6 @@ async def test_a_join_program_that_is_killed_three_times_leaves_three_voters(
             assert await third.call("propose", data="b", timeout=30) == "1"
         finally:
             await asyncio.gather(second.close(), third.close())
-
-
-# ---- a full disk -----------------------------------------------------------------------------------------------------------------------
-
-
-async def test_a_full_disk_is_named_the_others_go_on_and_space_helps(tmp_path: Path, small_disk: Path) -> None:
-    async with cluster_of(tmp_path, start=False) as cluster:
-        full = cluster.members[2]
-        full.log_dir = small_disk
-        await asyncio.gather(*(member.start() for member in cluster.members))
-        others = cluster.members[:2]
-        await cluster.write(others[0], "before", timeout=30)
-        await full.call("wait_for", applied=1)
-        ballast = small_disk / "ballast"
-        with ballast.open("wb", buffering=0) as file:
-            try:
-                while True:
-                    file.write(bytes(1 << 16))
-            except OSError:
-                pass
-        written = 0
-        ended = asyncio.ensure_future(full.end_of_node())
-        while not ended.done():
-            written += await others[0].call("flood", prefix=f"full/{written}", count=50, size=20_000)
-            assert written < 5000, "its disk never was full"
-        error = await ended
-        assert isinstance(error, DiskFull), repr(error)
-        assert error.path is not None and str(small_disk) in error.path
-        assert "free space" in str(error)
-        with pytest.raises((RaftError, Died)):
-            await full.call("propose", data="x")
-        await full.kill()
-        # If the node is started again without free space, it reports the same error, and nothing is
-        # lost.
-        length = 1 + written
-        assert int(await others[1].call("propose", data="meanwhile", timeout=30)) == length
-        ballast.unlink()
-        await full.start()
-        assert await full.call("length", timeout=30) == length + 1
-        assert int(await full.call("propose", data="after", timeout=30)) == length + 1
 
 
 async def test_initial_members_that_were_mistyped_are_told_with_the_way_out(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ LAYERS = [
     ["actions", "known_bugs"],
     ["compatibility", "consensus", "log_time"],
     ["apply", "peers"],
-    ["divergence", "library_format", "membership", "repair", "replication"],
+    ["disk", "divergence", "library_format", "membership", "repair", "replication"],
     ["requests", "verification"],
     ["machine_versions", "snapshot"],
     ["failover", "prepare", "switch"],

@@ -10,6 +10,7 @@ use raft::eraftpb::Message;
 
 use crate::log_cache::entry_slice::Append;
 use crate::types::cluster::NodeId;
+use crate::types::disk::DiskReport;
 use crate::types::log_state::{LogWrite, SnapshotMeta};
 use crate::types::machine::{MachineQuery, MachineRequest};
 use crate::types::request::Completion;
@@ -31,6 +32,7 @@ pub enum PeerMessage {
     /// An encoded [`SliceDigest`](crate::types::verification::SliceDigest).
     SliceDigest(Bytes),
     RepairNotice(RepairNotice),
+    DiskReport(DiskReport),
 }
 
 #[derive(Debug)]
@@ -88,6 +90,10 @@ pub struct Actions {
     /// The snapshot that the log now references. Older snapshot files may be deleted (S6, snapshot before
     /// log).
     pub prune: Option<Arc<SnapshotMeta>>,
+    /// Whether `prune` also deletes the older snapshot that could serve as a fallback (S38, disk space).
+    pub prunes_fallback: bool,
+    /// Whether to measure the disk, after `prune`, and to pass the result to [`Disk::measured`](crate::Disk::measured).
+    pub measure_disk: bool,
     pub completions: Vec<Completion>,
     pub events: Vec<Event>,
     /// The peers to dial from now on, if that has changed.

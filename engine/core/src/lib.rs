@@ -29,6 +29,7 @@ mod clock;
 mod compatibility;
 mod consensus;
 mod core;
+mod disk;
 mod divergence;
 mod failover;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -65,6 +66,7 @@ pub use crate::clock::Micros;
 pub use crate::core::start::{new_log, CoreOptions};
 pub use crate::core::status::Positions;
 pub use crate::core::Core;
+pub use crate::disk::Disk;
 pub use crate::log_cache::entry_slice::{Append, EntrySlice};
 pub use crate::peers::bootstrap::{founder_is_fresh, founding_digest};
 pub use crate::requests::leader_transfer::BeforeClose;

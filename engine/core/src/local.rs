@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::clock::{micros, Micros};
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::config::Config;
+use crate::types::disk::{DiskRoom, Room};
 use crate::types::entry_context::Origin;
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::log_state::Identity;
@@ -41,9 +42,15 @@ pub(crate) struct Local {
     /// The reason given to callers once this node is no longer a member.
     pub removed: Option<String>,
     pub failed: Option<Error>,
+    /// The disk space for the commands that this node appends as a leader, once it is measured (S38, disk space).
+    pub disk: Option<DiskRoom>,
 }
 
 impl Local {
+    pub(crate) fn disk_room(&self) -> Room {
+        self.disk.as_ref().map_or(Room::UNLIMITED, |disk| disk.room)
+    }
+
     /// The origin of an entry for this node's request. `u64::MAX` stands for no request.
     pub(crate) fn origin(&self, sequence: u64) -> Origin {
         Origin { node: self.id, start: self.start, sequence }

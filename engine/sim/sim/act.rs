@@ -209,7 +209,7 @@ pub enum Act {
         down: u64,
     },
     /// Nothing can be appended for `long`. The writer waits for room, or the node stops and is
-    /// started again after `long`.
+    /// started again after `long`. A small disk is instead filled by another process, completely if `stops` is set.
     Full {
         node: u64,
         long: u64,

@@ -246,7 +246,7 @@ impl World {
         let host = self.hosts.get_mut(&at.0).expect("a running host");
         let Some(life) = host.life.as_mut() else { return };
         let Some((index, term, cluster)) = life.core.snapshot_header(id) else { return };
-        if fails {
+        if fails || !host.disk.fits(self.now, bytes.len() as u64) {
             life.core.snapshot_failed(id, "injected: the file cannot be written".into());
         } else {
             let table = life.core.snapshot_sessions(id).expect("it is being made");

@@ -53,6 +53,10 @@ impl Image {
         self.entries.get(at).map(|(chunk, i)| &chunk[*i])
     }
 
+    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().map(|(chunk, i)| &chunk[*i])
+    }
+
     pub fn term(&self, index: u64) -> Option<u64> {
         if index + 1 == self.first_index {
             return Some(self.prev_term);
@@ -225,6 +229,10 @@ pub struct Disk {
     /// Nothing can be appended before this time. If the flag is set, that stops the node; otherwise
     /// its writer waits for room.
     pub full: (u64, bool),
+    /// The size in bytes, if it is limited.
+    pub size: Option<u64>,
+    /// Another process holds as many bytes as the first value, until the second.
+    pub ballast: (u64, u64),
     /// A bit has turned. The next read finds it.
     pub flipped: bool,
     /// The time since which the oldest write that is not durable waits.
@@ -255,6 +263,8 @@ impl Disk {
             fails: false,
             slow: (0, 0),
             full: (0, false),
+            size: None,
+            ballast: (0, 0),
             flipped: false,
             waits_since: None,
             queued_since: None,
@@ -267,6 +277,8 @@ impl Disk {
         self.fails = false;
         self.slow = (0, 0);
         self.full = (0, false);
+        self.ballast = (0, 0);
+        self.size = self.size.map(|_| 1 << 30);
     }
 
     /// Whether nothing can be appended now. A write without entries (a compaction) still succeeds.

@@ -9,6 +9,7 @@ use super::files::Spoil;
 use super::host::Host;
 use super::network::{Cut, Narrow};
 use super::profile::Kind;
+use super::small_disks::RESERVE_BYTES;
 use super::world::{Event, World, MILLI, SECOND};
 
 impl World {
@@ -305,6 +306,7 @@ impl World {
         let profile = &mut self.profile;
         (profile.loss, profile.duplicates, profile.reorder, profile.late) = (0.0, 0.0, 0.0, 0.0);
         profile.snapshot_fails = 0.0;
+        profile.disk_size = profile.disk_size.map(|_| 1 << 30);
         profile.delay = (100, 2 * MILLI);
         profile.sync = (100, 3 * MILLI);
         profile.machine = (10, 2 * MILLI);
@@ -349,6 +351,11 @@ impl Host {
             Act::FailSync { down, .. } => {
                 self.disk.fails = true;
                 Some(down)
+            }
+            Act::Full { long, stops, .. } if self.disk.size.is_some() => {
+                let left = if stops { 0 } else { RESERVE_BYTES * (1 + long % 6) / 4 };
+                self.disk.fill(now, left, now + 3 * long);
+                None
             }
             Act::Full { long, stops, .. } => {
                 self.disk.full = (now + long, stops);

@@ -54,6 +54,11 @@ impl Files {
         self.by_name.get(&name(meta)).map(|file| &file.bytes)
     }
 
+    /// Returns the sizes of the files, oldest first.
+    pub fn sizes(&self) -> Vec<u64> {
+        self.by_name.values().map(|file| file.bytes.len() as u64).collect()
+    }
+
     pub fn newest(&self) -> u64 {
         self.by_name.keys().next_back().map_or(0, |(index, _)| *index)
     }

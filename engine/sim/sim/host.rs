@@ -230,7 +230,7 @@ impl World {
             digest_notes: host.notes[0].clone(),
             now: clock,
         };
-        let core = match Core::new(options) {
+        let mut core = match Core::new(options) {
             Ok(core) => core,
             Err(error) if error.code == ErrorCode::StateDiverged && host.diverged.is_some() => {
                 host.kept = Some(machine);
@@ -242,6 +242,10 @@ impl World {
             }
             Err(error) => panic!("VIOLATION: node {id} cannot start from its own disk: {error}"),
         };
+        host.disk.size = self.profile.disk_size;
+        if let Some(usage) = host.disk.usage(self.now) {
+            core.disk.measured(usage);
+        }
         host.suspect = host.diverged.take().or(host.suspect);
         let notes = core.digest_notes().unwrap_or_default();
         host.notes = [notes.clone(), notes];
@@ -441,10 +445,13 @@ impl World {
             }
         }
         if let Some(meta) = actions.prune {
-            let (spares, sabotage) = (self.profile.spares, self.profile.sabotage);
+            let (spares, sabotage) = (self.profile.spares && !actions.prunes_fallback, self.profile.sabotage);
             let host = self.hosts.get_mut(&id).expect("a running host");
             let first_index = host.life.as_ref().map_or(0, |l| l.core.first_index());
             host.disk.files.prune(&meta, first_index, spares, sabotage);
+        }
+        if actions.measure_disk {
+            self.measure_disk(at);
         }
         if let Some(notes) = actions.digest_notes {
             self.hosts.get_mut(&id).expect("a running host").notes[0] = notes;

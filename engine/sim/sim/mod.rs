@@ -30,6 +30,7 @@ pub mod script;
 mod session_order;
 pub mod sessions;
 pub mod shrink;
+pub mod small_disks;
 pub mod switch;
 pub mod transactions;
 pub mod versions;

@@ -267,6 +267,7 @@ impl World {
             PeerMessage::ForwardAnswer(_)
             | PeerMessage::DigestReport(_)
             | PeerMessage::DigestAnswer(_)
+            | PeerMessage::DiskReport(_)
             | PeerMessage::RepairNotice(_) => 0,
         };
         let waits = if lane == 1 { self.squeeze(at, to, &body) } else { Some(0) };
@@ -306,6 +307,7 @@ impl World {
             | PeerMessage::DigestReport(_)
             | PeerMessage::DigestAnswer(_)
             | PeerMessage::SliceDigest(_)
+            | PeerMessage::DiskReport(_)
             | PeerMessage::RepairNotice(_) => {}
         }
         self.wake(at);
@@ -351,6 +353,9 @@ impl World {
         }
         if let PeerMessage::Raft(message) = &body {
             self.note_contact(to, message);
+            if !message.entries.is_empty() && self.life(to).is_some_and(|life| life.core.disk.is_behind()) {
+                self.count("appends to paused nodes");
+            }
         }
         let Some(life) = self.life(to) else { return };
         match body {
@@ -362,6 +367,7 @@ impl World {
             PeerMessage::DigestAnswer(answer) => life.core.receive_digest_answer(from, &answer),
             PeerMessage::SliceDigest(digest) => life.core.receive_slice_digest(from, &digest),
             PeerMessage::RepairNotice(notice) => life.core.receive_repair_notice(from, notice),
+            PeerMessage::DiskReport(report) => life.core.disk.receive_report(from, report),
         }
         self.wake(to);
     }
@@ -442,6 +448,7 @@ impl World {
         purpose: Option<TransferPurpose>,
     ) {
         let delay = self.delay(to.0, from.0);
+        self.count("snapshots offered");
         let cut = self.is_cut(from.0, to.0);
         let Some(host) = self.hosts.get_mut(&to.0) else { return };
         let Some(life) = host.life.as_mut() else { return };
@@ -454,7 +461,7 @@ impl World {
             "VIOLATION: node {} is sent a snapshot in a library format that it does not support (S24)",
             to.0
         );
-        if life.core.accepts_transfer(from.0, meta.index, Some(&meta.cluster), purpose).is_err() {
+        if life.core.accepts_transfer(from.0, (meta.index, meta.size), Some(&meta.cluster), purpose).is_err() {
             self.wake(to);
             return self.after(delay, Event::SnapshotSent { at: from, peer: to.0, send, delivered: false });
         }
@@ -492,5 +499,6 @@ fn copy(body: &PeerMessage) -> PeerMessage {
         PeerMessage::DigestAnswer(answer) => PeerMessage::DigestAnswer(*answer),
         PeerMessage::SliceDigest(digest) => PeerMessage::SliceDigest(digest.clone()),
         PeerMessage::RepairNotice(notice) => PeerMessage::RepairNotice(*notice),
+        PeerMessage::DiskReport(report) => PeerMessage::DiskReport(*report),
     }
 }

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::disk::Sabotage;
 use super::draws::{pick, Draws};
 use super::preparing::QUOTA_BYTES;
+use super::small_disks::RESERVE_BYTES;
 use super::world::{MILLI, SECOND};
 
 /// The kinds of faults. [`super::faults`] carries them out.
@@ -172,6 +173,9 @@ pub struct Profile {
     /// Whether a needless election is a violation (see [`super::failover`]).
     #[serde(default)]
     pub steady: bool,
+    /// The size of each disk in bytes, if it is limited (S38, disk space).
+    #[serde(default)]
+    pub disk_size: Option<u64>,
     pub sabotage: Option<Sabotage>,
 
     // ---- for drawing a run; a script has its acts already
@@ -241,6 +245,7 @@ impl Profile {
             digests: false,
             resets: 0.0,
             steady: false,
+            disk_size: None,
             sabotage: None,
             client_every: 5 * MILLI,
             shares: [0; 4],
@@ -376,7 +381,16 @@ impl Profile {
             profile.transactions = true;
             profile.config.drain_timeout = Duration::from_millis(pick(rng, &[20, 300]));
         }
+        if !profile.steady && rng.chance(0.15) {
+            profile.use_small_disks(pick(rng, &[1, 1, 4]) << 20);
+            profile.padding = pick(rng, &[100, 3000, 3000]);
+            profile.mix.push((Kind::Full, pick(rng, &[4, 10, 30])));
+        }
         profile
+    }
+
+    pub fn use_small_disks(&mut self, size: u64) {
+        (self.disk_size, self.config.disk_reserve) = (Some(size), RESERVE_BYTES);
     }
 
     pub fn enable_switch(&mut self) {
@@ -487,6 +501,7 @@ mod settings {
             ("activate_versions", config.activate_versions.to_string()),
             ("format", config.format.to_string()),
             ("prepare", format!("{:?}", config.prepare).to_lowercase()),
+            ("disk_reserve", config.disk_reserve.to_string()),
             ("state_quota", config.state_quota.to_string()),
         ])
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use raft::eraftpb::Message;
 use raftify_core::types::cluster::ClusterState;
 use raftify_core::types::cluster::Uid;
+use raftify_core::types::disk::DiskUsage;
 use raftify_core::types::log_state::{Identity, SnapshotMeta};
 use raftify_core::types::verification::TransferPurpose;
 use raftify_core::types::wire::{Hello, Welcome};
@@ -44,6 +45,10 @@ pub enum Event {
         at: Place,
         id: u64,
         bytes: Vec<u8>,
+    },
+    Measured {
+        at: Place,
+        usage: DiskUsage,
     },
     Fetched {
         at: Place,
@@ -169,6 +174,7 @@ impl Event {
             }
             Event::SnapshotFile { at, .. }
             | Event::Fetched { at, .. }
+            | Event::Measured { at, .. }
             | Event::Dial { at, .. }
             | Event::Welcome { at, .. }
             | Event::DialFailed { at, .. }
@@ -385,6 +391,7 @@ impl World {
             Event::Answered(at) => self.answered(at),
             Event::SnapshotFile { at, id, bytes } => self.snapshot_file_done(at, id, bytes),
             Event::Fetched { at, fetch } => self.fetched(at, fetch),
+            Event::Measured { at, usage } => self.disk_measured(at, usage),
             Event::Dial { at, to } => self.dial(at, to),
             Event::Hello { from, to, stream, hello } => self.hello(from, to, stream, &hello),
             Event::Welcome { at, peer, stream, welcome } => self.welcome(at, peer, stream, &welcome),

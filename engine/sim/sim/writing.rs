@@ -99,6 +99,12 @@ impl World {
             }
             return self.after(20 * MILLI, Event::Synced(at));
         }
+        if !host.disk.fits_writes(now) {
+            life.core.disk.write_refused("injected: there is no room".into());
+            self.count("writes without room");
+            self.wake(at);
+            return self.after(20 * MILLI, Event::Synced(at));
+        }
         let number = host.disk.sync();
         if self.told {
             println!("{:>12.3} node {} has written up to {number}", (now - 1_000_000) as f64 / 1000.0, at.0);

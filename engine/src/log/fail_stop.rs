@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::lock::DirectoryLock;
 use super::traits::LogWriter;
-use crate::error::{Error, Result};
+use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::log_state::LogWrite;
 
 /// The reason why a batch was not written.
@@ -61,7 +61,11 @@ impl<S: Store> LogWriter for FailStop<S> {
         }
         self.commit(writes).map_err(|failure| match failure {
             Failure::Refused(error) => error,
-            Failure::Broken(error) => {
+            Failure::Broken(mut error) => {
+                if error.code == ErrorCode::DiskFull {
+                    // Otherwise the caller would wait for room.
+                    error.committed = Committed::Unknown;
+                }
                 self.poison = Some(error.clone());
                 error
             }

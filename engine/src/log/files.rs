@@ -41,9 +41,7 @@ pub(crate) const REMEDY: &str =
      directory is rejected, because it lacks later votes and acknowledgements. If a majority has lost its data, \
      keep the directory and see raftify_cli recover --help";
 
-/// The advice for a log that is out of space. The node has already stopped, so it cannot take a snapshot.
-pub(crate) const FREE_SPACE: &str =
-    "free space on this disk or enlarge it, then restart the node; do not delete files in the node's directory";
+/// The advice for a log that has reached its quota. The node has already stopped, so it cannot take a snapshot.
 pub(crate) const RAISE_QUOTA: &str = "raise disk_quota, then restart the node";
 
 pub(crate) fn corrupt(path: &Path, what: impl std::fmt::Display) -> Error {
@@ -130,10 +128,9 @@ pub(crate) fn disk_space(path: &Path) -> Option<(u64, u64)> {
     Some((stat.f_bavail.saturating_mul(unit), stat.f_blocks.saturating_mul(unit)))
 }
 
-/// Returns how many bytes the log leaves free on a disk of this size. The space is reserved for the snapshot that
-/// compaction requires.
-pub(crate) fn disk_reserve(size: u64) -> u64 {
-    (size / 8).min(8 << 20)
+/// Whether a log write has changed nothing, and can succeed once the disk has room. Waiting does not raise `disk_quota`.
+pub(crate) fn awaits_room(error: &Error) -> bool {
+    (error.code, error.committed) == (ErrorCode::DiskFull, Committed::No) && !error.message.ends_with(RAISE_QUOTA)
 }
 
 /// Detects the engine of the log in `log_dir` from its files. Settings are never consulted.

@@ -31,6 +31,7 @@ use super::threads::{self, Threads, Work};
 use crate::budget::{Account, Charge};
 use crate::cluster::{NodeId, Uid};
 use crate::core::{Actions, BeforeClose, Core, CoreOptions, Micros};
+use crate::disk::DiskState;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::LOG_DIR;
 use crate::log::DirectoryLock;
@@ -46,7 +47,6 @@ use crate::wire::{Hello, Welcome};
 use outages::Outages;
 use pause::Pause;
 use program::Program;
-use storage::StorageWatch;
 
 /// The maximum number of inputs per turn. The rest wait for the next turn, so that ticks and messages are not
 /// delayed.
@@ -113,7 +113,8 @@ struct Driver {
     program: Program,
     pause: Pause,
     outages: Outages,
-    storage: StorageWatch,
+    /// The state of the disk that was last logged.
+    disk_state: DiskState,
     /// Set while a closing node waits for its open transaction: when it began to close, and its timeout.
     draining: Option<(Instant, Duration)>,
     /// Set while a closing node transfers leadership: the deadline for the transfer, and how long to wait for the
@@ -216,6 +217,7 @@ impl Driver {
             now: 0,
         })
         .map_err(|error| of_directory(&options, error))?;
+        core.disk.measured(opened.disk_usage);
         core.budget = Some(shared.budget.clone());
         let local_account = shared.budget.local_account();
         let (log_dir, lock) = (directory(&options).join(LOG_DIR), opened.lock.upgrade());
@@ -264,7 +266,7 @@ impl Driver {
             program: Program::default(),
             pause: Pause::default(),
             outages: Outages::default(),
-            storage: StorageWatch::default(),
+            disk_state: DiskState::Ok,
             draining: None,
             retiring: None,
             stop: None,
@@ -454,7 +456,7 @@ impl Driver {
         }
         self.watch_program();
         self.watch_members();
-        self.watch_storage(now);
+        self.log_disk_state();
         let waiters = &self.waiters;
         self.core.refuse_calls_without_leader(|token| waiters.contains_key(&token));
         self.core.expire();
@@ -536,7 +538,11 @@ impl Driver {
             self.transport.cancel_snapshot(peer);
         }
         if let Some(keep) = actions.prune {
-            let _ = self.threads.work.send(Work::Prune { keep, first_index: self.core.first_index() });
+            let first_index = if actions.prunes_fallback { u64::MAX } else { self.core.first_index() };
+            let _ = self.threads.work.send(Work::Prune { keep, first_index });
+        }
+        if actions.measure_disk {
+            let _ = self.threads.work.send(Work::Measure(directory(&self.options)));
         }
         if let Some(notes) = actions.digest_notes {
             let _ = self.threads.work.send(Work::Note(notes));

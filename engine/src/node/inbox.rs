@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::budget::Charge;
 use crate::core::SnapshotFile;
+use crate::disk::DiskUsage;
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::machine::{MachineAnswer, Outcome};
@@ -81,6 +82,9 @@ pub(crate) enum Input {
     },
     /// The disk has failed, so the node stops (S10, stop after a failed write).
     DiskFailed(Error),
+    DiskMeasured(DiskUsage),
+    /// A write has found no room, for this reason. The log thread repeats it.
+    WriteRefused(String),
     Panicked(String),
     Close(Duration),
     /// Runs a function on the driver, as if it were the requests with these tokens. Tests use it to

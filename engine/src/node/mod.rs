@@ -21,6 +21,7 @@
 //! - `closed` is the last call that a sink receives.
 
 mod commit_timer;
+mod disk_usage;
 mod driver;
 mod durations;
 mod inbox;

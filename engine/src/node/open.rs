@@ -10,6 +10,7 @@ use super::predecessor::reject_unimported_data;
 use crate::address;
 use crate::cluster::{too_high, ClusterState, NodeId};
 use crate::core::{founder_is_fresh, founding_digest, new_log, SessionNotes};
+use crate::disk::DiskUsage;
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::{without_remedy, LOG_DIR};
@@ -57,6 +58,7 @@ pub(super) struct Opened {
     pub digest_notes: Vec<u8>,
     /// The catch-up backups that no operator has acknowledged (S33, catch-up backups).
     pub replaced_states: Vec<ReplacedState>,
+    pub disk_usage: DiskUsage,
 }
 
 /// Returns the cluster that these options bootstrap in an empty directory. It has no members if the node waits to
@@ -248,7 +250,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
     };
     let log_dir = dir.join(LOG_DIR);
     outcome_files::prepare(&log_dir);
-    let snapshots = SnapshotDir::open(&dir)?;
+    let snapshots = SnapshotDir::open(&dir)?.with_reserve(options.config.disk_reserve);
     let unchecked = match state.snapshot.clone() {
         Some(named) if is_in_machine(&snapshots, &named, options.machine_applied)? => Some(named),
         _ => None,
@@ -284,6 +286,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         digest_notes: outcomes.read(),
         outcomes,
         replaced_states: replaced::list(&dir)?,
+        disk_usage: super::disk_usage::measure(&dir),
     })
 }
 

@@ -44,6 +44,7 @@ impl NodeShared {
             format: None,
             languages: None,
             quota: None,
+            disk: None,
             code_notice: None,
             store_notice: None,
             switch_blocker: None,

@@ -1,5 +1,5 @@
-//! The two threads that a node runs besides the runtime's: the log thread, and a worker that reads entries and
-//! removes old snapshot files.
+//! The two threads that a node runs besides the runtime's: the log thread, and a worker that reads entries,
+//! removes old snapshot files and measures the disk.
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::path::PathBuf;
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
+use super::disk_usage::measure;
 use super::durations::Histograms;
 use super::inbox::Input;
 use super::log_writer::{log_writer, LogWriter};
@@ -28,6 +29,8 @@ pub(super) enum Work {
         keep: Arc<SnapshotMeta>,
         first_index: u64,
     },
+    /// Measures the disk of this node's directory.
+    Measure(PathBuf),
     /// Replaces the notes on the outcomes of commands.
     Note(Vec<u8>),
     /// Clears the record of an earlier divergence from this log directory.
@@ -99,6 +102,7 @@ fn do_work(
             }
             // Files that could not be removed only cost space. The next snapshot tries again.
             Work::Prune { keep, first_index } => files.prune(&keep, first_index),
+            Work::Measure(directory) => drop(tell.send(Input::DiskMeasured(measure(&directory)))),
             // On failure the older notes remain. They are incomplete but still correct.
             Work::Note(notes) => drop(outcomes.write(&notes, false)),
             // On failure, the next start waits again until the command's outcome has been compared.

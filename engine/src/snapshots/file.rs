@@ -311,11 +311,12 @@ impl ChunkWriter {
     }
 
     fn put(&mut self, bytes: &[u8]) -> Result<()> {
-        self.out.append(bytes).map_err(|e| {
-            let error = unwritten(&self.path, &e);
-            self.failed = Some(error.clone());
-            error
-        })
+        self.out.append(bytes).map_err(|e| self.fail(unwritten(&self.path, &e)))
+    }
+
+    /// Makes every later call fail with the first error, and returns that error.
+    pub(super) fn fail(&mut self, error: Error) -> Error {
+        self.failed.get_or_insert(error).clone()
     }
 
     /// Writes the footer and syncs the file. The last `sessions` bytes written are the client session table.

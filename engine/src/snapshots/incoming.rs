@@ -108,7 +108,7 @@ impl IncomingSnapshot {
         }
         let known = usize::try_from(arrived.saturating_sub(offset)).unwrap_or(usize::MAX);
         let written = match (&mut self.chunks, bytes.get(known..)) {
-            (Some(chunks), Some(fresh)) => chunks.write(fresh),
+            (Some(chunks), Some(fresh)) => self.dir.check_room(arrived, fresh.len()).and_then(|()| chunks.write(fresh)),
             _ => Ok(()),
         };
         written.inspect_err(|_| drop(self.throw_away()))

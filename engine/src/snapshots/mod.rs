@@ -39,8 +39,9 @@ pub use reader::SnapshotReader;
 pub use writer::SnapshotWriter;
 
 use crate::cluster::ClusterState;
-use crate::error::{Error, Result};
-use crate::log::files::{make_directory, sync_directory, SNAPSHOTS_DIR};
+use crate::disk::Reserve;
+use crate::error::{Error, ErrorCode, Result};
+use crate::log::files::{disk_space, make_directory, sync_directory, SNAPSHOTS_DIR};
 use crate::log::SnapshotMeta;
 use crate::sys::locks::lock;
 use crate::sys::removal::{remove_name, Removed};
@@ -77,6 +78,8 @@ pub struct SnapshotDir {
     /// The number of the most recent transfer. Removing that transfer's file increments it again, which cancels the
     /// transfer. All code that touches a partial file holds this lock, so transfers cannot interleave.
     transfer: Arc<Mutex<u64>>,
+    /// The setting `disk_reserve`.
+    reserve: u64,
 }
 
 impl SnapshotDir {
@@ -95,7 +98,39 @@ impl SnapshotDir {
 
     /// Returns a node's snapshot directory for read-only use. The node may be running.
     pub(crate) fn beside(node_directory: &Path) -> Self {
-        SnapshotDir { path: node_directory.join(SNAPSHOTS_DIR), readers: Readers::default(), transfer: Arc::default() }
+        let path = node_directory.join(SNAPSHOTS_DIR);
+        SnapshotDir { path, readers: Readers::default(), transfer: Arc::default(), reserve: 0 }
+    }
+
+    /// Makes new files fail before they take the last part of this reserve (S38, disk space).
+    pub fn with_reserve(self, reserve: u64) -> Self {
+        SnapshotDir { reserve, ..self }
+    }
+
+    /// Checks that a file of `size` bytes may grow by `more`. It looks at the disk once for each chunk.
+    fn check_room(&self, size: u64, more: usize) -> Result<()> {
+        let chunk = file::CHUNK as u64;
+        let begins_chunk = size.saturating_add(more as u64) / chunk > size / chunk;
+        let Some((free, total)) = begins_chunk.then(|| disk_space(&self.path)).flatten() else { return Ok(()) };
+        let kept = Reserve::new(self.reserve, total).below_snapshots();
+        if free >= kept.saturating_add(chunk.max(more as u64)) {
+            return Ok(());
+        }
+        let text = format_args!(
+            "the snapshot does not fit: {free} bytes are free after {size} were written, and {kept} must stay free; free \
+             space on this disk"
+        );
+        Err(Error::storage(ErrorCode::DiskFull, &self.path, text))
+    }
+
+    /// Returns the bytes of the complete snapshots, oldest first, and the total of the unfinished ones.
+    pub(crate) fn sizes(&self) -> (Vec<u64>, u64) {
+        let sizes = |kind| {
+            let mut files = self.files(kind).unwrap_or_default();
+            files.sort_by_key(|(_, index)| *index);
+            files.into_iter().map(|(path, _)| std::fs::metadata(path).map_or(0, |file| file.len()))
+        };
+        (sizes(WHOLE).collect(), sizes(UNFINISHED).chain(sizes(PART)).sum())
     }
 
     /// Makes the file names durable.

@@ -66,6 +66,7 @@ impl SnapshotWriter {
 
     /// Appends the next bytes of the state. After an error, every call fails with the same error.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        self.dir.check_room(self.size(), bytes.len()).map_err(|error| self.chunks.fail(error))?;
         self.chunks.write(bytes)
     }
 

@@ -7,7 +7,7 @@ pub(crate) mod validate;
 use std::sync::Arc;
 
 use raft::eraftpb::{ConfChangeV2, ConfState, HardState, Message, MessageType, Snapshot, SnapshotMetadata};
-use raft::{GetEntriesContext, Progress, RawNode, Ready, SnapshotStatus, StateRole, INVALID_ID};
+use raft::{GetEntriesContext, Progress, ProgressState, RawNode, Ready, SnapshotStatus, StateRole, INVALID_ID};
 
 use crate::known_bugs::{self, Bug};
 use crate::log_cache::entry_slice::Append;
@@ -406,6 +406,23 @@ impl Consensus {
     /// Makes raft switch from streaming entries to probing.
     pub fn report_unreachable(&mut self, peer: NodeId) {
         self.raw.report_unreachable(peer);
+    }
+
+    /// Stops sending entries and snapshots to a peer, but not heartbeats. Raft does that while it waits for the result of
+    /// a snapshot transfer. A late acknowledgement ends this state, so call this regularly.
+    pub fn suspend_replication(&mut self, peer: NodeId) {
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(peer).filter(|it| it.state != ProgressState::Snapshot) {
+            progress.become_snapshot(progress.matched);
+        }
+    }
+
+    pub fn resume_replication(&mut self, peer: NodeId) {
+        if self
+            .progress(peer)
+            .is_some_and(|it| it.state == ProgressState::Snapshot && it.pending_snapshot <= it.matched)
+        {
+            self.report_snapshot(peer, SnapshotStatus::Failure);
+        }
     }
 
     pub fn entries_fetched(&mut self, context: GetEntriesContext) {

@@ -4,6 +4,7 @@ use prost::Message as _;
 
 use super::propose::Proposed;
 use super::Core;
+use crate::disk::admission::{room_for, Admission};
 use crate::membership::change::Change;
 use crate::requests::forward::check_forwarded_size;
 use crate::requests::operation::Operation;
@@ -73,6 +74,14 @@ impl Core {
     }
 
     fn append_forwarded(&mut self, from: NodeId, forward: Forward) -> Result<Option<(u64, u64)>> {
+        let count = forward.proposals.len() as u64;
+        let size = forward.proposals.iter().map(|proposal| proposal.data.len() as u64).sum();
+        if let Some(mut admission) = Admission::near_limit(&self.local, &self.pipeline, count, size) {
+            if self.disk.must_wait(&self.local, room_for(&self.pipeline, count, size), false) {
+                return Ok(None);
+            }
+            admission.check_forward(&forward)?;
+        }
         let mut entries = Entries::for_shared(forward.proposals.iter().map(|proposal| &proposal.data));
         let mut bytes = self.requests.uncommitted_bytes();
         let behind = self.consensus.commit_index().saturating_sub(self.pipeline.applied());

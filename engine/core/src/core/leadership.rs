@@ -36,6 +36,7 @@ impl Core {
     pub(super) fn may_campaign(&self) -> bool {
         self.local.failed.is_none()
             && self.consensus.is_promotable()
+            && !self.disk.is_behind()
             && self.may_tick()
             && self.writes.durable_term() == self.consensus.term()
     }

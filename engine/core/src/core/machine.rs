@@ -53,6 +53,7 @@ impl Core {
         // Older snapshot files are deleted only once no restore needs them (S6 snapshot before log).
         if let Some(meta) = self.snapshots.prune.take_if(|meta| !self.pipeline.restores_below(meta.index)) {
             self.out.prune = Some(meta);
+            self.out.prunes_fallback = self.snapshots.drops_fallback();
         }
         let oldest = self.pipeline.oldest_snapshot_index();
         while self.local.cluster_history.get(1).is_some_and(|(index, _)| *index <= oldest) {

@@ -3,6 +3,7 @@
 mod admin;
 mod cluster;
 mod committed;
+mod disk;
 mod divergence;
 mod forward;
 mod handshake;
@@ -28,6 +29,7 @@ mod verification;
 use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
+use crate::disk::Disk;
 use crate::divergence::compare::Divergence;
 use crate::failover::Failover;
 use crate::library_format::FormatProposal;
@@ -104,8 +106,8 @@ pub struct Core {
     pub budget: Option<Budget>,
     /// Set by the driver while it passes on a frame that the budget had no room for.
     pub is_over_budget: bool,
-    /// A non-fatal storage problem that the driver has reported.
-    pub(crate) storage_error: Option<String>,
+    /// The driver passes it measurements and reports.
+    pub disk: Disk,
     pub(crate) out: Actions,
 }
 
@@ -113,6 +115,7 @@ impl Core {
     /// Changes settings while the node runs: those that [`Config::change`] allows.
     pub fn set_config(&mut self, config: Config) {
         self.local.config = config;
+        self.disk.mark_stale();
     }
 
     pub fn id(&self) -> NodeId {

@@ -35,9 +35,10 @@ impl Core {
                 entries.push(EntryKind::Fragment, Vec::new());
                 self.append_own(entries);
             }
-            let Core { local, consensus, peers, pipeline, program, prepare, requests, log_time, out, .. } = self;
+            let Core { local, consensus, peers, pipeline, program, prepare, requests, log_time, disk, out, .. } = self;
             if prepare.has_round_work(self.transfers.is_draining())
                 && prepare.may_begin_round(local, consensus, peers, pipeline, program)
+                && !disk.must_wait(local, prepare.next_room(pipeline), prepare.has_open_fragments())
             {
                 prepare.begin_round(local, peers, pipeline, requests, log_time, out);
                 self.deliver_held_answers();

@@ -3,6 +3,8 @@
 use raft::eraftpb::EntryType;
 
 use super::Core;
+use crate::disk::admission::{room_for, Admission};
+use crate::log_cache::entry_bytes;
 use crate::membership::change::Change;
 use crate::membership::propose::{plan_change, ChangePlan};
 use crate::own_entries::{OwnEntries, Planned};
@@ -64,6 +66,18 @@ impl Core {
         if !self.requests.has_unsent() {
             return;
         }
+        if self.consensus.is_leader() {
+            let (count, bytes, _) = self.requests.unsent_sizes();
+            if let Some(mut admission) = Admission::near_limit(&self.local, &self.pipeline, count, bytes) {
+                let needed = room_for(&self.pipeline, count, self.requests.unsent_sizes().2.sum());
+                if self.disk.must_wait(&self.local, needed, false) {
+                    return;
+                }
+                self.requests.reject_unsent(|payload| {
+                    admission.check(payload.kind, &payload.data, payload.place.is_some_and(|it| it.attempt.retry))
+                });
+            }
+        }
         if self.takes_proposals() {
             self.append_unsent();
         } else if self.reaches_leader() {
@@ -107,6 +121,10 @@ impl Core {
         let first = self.consensus.last_index().saturating_add(1);
         let entries = self.consensus.propose(entries)?;
         let bytes: u64 = entries.iter().map(|e| e.data.len() as u64).sum();
+        self.disk.note_accepted(entry_bytes(entries.len() as u64, bytes));
+        if let Some(disk) = &mut self.local.disk {
+            disk.room = disk.room.less(room_for(&self.pipeline, entries.len() as u64, bytes));
+        }
         self.follow_leadership();
         self.prepare.note_own_entries(&self.local, &mut self.pipeline, &mut self.out, &entries);
         self.consensus.keep_payloads(entries);

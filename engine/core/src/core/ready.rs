@@ -173,6 +173,7 @@ impl Core {
             }
         }
         self.writes.disk_responded(&mut self.out);
+        self.disk.written();
     }
 
     /// Whether peers are waiting for entries that exceeded the last turn's quota. The messages from that turn

@@ -75,6 +75,7 @@ impl Core {
         if kind == MessageType::MsgAppend as i32 && !received.entries.is_empty() {
             let admitted = self.snapshots.admit(&self.local, &self.consensus, &self.pipeline, &received.entries);
             received.entries.truncate(admitted);
+            received.entries.truncate(self.disk.admit(&self.consensus, &self.pipeline, &received));
             return self.consensus.step_append(received);
         }
         let mut message = Message::from(received);

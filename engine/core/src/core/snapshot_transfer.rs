@@ -19,19 +19,20 @@ use crate::types::status::Event;
 use crate::types::verification::TransferPurpose;
 
 impl Core {
-    /// Whether to accept the snapshot at `index` that a peer offers. This is decided before any data is sent.
-    /// `cluster` is from the snapshot's header.
+    /// Whether to accept the snapshot at `index`, of `size` bytes, that a peer offers. This is decided before any data is
+    /// sent. `cluster` is from the snapshot's header.
     pub fn accepts_transfer(
         &mut self,
         from: NodeId,
-        index: u64,
+        (index, size): (u64, u64),
         cluster: Option<&ClusterState>,
         purpose: Option<TransferPurpose>,
     ) -> Result<(), String> {
         let TransferPurpose { repair_index, requested, alarm } = purpose.unwrap_or_default();
         let repair_index = alarm.map_or(repair_index, |alarm| alarm.repair_index);
         if requested {
-            return self.accepts_repair_snapshot(from, index);
+            self.accepts_repair_snapshot(from, index)?;
+            return self.disk.admit_snapshot(&self.local, &self.consensus, &self.pipeline, index, size);
         }
         accepts_snapshot(&self.local, &mut self.consensus, &self.peers, from, index)?;
         // A node that has applied nothing has no state to save.
@@ -51,7 +52,7 @@ impl Core {
         if needs_saving && differs && !self.snapshots.catch_up.admits(from, index, state_index) {
             return Err("it first saves its state as a backup, because the members' states differ".into());
         }
-        Ok(())
+        self.disk.admit_snapshot(&self.local, &self.consensus, &self.pipeline, index, size)
     }
 
     fn accepts_repair_snapshot(&self, from: NodeId, index: u64) -> Result<(), String> {

@@ -205,6 +205,7 @@ impl Core {
             time_us: log.cluster.cluster.time_us,
             removed: cluster.is_removed(node_id).then(|| was_removed(node_id)),
             failed: None,
+            disk: None,
             cluster,
         };
         let mut core = Core {
@@ -241,7 +242,7 @@ impl Core {
             certificate_renewal_due: None,
             budget: None,
             is_over_budget: false,
-            storage_error: None,
+            disk: Default::default(),
             out: Actions::default(),
         };
         check_own_format(&core.local, &core.local.cluster)?;

@@ -68,11 +68,6 @@ impl Core {
         }
     }
 
-    /// Sets or clears the storage problem that the status reports.
-    pub fn set_storage_error(&mut self, error: Option<String>) {
-        self.storage_error = error;
-    }
-
     pub fn status(&self) -> Status {
         let leads = self.consensus.is_leader();
         let last = self.consensus.last_index();
@@ -123,10 +118,11 @@ impl Core {
                 .as_ref()
                 .map(ToString::to_string)
                 .or_else(|| self.program.held_back_because(&self.local))
+                .or_else(|| self.disk.error(&self.local))
                 .or_else(|| self.snapshots.jump_error(&self.local, &self.consensus))
                 .or_else(|| self.repairs.error(&self.local, &self.consensus, &self.peers, &self.pipeline))
                 .or_else(|| self.snapshots.catch_up.error(self.local.core_applied))
-                .or_else(|| self.storage_error.clone())
+                .or_else(|| self.disk.transfer_error(&self.consensus))
                 .or_else(|| self.peers.rivals(&self.local, &self.consensus))
                 .or_else(|| founders_without_version(&self.local, &self.peers))
                 .or_else(|| self.local.config.code_error.clone()),
@@ -135,6 +131,7 @@ impl Core {
             format: format_status(&self.local, &self.peers),
             languages: languages(&self.local, &self.peers),
             quota: self.quota_status(),
+            disk: self.disk.status(),
             code_notice: self.local.config.code_notice.clone(),
             store_notice: self.local.config.store_notice.clone(),
             switch_blocker: switch_blocker(&self.local).cloned(),
@@ -146,7 +143,11 @@ impl Core {
             certificate_expires: self.certificate_expires,
             certificate_renewal_due: self.certificate_renewal_due,
             replies: self.budget.as_ref().map(|budget| budget.reply_status()),
-            shares: engine_shares.chain([log_cache]).chain(self.local.config.shares.iter().cloned()).collect(),
+            shares: engine_shares
+                .chain([log_cache])
+                .chain(self.disk.shares(&self.local))
+                .chain(self.local.config.shares.iter().cloned())
+                .collect(),
         }
     }
 

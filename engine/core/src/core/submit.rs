@@ -25,6 +25,13 @@ impl Core {
         if let Some(error) = self.local.not_serving() {
             return self.requests.answer(token, Err(error));
         }
+        let needs_newest_state = match &request {
+            Request::Query(query) => !query.stale,
+            other => matches!(other, Request::ProposeInSession(..) | Request::OpenSession | Request::Read),
+        };
+        if let Some(error) = self.disk.not_serving(&self.local, &self.consensus).filter(|_| needs_newest_state) {
+            return self.requests.answer(token, Err(error));
+        }
         match request {
             Request::ProposeInSession(..)
             | Request::OpenSession
@@ -147,6 +154,7 @@ impl Core {
         operation: impl Fn(Bytes) -> Operation,
     ) {
         let not_serving = self.local.not_serving().or_else(|| self.program.held_back(&self.local));
+        let not_serving = not_serving.or_else(|| self.disk.not_serving(&self.local, &self.consensus));
         for (token, data) in proposals {
             if let Some(error) = &not_serving {
                 self.requests.answer(token, Err(error.clone()));

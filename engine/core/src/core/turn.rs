@@ -8,6 +8,7 @@ use crate::known_bugs::{self, Bug};
 use crate::replication::fetches::resume_sending;
 use crate::requests::operation::Operation;
 use crate::requests::INTERNAL_TOKEN;
+use crate::types::disk::DiskState;
 use crate::types::entry_kind::EntryKind;
 
 impl Core {
@@ -47,8 +48,13 @@ impl Core {
             self.consensus.become_follower();
         }
         if self.may_tick() {
-            // A node that could not serve requests waits longer, so that others win (S22, versions).
-            self.consensus.tick(&self.local.config, self.program.is_held_back(), &mut self.rng);
+            // A node that could not serve requests waits longer, so that others win (S22, versions; S38, disk space).
+            let waits_longer = self.program.is_held_back() || self.disk.state() >= DiskState::Short;
+            self.consensus.tick(&self.local.config, waits_longer, &mut self.rng);
+        }
+        self.disk.mark_stale();
+        if let Some(unfit) = self.disk.unfit_successors() {
+            self.transfers.hand_over(&self.local, &mut self.consensus, &self.peers, unfit);
         }
         self.tick_requests();
         self.queries.tick(&self.local, &mut self.requests, &mut self.out);
@@ -115,6 +121,7 @@ impl Core {
             self.consensus.release_payloads();
             self.set_up_cluster();
             self.reads.begin_round(&self.local, &mut self.consensus, &self.writes, &self.requests);
+            self.manage_disk();
             self.feed_machine();
             self.requests.end_graces_early(&self.local, &self.consensus, &self.peers, &self.pipeline);
             let follows_log = self.follows_log();

@@ -120,6 +120,11 @@ pub(crate) fn log_bytes(entry: &Entry) -> u64 {
     data_bytes(entry).saturating_add(ENTRY_BYTES)
 }
 
+/// The same for `count` entries with this much data in all.
+pub(crate) fn entry_bytes(count: u64, data_bytes: u64) -> u64 {
+    data_bytes.saturating_add(count.saturating_mul(ENTRY_BYTES))
+}
+
 impl LogCache {
     /// Creates the cache of a log that was opened. `entries` are all entries above the index of the
     /// stored configuration.

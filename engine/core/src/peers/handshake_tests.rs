@@ -540,7 +540,7 @@ fn s11_a_leader_neither_hears_nor_tells_a_member_that_is_not_recorded() {
     core.receive(3, message(MessageType::MsgHeartbeatResponse, 3, 9));
     core.receive_forward(3, Forward { term: 3, start: 5, number: 1, proposals: vec![], to_start: 7 });
     core.receive_digest_report(3, &DigestReport { term: 3, ..DigestReport::default() });
-    assert!(core.accepts_transfer(3, 100, None, None).is_err());
+    assert!(core.accepts_transfer(3, (100, 0), None, None).is_err());
     assert_eq!((core.is_leader(), core.term()), (true, 3), "a later term of its own moves nobody");
     core.submit(1, Request::Propose("x".into()), None);
     for turn in 1..30 {

@@ -31,9 +31,11 @@ use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::compatibility::needs_switch;
 use crate::consensus::Consensus;
+use crate::disk::admission::room_for;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
 use crate::requests::Requests;
+use crate::types::disk::Room;
 use crate::types::entry::Entry;
 use crate::types::entry_context::{is_conf_change, Context};
 use crate::types::entry_kind::EntryKind;
@@ -124,6 +126,11 @@ impl PrepareStep {
             || self.accepted.as_ref().is_some_and(|batch| pipeline.applied_index() < *batch.end())
     }
 
+    /// The disk space that the next command needs, unless the state machine rewrites it.
+    pub fn next_room(&mut self, pipeline: &ApplyPipeline) -> Room {
+        room_for(pipeline, 1, self.held.first_ready().map_or(0, |(_, command)| command.data.len() as u64))
+    }
+
     /// Whether only a part of the accepted batch is committed. The state machine should get it in one piece, so that
     /// it can commit the work that it has already done.
     pub fn is_partly_committed(&self, committed: u64) -> bool {
@@ -210,6 +217,7 @@ impl PrepareStep {
     ) -> bool {
         let config = &local.config;
         config.prepare == PrepareMode::Always
+            || room_for(pipeline, count, bytes).for_growth > local.disk_room().for_growth
             || config.prepare_room.is_some_and(|room| self.may_fill(pipeline, room, count, bytes))
             || config.prepare_command_size.is_some_and(|large| bytes >= large && sizes.any(|size| size >= large))
     }

@@ -12,6 +12,7 @@ use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::Forecast;
 use crate::compatibility::needs_switch;
 use crate::consensus::Consensus;
+use crate::disk::admission::{no_room, room_for};
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::log_time::LogTime;
@@ -39,6 +40,8 @@ pub(super) struct Round {
     /// The bytes of the commands that the state machine was given.
     pub bytes: u64,
     verdicts: Option<Vec<PrepareVerdict>>,
+    /// The error for commands that add data, if the disks lack room for this batch (S38, disk space).
+    no_room: Option<Rejection>,
 }
 
 /// The proposals that a round logs.
@@ -137,7 +140,10 @@ impl PrepareStep {
         let request = (asks && !tickets.is_empty()).then(|| pipeline.next_id());
         let verdicts = request.is_none().then(|| vec![PrepareVerdict::Log; tickets.len()]);
         let bytes = request.map_or(0, |_| proposals.iter().map(|proposal| proposal.data.len() as u64).sum());
-        self.round = Some(Round { request, time_us, tickets, bytes, verdicts });
+        let is_short = room_for(pipeline, tickets.len() as u64, bytes).for_growth > local.disk_room().for_growth;
+        let no_room = (is_short && !full && continued.is_none()).then(|| no_room(local));
+        let full = full || no_room.is_some();
+        self.round = Some(Round { request, time_us, tickets, bytes, verdicts, no_room });
         let Some(id) = request else { return };
         self.dirty = true;
         out.machine.push(MachineRequest::Prepare(PrepareBatch {
@@ -147,6 +153,7 @@ impl PrepareStep {
             version: if local.config.versions.is_empty() { 0 } else { local.cluster.machine_version().number },
             format: local.cluster.format().number,
             full,
+            disk: local.disk.clone().filter(|_| local.config.prepare == PrepareMode::Always),
             draining: self.draining && self.in_transaction,
             waiting: if continued.is_some() { 0 } else { self.held.waiting() },
         }));
@@ -165,6 +172,7 @@ impl PrepareStep {
         self.unlogged.trim();
         // A session table that overflows evicts a session, which could be that of a later command in the batch.
         let max_count = local.config.machine_batch_entries.min(pipeline.sessions.room());
+        let disk_room = local.disk_room().for_growth;
         let (mut tickets, mut proposals, mut bytes) = (Vec::new(), Vec::new(), 0u64);
         while let Some((ticket, command)) = self.held.first_ready() {
             let proposal = command.proposal(local.now);
@@ -175,6 +183,7 @@ impl PrepareStep {
             let total = bytes.saturating_add(proposal.data.len() as u64);
             let fits = count <= max_count
                 && total <= local.config.machine_batch_bytes
+                && (disk_room == 0 || room_for(pipeline, count, total).for_growth <= disk_room)
                 && room.is_none_or(|room| self.growth.estimate(count, total) <= room);
             if !fits && !tickets.is_empty() {
                 break;
@@ -240,7 +249,7 @@ impl PrepareStep {
         pipeline: &mut ApplyPipeline,
         out: &mut Actions,
     ) -> Option<Judged> {
-        if self.reject_oversized(local) {
+        if self.reject_oversized(local, pipeline) {
             self.discard_round(pipeline, out);
             return None;
         }
@@ -256,7 +265,14 @@ impl PrepareStep {
             } else if verdict == PrepareVerdict::Wait {
                 self.held.put_back(ticket, true);
             } else if let Some(command) = self.held.remove(ticket) {
-                logged.extend(self.follow_verdict(local, peers, pipeline, command, verdict, asked));
+                let full = || round.no_room.clone().unwrap_or_else(|| quota_exceeded(local, peers, pipeline));
+                // A state machine that knows only of its quota would blame that.
+                let blames_quota = round.no_room.is_some() && local.config.prepare == PrepareMode::Quota;
+                let verdict = match verdict {
+                    PrepareVerdict::OverQuota(_) if blames_quota => PrepareVerdict::Full,
+                    verdict => verdict,
+                };
+                logged.extend(self.follow_verdict(local, pipeline, command, verdict, asked, full));
             }
         }
         if fragment.is_none() && self.spanning.is_some() {
@@ -279,9 +295,9 @@ impl PrepareStep {
         self.spanning.map_or(0, |spanning| spanning.bytes).saturating_add(fragment.len() as u64)
     }
 
-    /// Rejects the commands that were rewritten to more than the log accepts. Returns whether there were any.
-    fn reject_oversized(&mut self, local: &Local) -> bool {
-        let Some(Round { tickets, verdicts: Some(verdicts), .. }) = &self.round else { return false };
+    /// Rejects the commands whose entries are more than the log or the disks accept. Returns whether there were any.
+    fn reject_oversized(&mut self, local: &Local, pipeline: &ApplyPipeline) -> bool {
+        let Some(Round { request, tickets, verdicts: Some(verdicts), .. }) = &self.round else { return false };
         let limit = local.config.max_proposal_size;
         let oversized = tickets.iter().zip(verdicts).filter_map(|(ticket, verdict)| match verdict {
             PrepareVerdict::Rewrite(data) | PrepareVerdict::Fragment(data)
@@ -297,10 +313,24 @@ impl PrepareStep {
             PrepareVerdict::Fragment(data) => Some((*ticket, exceeds_disk_quota(local, self.bytes_with(data))?)),
             _ => None,
         });
-        let oversized: Vec<(Ticket, String)> = oversized.collect();
-        for (ticket, text) in &oversized {
+        let oversized = oversized.map(|(ticket, text)| (ticket, Rejection::new(ErrorCode::ProposalTooLarge, &text)));
+        let mut oversized: Vec<(Ticket, Rejection)> = oversized.collect();
+        // A batch that was not judged fits, and may have retries of committed commands.
+        let mut room = if request.is_some() { local.disk_room().for_freeing } else { u64::MAX };
+        for (ticket, verdict) in tickets.iter().zip(verdicts) {
+            let bytes = match verdict {
+                PrepareVerdict::Rewrite(data) | PrepareVerdict::Fragment(data) => data.len(),
+                PrepareVerdict::Log => self.held.get(*ticket).map_or(0, |command| command.data.len()),
+                _ => continue,
+            };
+            match room.checked_sub(room_for(pipeline, 1, bytes as u64).for_freeing) {
+                Some(left) => room = left,
+                None => oversized.push((*ticket, no_room(local))),
+            }
+        }
+        for (ticket, rejection) in &oversized {
             if let Some(command) = self.held.remove(*ticket) {
-                self.answer_unlogged(command, Err(Rejection::new(ErrorCode::ProposalTooLarge, text)));
+                self.answer_unlogged(command, Err(rejection.clone()));
             }
         }
         !oversized.is_empty()
@@ -310,11 +340,11 @@ impl PrepareStep {
     fn follow_verdict(
         &mut self,
         local: &Local,
-        peers: &PeerTable,
         pipeline: &ApplyPipeline,
         mut command: Held,
         verdict: PrepareVerdict,
         asked: bool,
+        full: impl Fn() -> Rejection,
     ) -> Option<Held> {
         let prefix = &local.config.reserved_prefix;
         let exempt =
@@ -333,7 +363,7 @@ impl PrepareStep {
             PrepareVerdict::Reject(text) | PrepareVerdict::Immediate(Err(text)) => {
                 Err(Rejection::new(ErrorCode::ApplyFailed, &text))
             }
-            PrepareVerdict::Full if !exempt => Err(quota_exceeded(local, peers, pipeline)),
+            PrepareVerdict::Full if !exempt => Err(full()),
             PrepareVerdict::OverQuota(text) if !exempt => Err(Rejection::new(ErrorCode::QuotaExceeded, &text)),
             accepted => {
                 // Earlier copies get an entry without the command, which their session table answers.

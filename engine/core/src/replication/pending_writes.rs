@@ -119,6 +119,11 @@ impl PendingWrites {
         self.cluster_dirty = true;
     }
 
+    /// Drops entries that the recorded snapshot contains.
+    pub fn compact(&mut self, compact_to: u64) {
+        self.extra().compact_to = Some(compact_to);
+    }
+
     pub(crate) fn write_ready(
         &mut self,
         local: &Local,

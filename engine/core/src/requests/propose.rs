@@ -96,6 +96,18 @@ impl Requests {
         }
     }
 
+    /// Fails each unsent request for which `check` returns an error.
+    pub(crate) fn reject_unsent(&mut self, mut check: impl FnMut(&ProposalPayload) -> Result<()>) {
+        for request in std::mem::take(&mut self.unsent) {
+            let Some(pending) = self.pending.get_mut(request) else { continue };
+            let payload = pending.operation.proposal_payload(&self.own, |data| data.clone());
+            match payload.map_or(Ok(()), |payload| check(&payload)) {
+                Ok(()) => self.unsent.push_back(request),
+                Err(error) => self.complete(request, Err(error)),
+            }
+        }
+    }
+
     /// Turns the unsent requests into a batch of entries, and rejects any that do not fit. Returns the entries,
     /// their requests, and the requests that must be proposed on their own.
     pub(crate) fn take_unsent(

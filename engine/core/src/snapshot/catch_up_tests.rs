@@ -48,22 +48,26 @@ fn s33_only_a_snapshot_from_the_same_group_needs_no_backup() {
     {
         let mut core = behind();
         let cluster = alarmed(&core, groups);
-        assert_eq!(core.accepts_transfer(2, 50, Some(&cluster), None).is_ok(), accepted, "in the header: {groups:?}");
+        assert_eq!(
+            core.accepts_transfer(2, (50, 0), Some(&cluster), None).is_ok(),
+            accepted,
+            "in the header: {groups:?}"
+        );
         let mut core = behind();
         core.set_cluster(9, cluster);
-        assert_eq!(core.accepts_transfer(2, 50, None, None).is_ok(), accepted, "known here: {groups:?}");
+        assert_eq!(core.accepts_transfer(2, (50, 0), None, None).is_ok(), accepted, "known here: {groups:?}");
     }
-    assert!(behind().accepts_transfer(2, 50, None, None).is_ok());
-    assert!(behind().accepts_transfer(2, 50, None, ALARM).is_err(), "only the leader knows of the alarm");
+    assert!(behind().accepts_transfer(2, (50, 0), None, None).is_ok());
+    assert!(behind().accepts_transfer(2, (50, 0), None, ALARM).is_err(), "only the leader knows of the alarm");
 }
 
 #[test]
 fn s33_a_snapshot_is_rejected_until_the_backup_succeeds() {
     let mut core = behind();
-    assert!(core.accepts_transfer(2, 50, None, ALARM).is_err());
+    assert!(core.accepts_transfer(2, (50, 0), None, ALARM).is_err());
     let id = requested_snapshot(&mut core).unwrap();
     core.snapshot_failed(id, "the disk is full".into());
-    assert!(core.accepts_transfer(2, 50, None, ALARM).is_err());
+    assert!(core.accepts_transfer(2, (50, 0), None, ALARM).is_err());
     assert!(core.status().error.unwrap().contains("cannot be saved as a backup: the disk is full"));
     assert_eq!((requested_snapshot(&mut core), replaced(&core)), (None, vec![]), "it waits before it retries");
 
@@ -71,11 +75,11 @@ fn s33_a_snapshot_is_rejected_until_the_backup_succeeds() {
     let id = requested_snapshot(&mut core).unwrap();
     let path = core.backup_destination(id).unwrap();
     assert!(path.ends_with("node-1/backups/before-catch-up-9-from-2.snapshot"), "{path:?}");
-    assert!(core.accepts_transfer(2, 50, None, ALARM).is_err());
+    assert!(core.accepts_transfer(2, (50, 0), None, ALARM).is_err());
     core.snapshot_made(id, SnapshotFile { size: 1, sessions: 0, crc: 1 });
     assert!(core.poll().events.contains(&Event::StateReplaced(ReplacedState::of_backup(&path).unwrap())));
     assert_eq!((core.status().error, replaced(&core)), (None, vec![(9, 2)]));
-    assert!(core.accepts_transfer(2, 70, None, ALARM).is_ok());
+    assert!(core.accepts_transfer(2, (70, 0), None, ALARM).is_ok());
     assert_eq!(requested_snapshot(&mut core), None);
 
     core.submit(1, Request::AcknowledgeReplacedStates, None);
@@ -87,7 +91,7 @@ fn s33_a_backup_from_before_a_crash_counts_only_for_the_state_that_it_has() {
     for (index, accepted) in [(9, true), (8, false)] {
         let mut core = behind();
         core.report_replaced_state(ReplacedState { index, source: 2, backup: String::new() });
-        assert_eq!(core.accepts_transfer(2, 50, None, ALARM).is_ok(), accepted);
+        assert_eq!(core.accepts_transfer(2, (50, 0), None, ALARM).is_ok(), accepted);
     }
 }
 
@@ -95,11 +99,11 @@ fn s33_a_backup_from_before_a_crash_counts_only_for_the_state_that_it_has() {
 fn s33_a_repair_saves_the_only_backup() {
     let mut core = behind();
     let purpose = ALARM.map(|purpose| TransferPurpose { alarm: Some(Alarm { repair_index: 20 }), ..purpose });
-    assert!(core.accepts_transfer(2, 50, None, purpose).is_err());
+    assert!(core.accepts_transfer(2, (50, 0), None, purpose).is_err());
     let id = requested_snapshot(&mut core).unwrap();
     assert!(core.backup_destination(id).unwrap().ends_with("before-repair-20.snapshot"));
     core.snapshot_made(id, SnapshotFile { size: 1, sessions: 0, crc: 1 });
-    assert_eq!((core.accepts_transfer(2, 50, None, purpose), replaced(&core)), (Ok(()), vec![]));
+    assert_eq!((core.accepts_transfer(2, (50, 0), None, purpose), replaced(&core)), (Ok(()), vec![]));
 }
 
 #[test]

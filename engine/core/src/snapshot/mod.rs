@@ -3,6 +3,7 @@
 
 pub(crate) mod catch_up;
 mod disk_quota;
+mod disk_space;
 pub(crate) mod index_jump;
 pub(crate) mod repair;
 mod send_retries;
@@ -19,6 +20,7 @@ use crate::apply::pipeline::ApplyPipeline;
 use crate::apply::sessions::{CommandName, Sessions};
 use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
+use crate::disk::SnapshotAdvice;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::replication::pending_writes::PendingWrites;
@@ -92,12 +94,13 @@ pub(crate) struct Snapshots {
     admitted_bytes: u64,
     /// Whether entries were held off for lack of room. The next snapshot then keeps no trailing entries.
     out_of_room: bool,
+    disk: SnapshotAdvice,
     byte_stagger: ByteStagger,
     /// Whether a due snapshot was postponed only because of the previous one's size (S19 snapshot pace).
     put_off: bool,
     taken_at: Micros,
     not_before: Micros,
-    /// The error of the most recent failed snapshot.
+    /// The error of the most recent snapshot, if it failed.
     last_failure: Option<String>,
     /// The snapshots that are being sent: peer → index.
     sending: BTreeMap<NodeId, u64>,
@@ -213,7 +216,13 @@ impl Snapshots {
             }
             return;
         }
-        if !asked && local.now < self.not_before {
+        if let Some(reason) = &self.disk.no_room {
+            for request in self.asked.drain(..) {
+                requests.complete(request, Err(Error::not_done(ErrorCode::SnapshotFailed, reason.clone())));
+            }
+            return;
+        }
+        if !asked && (local.now < self.not_before || (self.disk.is_postponed && !self.wanted)) {
             return;
         }
         if pending_jump(local, consensus).is_some() {
@@ -238,7 +247,7 @@ impl Snapshots {
         self.put_off |= due && bytes < size;
         let bytes_decide = self.put_off || !(by_entries || by_time);
         let time = due && bytes >= size && (!bytes_decide || self.byte_stagger.is_time(stagger, bytes));
-        if asked || self.wanted || time || fills_quota(local, grown, bytes) {
+        if asked || self.wanted || time || self.disk.is_due || fills_quota(local, grown, bytes) {
             self.byte_stagger.taken(!(time && bytes_decide));
             self.begin_snapshot(local, consensus, pipeline, out, at);
         }
@@ -310,7 +319,7 @@ impl Snapshots {
         making: SnapshotInProgress,
         file: SnapshotFile,
     ) {
-        self.taken_at = local.now;
+        (self.taken_at, self.last_failure) = (local.now, None);
         if making.index <= consensus.snapshot_index() {
             // A snapshot at the same or a later index was received in the meantime.
             self.asked.extend(making.asked);
@@ -346,7 +355,8 @@ impl Snapshots {
     ) {
         self.bytes_since = self.bytes_since.saturating_sub(self.bytes_at_making);
         let trailing = if std::mem::take(&mut self.out_of_room) { 0 } else { local.config.trailing_entries };
-        let by_bytes = consensus.log().index_before_bytes(trailing_bytes(local));
+        let bytes = trailing_bytes(local).min(self.disk.trailing_bytes.unwrap_or(u64::MAX));
+        let by_bytes = consensus.log().index_before_bytes(bytes);
         let mut compact_to = meta.index.saturating_sub(trailing).max(by_bytes).min(meta.index);
         if let Some(oldest) = self.sending.values().min() {
             // While a snapshot is being sent, the log after its index is kept, up to a limit (S19

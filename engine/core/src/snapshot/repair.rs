@@ -65,7 +65,7 @@ impl Snapshots {
         let has_arrived = is_machine_waiting && pipeline.queued() >= pipeline.applied();
         let has_failed = repairs.failure.is_some() || (sender.is_some() && catch_up.failure.is_some());
         let retries = has_failed && local.now < self.not_before;
-        if has_arrived && !retries && !pipeline.is_replaced() {
+        if has_arrived && !retries && self.disk.no_room.is_none() && !pipeline.is_replaced() {
             match backup {
                 Some(reason) => self.begin_backup(local, consensus, pipeline, out, at, reason),
                 None if repair.is_some_and(|repair| at >= repair.index) => {

@@ -169,7 +169,7 @@ fn s13_no_snapshot_is_taken_in_a_replay_before_the_index_whose_members_are_known
 fn s19_a_leader_whose_snapshot_is_too_old_hears_how_far_this_node_is() {
     let mut core = replaying();
     follow(&mut core, 20);
-    assert!(core.accepts_transfer(2, 15, None, None).is_err());
+    assert!(core.accepts_transfer(2, (15, 0), None, None).is_err());
     let mut told = core.poll();
     if let Some(write) = told.writes.last().map(|w| w.number) {
         core.written(write);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::cluster::NodeId;
+use super::disk::{DiskRoom, Room};
 use super::error::{Error, Result};
 use super::key_text;
 use super::machine_version::{self, MachineVersion, PREPARE_FORMAT, SWITCH_FORMAT};
@@ -22,11 +23,13 @@ const MAX_LANGUAGE: usize = 64;
 /// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
 pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
 /// The settings that the state machine changes at run time. They are not offered to operators.
-const SET_BY_MACHINE: [&str; 10] = [
+const SET_BY_MACHINE: [&str; 12] = [
     "activate_format",
     "machine_paused",
     "prepare_command_size",
     "prepare_room",
+    "snapshot_overhead",
+    "store_disk_room",
     "code_error",
     "code_notice",
     "store_notice",
@@ -198,6 +201,13 @@ settings! {
     log_engine: LogEngine = LogEngine::default(), log_engine;
     /// The maximum size of the log on disk, in bytes. `None` means no limit.
     disk_quota: Option<u64> = None, optional_number;
+    /// The bytes of free disk space that commands which add data must leave, besides room for the next snapshot. At most
+    /// a quarter of the disk counts (S38, disk space).
+    disk_reserve: u64 = 32 << 20, number;
+    /// The bytes by which a snapshot is larger than the size that the state machine reports.
+    snapshot_overhead: u64 = 0, number;
+    /// Limits the node's room to the disk space that the state machine has for applying.
+    store_disk_room: Option<DiskRoom> = None, disk_room;
     /// A write that takes longer than this counts as hung (S4, hung disk). 0 means two election
     /// timeouts.
     hung_write: Duration = Duration::ZERO, seconds;
@@ -339,6 +349,15 @@ fn optional_number(name: &str, value: &str) -> Result<Option<u64>> {
 /// Parses a duration, where 0 means never.
 fn optional_seconds(name: &str, value: &str) -> Result<Option<Duration>> {
     Ok(Some(seconds(name, value)?).filter(|duration| !duration.is_zero()))
+}
+
+/// Parses the bytes for commands that add data, the bytes for those that free space, and the reason, separated by spaces.
+fn disk_room(name: &str, value: &str) -> Result<Option<DiskRoom>> {
+    let Some(text) = code_text(name, value)? else { return Ok(None) };
+    let mut words = text.splitn(3, ' ');
+    let mut next = || words.next().unwrap_or_default();
+    let room = Room { for_growth: number(name, next())?, for_freeing: number(name, next())? };
+    Ok(Some(DiskRoom { room, reason: next().into() }))
 }
 
 fn log_engine(name: &str, value: &str) -> Result<LogEngine> {

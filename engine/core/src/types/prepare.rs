@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::disk::DiskRoom;
 use crate::clock::Micros;
 
 /// When the leader asks its state machine about commands before it logs them.
@@ -35,8 +36,10 @@ pub struct PrepareBatch {
     pub time_us: u64,
     pub version: u32,
     pub format: u32,
-    /// Whether the state has reached an enforced quota.
+    /// Whether the state has reached an enforced quota, or the disks lack room for these commands.
     pub full: bool,
+    /// With [`PrepareMode::Always`], the disk space that the leader and a majority have (S38, disk space).
+    pub disk: Option<DiskRoom>,
     /// Whether the leader is about to give up leadership. Only the open transaction may continue, and other commands must
     /// wait (S36, transactions).
     pub draining: bool,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::types::cluster::NodeId;
+use crate::types::disk::DiskStatus;
 use crate::types::verification::{Difference, RepairStatus, ReplacedState, VerificationStatus};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -70,6 +71,9 @@ pub struct Status {
     /// The size of the state and its quota. `None` if the state machine reports no size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuotaStatus>,
+    /// How much disk space the node has. `None` in the status of an older node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskStatus>,
     /// A difference in code that is expected during an upgrade (S29, changed code).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code_notice: Option<String>,

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 
 use crate::types::cluster::Member;
+use crate::types::disk::DiskReport;
 use crate::types::machine_version::MachineVersion;
 use crate::types::request::{Attempt, InSession};
 use crate::types::roll_call::History;
@@ -167,7 +168,7 @@ pub struct Frame {
 /// A message within a frame. Exactly one of its fields is set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Item {
-    #[prost(oneof = "ItemBody", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "ItemBody", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub body: Option<ItemBody>,
 }
 
@@ -189,6 +190,8 @@ pub enum ItemBody {
     SliceDigest(Bytes),
     #[prost(message, tag = "7")]
     RepairNotice(RepairNotice),
+    #[prost(message, tag = "8")]
+    DiskReport(DiskReport),
 }
 
 /// Proposals that a follower sends to its leader (S15, three outcomes). Only the leader of exactly this term

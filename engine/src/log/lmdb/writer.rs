@@ -13,7 +13,7 @@ use super::proof::Prover;
 use super::shared::LmdbShared;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::fail_stop::{Failure, Store};
-use crate::log::files::{self, disk_space, NumberFile, FREE_SPACE, RAISE_QUOTA};
+use crate::log::files::{self, disk_space, NumberFile, RAISE_QUOTA};
 use crate::log::pending_state::{PendingState, Step};
 use crate::log::record::{self, Meta};
 use crate::log_state::LogWrite;
@@ -150,11 +150,16 @@ impl LmdbWriter {
     /// an ordinary failure.
     fn check_room(&mut self, writes: &[LogWrite]) -> Result<Option<Error>> {
         let data: u64 = writes.iter().filter_map(|w| w.entries.as_ref()).flat_map(|e| e.iter()).map(entry_room).sum();
+        let need = data.saturating_add(COPIED);
+        // Another process may have filled the disk since the room was computed.
+        let free = disk_space(&self.shared.data_path).map_or(u64::MAX, |(free, _)| free);
+        if free < COPIED {
+            return self.refusal(data, need);
+        }
         if data == 0 {
             return Ok(None);
         }
-        let need = data.saturating_add(COPIED);
-        if let Some(left) = self.room.checked_sub(need) {
+        if let Some(left) = self.room.checked_sub(need).filter(|_| need <= free) {
             self.room = left;
             return Ok(None);
         }
@@ -180,7 +185,7 @@ impl LmdbWriter {
         let used = pages.saturating_add(stat.overflow_pages as u64).saturating_mul(page);
         let quota = self.quota.unwrap_or(u64::MAX).min(db.map_size);
         let allowed = quota.saturating_sub(RESERVE.min(quota / 4)).saturating_sub(used);
-        if need > allowed {
+        if data > 0 && need > allowed {
             return Ok(Some(Error::storage(
                 ErrorCode::DiskFull,
                 path,
@@ -194,12 +199,12 @@ impl LmdbWriter {
         let inside = std::fs::metadata(path).map_or(0, |m| m.len()).saturating_sub(used) / 2;
         let growth = need.saturating_sub(inside);
         let (free, size) = disk_space(path).unwrap_or((u64::MAX, u64::MAX));
-        let spare = free.saturating_sub(RESERVE.min(size / 8));
+        let spare = free.saturating_sub(RESERVE.min(size / 64));
         if growth > spare {
             return Ok(Some(Error::storage(
                 ErrorCode::DiskFull,
                 path,
-                format_args!("{free} bytes are free on this disk, and the log needs {data} more; {FREE_SPACE}"),
+                format_args!("{free} bytes are free on this disk, and the log needs {data} more"),
             )));
         }
         self.room = (allowed.min(spare) / 4).min(UNLOOKED);

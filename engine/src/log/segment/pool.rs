@@ -18,7 +18,7 @@ use std::thread::JoinHandle;
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::fail_stop::Failure;
-use crate::log::files::{disk_reserve, disk_space, FREE_SPACE, RAISE_QUOTA};
+use crate::log::files::{disk_space, RAISE_QUOTA};
 use crate::sys::direct_file::IoThrottle;
 use crate::sys::removal::give_back;
 use crate::sys::threads;
@@ -49,6 +49,10 @@ const LARGE_FRAME: u64 = 512 << 10;
 /// A segment holds many frames smaller than this, and each is much slower to write if the segment is only
 /// allocated. For such frames, the log waits once for the entire segment to be zero-filled.
 const SMALL_FRAME: u64 = 64 << 10;
+
+/// A new segment takes at most this fraction of the free space, and so do all ready segments beyond `AHEAD`. A snapshot
+/// cannot use the space in a segment, and compaction frees only whole ones.
+const FREE_PER_SEGMENT_BYTE: u64 = 32;
 
 /// Returns the segment size limit: the requested size (64 KiB to 1 GiB), reduced so that at least eight segments
 /// fit in the quota.
@@ -138,7 +142,8 @@ impl Pool {
         let live = self.held.saturating_sub(ready);
         let wished = (live / 4).next_multiple_of(4096);
         let least = self.needed.next_multiple_of(4096);
-        wished.clamp(FIRST_SIZE.min(self.limit), self.most_bytes(live)).max(least)
+        let affordable = disk_space(&self.log_dir).map_or(u64::MAX, |(free, _)| (free / FREE_PER_SEGMENT_BYTE) & !4095);
+        wished.clamp(FIRST_SIZE.min(self.limit), self.most_bytes(live)).min(affordable.max(SMALLEST_SIZE)).max(least)
     }
 
     /// Returns the maximum size of a new segment. Each segment uses a file descriptor, so a log that has to grow as
@@ -194,16 +199,15 @@ impl Pool {
         self.ready.iter().position(|file| Arc::strong_count(file) == 1 && file.len() >= needed)
     }
 
-    /// Returns how many ready segments to keep. The pool exceeds the minimum only if the disk has more free space
-    /// than the ready segments occupy. Snapshots have priority for that space, because compaction depends on them.
+    /// Returns how many ready segments to keep. Snapshots have priority for scarce space, because compaction depends on
+    /// them.
     fn most(&self, space: Option<(u64, u64)>) -> usize {
         let ready = self.ready.iter().map(|file| file.len()).fold(0, u64::saturating_add);
-        let ample = space.is_none_or(|(free, _)| free > ready);
         let most = if self.needed < LARGE_FRAME { MOST } else { AHEAD };
-        if ample {
-            self.span.clamp(most, MOST_EVER)
+        if space.is_some_and(|(free, _)| ready > free / FREE_PER_SEGMENT_BYTE) {
+            AHEAD
         } else {
-            most
+            self.span.clamp(most, MOST_EVER)
         }
     }
 
@@ -257,7 +261,7 @@ impl Pool {
     /// Returns how many bytes must be freed for a segment of `size` to fit both the quota and the disk. `space` is
     /// the disk's free and total bytes.
     fn lack(&self, size: u64, space: Option<(u64, u64)>) -> u64 {
-        self.over_quota(size).max(space.map_or(0, |space| short(size, space)))
+        self.over_quota(size).max(space.map_or(0, |(free, _)| size.saturating_sub(free)))
     }
 
     fn over_quota(&self, by: u64) -> u64 {
@@ -278,14 +282,10 @@ impl Pool {
             ));
         }
         match disk_space(&self.log_dir) {
-            Some((free, size)) if short(by, (free, size)) > 0 => Err(Error::storage(
+            Some((free, _)) if free < by => Err(Error::storage(
                 ErrorCode::DiskFull,
                 &self.log_dir,
-                format_args!(
-                    "{free} bytes are free on this disk, which is not enough for a segment of {by} and the \
-                     log's reserve of {}; {FREE_SPACE}",
-                    disk_reserve(size)
-                ),
+                format_args!("{free} bytes are free on this disk, which is not enough for a segment of {by}"),
             )),
             _ => Ok(()),
         }
@@ -385,12 +385,6 @@ impl Pool {
         self.leaving = self.leaving.saturating_sub(gone.saturating_add(left));
         self.held = self.held.saturating_add(left);
     }
-}
-
-/// Returns how many more free bytes the disk needs to fit `by` bytes plus the reserve. `free` and `size` are the
-/// disk's free and total bytes.
-fn short(by: u64, (free, size): (u64, u64)) -> u64 {
-    by.saturating_add(disk_reserve(size)).saturating_sub(free)
 }
 
 /// Deletes `files`. Returns the number of bytes freed and the number that could not be freed.
@@ -564,9 +558,9 @@ mod tests {
     fn what_is_ready_makes_room_on_a_full_disk_too_and_only_as_much_as_is_needed() {
         const MIB: u64 = 1 << 20;
         for (size, space, lack) in [
-            (MIB, (9 * MIB, 100 * MIB), 0),
-            (MIB, (9 * MIB - 1, 100 * MIB), 1),
-            (MIB, (0, 8 * MIB), 2 * MIB),
+            (MIB, (MIB, 100 * MIB), 0),
+            (MIB, (MIB - 1, 100 * MIB), 1),
+            (MIB, (0, 8 * MIB), MIB),
             (u64::MAX, (0, u64::MAX), u64::MAX),
         ] {
             let pool = Pool::new(Path::new("."), 1, 0, SIZE, None);
@@ -646,19 +640,19 @@ mod tests {
     }
 
     #[test]
-    fn on_a_disk_that_is_nearly_full_no_more_is_kept_than_ever() {
+    fn on_a_disk_that_is_nearly_full_few_segments_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let mut pool = pool(dir.path(), 0, None);
         let taken: Vec<_> = (0..20).map(|_| pool.make(SIZE).unwrap()).collect();
         (pool.taken, pool.held) = (20, 20 * SIZE);
         taken.into_iter().for_each(|file| pool.give(file));
-        assert_eq!((pool.ready.len(), pool.most(Some((100 * SIZE, 0)))), (20, 20 + AHEAD));
-        assert_eq!(pool.most(Some((20 * SIZE, 0))), MOST);
-        pool.let_go(Some((100 * SIZE, 0)));
+        assert_eq!((pool.ready.len(), pool.most(Some((640 * SIZE, 0)))), (20, 20 + AHEAD));
+        assert_eq!(pool.most(Some((639 * SIZE, 0))), AHEAD);
+        pool.let_go(Some((640 * SIZE, 0)));
         assert_eq!(pool.ready.len(), 20);
         pool.let_go(Some((10 * SIZE, 0)));
         let ready = pool.ready.len();
-        assert!(ready as u64 * SIZE <= 10 * SIZE && ready >= MOST, "{ready} stay, as large together as what is free");
+        assert_eq!(ready, AHEAD);
         assert_eq!((pool.held, pool.leaving), (ready as u64 * SIZE, (20 - ready as u64) * SIZE));
     }
 

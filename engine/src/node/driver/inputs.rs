@@ -88,6 +88,8 @@ impl Driver {
             }
             Input::Fetched { id, entries } => self.core.fetched(id, entries),
             Input::DiskFailed(error) => self.disk_failed(error),
+            Input::DiskMeasured(usage) => self.core.disk.measured(usage),
+            Input::WriteRefused(reason) => self.core.disk.write_refused(reason),
             #[cfg(test)]
             Input::Run(_, job) => job(),
             Input::Panicked(what) => self.core.fail(Error::unknown(ErrorCode::Internal, what)),
@@ -109,6 +111,8 @@ impl Driver {
                 | "prepare_command_size"
                 | "prepare_room"
                 | "shares"
+                | "snapshot_overhead"
+                | "store_disk_room"
                 | "store_notice"
                 | "switch_blocker"
                 | "switch_checked_index"

@@ -204,6 +204,7 @@ mod tests {
             format: None,
             languages: None,
             quota: None,
+            disk: None,
             code_notice: None,
             store_notice: None,
             switch_blocker: None,

@@ -128,15 +128,17 @@ impl Driver {
         }
     }
 
-    /// Redirects a client if this node's application is too old to serve the request. Any newer member can serve
-    /// it.
+    /// Redirects a client if this node's application is too old to serve the request, or its disk is full. Another
+    /// member can serve it.
     fn for_a_client(&self, error: Error) -> Error {
-        if error.code != ErrorCode::FormatTooNew || error.committed != Committed::No {
+        let is_paused = error.code == ErrorCode::DiskFull && error.path.is_none();
+        if !is_paused && (error.code != ErrorCode::FormatTooNew || error.committed != Committed::No) {
             return error;
         }
         let leader = self.core.status().leader_id.filter(|id| *id != self.options.node_id);
         let known = leader.and_then(|id| Some((id, self.core.cluster().member(id)?.addr.clone())));
-        Error { code: ErrorCode::NotLeader, leader: known, ..error }
+        let code = if error.committed == Committed::No { ErrorCode::NotLeader } else { ErrorCode::LeadershipLost };
+        Error { code, leader: known, ..error }
     }
 
     /// Logs the failure of the disk and ends this node (S10, stop after a failed write).
@@ -187,7 +189,8 @@ impl Driver {
         if let Some(took) = self.commit_timer.look(&at, self.options.node_id, now) {
             self.shared.durations.commit.observe(took);
         }
-        self.status_due |= self.pause.update(self.options.config.machine_paused, at.commit, at.applied);
+        let is_paused = self.options.config.machine_paused || self.core.disk.is_behind();
+        self.status_due |= self.pause.update(is_paused, at.commit, at.applied);
         let mut status = lock(&self.shared.status);
         let cluster = self.core.incarnation();
         // Announce the cluster's incarnation to clients before answering any request in it.

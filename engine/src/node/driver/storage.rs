@@ -1,50 +1,27 @@
-//! Storage problems that do not stop the node, but belong in its status: a full disk, and a snapshot
-//! from the leader that could not be stored.
-
-use std::time::Duration;
-
-use tokio::time::Instant;
+//! Storage problems that do not stop the node: a short disk, and a snapshot from the leader that could not be stored.
 
 use super::Driver;
+use crate::disk::DiskState;
 use crate::error::{Error, ErrorCode};
-use crate::log::files::{disk_reserve, disk_space};
-use crate::node::open::directory;
-
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-#[derive(Default)]
-pub(super) struct StorageWatch {
-    checked_at: Option<Instant>,
-    /// The index of the last snapshot that could not be stored, and the reason.
-    not_stored: Option<(u64, String)>,
-}
 
 impl Driver {
     pub(super) fn snapshot_not_stored(&mut self, index: u64, error: &Error) {
         // Other errors come from the sender or the network, and the next attempt may succeed.
         if matches!(error.code, ErrorCode::DiskFull | ErrorCode::Storage) {
-            self.storage.not_stored = Some((index, format!("it cannot catch up: {}", error.message)));
+            self.core.disk.snapshot_not_stored(index, error.message.clone());
         }
     }
 
-    /// Updates the storage error in the node's status. Called with each tick.
-    pub(super) fn watch_storage(&mut self, now: Instant) {
-        if self.storage.checked_at.is_some_and(|at| now.duration_since(at) < CHECK_INTERVAL) {
+    /// Logs when the disk becomes short or paused, and when that ends. Called with each tick.
+    pub(super) fn log_disk_state(&mut self) {
+        // A busy node often moves between low and ok.
+        let state = self.core.disk.state().max(DiskState::Low);
+        if std::mem::replace(&mut self.disk_state, state).max(DiskState::Low) == state {
             return;
         }
-        self.storage.checked_at = Some(now);
-        let commit = self.core.positions().commit;
-        self.storage.not_stored.take_if(|(index, _)| *index <= commit);
-        let full = || {
-            let path = directory(&self.options);
-            let (free, _) = disk_space(&path).filter(|(free, size)| *free < disk_reserve(*size))?;
-            Some(format!(
-                "the disk of {} is full ({free} bytes free), and the node will stop when its log has to grow; \
-                 free space on it",
-                path.display()
-            ))
-        };
-        let error = self.storage.not_stored.as_ref().map(|(_, reason)| reason.clone()).or_else(full);
-        self.core.set_storage_error(error);
+        match self.core.status().error.filter(|_| state > DiskState::Low) {
+            Some(reason) => self.log(slog::Level::Error, "storage", || reason),
+            None => self.log(slog::Level::Info, "storage", || "the disk has room again".into()),
+        }
     }
 }

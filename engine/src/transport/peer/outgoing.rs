@@ -100,6 +100,7 @@ impl From<ItemBody> for Outgoing {
             ItemBody::ForwardAnswer(_)
             | ItemBody::DigestReport(_)
             | ItemBody::DigestAnswer(_)
+            | ItemBody::DiskReport(_)
             | ItemBody::SliceDigest(_)
             | ItemBody::RepairNotice(_) => OutgoingKind::Other,
         };

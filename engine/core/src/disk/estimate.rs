@@ -1,0 +1,172 @@
+//! Turns a measurement into this node's room, and decides what the node should free.
+
+use crate::apply::pipeline::ApplyPipeline;
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::types::disk::{DiskUsage, Reserve, Room};
+
+/// The state of this node's own snapshots.
+#[derive(Clone, Copy)]
+pub(crate) struct SnapshotWork {
+    pub is_running: bool,
+    /// Whether the node takes snapshots by itself. If not, it keeps no room for one.
+    pub is_automatic: bool,
+    /// Whether an automatic snapshot could begin now.
+    pub may_begin: bool,
+    pub has_failed: bool,
+    /// The bytes of log that the next snapshot replaces.
+    pub log_bytes: u64,
+}
+
+/// What the disk space means for snapshots and compaction.
+#[derive(Clone, Default)]
+pub(crate) struct SnapshotAdvice {
+    /// Whether to take a snapshot now, while it still fits.
+    pub is_due: bool,
+    /// Whether automatic snapshots must wait, because a command with fragments needs the space.
+    pub is_postponed: bool,
+    /// Why no snapshot or backup may begin.
+    pub no_room: Option<String>,
+    /// The most bytes of log to keep before the snapshot.
+    pub trailing_bytes: Option<u64>,
+    pub drops_trailing: bool,
+    /// Whether to give up the older snapshot that is kept as a fallback.
+    pub drops_older: bool,
+}
+
+/// The bytes of accepted entries that have yet to take their space.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Backlog {
+    unwritten: u64,
+    unapplied: u64,
+}
+
+pub(super) fn bytes_after(consensus: &Consensus, index: u64) -> u64 {
+    let log = consensus.log();
+    if index < log.last() {
+        log.bytes_after(index)
+    } else {
+        0
+    }
+}
+
+impl Backlog {
+    pub fn of(consensus: &Consensus, pipeline: &ApplyPipeline) -> Self {
+        Backlog {
+            unwritten: bytes_after(consensus, consensus.persisted_index()),
+            unapplied: bytes_after(consensus, pipeline.applied()),
+        }
+    }
+
+    pub fn plus(self, bytes: u64) -> Self {
+        Backlog { unwritten: self.unwritten.saturating_add(bytes), unapplied: self.unapplied.saturating_add(bytes) }
+    }
+
+    pub fn room(self, is_durable: bool) -> Room {
+        let in_log = Room { for_growth: self.unapplied, for_freeing: self.unapplied };
+        let unwritten = Room { for_growth: self.unwritten, for_freeing: self.unwritten };
+        Room::for_entries(self.unapplied, is_durable).less(in_log).combine(unwritten, u64::saturating_add)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Estimate {
+    pub reserve: Reserve,
+    pub now: Room,
+    /// The room once the backlog has been measured, and everything that is being freed is free.
+    pub soon: Room,
+    pub snapshot_bytes: u64,
+    pub is_low: bool,
+    pub is_freeing: bool,
+    pub advice: SnapshotAdvice,
+}
+
+/// Returns the expected size of the next snapshot, and the least size that it may plausibly have.
+fn next_snapshot(local: &Local, consensus: &Consensus, pipeline: &ApplyPipeline, work: SnapshotWork) -> (u64, u64) {
+    let (last, sessions) = consensus.snapshot().map_or((0, 0), |meta| (meta.size, meta.sessions));
+    let with_log = last.saturating_add(work.log_bytes);
+    let Some(state) = pipeline.state_size else {
+        // The commands may have replaced data instead of adding it. Only an attempt can tell.
+        return (with_log, if work.has_failed { with_log } else { last });
+    };
+    let reported = state.saturating_add(local.config.snapshot_overhead).saturating_add(sessions);
+    // A state in memory is usually larger than its snapshot.
+    let size = if pipeline.is_durable() { reported } else { reported.min(with_log) };
+    (size, size)
+}
+
+impl Estimate {
+    /// `has_ended` means that a snapshot has ended since the measurement.
+    pub fn new(
+        local: &Local,
+        consensus: &Consensus,
+        pipeline: &ApplyPipeline,
+        usage: &DiskUsage,
+        unmeasured: Backlog,
+        work: SnapshotWork,
+        has_ended: bool,
+    ) -> Self {
+        let reserve = Reserve::new(local.config.disk_reserve, usage.size);
+        let (log, snapshot_index) = (consensus.log(), consensus.snapshot_index());
+        let after_snapshot = bytes_after(consensus, snapshot_index);
+        let trailing = bytes_after(consensus, log.first().saturating_sub(1)).saturating_sub(after_snapshot);
+        let work = SnapshotWork { log_bytes: work.log_bytes.min(after_snapshot), ..work };
+        let (snapshot_bytes, least_bytes) = next_snapshot(local, consensus, pipeline, work);
+        let kept = if work.is_automatic { snapshot_bytes } else { 0 };
+        let room = |free: u64, for_snapshot: u64| Room {
+            for_growth: free.saturating_sub(reserve.bytes()).saturating_sub(for_snapshot),
+            for_freeing: free.saturating_sub(reserve.below_commands()),
+        };
+
+        let is_writing = work.is_running || has_ended;
+        let unwritten = snapshot_bytes.saturating_sub(usage.unfinished_snapshots);
+        let now = match is_writing {
+            true => room(usage.free.saturating_sub(unwritten), 0),
+            false => room(usage.free, kept),
+        };
+        let now = now.less(unmeasured.room(pipeline.is_durable()));
+
+        // A durable state machine may need to rewrite all of its state, as SQL's VACUUM does.
+        let rewrite = if pipeline.is_durable() { snapshot_bytes } else { 0 };
+        let is_low = now.for_growth < reserve.bytes().max(rewrite);
+        let trailing_bytes = if is_low { reserve.margin() } else { now.for_growth / 8 };
+        let drops_trailing = trailing > trailing_bytes;
+        let drops_older = usage.older_snapshots > 0 && (is_low || now.for_growth < usage.older_snapshots);
+        let dropped = [(drops_trailing, trailing), (drops_older, usage.older_snapshots)];
+        let dropped = dropped.iter().filter(|(drops, _)| *drops).map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
+        let free = usage.free.saturating_add(dropped);
+
+        let fits = least_bytes.saturating_add(reserve.below_snapshots()) <= free.saturating_sub(unmeasured.unwritten);
+        let is_postponed = is_low && pipeline.staged_bytes() > 0;
+        // Beginning at a third of the room leaves the rest for the commands that arrive during the snapshot.
+        let fills_room = work.log_bytes >= (now.for_growth / 2).max(reserve.worth_freeing());
+        let prevents_rewrite = work.log_bytes >= reserve.below_commands().max(1)
+            && (now.for_growth..=now.for_growth.saturating_add(work.log_bytes)).contains(&rewrite);
+        let is_due = work.may_begin && !is_writing && !is_postponed && fits && (fills_room || prevents_rewrite);
+
+        let replaced = consensus.snapshot().map_or(0, |meta| meta.size).saturating_add(work.log_bytes);
+        let free = match is_writing || is_due {
+            true => free.saturating_add(replaced).saturating_sub(if is_due { least_bytes } else { unwritten }),
+            false => free,
+        };
+        let soon = room(free, if is_writing || is_due { kept.min(least_bytes) } else { kept }).combine(now, u64::max);
+        let advice = SnapshotAdvice {
+            is_due,
+            is_postponed,
+            no_room: (!fits).then(|| {
+                format!(
+                    "node {} has {} bytes of free disk space, but its snapshot needs about {snapshot_bytes}, and {} must \
+                     stay free; use another member, or free space on that disk",
+                    local.id,
+                    usage.free,
+                    reserve.below_snapshots()
+                )
+            }),
+            trailing_bytes: Some(trailing_bytes),
+            drops_trailing,
+            drops_older,
+        };
+        let is_freeing = is_writing || is_due || dropped > 0;
+        Estimate { reserve, now, soon, snapshot_bytes, is_low, is_freeing, advice }
+    }
+}

@@ -1,0 +1,159 @@
+"""Nodes on small file systems free space, reject writes or pause, and never stop (S38, disk space)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster import STABLE_LEADER, free_addrs, one_node, quick_config
+from polling import until
+from stores import KeyValue
+
+from raftify_ffi import DiskFull, QuotaExceeded, Raft, RaftServiceClient, SnapshotFailed, kit
+from raftify_ffi.cli._status import assess
+from raftify_ffi.kit import SharedState, SqliteStore
+
+TIMEOUT_S = 60.0
+VALUE_BYTES = 100_000
+
+
+def node_on(disk: Path, node_id: int, peers: dict[int, str], store: Any, **settings: Any) -> Raft[Any]:
+    return Raft.build(node_id, peers[node_id], store, quick_config(disk, raft_config=STABLE_LEADER, **settings), peers)
+
+
+@asynccontextmanager
+async def nodes_on(disks: Sequence[Path], store: Callable[[], Any], **settings: Any) -> AsyncIterator[list[Raft[Any]]]:
+    peers = dict(enumerate(free_addrs(len(disks)), start=1))
+    async with AsyncExitStack() as stack:
+        yield [
+            await stack.enter_async_context(node_on(disk, node_id, peers, store(), **settings))
+            for node_id, disk in enumerate(disks, start=1)
+        ]
+
+
+def fill(disk: Path, left: int = 0) -> Path:
+    """Takes the free space as another process would."""
+    filler = disk / "filler"
+    with filler.open("ab", buffering=0) as file, suppress(OSError):
+        while (free := shutil.disk_usage(disk).free) > left:
+            file.write(bytes(min(free - left, 1 << 20)))
+    return filler
+
+
+async def until_state(node: Raft[Any], *states: str) -> None:
+    await until(lambda: node.status.disk, lambda disk: disk is not None and disk.state in states)
+
+
+async def health(node: Raft[Any]) -> tuple[bool, str]:
+    return (await assess([node.addr], TIMEOUT_S, 0.2)).judge()
+
+
+async def test_a_full_cluster_names_its_nodes_and_still_deletes_and_backs_up(
+    tmp_path: Path, small_disks: Callable[[int], Path]
+) -> None:
+    async with (
+        nodes_on([small_disks(16) for _ in range(3)], SharedState) as nodes,
+        RaftServiceClient(nodes[0].addr) as client,
+        kit.connect(*(node.addr for node in nodes)) as shared,
+    ):
+        files, keys = shared.dict("files"), []
+
+        async def add_until_rejected() -> None:
+            for number in range(200):
+                await files.set(str(number), os.urandom(VALUE_BYTES))
+                keys.append(str(number))
+
+        with pytest.raises(QuotaExceeded, match=r"nodes? [1-3].* short of disk space; delete data") as caught:
+            await add_until_rejected()
+        assert caught.value.committed is False
+        assert len(keys) > 30, "the nodes freed their logs and older snapshots first"
+        assert (await client.backup(tmp_path / "backup")).size > len(keys) * VALUE_BYTES
+        for key in keys:
+            assert await files.delete(key)
+        await until(lambda: health(nodes[0]), lambda result: result[0])
+        await files.set("again", os.urandom(VALUE_BYTES))
+
+
+@pytest.mark.parametrize("log_engine", ["segment", pytest.param("lmdb", marks=pytest.mark.deep)])
+async def test_a_follower_on_a_full_disk_pauses_restarts_and_catches_up(
+    tmp_path: Path, small_disk: Path, log_engine: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    peers = dict(enumerate(free_addrs(3), start=1))
+
+    def node(node_id: int) -> Raft[KeyValue]:
+        return node_on(small_disk if node_id == 3 else tmp_path, node_id, peers, KeyValue(), log_engine=log_engine)
+
+    async with node(1) as one, node(2) as two:
+        async with node(3) as three:
+            await one.transfer_leader(1, timeout=TIMEOUT_S)
+            await three.read(timeout=TIMEOUT_S)
+            filler = fill(small_disk)
+            for number in range(40):
+                await one.propose(b"key=%d" % number + b" " * VALUE_BYTES, timeout=TIMEOUT_S)
+            await until_state(three, "paused")
+            healthy, why = await until(lambda: health(one), lambda result: "is paused" in result[1])
+            assert not healthy and str(small_disk) in why
+            assert 'raftify_disk_paused{node_id="3"} 1' in three.metrics()
+            await until(lambda: "is paused" in caplog.text)
+            with pytest.raises(DiskFull, match="use another member"):
+                await three.read(timeout=TIMEOUT_S)
+            async with RaftServiceClient(three.addr, session=True) as client:
+                await client.propose(b"key=last", timeout=TIMEOUT_S)
+        async with node(3) as three:
+            await until_state(three, "paused")
+            filler.unlink()
+            await until_state(three, "ok")
+            assert await three.read(lambda store: store.snapshot(), timeout=TIMEOUT_S) == one.store.snapshot()
+
+
+async def test_a_write_that_meets_a_suddenly_full_disk_waits_for_room(small_disk: Path) -> None:
+    """The command fits no ready segment. The node may already know that the disk is full, and then rejects it."""
+    async with one_node(small_disk, KeyValue()) as node:
+        await node.propose(b"key=small", timeout=TIMEOUT_S)
+        filler = fill(small_disk)
+        write = asyncio.ensure_future(node.propose(b"key=" + b"x" * (3 << 20), timeout=TIMEOUT_S))
+        await until_state(node, "paused")
+        with pytest.raises(QuotaExceeded, match="node 1 is short of disk space; enlarge"):
+            await node.propose(b"key=rejected", timeout=TIMEOUT_S)
+        filler.unlink()
+        with suppress(QuotaExceeded):
+            await write
+        await until_state(node, "ok", "low")
+        await node.propose(b"key=after", timeout=TIMEOUT_S)
+
+
+async def test_a_snapshot_that_does_not_fit_leaves_nothing_behind(small_disk: Path) -> None:
+    class Expanding(KeyValue):
+        def snapshot(self) -> bytes:
+            return bytes(32 << 20)
+
+    async with one_node(small_disk, Expanding(), shutdown_snapshot_timeout=0) as node:
+        await node.propose(b"key=value", timeout=TIMEOUT_S)
+        with pytest.raises(SnapshotFailed, match="must stay free"):
+            await node.snapshot()
+        assert list((small_disk / "node-1" / "snapshots").iterdir()) == []
+        await until_state(node, "ok")
+        await node.propose(b"key=after", timeout=TIMEOUT_S)
+
+
+async def test_updates_and_backups_do_not_fill_the_disk_of_a_database_near_its_quota(
+    tmp_path: Path, small_disks: Callable[[int], Path]
+) -> None:
+    disk, rows = small_disks(40), 70
+    async with one_node(disk, SqliteStore(disk / "data.db"), disk_reserve="5MiB") as node, RaftServiceClient(node.addr) as client:
+        db = SqliteStore.on(node)
+        await db.execute("CREATE TABLE files (body)", timeout=TIMEOUT_S)
+        for _ in range(rows):
+            await db.execute("INSERT INTO files VALUES (randomblob(?))", [VALUE_BYTES], timeout=TIMEOUT_S)
+        update = "UPDATE files SET body = randomblob(length(body)) WHERE rowid BETWEEN ?1 AND ?1 + 4"
+        for number in range(80):
+            await db.execute(update, [number * 5 % rows + 1], timeout=TIMEOUT_S)
+            if number < 2:
+                await client.backup(tmp_path / f"backup-{number}")
+        assert await db.query("SELECT count(*) FROM files", timeout=TIMEOUT_S) == [(rows,)]
