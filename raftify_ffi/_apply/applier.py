@@ -303,6 +303,8 @@ class Applier:
         else:
             self._replies.state_size = size
             self._replies.send_room(self._store.quota.room())
+            if self._store.is_durable:
+                self._replies.send_snapshot_overhead(self._store.quota.snapshot_overhead())
 
     # ---- applying a batch --------------------------------------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from .._ffi.pointer import Pointer
 #: The header of an outcome for `raftify_apply_told_packed`: index, failed, len. The payload follows.
 OUTCOME: Final = struct.Struct("<QII")
 #: The maximum length of an exception message sent to other nodes.
+_OVERHEAD_STEP_BYTES: Final = 256 << 10
 _MAX_MESSAGE_CHARS: Final = 4096
 #: A state that has grown by more than this is reported without delay, so that the quota sees it before the next command.
 _URGENT_GROWTH_BYTES: Final = 1024
@@ -45,6 +46,7 @@ class Replies:
         self.state_size: int | None = None
         self._sent_state_size: int | None = None
         self._sent_room: int | None = None
+        self._sent_overhead = 0
 
     def send_room(self, room: int | None) -> None:
         """Reports the room below the store's own limits. It is rounded down to a power of two, so it rarely changes."""
@@ -53,6 +55,13 @@ class Replies:
         if room != self._sent_room:
             self._sent_room = room
             self.set("prepare_room", "" if room is None else str(room))
+
+    def send_snapshot_overhead(self, size: int) -> None:
+        """Reports the bytes that a snapshot has beyond the state's size. They are rounded, so they rarely change."""
+        size &= -_OVERHEAD_STEP_BYTES
+        if size != self._sent_overhead:
+            self._sent_overhead = size
+            self.set("snapshot_overhead", str(size))
 
     def set(self, setting: str, value: str) -> None:
         self._call_library(lib.raftify_node_set, setting.encode(), len(setting), value.encode(), len(value))

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from .._capacity.host import local_members, node_memory
-from .._capacity.plan import MemoryPlan
+from .._capacity.host import disk_size, local_members, node_memory
+from .._capacity.plan import DiskPlan, MemoryPlan
 from .._ffi.library import call, ffi, lib
 from .._ffi.peer_table import peer_table
 from .._model.config import Config
@@ -112,6 +112,7 @@ class Opening:
                 self.directory = os.path.abspath(f"{settings['log_dir']}/node-{self._node_id}")
         if self.directory is not None:
             check_directory(Path(self.directory), store.kind)
+            settings.setdefault("disk_reserve", DiskPlan(disk_size(Path(self.directory))).reserve)
         if (requested := format_to_request(store, self.directory)) < store.format:
             settings["requested_format"] = requested
         config = NativeConfig(settings)

@@ -88,6 +88,10 @@ class Quota(ABC):
     def state_size(self) -> int:
         """Returns the size of the state in bytes. It is called after every batch, so it must be cheap."""
 
+    def snapshot_overhead(self) -> int:
+        """Returns the bytes by which a durable store's snapshot exceeds `state_size`. It must be as cheap."""
+        return 0
+
     def frees_space(self, command: bytes) -> bool:
         """Returns whether a command is accepted above the quota. A store with `Prepare` decides that there instead."""
         return False

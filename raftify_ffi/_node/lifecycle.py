@@ -40,6 +40,8 @@ from .._model.background import spawn
 from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config, hung_program_of
 from .._model.events import event_from_json
 from .._model.native_config import checked
+from .._model.paths import expand_path
+from .._model.prepare import DiskRoom
 from .._model.reentrancy import as_store
 from .._model.status import Role
 from .._model.store_interface import Host, Store
@@ -91,6 +93,8 @@ class RunningNode(NodeCalls):
         self._store = store
         self._config = config
         self._peers = peers
+        #: The value of the setting `store_disk_room`, which a store may set before its node has opened.
+        self._disk_room = ""
         #: The state machine of a `Replicated` class, and the checks of its code.
         self._machine = machine
         self.code: CodeWatch | None = None
@@ -154,6 +158,8 @@ class RunningNode(NodeCalls):
             await self._end(error if isinstance(error, RaftError) and not self._closing else None)
             raise
         self._pointer = pointer
+        if self._disk_room:
+            self.change_setting("store_disk_room", self._disk_room)
         if self.code is not None:
             facts = json.loads(self.status_text())
             self.code.begin(self, facts["held_index"], facts["snapshot_index"])
@@ -214,6 +220,9 @@ class RunningNode(NodeCalls):
             self._set_store_notice,
             self._store_failed,
             self._state_quota,
+            self._set_disk_room,
+            self._is_disk_low,
+            log_dir=str(expand_path("log_dir", self._config.log_dir, holding=f"node-{self.node_id}")),
             memory=node_memory(local_members(self._peers or {}, self.node_id)),
         )
         return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
@@ -228,6 +237,18 @@ class RunningNode(NodeCalls):
         except RaftError:  # the node has stopped
             return None
         return int(quota["limit"]) if quota and quota["enforced"] else None
+
+    def _set_disk_room(self, room: DiskRoom | None) -> None:
+        self._disk_room = "" if room is None else f"{max(room.for_growth, 0)} {max(room.for_freeing, 0)} {room.reason}"
+        with contextlib.suppress(RaftError):  # the node has stopped, or has yet to open
+            self.change_setting("store_disk_room", self._disk_room)
+
+    def _is_disk_low(self) -> bool:
+        try:
+            disk = json.loads(self.status_text()).get("disk")
+        except RaftError:  # the node has stopped
+            return False
+        return disk is not None and disk["state"] != "ok"
 
     def _store_failed(self, error: Exception) -> None:
         if self.applier is not None and not self.applier.has_ended:

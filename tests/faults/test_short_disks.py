@@ -60,7 +60,7 @@ async def test_a_full_cluster_names_its_nodes_and_still_deletes_and_backs_up(
     async with (
         nodes_on([small_disks(16) for _ in range(3)], SharedState) as nodes,
         RaftServiceClient(nodes[0].addr) as client,
-        kit.connect(*(node.addr for node in nodes)) as shared,
+        kit.connect(*(node.addr for node in nodes)).within(TIMEOUT_S) as shared,
     ):
         files, keys = shared.dict("files"), []
 
@@ -72,7 +72,7 @@ async def test_a_full_cluster_names_its_nodes_and_still_deletes_and_backs_up(
         with pytest.raises(QuotaExceeded, match=r"nodes? [1-3].* short of disk space; delete data") as caught:
             await add_until_rejected()
         assert caught.value.committed is False
-        assert len(keys) > 30, "the nodes freed their logs and older snapshots first"
+        assert len(keys) > 20, "the nodes freed their logs and older snapshots first"
         assert (await client.backup(tmp_path / "backup")).size > len(keys) * VALUE_BYTES
         for key in keys:
             assert await files.delete(key)
@@ -105,6 +105,10 @@ async def test_a_follower_on_a_full_disk_pauses_restarts_and_catches_up(
                 await three.read(timeout=TIMEOUT_S)
             async with RaftServiceClient(three.addr, session=True) as client:
                 await client.propose(b"key=last", timeout=TIMEOUT_S)
+        if log_engine == "lmdb":  # it cannot record its start without a free page
+            with pytest.raises(DiskFull, match="free space on it"):
+                await node(3).run()
+            filler.write_bytes(bytes(filler.stat().st_size - (768 << 10)))
         async with node(3) as three:
             await until_state(three, "paused")
             filler.unlink()
@@ -146,7 +150,7 @@ async def test_updates_and_backups_do_not_fill_the_disk_of_a_database_near_its_q
     tmp_path: Path, small_disks: Callable[[int], Path]
 ) -> None:
     disk, rows = small_disks(40), 70
-    async with one_node(disk, SqliteStore(disk / "data.db"), disk_reserve="5MiB") as node, RaftServiceClient(node.addr) as client:
+    async with one_node(disk, SqliteStore(disk / "data.db")) as node, RaftServiceClient(node.addr) as client:
         db = SqliteStore.on(node)
         await db.execute("CREATE TABLE files (body)", timeout=TIMEOUT_S)
         for _ in range(rows):

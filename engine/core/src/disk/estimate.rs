@@ -81,18 +81,57 @@ pub(super) struct Estimate {
     pub advice: SnapshotAdvice,
 }
 
-/// Returns the expected size of the next snapshot, and the least size that it may plausibly have.
-fn next_snapshot(local: &Local, consensus: &Consensus, pipeline: &ApplyPipeline, work: SnapshotWork) -> (u64, u64) {
+/// How much larger than its reported size a state in memory was in the last snapshot. The kit's history of changes, for
+/// example, is outside that size.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Excess {
+    bytes: u64,
+    snapshot_index: u64,
+    /// The reported size when the snapshot in progress began.
+    size_at_begin: Option<u64>,
+    /// Whether `bytes` is from a restored snapshot. Later commands may have changed the size before it was compared.
+    is_rough: bool,
+}
+
+impl Excess {
+    pub fn observe(&mut self, consensus: &Consensus, pipeline: &ApplyPipeline, is_snapshotting: bool) {
+        let Some(size) = pipeline.state_size.filter(|_| !pipeline.is_durable()) else { return };
+        if is_snapshotting {
+            self.size_at_begin.get_or_insert(size);
+            return;
+        }
+        let own = self.size_at_begin.take();
+        let is_new = |index| index != self.snapshot_index && index <= pipeline.applied_index() && !pipeline.restoring();
+        if let Some(meta) = consensus.snapshot().filter(|meta| is_new(meta.index)) {
+            self.bytes = meta.state_size().saturating_sub(own.unwrap_or(size));
+            (self.snapshot_index, self.is_rough) = (meta.index, own.is_none() && self.bytes > 0);
+        }
+    }
+}
+
+/// Returns the expected size of the next snapshot, and the least size that it may plausibly have. The commands since the
+/// last one may have replaced data instead of adding it, which only an attempt can tell.
+fn next_snapshot(
+    local: &Local,
+    consensus: &Consensus,
+    pipeline: &ApplyPipeline,
+    work: SnapshotWork,
+    excess: Excess,
+) -> (u64, u64) {
     let (last, sessions) = consensus.snapshot().map_or((0, 0), |meta| (meta.size, meta.sessions));
     let with_log = last.saturating_add(work.log_bytes);
-    let Some(state) = pipeline.state_size else {
-        // The commands may have replaced data instead of adding it. Only an attempt can tell.
-        return (with_log, if work.has_failed { with_log } else { last });
+    let reported =
+        pipeline.state_size.map(|size| size.saturating_add(local.config.snapshot_overhead).saturating_add(sessions));
+    let (expected, least) = match reported {
+        None => (with_log, last),
+        Some(size) if pipeline.is_durable() => (size, size),
+        // A state in memory can also be much larger than its snapshot.
+        Some(size) => {
+            let least = size.saturating_add(excess.bytes).min(with_log);
+            (least.saturating_add(work.log_bytes), least)
+        }
     };
-    let reported = state.saturating_add(local.config.snapshot_overhead).saturating_add(sessions);
-    // A state in memory is usually larger than its snapshot.
-    let size = if pipeline.is_durable() { reported } else { reported.min(with_log) };
-    (size, size)
+    (expected, if work.has_failed { expected } else { least })
 }
 
 impl Estimate {
@@ -104,14 +143,14 @@ impl Estimate {
         usage: &DiskUsage,
         unmeasured: Backlog,
         work: SnapshotWork,
-        has_ended: bool,
+        (has_ended, excess): (bool, Excess),
     ) -> Self {
         let reserve = Reserve::new(local.config.disk_reserve, usage.size);
         let (log, snapshot_index) = (consensus.log(), consensus.snapshot_index());
         let after_snapshot = bytes_after(consensus, snapshot_index);
         let trailing = bytes_after(consensus, log.first().saturating_sub(1)).saturating_sub(after_snapshot);
         let work = SnapshotWork { log_bytes: work.log_bytes.min(after_snapshot), ..work };
-        let (snapshot_bytes, least_bytes) = next_snapshot(local, consensus, pipeline, work);
+        let (snapshot_bytes, least_bytes) = next_snapshot(local, consensus, pipeline, work, excess);
         let kept = if work.is_automatic { snapshot_bytes } else { 0 };
         let room = |free: u64, for_snapshot: u64| Room {
             for_growth: free.saturating_sub(reserve.bytes()).saturating_sub(for_snapshot),
@@ -142,7 +181,9 @@ impl Estimate {
         let fills_room = work.log_bytes >= (now.for_growth / 2).max(reserve.worth_freeing());
         let prevents_rewrite = work.log_bytes >= reserve.below_commands().max(1)
             && (now.for_growth..=now.for_growth.saturating_add(work.log_bytes)).contains(&rewrite);
-        let is_due = work.may_begin && !is_writing && !is_postponed && fits && (fills_room || prevents_rewrite);
+        let is_in_doubt = is_low && excess.is_rough;
+        let is_due =
+            work.may_begin && !is_writing && !is_postponed && fits && (fills_room || prevents_rewrite || is_in_doubt);
 
         let replaced = consensus.snapshot().map_or(0, |meta| meta.size).saturating_add(work.log_bytes);
         let free = match is_writing || is_due {

@@ -32,7 +32,7 @@ use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::incoming_message::IncomingMessage;
 use crate::types::status::{Resource, ShareStatus};
-use estimate::{Backlog, Estimate};
+use estimate::{Backlog, Estimate, Excess};
 pub(crate) use estimate::{SnapshotAdvice, SnapshotWork};
 use members::Members;
 
@@ -82,6 +82,7 @@ pub struct Disk {
     /// The term and the leader at the last update.
     leader: (u64, NodeId),
     own: Estimate,
+    excess: Excess,
     /// The room that freeing was last expected to give, and until when.
     promised: (Room, Micros),
     /// The room that the leader's next entry needs, if it did not fit.
@@ -202,7 +203,8 @@ impl Disk {
         (self.is_stale, self.accepted_at_update) = (false, self.accepted);
         let unmeasured = self.measured.backlog.plus(self.accepted_since(self.measured.accepted));
         let has_ended = self.measured.snapshots != self.snapshots_ended;
-        self.own = Estimate::new(local, consensus, pipeline, &usage, unmeasured, work, has_ended);
+        self.excess.observe(consensus, pipeline, work.is_running);
+        self.own = Estimate::new(local, consensus, pipeline, &usage, unmeasured, work, (has_ended, self.excess));
         if self.own.is_freeing {
             self.promised = (self.own.soon, local.now.saturating_add(FREEING_US));
         } else if local.now < self.promised.1 {

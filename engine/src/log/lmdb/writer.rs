@@ -204,7 +204,7 @@ impl LmdbWriter {
             return Ok(Some(Error::storage(
                 ErrorCode::DiskFull,
                 path,
-                format_args!("{free} bytes are free on this disk, and the log needs {data} more"),
+                format_args!("{free} bytes are free on this disk, and the log needs {need}; free space on it"),
             )));
         }
         self.room = (allowed.min(spare) / 4).min(UNLOOKED);
