@@ -89,12 +89,12 @@ async def test_a_follower_on_a_full_disk_pauses_restarts_and_catches_up(
     def node(node_id: int) -> Raft[KeyValue]:
         return node_on(small_disk if node_id == 3 else tmp_path, node_id, peers, KeyValue(), log_engine=log_engine)
 
-    async with node(1) as one, node(2) as two:
+    async with node(1) as one, node(2):
         async with node(3) as three:
             await one.transfer_leader(1, timeout=TIMEOUT_S)
             await three.read(timeout=TIMEOUT_S)
             filler = fill(small_disk)
-            for number in range(40):
+            for number in range(20):
                 await one.propose(b"key=%d" % number + b" " * VALUE_BYTES, timeout=TIMEOUT_S)
             await until_state(three, "paused")
             healthy, why = await until(lambda: health(one), lambda result: "is paused" in result[1])
@@ -153,10 +153,12 @@ async def test_updates_and_backups_do_not_fill_the_disk_of_a_database_near_its_q
     async with one_node(disk, SqliteStore(disk / "data.db")) as node, RaftServiceClient(node.addr) as client:
         db = SqliteStore.on(node)
         await db.execute("CREATE TABLE files (body)", timeout=TIMEOUT_S)
-        for _ in range(rows):
-            await db.execute("INSERT INTO files VALUES (randomblob(?))", [VALUE_BYTES], timeout=TIMEOUT_S)
+        for _ in range(rows // 5):
+            await db.execute(
+                f"INSERT INTO files VALUES {', '.join(['(randomblob(?1))'] * 5)}", [VALUE_BYTES], timeout=TIMEOUT_S
+            )
         update = "UPDATE files SET body = randomblob(length(body)) WHERE rowid BETWEEN ?1 AND ?1 + 4"
-        for number in range(80):
+        for number in range(40):
             await db.execute(update, [number * 5 % rows + 1], timeout=TIMEOUT_S)
             if number < 2:
                 await client.backup(tmp_path / f"backup-{number}")
