@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from .._capacity.host import disk_size, local_members, node_memory
+from .._capacity.host import disk_size, node_memory
 from .._capacity.plan import DiskPlan, MemoryPlan
 from .._ffi.library import call, ffi, lib
 from .._ffi.peer_table import peer_table
@@ -20,7 +20,6 @@ from .._model.paths import expand_path
 from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
 from .._model.store_interface import Store
-from .._model.store_kind import SQL_STORE
 from .format_request import format_to_request
 from .stored_kind import check_directory
 
@@ -48,6 +47,7 @@ class Opening:
         addr: str,
         peers: Mapping[int, str] | None,
         store: Store,
+        plan: MemoryPlan,
         settings: Mapping[str, object],
     ) -> None:
         """`settings` holds the engine settings that come from neither `config` nor `store`."""
@@ -59,6 +59,7 @@ class Opening:
         self._peers = peers
         self._settings = settings
         self._store = store
+        self._plan = plan
         #: Guards `_raw`. Reentrant, because a finalizer may find the event loop closed and abandon everything on it.
         self._lock = threading.RLock()
         self._abandoned = False
@@ -74,9 +75,8 @@ class Opening:
             self._back.set()
 
     def _open(self) -> Any:
-        store = self._store
+        store, plan = self._store, self._plan
         prepare = "always" if store.prepare_step else "quota" if store.quota else "never"
-        plan = MemoryPlan(node_memory(local_members(self._peers or {}, self._node_id)), store.kind == SQL_STORE)
         settings = {
             "log_cache_size": plan.log_cache,
             "max_cached_result_bytes": plan.cached_results,

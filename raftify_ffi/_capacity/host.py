@@ -30,6 +30,14 @@ def _resident_limit() -> int:
     return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *cgroup_limits()])
 
 
+def resident_memory() -> int | None:
+    """Returns the memory that this process uses now. It is for display only. None if the system does not tell."""
+    try:
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except OSError:
+        return None
+
+
 def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
     """Yields the memory limits of this process's cgroup and its ancestors, in cgroup v1 and v2."""
     try:

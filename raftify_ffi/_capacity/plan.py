@@ -10,11 +10,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from .._model.quota import HEADROOM_FRACTION
 from .._model.sizes import DEFAULT_MAX_PROPOSAL_BYTES
 
 MIB: Final = 1 << 20
 #: Every node can run a call that needs this much memory, however small its quota is.
 MIN_WORK_BYTES: Final = 64 * MIB
+
+
+def with_headroom(state_quota: int) -> int:
+    return state_quota + int(state_quota * HEADROOM_FRACTION)
 
 
 def work_for_quota(state_quota: int) -> int:
@@ -71,7 +76,7 @@ class MemoryPlan:
     @property
     def state(self) -> int:
         """The quota and the headroom above it."""
-        return self.state_quota * 9 // 8
+        return with_headroom(self.state_quota)
 
     @property
     def work(self) -> int:

@@ -107,6 +107,20 @@ class DiskStatus:
 
 
 @dataclass(frozen=True)
+class ShareStatus:
+    """A part of a node's memory or disk, and its use. Sizes are in bytes, and can be a second old."""
+
+    #: `memory` or `disk`.
+    resource: str
+    name: str
+    limit: int
+    #: None if the use is not measured.
+    used: int | None = None
+    #: The name of the share that this one is a part of.
+    within: str | None = None
+
+
+@dataclass(frozen=True)
 class ReplyStatus:
     """The results that a node holds until its clients have read them."""
 
@@ -175,6 +189,8 @@ class Status:
     switch_blocker: str | None = None
     #: The node's disk space. None if the node is not running, or is too old to report it.
     disk: DiskStatus | None = None
+    #: How the node shares out its memory and disk. Empty if it is not running, or is too old to report that.
+    shares: tuple[ShareStatus, ...] = ()
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""
@@ -183,6 +199,8 @@ class Status:
         }
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
+        if shares := facts.pop("shares"):
+            facts["shares"] = list(shares)
         for peer in facts["peers"].values():
             if peer["release"] is None:
                 del peer["release"]

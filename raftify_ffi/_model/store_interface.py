@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Protocol
 from .digests import StateDigest
 from .prepare import FULL, DiskRoom, PrepareBatch, Verdict
 from .sizes import DEFAULT_MAX_PROPOSAL_BYTES
+from .status import ShareStatus
 from .store import Answer, Applied, Buffer, SnapshotData, placed
 from .store_kind import BYTE_STORE
 from .store_requests import ENTRY, ENTRY_POSITION, table_of
@@ -241,6 +242,10 @@ class Store(ABC):
         """Called repeatedly until `switch_version` is active, while other methods run. Returns what an operator must fix
         before the switch, an empty string if nothing, or None if the store cannot tell now."""
         return ""
+
+    def shares(self) -> list[ShareStatus]:
+        """Returns the store's parts of the node's memory and disk. It is called once a second, and must not block."""
+        return []
 
     def reached(self, index: int) -> None:
         """Called with the applied index before a snapshot and after a restore. The last entries need not be commands."""

@@ -22,6 +22,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from .._apply.applier import Applier
 from .._apply.queries import Queries
 from .._apply.query_threads import QueryThreads
@@ -29,7 +31,8 @@ from .._apply.replies import text_of
 from .._bridge.cross_loop import stands_still
 from .._bridge.open_node import Opening
 from .._bridge.proposals import Outboxes
-from .._capacity.host import local_members, node_memory
+from .._capacity.host import local_members, node_memory, resident_memory
+from .._capacity.plan import MemoryPlan
 from .._errors import ApplyError, Closed, RaftError, Removed, StateDiverged, error_from_json
 from .._ffi.event_queue import Record
 from .._ffi.library import lib
@@ -43,8 +46,9 @@ from .._model.native_config import checked
 from .._model.paths import expand_path
 from .._model.prepare import DiskRoom
 from .._model.reentrancy import as_store
-from .._model.status import Role
+from .._model.status import Role, ShareStatus
 from .._model.store_interface import Host, Store
+from .._model.store_kind import SQL_STORE
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._replicated.machine import Machine
 from .._replicated.state_id import repair_index_of
@@ -93,6 +97,7 @@ class RunningNode(NodeCalls):
         self._store = store
         self._config = config
         self._peers = peers
+        self._plan = MemoryPlan(node_memory(local_members(peers or {}, node_id)), store.kind == SQL_STORE)
         #: The value of the setting `store_disk_room`, which a store may set before its node has opened.
         self._disk_room = ""
         #: The state machine of a `Replicated` class, and the checks of its code.
@@ -166,7 +171,7 @@ class RunningNode(NodeCalls):
         self._begin_to_serve(pointer)
         self.bridge.sources.attach(pointer.number, self)
         self.bridge.sources.started()
-        self._follow_levels()
+        self._poll()
         if self._closing:
             self.begin_close(0)
         await self._ready
@@ -184,7 +189,9 @@ class RunningNode(NodeCalls):
         if self._closing:
             raise self._closed_while_it_started()
         runtime, queue = self.bridge.runtime, self.bridge.queue.raw
-        opening = Opening(runtime, queue, self._config, self.node_id, self.addr, self._peers, self._store, settings)
+        opening = Opening(
+            runtime, queue, self._config, self.node_id, self.addr, self._peers, self._store, self._plan, settings
+        )
         try:
             raw = await self.bridge.open(opening)
         except StateDiverged as error:
@@ -196,21 +203,27 @@ class RunningNode(NodeCalls):
         self.directory = opening.directory
         return Pointer(raw, lib.raftify_node_number(raw), self.name)
 
-    def _follow_levels(self) -> None:
-        """Keeps the engine's log level in sync while the node runs, because the application may change the levels of
-        its loggers at any time.
-        """
+    def _poll(self) -> None:
+        """Tells the engine what changes without notice: the levels of the loggers, and the use of the shares."""
         if self._finishing or self._pointer is None:
             return
-        level = level_name(self._loggers)
-        if level != self._level:
-            text = level.encode()
-            try:
+        self.home.call_later(LEVEL_POLL_INTERVAL_S, self._poll)
+        with contextlib.suppress(RaftError):  # the node has stopped
+            if (level := level_name(self._loggers)) != self._level:
+                text = level.encode()
                 self._pointer.call(lib.raftify_node_set_log_level, text, len(text))
-            except RaftError:
-                return  # the node has stopped
-            self._level = level
-        self.home.call_later(LEVEL_POLL_INTERVAL_S, self._follow_levels)
+                self._level = level
+            self.change_setting("shares", msgspec.json.encode(self._shares()).decode())
+
+    def _shares(self) -> list[ShareStatus]:
+        """Returns the shares that the engine does not know."""
+        plan = self._plan
+        return [
+            *self._store.shares(),
+            ShareStatus("memory", "bookkeeping", plan.bookkeeping),
+            ShareStatus("memory", "runtime", plan.runtime),
+            ShareStatus("memory", "total", plan.total, resident_memory()),
+        ]
 
     async def _applied_index(self) -> int:
         """Opens a durable store, and returns its applied index."""
@@ -223,7 +236,7 @@ class RunningNode(NodeCalls):
             self._set_disk_room,
             self._is_disk_low,
             log_dir=str(expand_path("log_dir", self._config.log_dir, holding=f"node-{self.node_id}")),
-            memory=node_memory(local_members(self._peers or {}, self.node_id)),
+            memory=self._plan.total,
         )
         return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
 

@@ -24,12 +24,13 @@ from .._apply.faults import has_memory
 from .._capacity.admission import WorkShare
 from .._capacity.host import node_memory
 from .._capacity.limits import Limits
-from .._capacity.plan import MemoryPlan
+from .._capacity.plan import MemoryPlan, with_headroom
 from .._errors import InvalidConfig, Refused, WrongDirectory
 from .._ffi.logs import raft_log
 from .._model.call_format import is_call
 from .._model.digests import StateDigest
 from .._model.prepare import PrepareBatch, Verdict
+from .._model.status import ShareStatus
 from .._model.store import Applied, placed
 from .._model.store_interface import Apply, Batch, Digests, Quota, Store
 from .._model.store_kind import CLASS_PREFIX
@@ -172,6 +173,13 @@ class Machine(Store, Digests, Quota):
     def set_memory(self, memory: int) -> None:
         self.work = WorkShare(MemoryPlan(memory))
         self.judged_command_size = self.work.plan.small_command
+
+    def shares(self) -> list[ShareStatus]:
+        work, quota = self.work, self.size.limit
+        return [
+            ShareStatus("memory", "state", with_headroom(quota or work.plan.state_quota), self.state_size()),
+            ShareStatus("memory", "work", work.limit, work.used),
+        ]
 
     def state_size(self) -> int:
         return self.size.estimate()

@@ -18,11 +18,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from .._apply.faults import LocalFault
-from .._capacity.host import node_memory
-from .._capacity.plan import MemoryPlan
+from .._capacity.host import disk_size, free_disk, node_memory
+from .._capacity.plan import DiskPlan, MemoryPlan
 from .._errors import Closed
 from .._model.digests import StateDigest
 from .._model.prepare import PrepareBatch, Verdict
+from .._model.status import ShareStatus
 from .._model.store import Answer
 from .._model.store_interface import Apply, Batch, Digests, Prepare, Quota, Store, SwitchRequest
 from .._model.store_kind import SQL_PAGES_NAME, SQL_PAGES_VERSION, SQL_STORE, sqlite_version_hash
@@ -267,16 +268,21 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         opened = self.opened
         return opened.file.total_bytes - opened.size_bytes if isinstance(opened, PageDatabase) else 0
 
-    def disk_usage(self) -> dict[str, tuple[int | None, int]]:
-        """Returns the limit and the use of the disk, in bytes, for the database, its write-ahead log and temporary files."""
-        if not isinstance(self.opened, PageDatabase):
-            return {}
-        usage, limits = self.opened.file.database.disk_usage(), self._settings.limits
-        return {
-            "database": (None, usage.file_bytes),
-            "wal": (limits.max_wal_bytes, usage.wal_bytes),
-            "temporary_files": (None, usage.temporary_bytes),
-        }
+    def shares(self) -> list[ShareStatus]:
+        pool = self.pool_usage()
+        shares = [
+            ShareStatus("memory", "sql_pool", pool.limit, pool.used),
+            ShareStatus("memory", "sql_applying", MemoryPlan.sql_applying),
+        ]
+        if isinstance(self.opened, PageDatabase):
+            usage, plan = self.opened.file.database.disk_usage(), DiskPlan(disk_size(Path(self._path)))
+            spare = max(0, (free_disk(Path(self._path)) or 0) - plan.reserve)
+            shares += [
+                ShareStatus("disk", "database", self.host.state_quota() or plan.state_quota, usage.file_bytes),
+                ShareStatus("disk", "wal", self._settings.limits.max_wal_bytes, usage.wal_bytes),
+                ShareStatus("disk", "temporary_files", usage.temporary_bytes + spare, usage.temporary_bytes),
+            ]
+        return shares
 
     def pool_usage(self) -> PoolUsage:
         """Never blocks. Only the bundled SQLite reports its use."""

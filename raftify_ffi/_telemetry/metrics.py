@@ -114,6 +114,11 @@ def metrics_of(
         page.counter(
             "dropped_results_total", "Number of command results that exceeded the reply budget.", replies.dropped
         )
+    shares = [(f"{label('resource', share.resource)},{label('share', share.name)}", share) for share in status.shares]
+    limits = [("", labels, share.limit) for labels, share in shares]
+    page.add("share_limit_bytes", "gauge", "The size of a share of the node's memory or disk.", limits)
+    uses = [("", labels, share.used) for labels, share in shares if share.used is not None]
+    page.add("share_used_bytes", "gauge", "How much of that share is in use.", uses)
     if (space := status.disk) is not None:
         page.gauge("disk_room_bytes", "The disk space that new data may still take.", space.room)
         page.gauge(

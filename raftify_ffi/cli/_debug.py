@@ -10,6 +10,7 @@ import click
 
 from . import _cluster, _options, _persisted, _render
 from ._exit import InvalidUsage
+from ._shares import shares_table
 
 
 @click.command("node")
@@ -25,11 +26,13 @@ def _node(addr: str, timeout: float, output: str | None) -> None:
         _render.print_json(status)
         return
     console = _render.console()
-    plain = {key: value for key, value in status.items() if key != "peers"}
+    plain = {key: value for key, value in status.items() if key not in ("peers", "shares")}
     console.print(_render.fields(f"node {status.get('node_id')} at {first}", plain))
     console.print(
         _render.table("peers", ("id", "addr", "kind", "connected", "match", "lag", "seen"), peer_rows(status))
     )
+    if (shares := shares_table([status])) is not None:
+        console.print(shares)
 
 
 def peer_rows(status: _cluster.Status) -> list[list[object]]:

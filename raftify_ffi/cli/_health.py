@@ -10,6 +10,7 @@ import click
 from . import _cluster, _options, _render, _status
 from ._exit import CliError, ExitCode
 from ._library_format import describe_format
+from ._shares import shares_table
 
 #: How long `status` waits for members to catch up. `health` waits for its whole timeout.
 _STATUS_CATCH_UP_S: Final = 2.0
@@ -24,7 +25,7 @@ _STATUS_CATCH_UP_S: Final = 2.0
 )
 @_options.online
 def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | None) -> None:
-    """Show the status of every member.
+    """Show the status of every member, and how it uses its memory and disk.
 
     Contacts the nodes at ADDR, and every member that they report.
     """
@@ -42,6 +43,8 @@ def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | No
         _render.print_json({**told, "nodes": view.statuses, "unreachable": view.failures()})
         return
     console = _render.console()
+    if (shares := shares_table(view.statuses)) is not None:
+        console.print(shares)
     console.print(_status.status_table(view))
     if (newest := view.newest()) is not None and newest.get("format"):
         console.print(_render.styled(describe_format(newest)))

@@ -68,6 +68,10 @@ def leave_free(disk: Path, free_bytes: int) -> Path:
     return disk / "filler"
 
 
+def share(db, name):
+    return next(share for share in db.methods.shares() if share.name == name)
+
+
 def wal_bytes(disk: Path) -> int:
     return (disk / "data.db-wal").stat().st_size
 
@@ -115,14 +119,15 @@ async def test_a_long_read_is_ended_before_the_disk_fills(disks: list[Path], opt
             assert wal_bytes(disks[0]) <= (8 * MIB if options else PLAN.max_wal_bytes + 2 * MIB)
         with pytest.raises(Refused, match="snapshot is gone"):
             await read(read_index)
-        assert db.methods.disk_usage()["wal"] == (options.get("max_wal_bytes", PLAN.max_wal_bytes), wal_bytes(disks[0]))
+        wal = share(db, "wal")
+        assert (wal.limit, wal.used) == (options.get("max_wal_bytes", PLAN.max_wal_bytes), wal_bytes(disks[0]))
 
 
 async def test_applying_waits_for_a_snapshot_that_keeps_the_wal_full(tmp_path: Path) -> None:
     async with opened(tmp_path / "data.db", max_wal_bytes=MIB) as db:
         await db.run(CREATE, insert(MIB // 2))
         snapshot = db.methods.snapshot()
-        while db.methods.disk_usage()["wal"][1] <= MIB:
+        while share(db, "wal").used <= MIB:
             await db.run(REWRITE)
         size, writing = wal_bytes(tmp_path), asyncio.create_task(db.run(REWRITE))
         await until(lambda: db.index > db.methods.opened.applied_index)
@@ -206,7 +211,7 @@ async def test_requests_keep_the_reserve_and_deletes_may_use_half_of_it(disks: l
             assert (
                 isinstance(outcome, Refused) and outcome.committed is False and "free some disk space" in str(outcome)
             )
-        assert db.methods.disk_usage()["temporary_files"] == (None, 0)
+        assert share(db, "temporary_files").used == 0
         leave_free(disks[0], PLAN.reserve - MIB)
         assert "delete in smaller batches" in str(*await db.run("DELETE FROM t WHERE id % 2"))
         assert await db.run("DELETE FROM t WHERE id % 2 AND id < 1000", "DROP TABLE other") == [[], []]

@@ -110,7 +110,6 @@ impl Driver {
                 | "machine_paused"
                 | "prepare_command_size"
                 | "prepare_room"
-                | "shares"
                 | "snapshot_overhead"
                 | "store_disk_room"
                 | "store_notice"
@@ -118,10 +117,13 @@ impl Driver {
                 | "switch_checked_index"
         );
         let level = if is_routine { slog::Level::Debug } else { slog::Level::Info };
-        self.log(level, "raft", || match &changed {
-            Ok(()) => format!("the setting {name} is now {value}"),
-            Err(error) => format!("the setting {name} was not changed: {}", error.message),
-        });
+        // The application reports its shares every second, which would flood even a debug log.
+        if name != "shares" {
+            self.log(level, "raft", || match &changed {
+                Ok(()) => format!("the setting {name} is now {value}"),
+                Err(error) => format!("the setting {name} was not changed: {}", error.message),
+            });
+        }
         self.core.set_config(self.options.config.clone());
     }
 
