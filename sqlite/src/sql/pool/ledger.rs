@@ -60,7 +60,7 @@ struct Entry {
     in_transit: u64,
     /// What Python keeps for it until further notice, such as a cursor's last batch.
     parked: u64,
-    /// The value of `held` when its query or write transaction began.
+    /// The part of `held` that its caches had when its query or write transaction began.
     base: u64,
     /// What its call is waiting for.
     wanted: u64,
@@ -197,7 +197,7 @@ impl Ledger {
         });
         match step {
             Step::Reclaim(other, how) => self.change(other, |other| {
-                (other.phase, other.has_caches) = (Phase::Reclaiming, false);
+                (other.phase, other.has_caches, other.base) = (Phase::Reclaiming, false, 0);
                 if how == Reclaim::Close {
                     (other.kept, other.parked) = (Kept::Caches, 0);
                 }

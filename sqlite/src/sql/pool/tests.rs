@@ -217,6 +217,18 @@ proptest! {
 }
 
 #[test]
+fn a_paused_query_cannot_use_the_reserve_for_the_caches_that_it_has_lost() {
+    let mut model = Model::new();
+    let first = [Event::Allocate(3 * MIB), Event::Finish(Kept::Caches), Event::Allocate(MIB)];
+    for event in first.into_iter().chain([Event::Finish(Kept::Cursor), Event::Deliver]) {
+        model.happen(1, event);
+    }
+    model.happen(2, Event::Allocate(55 * MIB));
+    model.happen(1, Event::Allocate(3 * MIB));
+    assert_eq!(model.connections[1].waits_for, Some(3 * MIB));
+}
+
+#[test]
 fn large_work_waits_until_all_admitted_work_has_room_to_grow() {
     let mut ledger = Ledger::new(LIMIT);
     let mut start = |is_writer, is_large| {
