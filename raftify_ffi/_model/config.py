@@ -51,7 +51,14 @@ _PYTHON_ONLY_SETTINGS: Final = ("on_apply_error", "replace_lost_voters", "shutdo
 #: The keys that exist only in the table `[serve]`, and the keys of its `sql_setting`.
 _SERVE_OPTIONS: Final = ("sql", "sql_setting", "on_connect", "http", "log_level", "log_format")
 SQL_DURATIONS: Final = ("write_timeout", "idle_timeout")
-SQL_SIZES: Final = ("max_write_memory", "max_write_bytes", "max_transaction_size", "max_wal_bytes", "max_result_bytes")
+SQL_SIZES: Final = (
+    "max_write_memory",
+    "max_write_bytes",
+    "max_transaction_size",
+    "max_wal_bytes",
+    "max_result_bytes",
+    "max_pool_memory",
+)
 #: The minimum number of election timeouts for which a voter must be silent before it may be replaced.
 _MIN_SILENT_ELECTIONS: Final = 10
 #: The default election timeout, in ticks.
