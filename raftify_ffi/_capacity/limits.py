@@ -8,12 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Final, Protocol
 
 from .._errors import QuotaExceeded
 from .._model.quota import HEADROOM_FRACTION
 from .eviction import EVICT_FROM, Evictable, Eviction, Path, Sweep
 from .ledger import Ledger, Measured
+
+#: How far commands that are in flight together may take the state above its quota.
+_BURST_FRACTION: Final = HEADROOM_FRACTION / 4
+_MIN_BURST_BYTES: Final = 1 << 16
+#: `State.burst_factor` is read again each time the size has changed by this much.
+_BURST_FACTOR_STEP_BYTES: Final = 1 << 14
 
 
 class Quotas(Protocol):
@@ -50,6 +56,11 @@ class State(Protocol):
     def quota_hints(self, start: str, quota: int) -> Iterable[str]:
         """Describes the data that counts towards a limit although no listing shows it, and how to remove it."""
 
+    def burst_factor(self) -> int:
+        """Returns by what factor a command with a declared growth can exceed the engine's estimate, or 0 if the state
+        has no such commands.
+        """
+
 
 class Size(Protocol):
     """The size of the whole state, and the cluster's quota."""
@@ -79,6 +90,11 @@ class Limit:
 
     def has_room(self, growth: int, headroom_percent: int = 0) -> bool:
         return self.size + max(growth, 1) <= self.quota * (1 + HEADROOM_FRACTION * headroom_percent / 100)
+
+    def has_burst_room(self, growth: int) -> bool:
+        """Returns whether a command that is accepted at the quota may join the pending ones."""
+        room = max(0, self.quota - self.size) + self.quota * _BURST_FRACTION
+        return not self.pending or self.pending + growth <= max(room, _MIN_BURST_BYTES)
 
     def error(self, growth: int, headroom_percent: int) -> QuotaExceeded:
         owner = f"the prefix {self.prefix!r}" if self.prefix else "the state"
@@ -112,6 +128,11 @@ class Limits:
         #: The room below each quota whose prefix the ledger tracks, and the least of them.
         self._rooms: dict[str, int] = {}
         self._least_room = 0
+        #: The last result of `State.burst_factor`, and the step of the size at which it was read.
+        self._burst_factor, self._size_step = 0, -1
+        #: The leader needs no verdicts while the engine's estimate for the commands in flight is below this. None if that
+        #: estimate is good enough. `room` updates it.
+        self.burst_room: int | None = None
 
     @property
     def prefixes(self) -> Prefixes | None:
@@ -149,12 +170,18 @@ class Limits:
         return None if quota is None else Limit(prefix, quota, size, hints=self._state.quota_hints)
 
     def room(self) -> int | None:
-        """Returns the least room that any prefix has left. It also notices when something should give way."""
+        """Returns the least of `burst_room` and the room of each prefix. It also notices when something should give way."""
         size, ledger, quota = self._size.estimate(), self._state.ledger, self._size.limit
-        if quota is not None and size >= quota * EVICT_FROM and self._size.is_enforced:
-            self.eviction.check("")
+        self.burst_room = None
+        if quota is not None and self._size.is_enforced:
+            if size >= quota * EVICT_FROM:
+                self.eviction.check("")
+            if (step := size // _BURST_FACTOR_STEP_BYTES) != self._size_step:
+                self._burst_factor, self._size_step = self._state.burst_factor(), step
+            if self._burst_factor:
+                self.burst_room = max(0, quota + int(quota * _BURST_FRACTION) - size) // self._burst_factor
         if not (quotas := self._read_quotas()):
-            return None
+            return self.burst_room
         if len(ledger.by_prefix) < len(quotas):  # one at a time, because measuring them all would block a large state
             self._size_of(next(start for start in quotas if start not in ledger.by_prefix))
         if ledger.changed:
@@ -165,7 +192,8 @@ class Limits:
                 if size >= quota * EVICT_FROM:
                     self.eviction.check(start[:-1])
             self._least_room = max(0, min(self._rooms.values()))
-        return self._least_room if len(ledger.by_prefix) == len(quotas) else 0
+        least = self._least_room if len(ledger.by_prefix) == len(quotas) else 0
+        return least if self.burst_room is None else min(least, self.burst_room)
 
     def reached(self) -> list[str]:
         """Returns `Limit.start` for each limit that has no room."""

@@ -50,13 +50,14 @@ async def monitor_size(node: RunningNode, size: StateSize) -> None:
         if is_fast and not size.is_current:
             with suppress(MemoryError):  # the last size stays
                 saved = max(0.0, saved - size.advance(_SLICE_S))
-        node.report_state_size()
-        if size.is_current:
-            size.changed.clear()
-            is_fast = False
         if now - read_at >= _QUOTA_INTERVAL_S:
             read_at = now
             size.refresh_limit()
+        node.report_state_size()  # with the room, which depends on that limit
+        if size.is_current:
+            if read_at == now:  # otherwise an idle node could keep an outdated limit
+                size.changed.clear()
+            is_fast = False
         if (limit := size.limit) is None:
             continue
         estimate = size.estimate()

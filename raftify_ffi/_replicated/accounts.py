@@ -89,6 +89,7 @@ class StateAccounts:
         by_prefix = self.prefixes.containers if self.prefixes else ()
         self.ledger.attach(_accounts_of(self._contents.containers), _accounts_of(by_prefix))
         self._evicting, self._hinting = self._hooks("__raftify_evictable__"), self._hooks("__raftify_quota_hints__")
+        self._bursting = self._hooks("__raftify_burst_factor__")
 
     def _hooks(self, name: str) -> list[tuple[Path, Replicated, Any]]:
         bases = ((path, part, vars(base)) for path, part in self._contents.parts for base in type(part).__mro__)
@@ -96,6 +97,9 @@ class StateAccounts:
 
     def evictable(self, start: str, quota: int) -> Iterator[tuple[Path, Evictable | Sweep]]:
         return ((path, found) for path, part, hook in self._evicting for found in hook(part, start, quota))
+
+    def burst_factor(self) -> int:
+        return max((hook(part) for _, part, hook in self._bursting), default=0)
 
     def quota_hints(self, start: str, quota: int) -> Iterator[str]:
         return (hint for _, part, hook in self._hinting for hint in hook(part, start, quota))

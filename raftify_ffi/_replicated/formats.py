@@ -87,6 +87,8 @@ INLINE_TTL_FORMAT: Final = 2
 CHECKPOINT_FORMAT: Final = 2
 #: A dict write that raises after its first keys leaves their changes intact in the change feed.
 PARTIAL_WRITE_FORMAT: Final = 4
+#: The limit of the change history also counts long names, and the wide characters of keys.
+HISTORY_TEXT_FORMAT: Final = 4
 #: A rate limiter carries used permits over to a changed rate or burst.
 RATE_CHANGE_FORMAT: Final = 2
 #: Idle rate limiters are pruned a page at a time instead of all in one command.

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol
 from msgspec import Meta
 
 from .._apply.faults import is_of_this_node
-from .._capacity.ledger import Account
+from .._capacity.ledger import Account, text_size
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
 from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT, Derived, Removed, internal_from
 from .methods import command
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 #: The maximum number of alarms that fire in one command, which blocks the application while it runs.
 MAX_ALARMS_PER_COMMAND: Final = 1000
-#: The memory for an alarm, apart from its name.
+#: The memory for an alarm, apart from its name. A fresh alarm also counts for the copy of its name that `_due` will get.
 _ALARM_BYTES: Final = 140
 
 
@@ -78,8 +78,9 @@ class Alarms(Replicated):
         if fresh.pop(name, None) is None:
             if name in self.times:
                 self._due.pop(_due_key(self.times.pop(name), name))
+                self._account.charge("", text_size(name))
             else:
-                self._account.charge("", _ALARM_BYTES)
+                self._account.charge("", _ALARM_BYTES + text_size(name))
         if not fresh or seconds < self.shortest:
             self.shortest = seconds
         fresh[name] = moment.index, seconds
@@ -114,7 +115,7 @@ class Alarms(Replicated):
     def cancel(self, name: str) -> None:
         """Cancels the alarm, if it is set."""
         if self.fresh.pop(name, None) is not None:
-            self._account.charge("", -_ALARM_BYTES)
+            self._account.charge("", -_ALARM_BYTES - text_size(name))
         if (time := self.times.pop(name, None)) is not None:
             self._account.charge("", -_ALARM_BYTES)
             self._due.pop(_due_key(time, name))
@@ -134,6 +135,7 @@ class Alarms(Replicated):
                 break
             counting.append(name)
         for name in counting:
+            self._account.charge("", -text_size(name))
             self._schedule(name, self.passed + self.fresh.pop(name)[1])
         if counting and self.fresh:
             self.shortest = min(seconds for _, seconds in self.fresh.values())
@@ -177,7 +179,7 @@ class Alarms(Replicated):
         """Ignores the heap, which may have entries for alarms that were cancelled."""
 
     def _finish_loading(self) -> Iterator[None]:
-        self._account.resize(_ALARM_BYTES * (len(self.fresh) + len(self.times)))
+        self._account.resize(_ALARM_BYTES * (len(self.fresh) + len(self.times)) + text_size(*self.fresh))
         for count, (name, time) in enumerate(self.times.items(), 1):
             self._schedule(name, time)
             if not count % MAX_ALARMS_PER_COMMAND:

@@ -26,6 +26,7 @@ from raftify_ffi.kit._queues import recent_keys
 from raftify_ffi.testing import RaftClusters
 
 QUOTA = 60_000
+WIDE = "\N{GRINNING FACE}"
 
 #: Each leaves something behind under a new name.
 USES: dict[str, Callable[[kit.Shared, str], Awaitable[object]]] = {
@@ -181,23 +182,47 @@ def test_the_error_names_what_cannot_give_way(format: int, call: Callable[[str],
     assert leader.machine.state_size() > QUOTA and hint in leader.error()
 
 
-def test_the_history_and_the_idempotency_keys_fit_into_their_share(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("name", "key", "value_bytes"),
+    [("n" * 63, "k" * 40, 1630), ("n" * 1000, "k", 1630), (WIDE * 1000, "k", 1630), ("n", WIDE + "k" * 1600, 0)],
+    ids=["short", "long name", "wide name", "wide key"],
+)
+def test_the_history_and_the_idempotency_keys_fit_into_their_share(
+    monkeypatch: pytest.MonkeyPatch, name: str, key: str, value_bytes: int
+) -> None:
     """Fills both at an eighth of their limits, with changes that reach the limits on their number and size together."""
-    for module, name in (
+    for module, limit in (
         (history, "_MAX_KEPT_CHANGES"),
         (history, "_MAX_KEPT_BYTES"),
         (recent_keys, "KEYS_PER_GENERATION"),
     ):
-        monkeypatch.setattr(module, name, getattr(module, name) // 8)
-    dicts, keys = kit.Dicts(), recent_keys.RecentKeys()
+        monkeypatch.setattr(module, limit, getattr(module, limit) // 8)
+    dicts, keys = Leader().state.dicts, recent_keys.RecentKeys()
     tracemalloc.start()
     try:
         for number in range(history._MAX_KEPT_CHANGES + 100):
-            data = bytes(history._MAX_KEPT_BYTES // history._MAX_KEPT_CHANGES - 40)
-            dicts._write(f"dict {number % 2}".ljust(40), {f"key {number % 3}".ljust(40): data}, {})
+            dicts._write(f"{name}{number % 2}", {f"{key}{number % 3}": bytes(value_bytes)}, {})
         for number in range(2 * recent_keys.KEYS_PER_GENERATION):
-            keys.claim("queue", str(number), 1000 + number)
+            keys.claim(name, f"{key}{number}", 1000 + number)
         used, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert 0.75 < 8 * used / MemoryPlan(256 << 20).histories <= 1
+    least = 0.75 if len(name) < 64 else 0.5  # a long name counts twice, but only a deleted dict has the second copy
+    assert least < 8 * used / MemoryPlan(256 << 20).histories <= 1
+
+
+async def test_the_history_counts_long_names_from_format_4(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(history, "_MAX_KEPT_BYTES", 20_000)
+    leader = Leader(3)
+
+    def write(name: str, count: int) -> int:
+        for _ in range(count):
+            leader.call("dicts", "write", name, {"k": bytes(999)}, {}, {})
+        return len(leader.replica.state.dicts.changes)
+
+    assert write("n" * 564, 30) == 20
+    leader.replica.format = 4
+    assert write("n" * 564, 4) == 16
+    await leader.replica.restart()
+    assert write("n" * 564, 30) == 10
+    assert (write("n", 30), leader.replica.state.dicts.size) == (20, 20_000)

@@ -3,6 +3,9 @@
 A logged command that a node cannot afford would stop every node at the same entry, and again at each restart. So a large
 call is priced from its encoding first, and decoded only if that is affordable. A small call to the library's
 parts always is, because each of their commands keeps to its declared cost in every state (`costs.py`).
+
+A small call can still add far more to the state than the engine expects, because each of its items may store a name. So the
+engine asks for verdicts on a burst that could fill the state in the worst case (`Limits.burst_room`).
 """
 
 from __future__ import annotations
@@ -25,21 +28,35 @@ from ..part_paths import ResolvedPath
 from ..replicated import signature_of
 from ..signature import wrong_call
 from .command_cost import MAX_EXPANSION, command_memory, contents_of
+from .frees_space import resolved_path
 
 if TYPE_CHECKING:
     from ..machine import Machine
 
 #: What a small call may add to the state, besides its length.
 _ENTRY_OVERHEAD_BYTES: Final = 100
+#: The engine's estimate of the growth from a command and from each of its bytes (S28, state quota).
+_ESTIMATED_BYTES_PER_COMMAND: Final = 256
+_ESTIMATED_BYTES_PER_BYTE: Final = 8
 
 
 def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
     by_prefix: dict[str, Limit | None] = {}
     cluster, prefixes = _cluster_limit(machine, batch), machine.limits.prefixes
+    is_batch_full = False
+
+    def defer(call: bytes, limit: Limit) -> Verdict:
+        """The next batch knows what the earlier commands have really added. Small commands keep their order."""
+        nonlocal is_batch_full
+        is_batch_full = limit is cluster and len(call) < machine.judged_command_size
+        batch.wake()
+        return WAIT
 
     def verdict(command: bytes) -> Verdict:
         if command.startswith(machine.reserved_prefix):
             return command
+        if is_batch_full:
+            return WAIT
         headroom, call = split_headroom(command) if batch.format >= HEADROOM_FORMAT else (0, command)
         try:
             growth = checked_growth(machine, call, inf if cluster is None else cluster.quota - cluster.size)
@@ -48,26 +65,37 @@ def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bo
         if (prefix := prefixes.of_call(call) if prefixes else "") and prefix not in by_prefix:
             by_prefix[prefix] = machine.limits.of(prefix)
         limits = [limit for limit in (by_prefix.get(prefix), cluster) if limit is not None]
+        declared = growth
+        if limits and len(call) < machine.judged_command_size:
+            declared = _small_growth(machine, call)
+            growth = declared if declared >= machine.judged_command_size else 0  # less is accepted up to the quota
         if not all(limit.has_room(growth + limit.pending) for limit in limits) and is_exempt(call):
+            # The data of such a command replaces other data, but the copies of its names are new.
+            if cluster is not None and (added := declared - 2 * len(call)) > 0:
+                if not cluster.has_burst_room(added):
+                    return defer(call, cluster)
+                cluster.pending += added
             return command
         for limit in limits:
             if not limit.has_room(growth) and machine.limits.make_room(limit, growth, batch.wake):
                 return WAIT
             if not limit.has_room(growth, headroom):
                 return limit.error(growth, headroom)
-        if not all(limit.has_room(growth + limit.pending, headroom) for limit in limits):
-            batch.wake()  # the next batch knows what the earlier commands have really added
-            return WAIT
         for limit in limits:
-            limit.pending += growth or len(call) + _ENTRY_OVERHEAD_BYTES
+            if not limit.has_room(growth + limit.pending, headroom):
+                return defer(call, limit)
+        for limit in limits:
+            limit.pending += growth or max(declared, len(call) + _ENTRY_OVERHEAD_BYTES)
         return command
 
     return [verdict(command) for command, _ in batch.proposals]
 
 
 def _cluster_limit(machine: Machine, batch: PrepareBatch) -> Limit | None:
-    """Returns None if the batch fits. The engine decides whether the state is full, and how many small commands fit."""
-    if not batch.full and all(len(command) < machine.judged_command_size for command, _ in batch.proposals):
+    """Returns None if the batch fits. The engine decides whether the state is full."""
+    lengths, room = [len(command) for command, _ in batch.proposals], machine.limits.burst_room
+    estimate = _ESTIMATED_BYTES_PER_COMMAND * len(lengths) + _ESTIMATED_BYTES_PER_BYTE * sum(lengths)
+    if not batch.full and max(lengths, default=0) < machine.judged_command_size and (room is None or estimate < room):
         return None
     machine.size.refresh_limit()
     if (limit := machine.limits.of("")) is None:
@@ -120,6 +148,19 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
         )
     work.admit(what, max(needed, growth), "split it into several calls")
     return growth
+
+
+def _small_growth(machine: Machine, entry: bytes) -> int:
+    """Returns the growth that a small command declares, or 0."""
+    if not machine.has_begun:
+        return 0
+    try:
+        call = read_call(entry)
+        target = resolved_path(machine, path).part if (path := bytes(call.path)) else machine.interface
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return 0
+    command = _declaration(target.cls, call.name)
+    return 0 if command is None else _growth(command, call.arguments)
 
 
 def _declaration(cls: type[Any], name: str) -> Command[Any, Any, Any] | None:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ..machine import Machine
 
 
-def _resolved(machine: Machine, path: bytes) -> ResolvedPath:
+def resolved_path(machine: Machine, path: bytes) -> ResolvedPath:
     target: ResolvedPath | None = machine.part_methods.get(path)
     if target is None:
         machine.part_methods.keep(path, target := ResolvedPath(machine.interface, path), len(path))
@@ -30,7 +30,7 @@ def frees_space(machine: Machine, entry: bytes) -> bool:
     interface = machine.interface
     try:
         call = read_call(entry)
-        steps = _resolved(machine, path).steps if (path := bytes(call.path)) else []
+        steps = resolved_path(machine, path).steps if (path := bytes(call.path)) else []
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return True
     signature = (steps[-1][0] if steps else interface).layout.commands.get(call.name)

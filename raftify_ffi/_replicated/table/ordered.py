@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
 from msgspec import msgpack
 
-from ..._capacity.ledger import Account
+from ..._capacity.ledger import Account, text_size
 from ..formats import ORDERED_TABLE_FORMAT
 from . import field
 from .byte_table import ESCAPED_BYTE, ByteTable, TableBacked, end_of_prefix
@@ -255,8 +255,9 @@ class GroupedTable(TableBacked):
 
     __slots__ = ("_counts", "_items")
 
-    #: The memory that the owner needs elsewhere for each group. It counts towards no prefix.
+    #: The memory that the owner needs elsewhere for each group, and its copies of the name. They count towards no prefix.
     GROUP_BYTES: ClassVar[int] = 0
+    NAME_COPIES: ClassVar[int] = 0
 
     def __init__(self) -> None:
         #: The number of keys by name, and the values by prefix and key.
@@ -353,7 +354,7 @@ class GroupedTable(TableBacked):
         counts = self._counts
         if counts.put(name.encode("utf-8", "surrogatepass"), hex_count, _with_sum, counts.next_position, name) is None:
             counts.advance()
-            counts.charge("", self.GROUP_BYTES)
+            counts.charge("", self._group_size(name))
 
     def pop(self, name: str, key: bytes) -> bytes | None:
         """Removes a key if it exists, and returns its value."""
@@ -367,7 +368,10 @@ class GroupedTable(TableBacked):
         if count := _count_in(self._counts.get(key)) - removed:
             self._counts.set(name, key, b"%x" % count, None)
         elif self._counts.pop(key, name) is not None:
-            self._counts.charge("", -self.GROUP_BYTES)
+            self._counts.charge("", -self._group_size(name))
+
+    def _group_size(self, name: str) -> int:
+        return self.GROUP_BYTES + self.NAME_COPIES * text_size(name)
 
     # ---- snapshots ---------------------------------------------------------------------------------------------------
 
@@ -380,7 +384,7 @@ class GroupedTable(TableBacked):
         """Adds the next entries of `steps`."""
         self._items.load([entry for entry in piece.items() if entry[0] < _COUNT_PREFIX])
         self._counts.load(counts := [(key[1:], value) for key, value in piece.items() if key >= _COUNT_PREFIX])
-        self._counts.charge("", self.GROUP_BYTES * len(counts))
+        self._counts.charge("", sum(self._group_size(decode_text(name)) for name, _ in counts))
 
     # ---- snapshots in library formats 1 and 2, in steps that None separates ------------------------------------------
 

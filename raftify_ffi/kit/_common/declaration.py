@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
+from ..._capacity.ledger import Account
 from ..._replicated.formats import BOOKKEEPING_EVICTION_FORMAT
 from ..._replicated.methods import Command
 from ..._replicated.replicated import Replicated, declared_fields_only
 from ..._replicated.timed import Timed
 
 T = TypeVar("T", bound=type[Any])
+
+#: By what factor a command can exceed the engine's estimate of its growth. An item of a few bytes can store several copies
+#: of a name, which has up to 4 KiB.
+BURST_FACTOR: Final = 256
+#: Commands that are accepted at the quota may fill each kind of container up to this part of the state, or to the minimum.
+_EXEMPT_FRACTION: Final = 1 / 32
+_MIN_EXEMPT_BYTES: Final = 1 << 20
+
+
+def is_within_exemption(size: float, account: Account) -> bool:
+    """Returns whether one kind of data may still grow at the quota. `account` is any account of the state."""
+    total = 0 if account.ledger is None else account.ledger.total
+    return size < max(_MIN_EXEMPT_BYTES, total * _EXEMPT_FRACTION)
 
 
 def is_evictable(part: Replicated) -> bool:
@@ -22,5 +36,7 @@ def kit_part(cls: T) -> T:
     for name, method in vars(cls).items():
         if isinstance(method, Command) and method.cost is None and method.home is not Timed:
             raise TypeError(f"{cls.__name__}.{name} must declare the memory that it needs; decorate it with @costs(…)")
+    if "__raftify_burst_factor__" not in vars(cls):
+        cls.__raftify_burst_factor__ = lambda part: BURST_FACTOR
     declared_fields_only(cls)
     return cls

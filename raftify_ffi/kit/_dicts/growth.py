@@ -8,28 +8,34 @@ from __future__ import annotations
 
 from typing import Final
 
+from ..._capacity.ledger import text_size
 from ..._replicated.table.byte_table import entry_size
 from ..._replicated.table.keys import encode_text
 from ..._replicated.table.ordered import group_overhead
+from .items import fresh_ttl_size
 
-#: The version and the deadline before a value, and the fixed part of a key in the index of TTLs.
+#: The version and the deadline before a value.
 _RECORD_HEADER_BYTES: Final = 16
-_TTL_HEADER_BYTES: Final = 10
-#: A TTL waits in a plain dict until it starts.
-_FRESH_TTL_BYTES: Final = 300
+#: A new dict stores its name twice.
+_NAMES_PER_DICT: Final = 2
 
 
 def write_growth(name: str, values: dict[str, bytes | None], _: object, ttls: dict[str, float]) -> int:
-    overhead, indexed = group_overhead(name), _TTL_HEADER_BYTES + _escaped_length(name) + 2 * name.count("\0")
-    return sum(
+    overhead = group_overhead(name)
+    entries = sum(
         entry_size(overhead + _escaped_length(key), _RECORD_HEADER_BYTES + len(data))
         for key, data in values.items()
         if data is not None
-    ) + sum(max(_FRESH_TTL_BYTES, entry_size(indexed + _escaped_length(key), 0)) for key in ttls)
+    )
+    return entries and entries + _NAMES_PER_DICT * text_size(name) + sum(fresh_ttl_size(name, key) for key in ttls)
 
 
-def replacement_growth(name: str, key: str, data: bytes, _: object) -> int:
-    return write_growth(name, {key: data}, None, {})
+def replacement_growth(name: str, key: str, data: bytes, ttl: float | None) -> int:
+    return write_growth(name, {key: data}, None, {}) + touch_growth(name, key, ttl)
+
+
+def touch_growth(name: str, key: str, ttl: float | None) -> int:
+    return 0 if ttl is None else fresh_ttl_size(name, key)
 
 
 def _escaped_length(text: str) -> int:

@@ -10,14 +10,17 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import Final, NamedTuple, TypedDict
 
+from ..._capacity.ledger import text_size
 from ..._replicated.context import Moment
 from ..._replicated.costs import reserve_result
-from ..._replicated.formats import CHECKPOINT_FORMAT
+from ..._replicated.formats import CHECKPOINT_FORMAT, HISTORY_TEXT_FORMAT
 from .items import Items
 
 #: The maximum number of retained changes, and the maximum total size of their keys and values.
 _MAX_KEPT_CHANGES: Final = 10_000
 _MAX_KEPT_BYTES: Final = 1 << 24
+#: The limit on the number of changes pays for a dict's name of up to this size.
+_FREE_NAME_BYTES: Final = 64
 #: The maximum number of changes and bytes in a reply. The changes of its last version may exceed these limits.
 _MAX_REPLY_CHANGES: Final = 1000
 MAX_REPLY_BYTES: Final = 1 << 20
@@ -58,6 +61,12 @@ class History(TypedDict):
     gone: int
     _checkpoint_version: int
     _checkpoint_room: int
+    _extra_sizes_from: int
+
+
+def extra_size(name: str, key: str) -> int:
+    """Returns the memory for a change that `Change.size` leaves out. The name of a deleted dict is in `versions` too."""
+    return 2 * max(0, text_size(name) - _FREE_NAME_BYTES) + text_size(key) - len(key)
 
 
 def append(
@@ -68,6 +77,10 @@ def append(
     versions[name] = versions[name][0] if name in versions else history["gone"], version
     changes[history["oldest"] + len(changes)] = tuple.__new__(Change, (name, key, data, version))  # twice as fast
     size = len(key) + len(data or b"")  # `change.size`, without a call for every write
+    is_plain = len(name) <= _FREE_NAME_BYTES and name.isascii() and key.isascii()  # saves calls for every write
+    if not is_plain and moment._format >= HISTORY_TEXT_FORMAT:
+        history["_extra_sizes_from"] = history["_extra_sizes_from"] or version
+        size += extra_size(name, key)
     history["size"] += size
     if moment._format >= CHECKPOINT_FORMAT:
         # Each change also counts for its share of the limit on their number.
@@ -80,6 +93,9 @@ def append(
         old = changes.pop(history["oldest"])
         history["oldest"] += 1
         history["size"] -= old.size
+        is_plain = len(old.name) <= _FREE_NAME_BYTES and old.name.isascii() and old.key.isascii()
+        if not is_plain and 0 < history["_extra_sizes_from"] <= old.version:
+            history["size"] -= extra_size(old.name, old.key)
         _, newest = versions.get(old.name, (0, 0))
         if newest > old.version or items.count(old.name):
             versions[old.name] = old.version, newest
@@ -105,7 +121,7 @@ def changes_after(
             break
         found.append(change)
         size += len(change.key) + len(change.data or b"")
-    reserve_result("the changes", len(found), size + len(found) * len(name))
+    reserve_result("the changes", len(found), size + len(found) * text_size(name))
     return Changes(found, complete_to)
 
 

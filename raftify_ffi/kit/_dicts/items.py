@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import copy
 import struct
-from collections.abc import Iterable, Iterator
-from itertools import islice, takewhile
+from collections.abc import Collection, Iterable, Iterator
+from itertools import islice, starmap, takewhile
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 
 from ... import Replicated
@@ -26,6 +26,7 @@ from ..._replicated.table.field import PIECE_ENTRIES, Step, pieces
 from ..._replicated.table.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
 from ..._replicated.table.ordered import GroupedTable, StoredGroups
 from ..._replicated.table.table_dict import read_only_dict
+from .._common.declaration import is_within_exemption
 from .._common.grouped_rows import GroupedRows
 from .._common.rows import pair
 
@@ -34,9 +35,11 @@ _HEADER: Final = struct.Struct("<Q")
 _HEADER_WITH_DEADLINE: Final = struct.Struct("<Qd")
 #: The shortest TTL. It keeps deadlines above 0, which stands for no deadline.
 _MIN_TTL_S: Final = 1e-9
-#: The memory for an entry of `fresh`, and for a dict's entry in `Dicts.versions`.
+#: The memory for an entry of `fresh` with short texts, and for a dict's entry in `Dicts.versions`.
 _FRESH_TTL_BYTES: Final = 300
 _DICT_BYTES: Final = 200
+#: What an entry of the index needs besides its texts, with room for escapes in its deadline.
+_INDEX_ENTRY_BYTES: Final = 30
 #: A query reserves memory before it copies a longer value.
 _LARGE_VALUE_BYTES: Final = 1 << 17
 #: How many characters of a name or key a message quotes.
@@ -60,6 +63,7 @@ class _Groups(GroupedTable):
     __slots__ = ()
 
     GROUP_BYTES = _DICT_BYTES
+    NAME_COPIES = 1
 
 
 def describe_key(name: str, key: str) -> str:
@@ -95,6 +99,12 @@ def _index_key(deadline: float, name: str, key: str) -> bytes:
 
 def _indexed_size(index_key: bytes) -> int:
     return entry_size(len(index_key) + index_key.count(0), 0)
+
+
+def fresh_ttl_size(name: str, key: str) -> int:
+    """A fresh TTL counts for at least its later entry in the index, so that starting it never grows the state."""
+    text = (name + key).encode("utf-8", "surrogatepass")
+    return max(_FRESH_TTL_BYTES, _INDEX_ENTRY_BYTES + (len(text) + 2 * text.count(0)) * 9 // 8)
 
 
 @lost_in(2, "items", "ends", "first", "pop")
@@ -191,7 +201,7 @@ class Items(GroupedRows, Replicated):
     def add_ttl(self, name: str, key: str, seconds: float) -> None:
         """Sets the TTL of a stored key that has none."""
         if (name, key) not in self.fresh:
-            self._deadline_sizes.charge("", _FRESH_TTL_BYTES)
+            self._deadline_sizes.charge("", fresh_ttl_size(name, key))
         self.fresh[name, key] = self.raft.index, max(_MIN_TTL_S, seconds)  # in this order, it replaces NaN too
         self.raft._alarmed.set()
 
@@ -205,25 +215,33 @@ class Items(GroupedRows, Replicated):
             self._deadlines.pop(entry := _index_key(deadline, name, key))
             self._deadline_sizes.add(name, -_indexed_size(entry))
         elif self.fresh and self.fresh.pop((name, key), None) is not None:
-            self._deadline_sizes.charge("", -_FRESH_TTL_BYTES)
+            self._deadline_sizes.charge("", -fresh_ttl_size(name, key))
         return bool(deadline)
 
     def deadline(self, name: str, key: str) -> float | None:
         """Returns the deadline of a key, if its TTL is counting down."""
         return (_deadline_of(record) or None) if (record := self._stored(name, key)) else None
 
+    def may_set_ttls(self, name: str, keys: Collection[str], written: Iterable[str]) -> bool:
+        """Returns whether a write may give TTLs to these keys at the quota. It may always replace as many as it removes."""
+        sizes = self._deadline_sizes
+        if not keys or is_within_exemption(sizes.size + sum(fresh_ttl_size(name, key) for key in keys), sizes):
+            return True
+        return len(keys) <= sum((name, key) in self.fresh or self.deadline(name, key) is not None for key in written)
+
     # The next three methods implement `timed.OwnAlarms`.
 
     def start(self, passed: float, seen: int) -> None:
         self.passed, self.reported_at = passed, self.raft.now
-        started = 0
+        started = size = 0
         for (name, key), (_, seconds) in takewhile(lambda entry: entry[1][0] <= seen, self.fresh.items()):
             self.groups.put(name, encode_text(key), _with_deadline(self._stored(name, key), passed + seconds), 0)
             self._index_deadline(passed + seconds, name, key)
             started += 1
+            size += fresh_ttl_size(name, key)
         if started:
             self.fresh = dict(islice(self.fresh.items(), started, None))
-            self._deadline_sizes.charge("", -_FRESH_TTL_BYTES * started)
+            self._deadline_sizes.charge("", -size)
 
     def next(self) -> float | None:
         first = self._deadlines.first_key()
@@ -292,7 +310,7 @@ class Items(GroupedRows, Replicated):
                 groups.update(dict_name, zip(map(encode_text, records), records.values()))
 
     def _finish_loading(self) -> Iterator[None]:
-        self._deadline_sizes.charge("", _FRESH_TTL_BYTES * len(self.fresh))
+        self._deadline_sizes.charge("", sum(starmap(fresh_ttl_size, self.fresh)))
         records = ((name, *entry) for name, _ in self.groups.scan_names() for entry in self.groups.scan(name))
         for count, (name, key, record) in enumerate(records, 1):
             if deadline := _deadline_of(record):

@@ -30,6 +30,7 @@ from ..._replicated.costs import collect_result, costs, reserve_result
 from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
     CHECKPOINT_FORMAT,
+    HISTORY_TEXT_FORMAT,
     INLINE_TTL_FORMAT,
     PARTIAL_WRITE_FORMAT,
     RESTORED_FIELDS_FORMAT,
@@ -47,7 +48,7 @@ from .._common.steps import KEY_STEP_BYTES, max_step_chars
 from .._common.values import Seconds
 from . import history
 from .caches import CACHE_ALARM_PREFIX, CacheInfo, Caches
-from .growth import replacement_growth, write_growth
+from .growth import replacement_growth, touch_growth, write_growth
 from .history import MAX_REPLY_BYTES, Change, Changes
 from .integers import incremented
 from .items import QUOTED_CHARS, Item, Items, describe_key
@@ -124,6 +125,8 @@ class Dicts(Timed):
     #: The version of the last checkpoint, and how many bytes of history remain until the next one.
     _checkpoint_version: Annotated[int, Added(2, int)]
     _checkpoint_room: Annotated[int, Added(2, int)]
+    #: The version of the first change whose `history.extra_size` is part of `size`, or 0.
+    _extra_sizes_from: Annotated[int, Added(HISTORY_TEXT_FORMAT, int)]
     _caches: Annotated[Caches, Added(3, Caches)]
     #: The edit that is passing through `write`, whose parameters cannot express it. None between commands.
     _running_edit: Annotated[_Edit | None, Derived(lambda: None)]
@@ -152,8 +155,15 @@ class Dicts(Timed):
         removed = [len(key) + len(item.data) for key in values if added and (item := self.items.get(name, key))]
         return len(added) <= len(removed) and sum(added) <= sum(removed)
 
-    def _adds_nothing(self, name: str, values: dict[str, bytes | None], versions: dict[str, int], *_: object) -> bool:
-        return self._conflict(name, versions) is not None or self._needs_no_room(name, values)
+    def _adds_nothing(
+        self, name: str, values: dict[str, bytes | None], versions: dict[str, int], ttls: dict[str, Seconds]
+    ) -> bool:
+        if self._conflict(name, versions) is not None:
+            return True
+        return self._needs_no_room(name, values) and self.items.may_set_ttls(name, ttls, values)
+
+    def _may_touch(self, name: str, key: str, ttl: Seconds | None) -> bool:
+        return ttl is None or not self.items.has(name, key) or self.items.may_set_ttls(name, [key], [key])
 
     def _conflict(self, name: str, versions: dict[str, int]) -> tuple[str, int] | None:
         """Returns the first key that does not have the given version, and the version that it has."""
@@ -264,8 +274,8 @@ class Dicts(Timed):
         return total
 
     @added_in(2)
-    @costs(value_copies=4, step_bytes=KEY_STEP_BYTES)
-    @command(frees_space=True)
+    @costs(value_copies=4, step_bytes=KEY_STEP_BYTES, growth=touch_growth)
+    @command(frees_space=_may_touch)
     def touch_key(self, name: str, key: str, ttl: Seconds | None) -> bool:
         """Replaces or removes the TTL of a key, and returns whether the key exists. Its version stays the same."""
         if (item := self.items.get(name, key)) is not None:
@@ -297,8 +307,9 @@ class Dicts(Timed):
             self.write(name, values, {}, {})
         return count, last
 
-    def _replaces_in_place(self, name: str, key: str, data: bytes, *_: object) -> bool:
-        return (item := self.items.get(name, key)) is None or len(data) <= len(item.data)
+    def _replaces_in_place(self, name: str, key: str, data: bytes, ttl: Seconds | None) -> bool:
+        item = self.items.get(name, key)
+        return item is None or (len(data) <= len(item.data) and self._may_touch(name, key, ttl))
 
     @added_in(3)
     @costs(value_copies=2, step_bytes=KEY_STEP_BYTES, growth=replacement_growth)

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
-from ..._client.batcher import ByName
+from ..._client.batcher import RETRY_ALONE, ByName
 from ..._client.repeat import Repeater
-from ..._errors import RaftError
+from ..._errors import QuotaExceeded, RaftError
 from ..._ffi.event_queue import Answer
 from ..._ffi.timeouts import Timeout
 from .._common.part import PartProxy
@@ -123,7 +123,10 @@ class QueueCalls:
     async def _take(self, queue: str, takers: list[Taker]) -> list[Taken | None]:
         if len(takers) == 1:
             return [await self.part.call(Queues.take, queue, *takers[0])]
-        return await self.part.call(Queues.take_all, queue, takers)
+        try:
+            return await self.part.call(Queues.take_all, queue, takers)
+        except QuotaExceeded:
+            return [RETRY_ALONE] * len(takers)  # the quota may still admit some of them
 
     async def _renew(self, at: tuple[str, Timeout], jobs: list[tuple[Held, float]]) -> list[bool]:
         queue, part = at[0], self.part.within(at[1])

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from ..._errors import InvalidArgument
+from ..._errors import InvalidArgument, QuotaExceeded
 from ..._ffi.durations import Duration
 from ..._ffi.logs import raft_log
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
@@ -99,7 +99,8 @@ class Consumer(Generic[V]):
     ) -> list[Job[V]]:
         """Waits for a job like `take`, and takes up to `count` jobs that are ready, in one command.
 
-        `count` is at most 1,000, and a batch ends early once its values reach 1 MiB. Each job has its own lease.
+        `count` is at most 1,000, and a batch ends early once its values reach 1 MiB, or if the queue's name has
+        hundreds of characters. Each job has its own lease.
         """
         if isinstance(count, bool) or not isinstance(count, int) or not 1 <= count <= MAX_JOBS_PER_COMMAND:
             raise InvalidArgument(
@@ -231,7 +232,7 @@ class Consumer(Generic[V]):
             while True:
                 try:
                     job = await with_retries(partial(patient.take, lease=lease, max_stall=max_stall))
-                except LeaseLost as error:
+                except (LeaseLost, QuotaExceeded) as error:
                     raft_log.warning("%s", error)
                     await asyncio.sleep(MAX_BACKOFF_S)
                 else:

@@ -12,7 +12,7 @@ _JOB_BYTES: Final = 85
 _DEADLINE_BYTES: Final = 50
 _WORKER_BYTES: Final = 1000
 #: A worker's names are in its row, in the key of its job, and twice in its alarm.
-_NAMES_PER_WORKER: Final = 3
+NAMES_PER_WORKER: Final = 3
 
 
 def put_growth(queue: str, data: bytes, *_: object) -> int:
@@ -28,6 +28,10 @@ def put_jobs_growth(queue: str, jobs: list[Put]) -> int:
     return put_all_growth(queue, [put.job for put in jobs]) + _deadline_size(queue) * sum(bool(put.ttl) for put in jobs)
 
 
+def take_growth(queue: str, worker: str, *_: object) -> int:
+    return _worker_size(queue, worker)
+
+
 def take_all_growth(queue: str, takers: list[Taker]) -> int:
     return sum(_worker_size(queue, taker.worker) for taker in takers)
 
@@ -41,5 +45,9 @@ def _deadline_size(queue: str) -> int:
     return _DEADLINE_BYTES + len(queue.encode())
 
 
+def worker_names_size(queue: str, worker: str) -> int:
+    return NAMES_PER_WORKER * text_size(queue, worker)
+
+
 def _worker_size(queue: str, worker: str) -> int:
-    return _WORKER_BYTES + _NAMES_PER_WORKER * text_size(queue, worker)
+    return _WORKER_BYTES + worker_names_size(queue, worker)

@@ -30,15 +30,24 @@ from ..._replicated.formats import (
     changed_in,
     internal_in,
 )
-from .._common.declaration import kit_part
+from .._common.declaration import BURST_FACTOR, is_within_exemption, kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.steps import MAX_RESULT_BYTES, RESULT_STEP_BYTES, limit_in, max_result_bytes
 from .._common.values import Seconds
 from .deadlines import EXPIRES
 from .dispatcher import LISTENER_ALARM_PREFIX, Dispatcher
-from .growth import put_all_growth, put_growth, put_jobs_growth, take_all_growth, take_from_queues_growth
-from .job_store import JOB_ALARM_PREFIX, JOBS_PER_ALARM, job_alarm
+from .growth import (
+    NAMES_PER_WORKER,
+    put_all_growth,
+    put_growth,
+    put_jobs_growth,
+    take_all_growth,
+    take_from_queues_growth,
+    take_growth,
+    worker_names_size,
+)
+from .job_store import JOB_ALARM_PREFIX, JOBS_PER_ALARM, Busy, Idle, job_alarm
 from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
 from .linked_jobs import LinkedJobs
 from .messages import (
@@ -69,6 +78,8 @@ from .timers import MAX_PAGE_ITEMS, Attempts, PageSize, Timer
 
 #: A batch or a page ends with the job at which its payloads reach this size.
 _MAX_REPLY_BYTES: Final = 1 << 20
+#: From library format 4, a batch also ends with the job at which the stored copies of its names reach this size.
+_MAX_BATCH_NAME_BYTES: Final = 1 << 20
 #: The memory for changing one job, whose record holds its reason. A payload is only copied if it is returned.
 _JOB_STEP_BYTES: Final = 1 << 21
 _TAKE_STEP_BYTES: Final = _JOB_STEP_BYTES + RESULT_STEP_BYTES
@@ -186,8 +197,39 @@ class Queues(Dispatcher):
 
     # ---- for workers -------------------------------------------------------------------------------------------------
 
-    @costs(value_copies=3, step_bytes=_JOB_STEP_BYTES)
-    @command(frees_space=True)
+    def __raftify_burst_factor__(self) -> int:
+        """With a backlog, one short `take_from_queues` can add a thousand leases."""
+        return BURST_FACTOR * (4 if self._job_table.records.count >= MAX_JOBS_PER_COMMAND // 4 else 1)
+
+    # Workers drain a full queue, so the quota admits them, but only while they take little memory. Busy and idle ones count
+    # separately, so that the idle workers of one queue cannot keep another one full.
+
+    def _admits_workers(self, workers: Busy | Idle, growth: int = 0) -> bool:
+        return is_within_exemption(NAMES_PER_WORKER * workers.sizes.size + growth, workers.sizes)
+
+    def _may_take(self, queue: str, worker: str, lease: float, wait: float) -> bool:
+        if self.busy.has(queue, worker) or self.idle.has(queue, worker):
+            return True
+        if self._count_jobs(queue)[WAITING]:
+            return self._admits_workers(self.busy)
+        return not wait or self._admits_workers(self.idle)
+
+    def _may_take_all(self, queue: str, takers: list[Taker]) -> bool:
+        growth = take_all_growth(queue, takers)
+        return len(takers) <= MAX_JOBS_PER_COMMAND and all(
+            self._admits_workers(workers, growth) for workers in (self.busy, self.idle)
+        )
+
+    def _may_take_from_queues(self, queues: list[str], taker: Taker, *_: object) -> bool:
+        if any(self._count_jobs(queue)[WAITING] for queue in queues):
+            return self._admits_workers(self.busy)
+        first = slot_of(taker.worker, 0)
+        if not taker.wait or first in self._busy_slots or self._listening_slots.get(first) == tuple(queues):
+            return True
+        return self._admits_workers(self.idle, sum(worker_names_size(queue, first) for queue in queues))
+
+    @costs(value_copies=3, step_bytes=_JOB_STEP_BYTES, growth=take_growth)
+    @command(frees_space=_may_take)
     def take(self, queue: str, worker: Worker, lease: Seconds, wait: Delay = 0.0) -> Taken | None:
         """Gives the worker the next job. If there is none, the worker joins the wait queue for `wait` seconds, and
         calls again once `is_called` is true. A worker that already has a job gets the same one, with a new lease."""
@@ -196,7 +238,7 @@ class Queues(Dispatcher):
         return self._take(queue, taker)
 
     @costs(value_copies=3, step_bytes=_TAKE_STEP_BYTES, growth=take_all_growth)
-    @command(frees_space=lambda self, queue, takers: len(takers) <= MAX_JOBS_PER_COMMAND)
+    @command(frees_space=_may_take_all)
     def take_all(self, queue: str, takers: list[Taker]) -> list[Taken | None]:
         """Gives each of these workers a job, as `take` does. It is rejected if their jobs are too large for one result,
         and handles then call `take` for each worker."""
@@ -244,7 +286,7 @@ class Queues(Dispatcher):
 
     @added_in(2)
     @costs(value_copies=3, step_bytes=_TAKE_STEP_BYTES, growth=take_from_queues_growth)
-    @command(frees_space=True)
+    @command(frees_space=_may_take_from_queues)
     def take_from_queues(
         self,
         queues: Annotated[list[str], Meta(min_length=1, max_length=MAX_QUEUES_PER_WORKER)],
@@ -268,12 +310,13 @@ class Queues(Dispatcher):
             self._stop_listening(first)
         sources = deque(sorted(names, key=self._job_table.served) if round_robin else names)
         deliveries, size, max_size = [], 0, max_result_bytes(self)
+        name_bytes_left = limit_in(self, _MAX_BATCH_NAME_BYTES)
         for slot in (slot_of(worker, index) for index in range(count)):
             if size > max_size:
                 break  # the slots have collected jobs in separate calls
             held_in = self._busy_slots.get(slot)
             queue, job = held_in or "", None if held_in is None else self._job_of_worker(held_in, slot)
-            while job is None and sources and size < _MAX_REPLY_BYTES:
+            while job is None and sources and size < _MAX_REPLY_BYTES and name_bytes_left > 0:
                 queue = sources[0]
                 if (job := self._job_of_worker(queue, slot) or self._next(queue)) is None:
                     sources.popleft()
@@ -284,6 +327,7 @@ class Queues(Dispatcher):
                 self._busy_slots[slot] = queue
                 self.raft._changes("listener", slot)
                 size += len(job.data)
+                name_bytes_left -= worker_names_size(queue, slot)
         if deliveries or not wait or any(self._head_job(queue) for queue in names):
             self._stop_listening(first)
             self.alarms.cancel(LISTENER_ALARM_PREFIX + first)
