@@ -20,6 +20,7 @@ from raftify_ffi import QuotaExceeded, kit
 from raftify_ffi._capacity.plan import MemoryPlan
 from raftify_ffi._node.alarm_clock import internal_call
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
+from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._dicts import history
 from raftify_ffi.kit._queues import recent_keys
@@ -211,6 +212,12 @@ def test_the_history_and_the_idempotency_keys_fit_into_their_share(
     assert least < 8 * used / MemoryPlan(256 << 20).histories <= 1
 
 
+def test_format_4_adds_no_field_to_the_digests() -> None:
+    """Digests cover the fields of the newest format in every format, and must agree with those of release 0.3.0."""
+    interface = interface_of(SharedState)
+    assert set(interface.in_format(NEWEST_FORMAT).places()) == set(interface.in_format(3).places())
+
+
 async def test_the_history_counts_long_names_from_format_4(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "_MAX_KEPT_BYTES", 20_000)
     leader = Leader(3)
@@ -222,7 +229,7 @@ async def test_the_history_counts_long_names_from_format_4(monkeypatch: pytest.M
 
     assert write("n" * 564, 30) == 20
     leader.replica.format = 4
-    assert write("n" * 564, 4) == 16
+    assert write("n" * 564, 1) == 10
     await leader.replica.restart()
-    assert write("n" * 564, 30) == 10
+    assert write("n" * 564, 1) == 10
     assert (write("n", 30), leader.replica.state.dicts.size) == (20, 20_000)

@@ -30,7 +30,6 @@ from ..._replicated.costs import collect_result, costs, reserve_result
 from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
     CHECKPOINT_FORMAT,
-    HISTORY_TEXT_FORMAT,
     INLINE_TTL_FORMAT,
     PARTIAL_WRITE_FORMAT,
     RESTORED_FIELDS_FORMAT,
@@ -125,8 +124,8 @@ class Dicts(Timed):
     #: The version of the last checkpoint, and how many bytes of history remain until the next one.
     _checkpoint_version: Annotated[int, Added(2, int)]
     _checkpoint_room: Annotated[int, Added(2, int)]
-    #: The version of the first change whose `history.extra_size` is part of `size`, or 0.
-    _extra_sizes_from: Annotated[int, Added(HISTORY_TEXT_FORMAT, int)]
+    #: The sum of `history.extra_size` over `changes`. None until a write in library format 4 has counted it.
+    _extra_history_size: Annotated[int | None, Derived(lambda: None)]
     _caches: Annotated[Caches, Added(3, Caches)]
     #: The edit that is passing through `write`, whose parameters cannot express it. None between commands.
     _running_edit: Annotated[_Edit | None, Derived(lambda: None)]
