@@ -451,9 +451,10 @@
 #define RAFTIFY_PREPARE_DRAINING 2
 
 /**
- * The commands are followed by { uint64 for_growth; uint64 for_freeing; uint8 reason[] }: the bytes of disk space
- * that the leader and a majority have for commands that add data and for those that free space, and a UTF-8 text
- * for errors, which names the nodes. Set only with "prepare" set to "always".
+ * The commands are followed by { uint64 for_growth; uint64 for_freeing; uint64 being_freed; uint8 reason[] }: the
+ * bytes of disk space that the leader and a majority have for commands that add data and for those that free space,
+ * the bytes that they are about to free, and a UTF-8 text for errors, which names the nodes.
+ * Set only with "prepare" set to "always".
  */
 #define RAFTIFY_PREPARE_DISK 4
 

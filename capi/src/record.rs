@@ -102,9 +102,10 @@ pub const RAFTIFY_EVENT_PREPARE: i32 = 14;
 pub const RAFTIFY_PREPARE_FULL: u32 = 1;
 /// The leader is waiting for the open transaction to end. Set only after raftify_prepare_done_in_transaction.
 pub const RAFTIFY_PREPARE_DRAINING: u32 = 2;
-/// The commands are followed by { uint64 for_growth; uint64 for_freeing; uint8 reason[] }: the bytes of disk space
-/// that the leader and a majority have for commands that add data and for those that free space, and a UTF-8 text
-/// for errors, which names the nodes. Set only with "prepare" set to "always".
+/// The commands are followed by { uint64 for_growth; uint64 for_freeing; uint64 being_freed; uint8 reason[] }: the
+/// bytes of disk space that the leader and a majority have for commands that add data and for those that free space,
+/// the bytes that they are about to free, and a UTF-8 text for errors, which names the nodes.
+/// Set only with "prepare" set to "always".
 pub const RAFTIFY_PREPARE_DISK: u32 = 4;
 /// Pull form, with the setting "digest_version": hash one slice of the state at exactly `index`, and change
 /// nothing. `token` is the request's number, and `data` is the slice's cursor. Answer with raftify_digest_done,
@@ -377,6 +378,7 @@ fn packed_proposals(batch: &PrepareBatch) -> Vec<u8> {
     if let Some(disk) = &batch.disk {
         data.extend(disk.room.for_growth.to_le_bytes());
         data.extend(disk.room.for_freeing.to_le_bytes());
+        data.extend(disk.being_freed.to_le_bytes());
         data.extend_from_slice(disk.reason.as_bytes());
     }
     data

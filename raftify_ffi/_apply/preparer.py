@@ -18,8 +18,8 @@ from .replies import text_of
 #: The layouts of a PREPARE record: time_us, waiting, format, flags; then timeout_us and len before each command.
 _HEADER: Final = struct.Struct("<QQII")
 _COMMAND: Final = struct.Struct("<QI")
-#: What follows the commands under RAFTIFY_PREPARE_DISK, before the reason: for_growth, for_freeing.
-_DISK: Final = struct.Struct("<QQ")
+#: What follows the commands under RAFTIFY_PREPARE_DISK, before the reason: for_growth, for_freeing, being_freed.
+_DISK: Final = struct.Struct("<QQQ")
 _NO_TIMEOUT: Final = (1 << 64) - 1
 #: The header of a verdict for `raftify_prepare_done`: verdict, len.
 _VERDICT: Final = struct.Struct("<II")
@@ -47,8 +47,8 @@ class Preparer:
         proposals, end = _proposals_of(request)
         disk = None
         if flags & lib.RAFTIFY_PREPARE_DISK:
-            for_growth, for_freeing = _DISK.unpack_from(request.data, end)
-            disk = DiskRoom(for_growth, for_freeing, request.data[end + _DISK.size :].decode())
+            for_growth, for_freeing, being_freed = _DISK.unpack_from(request.data, end)
+            disk = DiskRoom(for_growth, for_freeing, request.data[end + _DISK.size :].decode(), being_freed)
         full, draining = bool(flags & lib.RAFTIFY_PREPARE_FULL), bool(flags & lib.RAFTIFY_PREPARE_DRAINING)
         version = request.version or 1
         batch = PrepareBatch(proposals, time_us / 1e6, version, format, full, waiting, self._wake, draining, disk)

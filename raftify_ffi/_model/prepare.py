@@ -29,6 +29,8 @@ class DiskRoom(NamedTuple):
     for_freeing: int
     #: What limits the room, and how to get more.
     reason: str
+    #: In a cluster, how much more there will be once the members have finished their snapshots and compacted their logs.
+    being_freed: int = 0
 
 
 class PrepareBatch(NamedTuple):

@@ -159,6 +159,8 @@ class Host(NamedTuple):
     log_dir: str = ""
     #: The node's memory in bytes, or 0 for all that this process may use.
     memory: int = 0
+    #: The setting `disk_reserve`, if it was given.
+    disk_reserve: int | None = None
 
 
 class SwitchRequest(NamedTuple):

@@ -235,6 +235,7 @@ class RunningNode(NodeCalls):
             self._state_quota,
             self._set_disk_room,
             self._is_disk_low,
+            disk_reserve=self._config.disk_reserve,
             log_dir=str(expand_path("log_dir", self._config.log_dir, holding=f"node-{self.node_id}")),
             memory=self._plan.total,
         )

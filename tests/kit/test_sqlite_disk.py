@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import shutil
 import sqlite3
 import subprocess
@@ -12,17 +13,21 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cluster import STABLE_LEADER, free_addrs, leader_of, one_node, quick_config
+from limited_nodes import SERVE_SQL, LimitedNodes
 from polling import until
 from skips import need, not_applicable
-from sqlite_store import Alone, copied, opened
+from sqlite_store import TIME, Alone, copied, opened
 
-from raftify_ffi import Refused
+from raftify_ffi import QuotaExceeded, Raft, Refused, connect_blocking
 from raftify_ffi._capacity.host import disk_size
 from raftify_ffi._capacity.plan import MIB, DiskPlan
-from raftify_ffi._model.prepare import DiskRoom
+from raftify_ffi._model.prepare import WAIT, DiskRoom, PrepareBatch, Proposal
 from raftify_ffi._model.store_interface import Host
-from raftify_ffi._sql.format import read_indexed_rows, write_session_query
+from raftify_ffi._sql.format import read_indexed_rows, write_command, write_session_query
 from raftify_ffi._sql.node.pages import leader as page_leader
+from raftify_ffi.cli._status import assess
+from raftify_ffi.kit import SqliteStore
 
 TIMEOUT_S = 120.0
 PLAN = DiskPlan(64 * MIB)
@@ -92,6 +97,45 @@ async def until_paused(rooms: list[DiskRoom | None]) -> str:
     return (await until(lambda: rooms[-1], lambda room: room is not None and room.for_freeing == 0)).reason
 
 
+class Members:
+    """Three nodes in this process, each with its own disk and the default quota of `serve --sql`."""
+
+    def __init__(self, disks: list[Path]) -> None:
+        self.disks, self.addrs = dict(enumerate(disks, 1)), dict(enumerate(free_addrs(3), 1))
+        self.nodes: dict[int, Raft[Any]] = {}
+
+    async def start(self, node_id: int) -> None:
+        disk = self.disks[node_id]
+        config = quick_config(disk, state_quota=PLAN.state_quota, raft_config=STABLE_LEADER, hung_program=600)
+        node = Raft.build(node_id, self.addrs[node_id], SqliteStore(disk / "data.db"), config, self.addrs)
+        self.nodes[node_id] = await node.__aenter__()
+
+    async def stop(self, node_id: int) -> None:
+        await self.nodes.pop(node_id).__aexit__(None, None, None)
+
+    async def __aenter__(self) -> Members:
+        for node_id in self.addrs:
+            await self.start(node_id)
+        self.leader = await leader_of(list(self.nodes.values()))
+        self.followers = [node_id for node_id in self.addrs if node_id != self.leader.node_id]
+        await self.execute(CREATE)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await asyncio.gather(*map(self.stop, list(self.nodes)))
+
+    async def execute(self, sql: str) -> None:
+        await SqliteStore.on(self.leader).execute(sql, timeout=TIMEOUT_S)
+
+    async def health(self) -> tuple[bool, str]:
+        return (await assess([self.leader.addr], TIMEOUT_S, 0.2)).judge()
+
+    async def assert_equal(self) -> None:
+        sql = "SELECT count(*), sum(id), max(data) FROM t"
+        answers = [await SqliteStore.on(node).query(sql, timeout=TIMEOUT_S) for node in self.nodes.values()]
+        assert answers == answers[:1] * 3
+
+
 def test_the_size_of_a_disk_does_not_depend_on_its_files(disks: list[Path]) -> None:
     path = disks[0] / "absent" / "data.db"
     assert (disk_size(path), disk_size(path, 2)) == (PLAN.total, PLAN.total // 2)
@@ -134,6 +178,26 @@ async def test_applying_waits_for_a_snapshot_that_keeps_the_wal_full(tmp_path: P
         assert [chunk async for chunk in snapshot] and not writing.done() and wal_bytes(tmp_path) == size
         await snapshot.aclose()
         assert await writing == [[]] and wal_bytes(tmp_path) < MIB
+
+
+@pytest.mark.deep
+async def test_a_follower_whose_wal_is_pinned_pauses_restarts_and_catches_up(disks: list[Path]) -> None:
+    async with Members(disks) as members:
+        await members.execute(insert(2 * MIB))
+        await members.assert_equal()
+        disk = members.disks[pinned := members.followers[0]]
+        with closing(sqlite3.connect(disk / "data.db")) as other:
+            other.executescript("BEGIN; SELECT count(*) FROM t")
+            for _ in range(35):
+                await members.execute(REWRITE)
+            for restarts in (False, True):
+                if restarts:
+                    await members.stop(pinned)
+                    await members.start(pinned)
+                await until(members.health, lambda result: not result[0] and PINNED in result[1])
+                await members.execute(REWRITE)
+        await members.assert_equal()
+        await until(members.health, lambda result: result[0] and PINNED not in result[1])
 
 
 # ---- pausing -----------------------------------------------------------------------------------------------------------
@@ -194,6 +258,22 @@ async def test_the_wal_takes_over_the_space_of_the_fragments(tmp_path: Path, dis
         )
 
 
+async def test_a_paused_node_stops_cleanly(tmp_path: Path, disks: list[Path], caplog: pytest.LogCaptureFixture) -> None:
+    async with one_node(tmp_path, SqliteStore(disks[0] / "data.db")) as raft:
+        db = SqliteStore.on(raft)
+        await db.execute(CREATE, timeout=TIMEOUT_S)
+        with closing(sqlite3.connect(disks[0] / "data.db")) as other:
+            other.executescript("BEGIN; SELECT count(*) FROM t")
+            filler = leave_free(disks[0], 0)
+            writing = asyncio.create_task(db.execute(insert(40_000), timeout=TIMEOUT_S))
+            await until(lambda: "free some" in str(raft.status.error))
+    await asyncio.gather(writing, return_exceptions=True)
+    assert "CRITICAL" not in caplog.text
+    filler.unlink()
+    async with one_node(tmp_path, SqliteStore(disks[0] / "data.db")) as raft:
+        await SqliteStore.on(raft).execute(insert(4096), timeout=TIMEOUT_S)
+
+
 # ---- the reserve -------------------------------------------------------------------------------------------------------
 
 
@@ -215,6 +295,50 @@ async def test_requests_keep_the_reserve_and_deletes_may_use_half_of_it(disks: l
         leave_free(disks[0], PLAN.reserve - MIB)
         assert "delete in smaller batches" in str(*await db.run("DELETE FROM t WHERE id % 2"))
         assert await db.run("DELETE FROM t WHERE id % 2 AND id < 1000", "DROP TABLE other") == [[], []]
+
+
+async def test_a_write_waits_only_while_the_members_are_freeing_space(tmp_path: Path) -> None:
+    async with opened(tmp_path / "data.db") as db:
+
+        async def verdict(room: int, being_freed: int) -> Any:
+            proposals = [Proposal(write_command([(insert(100_000), [()])]), None)]
+            disk = DiskRoom(room, room, "node 2 is short of disk space", being_freed)
+            batch = PrepareBatch(proposals, TIME, db.version, db.format, False, 0, lambda: None, disk=disk)
+            verdicts = db.methods.prepare(batch)
+            return (await verdicts if inspect.isawaitable(verdicts) else verdicts)[0]
+
+        await db.run(CREATE)
+        assert [await verdict(4096, MIB), await verdict(4096, MIB)] == [WAIT, WAIT]
+        assert "node 2 is short of disk space" in str(await verdict(4096, 0))
+        assert await verdict(4096, MIB) is WAIT
+        assert isinstance(await verdict(MIB, 0), bytes)
+
+
+async def test_a_write_is_rejected_if_a_majority_lacks_room_for_it(disks: list[Path]) -> None:
+    async with Members(disks) as members:
+        await members.execute(insert(MIB))
+        await members.assert_equal()
+        fillers = [leave_free(members.disks[node_id], PLAN.reserve + 5 * MIB) for node_id in members.followers]
+        db = SqliteStore.on(members.leader)
+
+        async def rejection() -> str:
+            try:
+                async with db.begin(timeout=TIMEOUT_S) as tx:
+                    await tx.execute(insert(4 * MIB), timeout=TIMEOUT_S)
+                    await tx.rollback()
+            except (Refused, QuotaExceeded) as error:
+                return str(error)
+            return ""
+
+        assert "nodes {} and {}".format(*members.followers) in await until(rejection)
+        with pytest.raises((Refused, QuotaExceeded), match="nodes {} and {}".format(*members.followers)) as caught:
+            await members.execute(insert(4 * MIB))
+        assert caught.value.committed is False
+        await members.execute("DELETE FROM t WHERE id % 2")
+        for filler in fillers:
+            filler.unlink()
+        await until(rejection, lambda text: not text)
+        await members.assert_equal()
 
 
 # ---- VACUUM ------------------------------------------------------------------------------------------------------------
@@ -250,3 +374,40 @@ async def test_a_vacuum_without_room_says_what_it_needs(disks: list[Path], monke
         await db.run(CREATE, insert(2 * MIB))
         leave_free(disks[0], PLAN.reserve // 2 + MIB)
         assert "It needs up to 4.0 MiB" in str(*await db.run("VACUUM"))
+
+
+async def test_deleting_rows_and_a_vacuum_make_room_at_the_default_quota(disks: list[Path]) -> None:
+    async with Members(disks) as members:
+        for size in (MIB, 100_000):
+            with pytest.raises(QuotaExceeded, match="quota of"):
+                while True:
+                    await members.execute(insert(size))
+        await members.execute("DELETE FROM t WHERE id % 16 = 0")
+        await members.execute("VACUUM")
+        await members.execute(insert(4096))
+        await members.assert_equal()
+        for node in members.nodes.values():
+            await node.snapshot()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("deleted_one_in", [4, 50])
+def test_three_small_containers_can_vacuum_at_their_quota(tmp_path: Path, deleted_one_in: int) -> None:
+    with ExitStack() as stack:
+        nodes = LimitedNodes(tmp_path, 256, SERVE_SQL, stack, disk_mb=256)
+        client = stack.enter_context(connect_blocking(*nodes.addrs.values()))
+        db = SqliteStore.on(client)
+        db.execute(CREATE, timeout=TIMEOUT_S)
+        for _ in range(2):
+            for size in (4 * MIB, 100_000):
+                with pytest.raises(QuotaExceeded, match="quota of"):
+                    while True:
+                        db.execute(insert(size), timeout=TIMEOUT_S)
+            db.execute(f"DELETE FROM t WHERE abs(random()) % {deleted_one_in} = 0", timeout=TIMEOUT_S)
+            db.execute("VACUUM", timeout=TIMEOUT_S)
+            db.execute(insert(4096), timeout=TIMEOUT_S)
+            index = client.status(timeout=TIMEOUT_S).applied_index
+            for node_id in nodes.addrs:
+                assert nodes.wait_for_index(node_id, index).quota.limit == 256 * MIB // 5
+                nodes.snapshot(node_id)
+        nodes.check_alive()

@@ -105,7 +105,12 @@ impl Members {
         self.soon = if is_better(&majority) { majority } else { majority.combine(own.soon, u64::min) };
 
         let room = of_majority(local, &now).combine(own.now, u64::min);
-        DiskRoom { room, reason: reason(local, &now, room, reserve.margin()).into() }
+        let gain = majority.combine(own.soon, u64::min).less(room);
+        DiskRoom {
+            room,
+            being_freed: gain.for_growth.max(gain.for_freeing),
+            reason: reason(local, &now, room, reserve.margin()).into(),
+        }
     }
 
     /// Keeps raft from sending entries to the members that would drop them.

@@ -357,7 +357,7 @@ fn disk_room(name: &str, value: &str) -> Result<Option<DiskRoom>> {
     let mut words = text.splitn(3, ' ');
     let mut next = || words.next().unwrap_or_default();
     let room = Room { for_growth: number(name, next())?, for_freeing: number(name, next())? };
-    Ok(Some(DiskRoom { room, reason: next().into() }))
+    Ok(Some(DiskRoom { room, being_freed: 0, reason: next().into() }))
 }
 
 fn log_engine(name: &str, value: &str) -> Result<LogEngine> {

@@ -88,6 +88,8 @@ impl Room {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskRoom {
     pub room: Room,
+    /// The bytes by which the room is about to grow, because members are freeing space.
+    pub being_freed: u64,
     pub reason: Arc<str>,
 }
 

@@ -95,7 +95,8 @@ class PageDatabase(OpenDatabase):
         """`convert` turns a statement-based file into pages, on a thread."""
         path, max_entry_bytes = settings.path, host.max_proposal_size
         fragment_bytes = min(_FRAGMENT_BYTES, max_entry_bytes // 2)
-        reserve_bytes = DiskPlan(disk_size(path)).reserve
+        plan = DiskPlan(disk_size(path))
+        reserve_bytes = plan.reserve if host.disk_reserve is None else min(host.disk_reserve, plan.total // 4)
         database = await in_thread(
             partial(Database, path, settings.limits, fragment_bytes, max_entry_bytes, reserve_bytes)
         )

@@ -5,7 +5,6 @@ Every command is its own transaction, so any failure is a rejection without an e
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -26,6 +25,7 @@ from .disk import rounded_room
 from .file import PageFile
 from .library import WRITE_FAILURES, NeedsThread, Stopped
 from .native import Commit, Writer
+from .room_wait import RoomWait
 
 T = TypeVar("T")
 
@@ -39,9 +39,8 @@ _MAX_AUTOCOMMIT_ANSWER_BYTES: Final = 64 << 10
 #: How far a transaction may take the database beyond its quota. Small writes can therefore reach the quota, which makes
 #: the cluster report it, and they need not look it up.
 _QUOTA_MARGIN_BYTES: Final = 256 << 10
-#: How long a `VACUUM` waits for the members to finish their snapshots and compact their logs, and how often it tries.
-_VACUUM_WAIT_S: Final = 5.0
-_VACUUM_RETRY_DELAY_S: Final = 0.25
+#: How long a `VACUUM` without room waits in any case, because members truncate their write-ahead logs unannounced.
+_VACUUM_WAIT_S: Final = 3.0
 _UNLIMITED_BYTES: Final = 1 << 63
 
 
@@ -60,7 +59,7 @@ class PageLeader(WriteLock[OpenTransaction]):
         self._has_added = False
         #: The arguments of the latest `Writer.limit_disk`.
         self._room, self._frees_space = _UNLIMITED_BYTES, False
-        self._vacuum_waits_until = 0.0
+        self._room_wait = RoomWait()
 
     def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
         self._has_logged, self._disk = False, batch.disk
@@ -69,7 +68,7 @@ class PageLeader(WriteLock[OpenTransaction]):
         verdicts: list[Verdict] = []
         if self._open is None:
             self._writer.start_round()
-            if not batch.waiting:
+            if not batch.waiting and not (batch.full and self._room_wait.is_freeing(batch.disk)):
                 verdicts = self._prepare_on_loop(batch)
         if len(verdicts) == len(batch.proposals):
             return verdicts
@@ -126,6 +125,8 @@ class PageLeader(WriteLock[OpenTransaction]):
 
     def _accept(self, commit: Commit) -> Verdict:
         self._has_logged, self._has_fragments = True, commit.is_fragment
+        if commit.is_fragment:
+            self._room_wait.note_fragment()
         return Fragment(commit.entry) if commit.is_fragment else commit.entry
 
     def _next_entry(self) -> Verdict:
@@ -191,7 +192,9 @@ class PageLeader(WriteLock[OpenTransaction]):
                 refused = Refused(f"{error}: {self._limits.value_limit}", code=error.code, data=error.data)
         elif isinstance(error, DiskFull):
             advice = (
-                "To free space, delete in smaller batches" if self._frees_space else "A smaller write may still fit"
+                "To free space, delete in smaller batches"
+                if self._frees_space
+                else "Write less at a time, or free some disk space"
             )
             refused = LimitExceeded(f"the write was rolled back, because {self._lack_of_room(error)}. {advice}")
         else:
@@ -211,6 +214,16 @@ class PageLeader(WriteLock[OpenTransaction]):
         return self._accept(write(command, foreign_keys))
 
     def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
+        verdict = WAIT if self._room_wait.continues(proposal, batch.disk) else self._try_write(proposal, batch)
+        # Below the quota, the state is full because of the disks.
+        is_short = verdict is FULL and self._file.size_bytes < (self._host.state_quota() or _UNLIMITED_BYTES)
+        if is_short and self._room_wait.after_failure(proposal, batch.disk, 0.0):
+            verdict = WAIT
+        if verdict is not WAIT:
+            self._room_wait.end()
+        return verdict, verdict is WAIT
+
+    def _try_write(self, proposal: Proposal, batch: PrepareBatch) -> Verdict:
         deadline, follows_other_writes = proposal.deadline, self._has_logged
         if follows_other_writes:  # a slow write starts the next batch, so that it does not delay the earlier ones
             deadline = time.monotonic() + BATCH_TIME_LIMIT_S
@@ -218,24 +231,22 @@ class PageLeader(WriteLock[OpenTransaction]):
         try:
             statements = self._read_texts(proposal.command, deadline)
             write = partial(self._watched, self._within_quota(self._writer.write, statements), deadline=deadline)
-            return self._run_command(proposal.command, statements, batch, write), False
+            return self._run_command(proposal.command, statements, batch, write)
         except WRITE_FAILURES as error:
-            if follows_other_writes and isinstance(error, Stopped) and error.reason == "deadline":
-                return WAIT, True
-            if isinstance(error, (Stopped, DiskFull)) and any(classify(sql).verb == "VACUUM" for (sql,) in statements):
-                verdict = self._vacuum_verdict(error, proposal)
-                return verdict, verdict is WAIT
-            return self._write_rejection(error), False
-
-    def _vacuum_verdict(self, error: Stopped | DiskFull, proposal: Proposal) -> Verdict:
-        """A `VACUUM` cannot be split, so its errors name other ways out."""
-        size, limits, now = self._file.size_bytes, self._limits, time.monotonic()
-        if isinstance(error, DiskFull):
-            if now > self._vacuum_waits_until + _VACUUM_WAIT_S:
-                self._vacuum_waits_until = now + _VACUUM_WAIT_S
-            if now < min(self._vacuum_waits_until, (proposal.deadline or math.inf) - 4 * _VACUUM_RETRY_DELAY_S):
-                time.sleep(_VACUUM_RETRY_DELAY_S)
+            is_full = isinstance(error, DiskFull)
+            if follows_other_writes and (is_full or (isinstance(error, Stopped) and error.reason == "deadline")):
                 return WAIT
+            is_vacuum = any(classify(sql).verb == "VACUUM" for (sql,) in statements)
+            if is_full and self._room_wait.after_failure(proposal, batch.disk, _VACUUM_WAIT_S if is_vacuum else 0.0):
+                return WAIT
+            if is_vacuum and isinstance(error, (Stopped, DiskFull)):
+                return self._vacuum_rejection(error)
+            return self._write_rejection(error)
+
+    def _vacuum_rejection(self, error: Stopped | DiskFull) -> Refused:
+        """A `VACUUM` cannot be split, so its errors name other ways out."""
+        size, limits = self._file.size_bytes, self._limits
+        if isinstance(error, DiskFull):
             reason = (
                 f"{self._lack_of_room(error)}. It needs up to {format_size(2 * size)}, and less after you delete rows"
             )
