@@ -163,12 +163,12 @@ async def flood(addrs: list[str], send: Callable[[RaftServiceClient], Awaitable[
 @contextmanager
 def within_the_budget(nodes: LimitedNodes, plan: MemoryPlan) -> Iterator[None]:
     """Checks that no node's resident memory rises by more than its buffers, its log cache and the documented margin:
-    the call and the frame that may exceed the budget.
+    the call and the frame that may exceed the budget, and the state machine's two copies of one of them.
     """
     before = {node_id: nodes.reset_peak_mb(node_id) for node_id in nodes.addrs}
     with nodes.phase("flood"):
         yield
-    allowed = (plan.buffers + plan.log_cache + 2 * plan.max_proposal_size) >> 20
+    allowed = (plan.buffers + plan.log_cache + 4 * plan.max_proposal_size) >> 20
     grown = {node_id: nodes.peak_mb(node_id) - size for node_id, size in before.items()}
     print(f"grown by {grown} MiB, with a budget of {plan.buffers >> 20} MiB")
     assert max(grown.values()) <= allowed
@@ -202,10 +202,11 @@ def test_a_node_at_its_quota_survives_a_flood_of_its_largest_commands(tmp_path: 
 @pytest.mark.parametrize("memory_mb", MEMORY_MB)
 def test_an_sql_node_stays_within_its_budget_in_a_flood_of_its_largest_commands(tmp_path: Path, memory_mb: int) -> None:
     plan = MemoryPlan(memory_mb << 20, holds_sql=True)
-    value = bytes(plan.max_proposal_size - 1000)
+    value = bytes(plan.max_proposal_size // 2 - 1000)
 
     async def send(client: RaftServiceClient) -> None:
-        await kit.SqliteStore.on(client).execute("INSERT INTO sizes VALUES (length(?))", [value], timeout=TIMEOUT_S)
+        insert = "INSERT INTO sizes VALUES (min(length(?), length(?)))"
+        await kit.SqliteStore.on(client).execute(insert, [value, value], timeout=TIMEOUT_S)
 
     with ExitStack() as stack:
         nodes = LimitedNodes(tmp_path, memory_mb, SERVE_SQL, stack)
