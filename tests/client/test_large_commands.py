@@ -12,7 +12,7 @@ import pytest
 from cluster import free_addrs, one_node, quick_config
 from msgspec import msgpack
 
-from raftify_ffi import Config, InvalidConfig, Raft, RaftServiceClient, Replicated, command
+from raftify_ffi import Config, InvalidConfig, Overloaded, Raft, RaftServiceClient, Replicated, command
 
 MIB = 1 << 20
 TIMEOUT_S = 120
@@ -95,6 +95,17 @@ async def test_the_largest_commands_get_through_a_total_that_has_no_room_for_the
 
         await asyncio.gather(send(), send(), send())
         assert await raft.within(TIMEOUT_S).call(Sink.put, data) == 7 * len(data) + 15
+
+
+async def test_a_node_accepts_or_rejects_each_of_its_own_large_commands_separately(tmp_path: Path) -> None:
+    async with one_node(tmp_path, Sink(), max_proposal_size=6 * MIB, max_buffer_bytes=6 * MIB) as raft:
+        await raft.within(TIMEOUT_S).call(Sink.put, b"")  # waits for the initial state
+        large, small = (msgpack.encode(["Sink", 1, "put", {"data": bytes(size)}]) for size in (5 * MIB, 1))
+        calls = (raft.propose(entry, timeout=TIMEOUT_S) for entry in [large] * 20 + [small])
+        first, *others, last = await asyncio.gather(*calls, return_exceptions=True)
+    rejected = [outcome for outcome in others if not isinstance(outcome, bytes)]
+    assert isinstance(first, bytes) and isinstance(last, bytes) and rejected
+    assert all(isinstance(error, Overloaded) and "max_buffer_bytes" in str(error) for error in rejected)
 
 
 async def test_the_status_lists_the_shares_of_the_engine_and_then_those_of_the_application(tmp_path: Path) -> None:

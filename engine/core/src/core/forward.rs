@@ -8,6 +8,7 @@ use crate::disk::admission::{room_for, Admission};
 use crate::membership::change::Change;
 use crate::requests::forward::check_forwarded_size;
 use crate::requests::operation::Operation;
+use crate::types::budget::limit_for;
 use crate::types::cluster::NodeId;
 use crate::types::entry::{Entries, Entry};
 use crate::types::entry_context::{note_session, Origin};
@@ -88,7 +89,8 @@ impl Core {
         for proposal in forward.proposals {
             bytes = bytes.saturating_add(proposal.data.len() as u64);
             check_forwarded_size(&self.local, proposal.data.len() as u64)?;
-            if bytes > self.local.config.max_uncommitted_size || behind > self.local.config.max_unapplied_entries {
+            let limit = limit_for(proposal.data.len() as u64, self.local.config.max_uncommitted_size);
+            if bytes > limit || behind > self.local.config.max_unapplied_entries {
                 let text = format!(
                     "the leader has too many requests in progress, with {bytes} uncommitted bytes (max_uncommitted_size) \
                      and {behind} unapplied entries (max_unapplied_entries); try again later"

@@ -18,6 +18,7 @@ use crate::peers::table::PeerTable;
 use crate::requests::forward::check_forwarded_size;
 use crate::requests::operation::ProposalPayload;
 use crate::requests::Requests;
+use crate::types::budget::limit_for;
 use crate::types::cluster::NodeId;
 use crate::types::entry_context::Origin;
 use crate::types::entry_kind::EntryKind;
@@ -45,8 +46,9 @@ pub(super) struct Unconfirmed {
 impl PrepareStep {
     fn check_held_limits(&self, local: &Local, uncommitted_bytes: u64, count: u64, bytes: u64) -> Result<()> {
         let count = count.saturating_add(self.held.len()).saturating_add(self.extra.len() as u64);
+        let limit = limit_for(bytes, local.config.max_uncommitted_size);
         let bytes = bytes.saturating_add(self.held.bytes()).saturating_add(uncommitted_bytes);
-        if count <= local.config.max_pending_proposals && bytes <= local.config.max_uncommitted_size {
+        if count <= local.config.max_pending_proposals && bytes <= limit {
             return Ok(());
         }
         let text = format!(

@@ -10,6 +10,7 @@ use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::log_time::LogTime;
 use crate::peers::table::PeerTable;
+use crate::types::budget::limit_for;
 use crate::types::entry::Entry;
 use crate::types::entry_context::note_session;
 use crate::types::error::{Error, ErrorCode, Result};
@@ -49,7 +50,7 @@ impl Requests {
             ));
         }
         self.check_pending_limit(local)?;
-        if self.bytes.all.saturating_add(bytes) > config.max_pending_bytes {
+        if self.bytes.all.saturating_add(bytes) > limit_for(bytes, config.max_pending_bytes) {
             return overloaded(format!(
                 "commands of {} bytes are pending on this node, and max_pending_bytes is {}",
                 self.bytes.all, config.max_pending_bytes
@@ -125,7 +126,7 @@ impl Requests {
         while let Some(request) = self.unsent.pop_front() {
             let Some(pending) = self.pending.get_mut(request) else { continue };
             let command = pending.operation.command_len();
-            if command > 0 && bytes.saturating_add(command) > most {
+            if command > 0 && bytes.saturating_add(command) > limit_for(command, most) {
                 bytes = bytes.saturating_add(command);
                 refused.push(request);
                 continue;
@@ -240,5 +241,15 @@ mod tests {
         core.submit(2, Request::Propose("sixsix".into()), None);
         let told = core.poll().completions;
         assert!(told.iter().all(|told| told.token != 2), "{told:?}");
+    }
+
+    #[test]
+    fn large_commands_that_fill_the_limits_leave_room_for_a_small_one() {
+        let mut core = crate::test_cores::lone_leader();
+        (core.local.config.max_pending_bytes, core.local.config.max_uncommitted_size) = (2 << 20, 2 << 20);
+        let sizes = [1 << 20, 1 << 20, 100 << 10, 100];
+        core.propose((1..).zip(sizes).map(|(token, size)| (token, vec![0; size].into())).collect(), None);
+        let rejected: Vec<_> = core.poll().completions.iter().map(|completion| completion.token).collect();
+        assert_eq!(rejected, [3]);
     }
 }

@@ -34,7 +34,7 @@ use crate::actions::Actions;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::clock::Micros;
 use crate::local::Local;
-use crate::types::budget::{Account, Reservation, ResultKind};
+use crate::types::budget::{limit_for, Account, Reservation, ResultKind};
 use crate::types::checksum::crc64;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::{MachineQuery, Outcome};
@@ -152,7 +152,7 @@ impl Requests {
             return self.watches.check(bytes);
         }
         self.check_pending_limit(local)?;
-        if self.bytes.all.saturating_add(bytes) > local.config.max_pending_bytes {
+        if self.bytes.all.saturating_add(bytes) > limit_for(bytes, local.config.max_pending_bytes) {
             return overloaded(format!(
                 "requests of {} bytes are pending on this node, and max_pending_bytes is {}",
                 self.bytes.all, local.config.max_pending_bytes

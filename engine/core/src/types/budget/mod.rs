@@ -53,6 +53,13 @@ fn fits_share(held: usize, bytes: usize, free: usize) -> bool {
     held.saturating_add(bytes) <= free.saturating_sub(free / 8)
 }
 
+/// Returns the limit of `pending` or `uncommitted` for a request of `bytes`. A small one may exceed the setting by
+/// 16 KiB for each MiB, because two of the largest commands can fill the share completely.
+pub(crate) fn limit_for(bytes: u64, setting: u64) -> u64 {
+    let headroom = if bytes <= SMALL_BODY_BYTES as u64 { (setting >> 20) << 14 } else { 0 };
+    setting.saturating_add(headroom)
+}
+
 fn with_copies(bytes: usize) -> usize {
     bytes.saturating_mul(COPIES + 1)
 }
@@ -250,7 +257,7 @@ impl Budget {
         // The state machine gets a batch of many commands in parts.
         let needed = sum([queued, bytes, bytes.min(limits.command).saturating_mul(COPIES)]);
         let is_extra = held < bytes.saturating_sub(bytes / 8);
-        let is_small = bytes <= SMALL_BODY_BYTES && held.saturating_sub(ledger.large_call_bytes) < limits.total / 2;
+        let is_small = bytes <= SMALL_BODY_BYTES && held < limits.total.saturating_add(limits.command);
         match is_extra || is_small || needed <= ledger.free(limits) {
             true => Ok(()),
             false => Err(total_is_full(limits)),
