@@ -282,10 +282,10 @@ async def test_a_request_that_would_fill_the_disk_is_rejected(tmp_path: Path, sm
         db, insert = SqliteStore.on(raft), f"{NUMBERS} INSERT INTO t SELECT randomblob(100000) FROM n"
         await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
         for rows in (130, -1):  # the leader has room to run the first, but not to apply it
-            with pytest.raises(Refused, match="free (some disk )?space") as caught:
+            with pytest.raises(Refused, match=r"free (some disk )?space") as caught:
                 await db.execute(insert, [rows], timeout=TIMEOUT_S)
             assert caught.value.committed is False
-        with pytest.raises(Refused, match="free (some disk )?space"):
+        with pytest.raises(Refused, match=r"free (some disk )?space"):
             async with db.begin(timeout=TIMEOUT_S) as tx:
                 await tx.execute(insert, [130], timeout=TIMEOUT_S)
         with pytest.raises(Refused, match="would fill the node's disk"):
