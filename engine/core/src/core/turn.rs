@@ -53,7 +53,9 @@ impl Core {
             self.consensus.tick(&self.local.config, waits_longer, &mut self.rng);
         }
         self.disk.mark_stale();
-        if let Some(unfit) = self.disk.unfit_successors() {
+        // The running command's temporary files may be what makes the leader short, and would do so on the next one too.
+        let is_working = self.prepare.is_running_command() && self.disk.state() != DiskState::Paused;
+        if let Some(unfit) = self.disk.unfit_successors().filter(|_| !is_working) {
             self.transfers.hand_over(&self.local, &mut self.consensus, &self.peers, unfit);
         }
         self.tick_requests();

@@ -27,6 +27,8 @@ pub(crate) struct SnapshotAdvice {
     pub is_postponed: bool,
     /// Why no snapshot or backup may begin.
     pub no_room: Option<String>,
+    /// Whether that has lasted long enough to fail requests. A large command gives its space back a moment later.
+    pub is_lasting: bool,
     /// The most bytes of log to keep before the snapshot.
     pub trailing_bytes: Option<u64>,
     pub drops_trailing: bool,
@@ -194,6 +196,7 @@ impl Estimate {
         let advice = SnapshotAdvice {
             is_due,
             is_postponed,
+            is_lasting: false,
             no_room: (!fits).then(|| {
                 format!(
                     "node {} has {} bytes of free disk space, but its snapshot needs about {snapshot_bytes}, and {} must \

@@ -82,6 +82,10 @@ pub struct Disk {
     /// The term and the leader at the last update.
     leader: (u64, NodeId),
     own: Estimate,
+    /// Less room than this is reported as none.
+    margin: u64,
+    /// Since when the next snapshot has not fitted.
+    unfit_since: Option<Micros>,
     excess: Excess,
     /// The room that freeing was last expected to give, and until when.
     promised: (Room, Micros),
@@ -205,6 +209,8 @@ impl Disk {
         let has_ended = self.measured.snapshots != self.snapshots_ended;
         self.excess.observe(consensus, pipeline, work.is_running);
         self.own = Estimate::new(local, consensus, pipeline, &usage, unmeasured, work, (has_ended, self.excess));
+        self.unfit_since = self.own.advice.no_room.as_ref().map(|_| self.unfit_since.unwrap_or(local.now));
+        self.own.advice.is_lasting = self.unfit_since.is_some_and(|at| local.now.saturating_sub(at) >= FREEING_US);
         if self.own.is_freeing {
             self.promised = (self.own.soon, local.now.saturating_add(FREEING_US));
         } else if local.now < self.promised.1 {
@@ -212,6 +218,8 @@ impl Disk {
         }
         let limit = local.config.store_disk_room.as_ref().map_or(Room::UNLIMITED, |store| store.room);
         let limit = if self.refused_write.is_some() { Room::default() } else { limit };
+        // The store may be on a much smaller disk than the log.
+        self.margin = self.own.reserve.margin().min(limit.for_freeing / 16);
         let backlog = Backlog::of(consensus, pipeline);
         self.own.now = self.own.now.combine(limit.less(backlog.room(pipeline.is_durable())), u64::min);
         self.own.soon = self.own.soon.combine(limit, u64::min);
@@ -265,7 +273,7 @@ impl Disk {
     }
 
     fn reported(&self, room: Room) -> Room {
-        let margin = self.own.reserve.margin();
+        let margin = self.margin;
         room.combine(room, |bytes, _| if bytes < margin { 0 } else { bytes })
     }
 

@@ -176,6 +176,11 @@ impl PrepareStep {
         self.expire_held(local);
     }
 
+    /// Whether a round is under way, or a command has further fragments.
+    pub(crate) fn is_running_command(&self) -> bool {
+        self.round.is_some() || self.spanning.is_some()
+    }
+
     pub(crate) fn take_outbox(&mut self) -> Vec<(Waiter, ForwardAnswer)> {
         std::mem::take(&mut self.outbox)
     }

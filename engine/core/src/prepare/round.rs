@@ -316,7 +316,9 @@ impl PrepareStep {
         let oversized = oversized.map(|(ticket, text)| (ticket, Rejection::new(ErrorCode::ProposalTooLarge, &text)));
         let mut oversized: Vec<(Ticket, Rejection)> = oversized.collect();
         // A batch that was not judged fits, and may have retries of committed commands.
-        let mut room = if request.is_some() { local.disk_room().for_freeing } else { u64::MAX };
+        // A snapshot may have begun while the command ran. Its further fragments then wait for the space that it frees.
+        let judged = local.disk.as_ref().filter(|_| request.is_some());
+        let mut room = judged.map_or(u64::MAX, |disk| disk.room.for_freeing.saturating_add(disk.being_freed));
         for (ticket, verdict) in tickets.iter().zip(verdicts) {
             let bytes = match verdict {
                 PrepareVerdict::Rewrite(data) | PrepareVerdict::Fragment(data) => data.len(),

@@ -217,7 +217,7 @@ impl Snapshots {
             return;
         }
         if let Some(reason) = &self.disk.no_room {
-            for request in self.asked.drain(..) {
+            for request in self.asked.extract_if(.., |_| self.disk.is_lasting) {
                 requests.complete(request, Err(Error::not_done(ErrorCode::SnapshotFailed, reason.clone())));
             }
             return;

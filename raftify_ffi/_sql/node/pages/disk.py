@@ -106,7 +106,9 @@ class DiskKeeper:
         if self._is_paused or usage.is_waiting:
             room = DiskRoom(0, 0, reason)
         elif self._has_own_disk:
-            room = self._room_above(self._reserve_bytes, self._reserve_bytes // 2, reason)
+            # Temporary files may be gone long before the next report.
+            reserve, temporary = self._reserve_bytes, usage.temporary_bytes
+            room = self._room_above(reserve - temporary, reserve // 2 - temporary, reason)
         elif usage.is_wal_pinned:
             # These are slightly stricter than the engine's limits, so that the node reports this reason.
             room = self._room_above(
