@@ -233,17 +233,29 @@ class SmallCluster:
     # ---- Full states, each with its way out ----
 
     def fill_the_leaders_disk(self) -> None:
-        self._run_short([self.leader()])
+        """The followers have room, so one of them takes over."""
+        short = self.leader()
+
+        def has_handed_over() -> bool:
+            self._run_short(short)
+            return self.leader() != short
+
+        with self.full():
+            self.wait("the leader to hand over", has_handed_over)
+            self.wait("a write to be accepted", lambda: not self.add())
+            self.back_up()
+            self.free_disk(short)
+
+    def _run_short(self, node_id: int) -> None:
+        """Leaves three quarters of the reserve, which is an eighth of a small disk."""
+        self.fill_disk(node_id, self.disk_bytes // 8 * 3 // 4)
 
     def fill_both_followers_disks(self) -> None:
-        self._run_short(self.followers())
-
-    def _run_short(self, short: list[int]) -> None:
-        """Leaves three quarters of the reserve, which is an eighth of a small disk."""
+        short = self.followers()
 
         def is_rejected() -> str | None:
             for node_id in short:
-                self.fill_disk(node_id, self.disk_bytes // 8 * 3 // 4)
+                self._run_short(node_id)
             return self.add()
 
         self.steady.add(1 << 20)
