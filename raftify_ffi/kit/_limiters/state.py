@@ -299,7 +299,7 @@ class Limits(Replicated):
     @costs()
     @command(frees_space=True)
     def evict_idle_limits(self, names: list[str]) -> None:
-        """Forgets those of the limits that are idle. Only the leader proposes this."""
+        """Forgets the named limits if they are idle. Only the leader proposes this."""
         now, table = self._now_ns(), self._limit_table
         for name in names:
             if self._is_idle_limit(name, table.get(name, 0), now):

@@ -328,7 +328,7 @@ class Timers(Timed):
     @costs()
     @command(frees_space=True)
     def evict_fired_timers(self, names: list[str]) -> None:
-        """Forgets those of the timers that have fired into a queue that is now deleted. Only the leader proposes this."""
+        """Forgets the named timers if they have fired and their queue has been deleted. Only the leader proposes this."""
         for name in filter(self._is_orphaned_timer, names):
             self._delete_timer(name)
         self._drop_stale_dates()

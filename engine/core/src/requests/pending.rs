@@ -46,9 +46,9 @@ impl Pending {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PendingBytes {
     pub all: u64,
-    /// Those of commands.
+    /// The bytes of commands.
     pub commands: u64,
-    /// Those that clients have sent, and not this node's application.
+    /// The bytes from clients, as opposed to this node's application.
     pub calls: u64,
 }
 

@@ -32,7 +32,7 @@ pub struct Outgoing {
 /// Protobuf field numbers: of an item in its frame, and of a raft message in its item.
 const ITEM: u32 = 1;
 const RAFT: u32 = 1;
-/// Those of a forward in its item, of a proposal in its forward, and of the data in its proposal.
+/// Field numbers of a forward in its item, of a proposal in its forward, and of the data in its proposal.
 const FORWARD: u32 = 2;
 const PROPOSAL: u32 = 4;
 const DATA: u32 = 2;
