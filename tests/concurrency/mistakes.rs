@@ -30,8 +30,8 @@ pub const MISTAKES: [Mistake; 25] = [
         name: "handle_released_before_it_is_told",
         file: LOG_WRITER,
         changes: &[
-            ("            let heard = tell.send", "            handle.release();\n            let heard = tell.send"),
-            ("            handle.release();\n            heard", "            heard"),
+            ("    let heard = tell.send", "    handle.release();\n    let heard = tell.send"),
+            ("    handle.release();\n    if heard", "    if heard"),
         ],
     },
     Mistake {
