@@ -42,7 +42,7 @@ pub const MISTAKES: [Mistake; 25] = [
     Mistake {
         name: "handle_released_after_a_failure",
         file: LOG_WRITER,
-        changes: &[("            drop(handle);\n            let _ = tell.send(Input::DiskFailed(error));\n            false", "            handle.release();\n            let _ = tell.send(Input::DiskFailed(error));\n            false")],
+        changes: &[("            drop(handle);\n            let _ = tell.send(Input::DiskFailed(error));", "            handle.release();\n            let _ = tell.send(Input::DiskFailed(error));")],
     },
     Mistake {
         name: "lost_handle_is_waited_for",

@@ -129,7 +129,7 @@ pub(crate) fn disk_space(path: &Path) -> Option<(u64, u64)> {
 }
 
 /// Whether a log write has changed nothing, and can succeed once the disk has room. Waiting does not raise `disk_quota`.
-pub(crate) fn awaits_room(error: &Error) -> bool {
+pub fn awaits_room(error: &Error) -> bool {
     (error.code, error.committed) == (ErrorCode::DiskFull, Committed::No) && !error.message.ends_with(RAISE_QUOTA)
 }
 

@@ -42,6 +42,7 @@ pub mod lmdb_reading {
     pub use super::lmdb::pages::{database, scan};
 }
 
+pub use files::awaits_room;
 pub use inspect::{entry_type_name, hex, inspect};
 pub(crate) use inspect::{find, open_view};
 pub use lock::DirectoryLock;

@@ -25,7 +25,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::durations::Histograms;
 use super::inbox::Input;
-use crate::log::files::awaits_room;
+use crate::log::awaits_room;
 use crate::log::{LogWrite, LogWriter as Log};
 use crate::sys::handoff::{Handoff, Holder};
 
