@@ -211,7 +211,9 @@ def pin_the_wal(cluster: SmallCluster, node_id: int, *, restart: bool) -> None:
             if message := rejection_of(cluster.steady.rewrite) or cluster.status(node_id).error:
                 break
         print(message)
-        assert message and re.search(r"process|\bread", message) and NAMES_A_WAY_OUT.search(message), message
+        assert message and NAMES_A_WAY_OUT.search(message), message
+        # A node learns the cause only once it has failed to truncate the WAL, which takes seconds after a restart.
+        cluster.wait("the cause to be named", lambda: "another process" in str(cluster.status(node_id).error))
 
     write_until_it_is_reported()
     if restart:
