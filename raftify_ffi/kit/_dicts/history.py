@@ -61,7 +61,7 @@ class History(TypedDict):
     gone: int
     _checkpoint_version: int
     _checkpoint_room: int
-    _extra_history_size: int | None
+    _extra_history_size: int
 
 
 def extra_size(name: str, key: str) -> int:
@@ -75,17 +75,16 @@ def append(
     """Records a change that has been made to `items`, and discards the oldest ones that exceed the limits."""
     changes, versions = history["changes"], history["versions"]
     versions[name] = versions[name][0] if name in versions else history["gone"], version
-    number, extra = history["oldest"] + len(changes), history["_extra_history_size"]
+    number = history["oldest"] + len(changes)
     if number in changes:  # a partial write in an older format has left `oldest` behind
-        extra = None
+        history["_extra_history_size"] -= extra_size(changes[number].name, changes[number].key)
     changes[number] = tuple.__new__(Change, (name, key, data, version))  # twice as fast
     size = len(key) + len(data or b"")  # `change.size`, without a call for every write
     history["size"] += size
-    if moment._format >= HISTORY_TEXT_FORMAT:
-        is_plain = len(name) <= _FREE_NAME_BYTES and name.isascii() and key.isascii()  # saves calls for every write
-        size += (own := 0 if is_plain else extra_size(name, key))
-        extra = sum(extra_size(one.name, one.key) for one in changes.values()) if extra is None else extra + own
-        history["_extra_history_size"] = extra
+    counts_extra = moment._format >= HISTORY_TEXT_FORMAT
+    if not (len(name) <= _FREE_NAME_BYTES and name.isascii() and key.isascii()):  # saves calls for every write
+        history["_extra_history_size"] += (extra := extra_size(name, key))
+        size += extra if counts_extra else 0
     if moment._format >= CHECKPOINT_FORMAT:
         # Each change also counts for its share of the limit on their number.
         history["_checkpoint_room"] = room = history["_checkpoint_room"] - size - _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES
@@ -93,12 +92,15 @@ def append(
             history["_checkpoint_version"], history["_checkpoint_room"] = version, _MAX_KEPT_BYTES // 2
             moment._changes("newest", ...)
             moment._changes("newest_with_prefix", ...)
-    while len(changes) > _MAX_KEPT_CHANGES or history["size"] + (extra or 0) > _MAX_KEPT_BYTES:
+    while (
+        len(changes) > _MAX_KEPT_CHANGES
+        or history["size"] + (history["_extra_history_size"] if counts_extra else 0) > _MAX_KEPT_BYTES
+    ):
         old = changes.pop(history["oldest"])
         history["oldest"] += 1
         history["size"] -= old.size
-        if extra and not (len(old.name) <= _FREE_NAME_BYTES and old.name.isascii() and old.key.isascii()):
-            history["_extra_history_size"] = extra = extra - extra_size(old.name, old.key)
+        if history["_extra_history_size"]:
+            history["_extra_history_size"] -= extra_size(old.name, old.key)
         _, newest = versions.get(old.name, (0, 0))
         if newest > old.version or items.count(old.name):
             versions[old.name] = old.version, newest

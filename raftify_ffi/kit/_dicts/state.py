@@ -124,8 +124,8 @@ class Dicts(Timed):
     #: The version of the last checkpoint, and how many bytes of history remain until the next one.
     _checkpoint_version: Annotated[int, Added(2, int)]
     _checkpoint_room: Annotated[int, Added(2, int)]
-    #: The sum of `history.extra_size` over `changes`. None until a write in library format 4 has counted it.
-    _extra_history_size: Annotated[int | None, Derived(lambda: None)]
+    #: The sum of `history.extra_size` over `changes`. It counts towards their limit from library format 4.
+    _extra_history_size: Annotated[int, Derived(int)]
     _caches: Annotated[Caches, Added(3, Caches)]
     #: The edit that is passing through `write`, whose parameters cannot express it. None between commands.
     _running_edit: Annotated[_Edit | None, Derived(lambda: None)]
@@ -144,6 +144,8 @@ class Dicts(Timed):
 
     def _finish_loading(self) -> Iterator[None]:
         yield from super()._finish_loading()
+        self._extra_history_size = sum(history.extra_size(one.name, one.key) for one in self.changes.values())
+        yield
         yield from self._caches.rebuild(self.items)
 
     # ---- writes ------------------------------------------------------------------------------------------------------
