@@ -10,8 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from .._capacity.host import disk_size, node_memory
-from .._capacity.plan import DiskPlan, MemoryPlan
+from .._capacity.plan import NodePlan
 from .._ffi.library import call, ffi, lib
 from .._ffi.peer_table import peer_table
 from .._model.config import Config
@@ -47,7 +46,7 @@ class Opening:
         addr: str,
         peers: Mapping[int, str] | None,
         store: Store,
-        plan: MemoryPlan,
+        plan: NodePlan,
         settings: Mapping[str, object],
     ) -> None:
         """`settings` holds the engine settings that come from neither `config` nor `store`."""
@@ -75,7 +74,7 @@ class Opening:
             self._back.set()
 
     def _open(self) -> Any:
-        store, plan = self._store, self._plan
+        store, plan = self._store, self._plan.memory
         prepare = "always" if store.prepare_step else "quota" if store.quota else "never"
         settings = {
             "log_cache_size": plan.log_cache,
@@ -92,11 +91,9 @@ class Opening:
             "prepare": prepare if store.format >= PREPARE_FORMAT else "never",
             "reserved_prefix": store.reserved_prefix.hex(),
         }
-        if store.quota is not None:
-            store.quota.set_memory(plan.total)
         settings.setdefault("max_buffer_bytes", plan.buffers_for(settings))
         if store.quota is not None and store.quota.in_memory and "state_quota" not in settings:
-            settings["state_quota"], settings["enforce_state_quota"] = MemoryPlan(node_memory()).state_quota, False
+            settings["state_quota"], settings["enforce_state_quota"] = plan.state_quota, False
         if store.supported_versions:
             versions = (f"{number}:{hash}" if hash else str(number) for number, hash in store.supported_versions)
             settings["versions"], settings["activate_versions"] = ",".join(versions), store.activates_versions
@@ -112,7 +109,7 @@ class Opening:
                 self.directory = os.path.abspath(f"{settings['log_dir']}/node-{self._node_id}")
         if self.directory is not None:
             check_directory(Path(self.directory), store.kind)
-            settings.setdefault("disk_reserve", DiskPlan(disk_size(Path(self.directory))).reserve)
+            settings.setdefault("disk_reserve", self._plan.disk(Path(self.directory)).reserve)
         if (requested := format_to_request(store, self.directory)) < store.format:
             settings["requested_format"] = requested
         config = NativeConfig(settings)

@@ -15,7 +15,7 @@ def local_members(nodes: Mapping[int, str], node_id: int) -> int:
     return max(1, list(hosts.values()).count(hosts.get(node_id, "")))
 
 
-def node_memory(local_members: int = 1) -> int:
+def node_memory(local_members: int) -> int:
     """Returns the memory that this process may use, if that many members share its machine."""
     return min([_resident_limit() // local_members, *mapped_limits()])
 
@@ -72,21 +72,22 @@ def _existing(path: Path) -> Path:
 def _disk_space(path: Path) -> tuple[int, int] | None:
     """Returns the size and the free space of a path's file system. None if it does not tell, like an unlimited tmpfs."""
     try:
-        disk = os.statvfs(_existing(path))
+        disk = os.statvfs(path)
     except OSError:
         return None
     block_bytes, blocks_for_root = disk.f_frsize or disk.f_bsize, disk.f_bfree - disk.f_bavail
     return ((disk.f_blocks - blocks_for_root) * block_bytes, disk.f_bavail * block_bytes) if disk.f_blocks else None
 
 
-def disk_size(path: Path, local_members: int = 1) -> int:
-    """Returns a member's part of the disk that has this path. It does not depend on how full the disk is, so a database
-    that has fitted once always fits."""
-    space = _disk_space(path)
-    return 1 << 60 if space is None else space[0] // local_members
+def disk_size(path: Path) -> int:
+    """Returns the size of the disk that has this path. It does not depend on how full the disk is, so a database that
+    has fitted once always fits."""
+    space = _disk_space(_existing(path))
+    return 1 << 60 if space is None else space[0]
 
 
 def free_disk(path: Path) -> int | None:
+    """Returns the free space on the disk of a path that exists."""
     space = _disk_space(path)
     return None if space is None else space[1]
 

@@ -6,12 +6,16 @@ From 256 MiB of each, the shares add up to less than the whole. A setting that t
 from __future__ import annotations
 
 import sys
+from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final
 
 from .._model.quota import HEADROOM_FRACTION
 from .._model.sizes import DEFAULT_MAX_PROPOSAL_BYTES
+from .._model.status import ShareStatus
+from .host import disk_size, local_members, node_memory
 
 MIB: Final = 1 << 20
 #: Every node can run a call that needs this much memory, however small its quota is.
@@ -138,23 +142,31 @@ class MemoryPlan:
 
 @dataclass(frozen=True)
 class DiskPlan:
-    """How a node shares out its disk space. All sizes are in bytes."""
+    """How a node shares out a disk. All sizes are in bytes."""
 
     total: int
+    #: The number of members that divide the disk among them.
+    members: int = 1
+    #: The setting `disk_reserve`, if it was given.
+    given_reserve: int | None = None
 
     @property
     def reserve(self) -> int:
-        """What stays free for deletes, backups and the log's own bookkeeping."""
-        return min(self.total // 8, 256 * MIB)
+        """What stays free for deletes, backups and the log's own bookkeeping. It is not divided, because all members
+        compare it with the same free space.
+        """
+        if self.given_reserve is None:
+            return min(self.total // 8, 256 * MIB)
+        return min(self.given_reserve, self.total // 4)  # as in the engine
 
     @property
     def state_quota(self) -> int:
         """The default quota of an SQL database. A restore or a `VACUUM` holds up to four copies of it."""
-        return max(1, self.total // 5)
+        return max(1, self.total // self.members // 5)
 
     @property
     def max_wal_bytes(self) -> int:
-        return max(1, min(self.total // 16, 1024 * MIB))
+        return max(1, min(self.total // self.members // 16, 1024 * MIB))
 
     def shares(self) -> dict[str, int]:
         """The log grows to the size of the database between two snapshots. A restore or a `VACUUM` borrows the shares of
@@ -168,3 +180,39 @@ class DiskPlan:
             "wal": self.max_wal_bytes,
             "reserve": self.reserve,
         }
+
+
+@dataclass(frozen=True)
+class NodePlan:
+    """The plan of one node. It is made when the node starts, and handed to each owner of a share."""
+
+    memory: MemoryPlan
+    #: The number of initial members on the node's host.
+    members: int = 1
+    #: The setting `disk_reserve`, if it was given.
+    disk_reserve: int | None = None
+
+    @classmethod
+    def of_node(cls, node_id: int, nodes: Mapping[int, str], holds_sql: bool, disk_reserve: int | None) -> NodePlan:
+        members = local_members(nodes, node_id)
+        return cls(MemoryPlan(node_memory(members), holds_sql), members, disk_reserve)
+
+    def disk(self, path: Path) -> DiskPlan:
+        """Measures the disk that has this path. The log and an SQL database may be on different ones."""
+        return DiskPlan(disk_size(path), self.members, self.disk_reserve)
+
+
+#: The plan of a store that runs without a node, as in a determinism check.
+AMPLE_PLAN: Final = NodePlan(MemoryPlan(1 << 40))
+
+
+class ShareOwner(ABC):
+    """A `Store` that has shares of the plan."""
+
+    @abstractmethod
+    def use_plan(self, plan: NodePlan) -> None:
+        """Called before the store is opened."""
+
+    @abstractmethod
+    def shares(self) -> list[ShareStatus]:
+        """Returns the store's shares and their use. It is called once a second, and must not block."""

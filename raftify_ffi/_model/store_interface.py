@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol
 from .digests import StateDigest
 from .prepare import FULL, DiskRoom, PrepareBatch, Verdict
 from .sizes import DEFAULT_MAX_PROPOSAL_BYTES
-from .status import ShareStatus
+from .status import DiskStatus
 from .store import Answer, Applied, Buffer, SnapshotData, placed
 from .store_kind import BYTE_STORE
 from .store_requests import ENTRY, ENTRY_POSITION, table_of
@@ -81,10 +81,6 @@ class Quota(ABC):
     #: If this is not 0, the leader asks `judge` about commands of at least that many bytes below the quota too.
     judged_command_size = 0
 
-    def set_memory(self, memory: int) -> None:
-        """Called before the node starts, with the bytes of memory that it may use."""
-        return None
-
     @abstractmethod
     def state_size(self) -> int:
         """Returns the size of the state in bytes. It is called after every batch, so it must be cheap."""
@@ -140,7 +136,7 @@ class WatchIndex(Protocol):
 
 
 class Host(NamedTuple):
-    """What a store may use of its node. Only `state_quota` and `is_disk_low` may be called outside the node's loop."""
+    """What a store may use of its node. Only `state_quota` and `disk_status` may be called outside the node's loop."""
 
     max_proposal_size: int = DEFAULT_MAX_PROPOSAL_BYTES
     #: Logs a warning.
@@ -153,14 +149,10 @@ class Host(NamedTuple):
     state_quota: Callable[[], int | None] = lambda: None
     #: Limits the node's room to what the store can apply, until it is called with None. Without any, the node pauses.
     set_disk_room: Callable[[DiskRoom | None], None] = lambda room: None
-    #: Returns whether the node is low on disk space, so that the store should free what it can.
-    is_disk_low: Callable[[], bool] = lambda: False
+    #: Returns the engine's latest measurement. Unless its state is `ok`, the store should free what it can.
+    disk_status: Callable[[], DiskStatus | None] = lambda: None
     #: A path on the disk whose free space the node watches itself. Empty if it is unknown.
     log_dir: str = ""
-    #: The node's memory in bytes, or 0 for all that this process may use.
-    memory: int = 0
-    #: The setting `disk_reserve`, if it was given.
-    disk_reserve: int | None = None
 
 
 class SwitchRequest(NamedTuple):
@@ -244,10 +236,6 @@ class Store(ABC):
         """Called repeatedly until `switch_version` is active, while other methods run. Returns what an operator must fix
         before the switch, an empty string if nothing, or None if the store cannot tell now."""
         return ""
-
-    def shares(self) -> list[ShareStatus]:
-        """Returns the store's parts of the node's memory and disk. It is called once a second, and must not block."""
-        return []
 
     def reached(self, index: int) -> None:
         """Called with the applied index before a snapshot and after a restore. The last entries need not be commands."""

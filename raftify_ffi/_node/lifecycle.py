@@ -31,8 +31,8 @@ from .._apply.replies import text_of
 from .._bridge.cross_loop import stands_still
 from .._bridge.open_node import Opening
 from .._bridge.proposals import Outboxes
-from .._capacity.host import local_members, node_memory, resident_memory
-from .._capacity.plan import MemoryPlan
+from .._capacity.host import resident_memory
+from .._capacity.plan import NodePlan, ShareOwner
 from .._errors import ApplyError, Closed, RaftError, Removed, StateDiverged, error_from_json
 from .._ffi.event_queue import Record
 from .._ffi.library import lib
@@ -46,7 +46,7 @@ from .._model.native_config import checked
 from .._model.paths import expand_path
 from .._model.prepare import DiskRoom
 from .._model.reentrancy import as_store
-from .._model.status import Role, ShareStatus
+from .._model.status import DiskStatus, Role, ShareStatus
 from .._model.store_interface import Host, Store
 from .._model.store_kind import SQL_STORE
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
@@ -97,7 +97,9 @@ class RunningNode(NodeCalls):
         self._store = store
         self._config = config
         self._peers = peers
-        self._plan = MemoryPlan(node_memory(local_members(peers or {}, node_id)), store.kind == SQL_STORE)
+        self._plan = NodePlan.of_node(node_id, peers or {}, store.kind == SQL_STORE, config.disk_reserve)
+        if isinstance(store, ShareOwner):
+            store.use_plan(self._plan)
         #: The value of the setting `store_disk_room`, which a store may set before its node has opened.
         self._disk_room = ""
         #: The state machine of a `Replicated` class, and the checks of its code.
@@ -217,9 +219,9 @@ class RunningNode(NodeCalls):
 
     def _shares(self) -> list[ShareStatus]:
         """Returns the shares that the engine does not know."""
-        plan = self._plan
+        plan, store = self._plan.memory, self._store
         return [
-            *self._store.shares(),
+            *(store.shares() if isinstance(store, ShareOwner) else ()),
             ShareStatus("memory", "bookkeeping", plan.bookkeeping),
             ShareStatus("memory", "runtime", plan.runtime),
             ShareStatus("memory", "total", plan.total, resident_memory()),
@@ -234,10 +236,8 @@ class RunningNode(NodeCalls):
             self._store_failed,
             self._state_quota,
             self._set_disk_room,
-            self._is_disk_low,
-            disk_reserve=self._config.disk_reserve,
+            self._disk_status,
             log_dir=str(expand_path("log_dir", self._config.log_dir, holding=f"node-{self.node_id}")),
-            memory=self._plan.total,
         )
         return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
 
@@ -257,12 +257,12 @@ class RunningNode(NodeCalls):
         with contextlib.suppress(RaftError):  # the node has stopped, or has yet to open
             self.change_setting("store_disk_room", self._disk_room)
 
-    def _is_disk_low(self) -> bool:
+    def _disk_status(self) -> DiskStatus | None:
         try:
             disk = json.loads(self.status_text()).get("disk")
         except RaftError:  # the node has stopped
-            return False
-        return disk is not None and disk["state"] != "ok"
+            return None
+        return None if disk is None else DiskStatus(disk["state"], disk["room"])
 
     def _store_failed(self, error: Exception) -> None:
         if self.applier is not None and not self.applier.has_ended:

@@ -22,9 +22,8 @@ import msgspec
 
 from .._apply.faults import has_memory
 from .._capacity.admission import WorkShare
-from .._capacity.host import node_memory
 from .._capacity.limits import Limits
-from .._capacity.plan import MemoryPlan, with_headroom
+from .._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
 from .._errors import InvalidConfig, Refused, WrongDirectory
 from .._ffi.logs import raft_log
 from .._model.call_format import is_call
@@ -65,7 +64,7 @@ _MAX_COPY_BYTES: Final = 4096
 _MAX_VERSIONS: Final = 64
 
 
-class Machine(Store, Digests, Quota):
+class Machine(Store, Digests, Quota, ShareOwner):
     """Holds the state object of the active version. The object is only replaced when another version is activated; a
     restore sets its fields in place.
     """
@@ -124,7 +123,7 @@ class Machine(Store, Digests, Quota):
         self._digests = ClassDigests()
         self.size = StateSize(lambda: self.state, lambda: self._moment.index)
         self.limits = Limits(self.size.accounts, self.size)
-        self.set_memory(node_memory())
+        self.use_plan(AMPLE_PLAN)
         #: Caches the signature and call prefix (None for a query) of each method called on this node, for the active
         #: version.
         self.called: dict[Method[Any, Any, Any], tuple[Signature, bytes | None]] = {}
@@ -170,9 +169,9 @@ class Machine(Store, Digests, Quota):
     def query(self, data: bytes, ended: Callable[[], None] | None = None) -> bytes:
         return answer_query(self, data, ended)
 
-    def set_memory(self, memory: int) -> None:
-        self.work = WorkShare(MemoryPlan(memory))
-        self.judged_command_size = self.work.plan.small_command
+    def use_plan(self, plan: NodePlan) -> None:
+        self.work = WorkShare(plan.memory)
+        self.judged_command_size = plan.memory.small_command
 
     def shares(self) -> list[ShareStatus]:
         work, quota = self.work, self.size.limit

@@ -18,8 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from .._apply.faults import LocalFault
-from .._capacity.host import disk_size, free_disk, node_memory
-from .._capacity.plan import DiskPlan, MemoryPlan
+from .._capacity.plan import AMPLE_PLAN, DiskPlan, NodePlan, ShareOwner
 from .._errors import Closed
 from .._model.digests import StateDigest
 from .._model.prepare import PrepareBatch, Verdict
@@ -53,7 +52,7 @@ class PoolUsage(NamedTuple):
     waiting: int
 
 
-class SqlNodeStore(Store, Digests, Quota, Prepare):
+class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
     """One node's use of a database file. It is separate from `SqliteStore`, which applications subclass and pickle."""
 
     kind = SQL_STORE
@@ -61,6 +60,9 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
     is_durable = True
     digest_version = _DIGEST_VERSION
     watched: Watches
+    _plan = AMPLE_PLAN
+    #: The plan for the file's disk, once the store has been opened.
+    _disk_plan: DiskPlan
 
     def __init__(
         self,
@@ -99,10 +101,14 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
     def _has_pages(self) -> bool:
         return isinstance(self.opened, PageDatabase)
 
+    def use_plan(self, plan: NodePlan) -> None:
+        self._plan = plan
+
     async def open(self) -> int:
         """An empty file starts with pages, until the bootstrap entry or a snapshot says otherwise."""
-        plan = MemoryPlan(self.host.memory or node_memory(), holds_sql=True)
-        self._settings = self._settings._replace(limits=self._settings.limits.planned(plan))
+        self._disk_plan = await in_thread(partial(self._plan.disk, self._path))
+        limits = self._settings.limits.planned(self._plan.memory, self._disk_plan)
+        self._settings = self._settings._replace(limits=limits)
         has_pages = bool(self.switch_version) and await in_thread(lambda: native.file_mode(self._path)) != "statements"
         if self._settings.on_connect is not None and not has_pages:
             await in_thread(partial(try_on_connect, self._settings.on_connect, self._settings.limits))
@@ -113,7 +119,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         return self._database.applied_index
 
     async def _open_pages(self, convert: Callable[[native.Database], None] | None = None) -> None:
-        self.opened = await PageDatabase.open(self._settings, self.watched, self.host, convert)
+        self.opened = await PageDatabase.open(self._settings, self.watched, self.host, self._disk_plan.reserve, convert)
 
     async def _reindex_if_at_switch(self) -> None:
         if isinstance(opened := self.opened, PageDatabase) and is_at_switch(self._path, opened.applied_index):
@@ -153,7 +159,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         if self.switch_version and not self._has_pages:
             from .legacy.switch.checks import SwitchChecks
 
-            self._switch_checks = SwitchChecks(self._settings)
+            self._switch_checks = SwitchChecks(self._settings, self._plan)
 
     async def _stop_switch_checks(self) -> None:
         checks, self._switch_checks = self._switch_checks, None
@@ -272,15 +278,15 @@ class SqlNodeStore(Store, Digests, Quota, Prepare):
         pool = self.pool_usage()
         shares = [
             ShareStatus("memory", "sql_pool", pool.limit, pool.used),
-            ShareStatus("memory", "sql_applying", MemoryPlan.sql_applying),
+            ShareStatus("memory", "sql_applying", self._plan.memory.sql_applying),
         ]
         if isinstance(self.opened, PageDatabase):
-            usage, plan = self.opened.file.database.disk_usage(), DiskPlan(disk_size(Path(self._path)))
-            spare = max(0, (free_disk(Path(self._path)) or 0) - plan.reserve)
+            usage, disk = self.opened.file.database.disk_usage(), self.host.disk_status()
+            quota, room = self.host.state_quota() or self._disk_plan.state_quota, 0 if disk is None else disk.room
             shares += [
-                ShareStatus("disk", "database", self.host.state_quota() or plan.state_quota, usage.file_bytes),
+                ShareStatus("disk", "database", quota, usage.file_bytes),
                 ShareStatus("disk", "wal", self._settings.limits.max_wal_bytes, usage.wal_bytes),
-                ShareStatus("disk", "temporary_files", usage.temporary_bytes + spare, usage.temporary_bytes),
+                ShareStatus("disk", "temporary_files", usage.temporary_bytes + room, usage.temporary_bytes),
             ]
         return shares
 

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import dataclasses
 import os
 import sqlite3
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, overload
 
-from .._capacity.host import disk_size
-from .._capacity.plan import DiskPlan
 from .._client.blocking import BlockingClient
 from .._client.client import RaftServiceClient
 from .._errors import Closed, InvalidArgument, InvalidConfig
@@ -26,7 +23,6 @@ from .node.limits import (
     DEFAULT_MAX_RESULT_BYTES,
     DEFAULT_MAX_WAL_BYTES,
     DEFAULT_MAX_WRITE_MEMORY,
-    PlannedSize,
     WriteLimits,
 )
 from .node.open_database import StoreSettings
@@ -187,11 +183,8 @@ class SqliteStore:
 
     def __raftify_store__(self) -> SqlNodeStore:
         """Returns the interface through which a node calls this store."""
-        limits = self._limits
-        if isinstance(limits.max_wal_bytes, PlannedSize):
-            limits = dataclasses.replace(limits, max_wal_bytes=DiskPlan(disk_size(self._path)).max_wal_bytes)
         settings = StoreSettings(
-            self._path, limits, self._on_connect, self._sqlite, self._versions, self._skip_schema_check
+            self._path, self._limits, self._on_connect, self._sqlite, self._versions, self._skip_schema_check
         )
         return SqlNodeStore(settings, self.query, self._set_node)
 

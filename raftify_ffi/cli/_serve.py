@@ -9,8 +9,8 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from .._capacity.host import disk_size, local_members, mapped_limits, node_memory
-from .._capacity.plan import DiskPlan, MemoryPlan
+from .._capacity.host import mapped_limits
+from .._capacity.plan import NodePlan
 from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
 from .._model.paths import expand_path
@@ -193,21 +193,18 @@ def _serve(
             peers = (_DEFAULT_PEERS,)
         nodes = parse_peers(peers)
         database = _database_path(config.log_dir, node_id, sql)
-        members = local_members(nodes or config.initial_peers or {}, node_id)
-        plan = MemoryPlan(node_memory(members), holds_sql=sql)
+        plan = NodePlan.of_node(node_id, nodes or config.initial_peers or {}, sql, config.disk_reserve)
         if "max_proposal_size" not in file:
-            config.max_proposal_size = plan.max_proposal_size
+            config.max_proposal_size = plan.memory.max_proposal_size
             config.validate()
-        disk_plan = DiskPlan(disk_size(database, members))
-        if sql and members > 1:
-            sql_settings.setdefault("max_wal_bytes", disk_plan.max_wal_bytes)
         if state_quota is not None:
             config.state_quota = state_quota
         elif config.state_quota is None:
-            config.state_quota = (disk_plan if sql else plan).state_quota
+            config.state_quota = (plan.disk(database) if sql else plan.memory).state_quota
         store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
         unmap_large_buffers()
-        if plan.is_small and (not sql or mapped_limits()):  # otherwise SQL's threads are faster with heaps of their own
+        # Unless mapped memory is limited, SQL's threads are faster with heaps of their own.
+        if plan.memory.is_small and (not sql or mapped_limits()):
             use_small_threads()
         run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
 

@@ -190,7 +190,7 @@ def test_limits_are_compared_with_the_proposal_size_that_a_small_node_uses(
     started: list[Config], file: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
 ) -> None:
     file.write_text('max_pending_bytes = "8MiB"')
-    monkeypatch.setattr(_serve, "node_memory", lambda _: 220 << 20)
+    monkeypatch.setattr("raftify_ffi._capacity.plan.node_memory", lambda _: 220 << 20)
     assert execute(["serve", "--config", str(file)]) == 0
     assert started[0].max_proposal_size == 4 << 20
     assert execute(["serve", "--config", str(file), "--sql"]) == 2

@@ -10,14 +10,13 @@ from polling import until
 from raftify_ffi import kit
 from raftify_ffi._capacity.plan import DiskPlan, MemoryPlan
 from raftify_ffi._model.quota import format_size
-from raftify_ffi._node import lifecycle
 
 MIB = 1 << 20
 
 
 @pytest.mark.parametrize("holds_sql", [False, True], ids=["kit", "SQL"])
 async def test_every_share_is_shown_with_its_use(raft_cluster, tmp_path, monkeypatch, holds_sql):
-    monkeypatch.setattr(lifecycle, "node_memory", lambda members: 512 * MIB)
+    monkeypatch.setattr("raftify_ffi._capacity.plan.node_memory", lambda members: 512 * MIB)
     plan = MemoryPlan(512 * MIB, holds_sql)
     cluster = await raft_cluster(
         (lambda: kit.SqliteStore(tmp_path / "data.db")) if holds_sql else kit.SharedState, nodes=1
@@ -50,3 +49,14 @@ async def test_every_share_is_shown_with_its_use(raft_cluster, tmp_path, monkeyp
         assert (f"raftify_share_used_bytes{labels} " in metrics) == (share.used is not None)
         limit = re.escape(format_size(share.limit)) if share.resource == "memory" else r"\d"
         assert re.search(rf"{share.resource} +{name} .+ / {limit}", printed)
+
+
+async def test_embedded_members_on_one_host_divide_its_memory_and_disk(raft_cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr("raftify_ffi._capacity.plan.node_memory", lambda members: 1536 * MIB // members)
+    monkeypatch.setattr("raftify_ffi._capacity.plan.disk_size", lambda path: 960 * MIB)
+    paths = (tmp_path / f"{number}.db" for number in range(3))
+    raft = (await raft_cluster(lambda: kit.SqliteStore(next(paths)), disk_reserve=5 * MIB)).leader.raft
+    limits = await until(lambda: {one.name: one.limit for one in raft.status.shares}, lambda found: "wal" in found)
+    assert [limits[name] // MIB for name in ("total", "database", "wal", "reserve")] == [512, 64, 20, 5]
+    raft = (await raft_cluster(kit.SharedState)).leader.raft
+    assert (await until(lambda: raft.status.quota)).limit == MemoryPlan(512 * MIB).state_quota

@@ -13,7 +13,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Replicated, command, kit
-from raftify_ffi._capacity.plan import MemoryPlan
+from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._model.call_format import read_call
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX, NEWEST_FORMAT, prefix_for
@@ -50,7 +50,7 @@ PARTS = {
 class Node:
     def __init__(self, format: int = NEWEST_FORMAT) -> None:
         self.machine, self.format = Machine(SharedState()), format
-        self.machine.set_memory(SMALL_NODE.total)
+        self.machine.use_plan(NodePlan(SMALL_NODE))
         self.apply(self.machine.first)
 
     def apply(self, entry: bytes) -> bytes:

@@ -138,7 +138,7 @@ class Members:
 
 def test_the_size_of_a_disk_does_not_depend_on_its_files(disks: list[Path]) -> None:
     path = disks[0] / "absent" / "data.db"
-    assert (disk_size(path), disk_size(path, 2)) == (PLAN.total, PLAN.total // 2)
+    assert disk_size(path) == PLAN.total
     leave_free(disks[0], MIB)
     assert disk_size(path) == PLAN.total
 

@@ -18,7 +18,7 @@ from polling import until
 from sqlite_store import Alone, opened
 
 from raftify_ffi import InvalidConfig, RaftServiceClient, Refused
-from raftify_ffi._model.store_interface import Host
+from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._sql.format import (
     ID_BYTES,
     Fetch,
@@ -224,7 +224,7 @@ async def test_the_default_limits_of_a_write_follow_the_plan(
 ) -> None:
     db = Alone(tmp_path / "data.db")
     db.methods = pickle.loads(pickle.dumps(SqliteStore(db.path, **settings))).__raftify_store__()
-    db.methods.host = Host(memory=memory_mb * MIB)
+    db.methods.use_plan(NodePlan(MemoryPlan(memory_mb * MIB, holds_sql=True)))
     await db.methods.open()
     try:
         (outcome,) = await db.run(f"SELECT length(zeroblob({value_mb * MIB}))")

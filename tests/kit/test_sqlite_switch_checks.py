@@ -7,6 +7,7 @@ import os
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,7 @@ from sqlite_clusters import TIMEOUT_S, pages_of
 from sqlite_store import opened
 
 from raftify_ffi import InvalidConfig, Refused
-from raftify_ffi._capacity.plan import DiskPlan
+from raftify_ffi._capacity.plan import AMPLE_PLAN, DiskPlan
 from raftify_ffi._model.store_interface import SwitchRequest
 from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
 from raftify_ffi.kit import SqliteStore
@@ -195,6 +196,15 @@ async def test_the_disk_needs_room_for_the_copies_of_each_member_on_it(
     assert [await fits(19), await fits(21)] == [False, True]
     (tmp_path / "node-2").mkdir()
     assert [await fits(39), await fits(42)] == [False, True]
+
+
+@pytest.mark.usefixtures("sql_statements")
+async def test_the_switch_keeps_the_reserve_that_was_set(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    await write_file(path := tmp_path / "data.db", ["CREATE TABLE t (v)"])
+    limit_free_space(monkeypatch, {tmp_path / "node-1": 10 << 20})
+    assert "free some disk space" in await blocker_of(path, monkeypatch)
+    async with opened(path, plan=replace(AMPLE_PLAN, disk_reserve=1 << 20)) as db:
+        assert await db.methods.check_switch(SwitchRequest(0, tmp_path / "node-1", [1])) == ""
 
 
 def test_the_override_must_be_a_boolean() -> None:

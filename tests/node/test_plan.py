@@ -80,6 +80,12 @@ def test_the_shares_of_the_disk_add_up_to_less_than_the_whole() -> None:
         assert plan.state_quota * 4.1 + plan.reserve < total
 
 
+@pytest.mark.parametrize("members", [2, 3, 7])
+def test_members_on_one_disk_fit_into_it_together(members: int) -> None:
+    plan = DiskPlan(members * 256 * MIB, members)
+    assert members * (sum(plan.shares().values()) - plan.reserve) + plan.reserve < plan.total
+
+
 def test_a_large_disk_keeps_the_defaults_of_earlier_releases() -> None:
     plan = DiskPlan(20 << 30)
     assert (plan.state_quota, plan.max_wal_bytes, plan.reserve) == (4 << 30, 1 << 30, 256 * MIB)

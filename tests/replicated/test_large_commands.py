@@ -13,6 +13,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, Replicated, command, kit
+from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.arguments import MAX_COMMAND_ITEMS
@@ -173,7 +174,7 @@ def test_a_rejected_command_is_not_decoded(monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_without_a_quota_only_a_command_that_exceeds_the_memory_is_rejected() -> None:
     machine = machine_of(Samples(), None)
-    machine.set_memory(256 * MIB)
+    machine.use_plan(NodePlan(MemoryPlan(256 * MIB)))
     machine.size.set_limit(MIB, is_enforced=False)
     commands = call("Samples", "add", rows=[[]] * 100_000), call("Samples", "remove", groups=[[]] * 400_000)
     assert outcomes(machine, *commands) == ["logged", "raftify.too_large"]

@@ -22,6 +22,7 @@ from processes import Process, free_ports, run_command
 from raftify_ffi import ProposalTooLarge, Refused, Replicated, command, kit, query
 from raftify_ffi._apply.query_threads import Query
 from raftify_ffi._capacity import admission
+from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
@@ -74,7 +75,7 @@ def apply(machine: Machine, entry: bytes) -> Any:
 @pytest.fixture
 def machine() -> Machine:
     machine = Machine(Shop())
-    machine.set_memory(256 * MIB)
+    machine.use_plan(NodePlan(MemoryPlan(256 * MIB)))
     machine.apply(machine.first, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
     apply(machine, call("Shop", "fill"))
     return machine

@@ -322,7 +322,7 @@ async def test_a_class_only_warns_until_a_quota_is_set(raft_cluster: RaftCluster
     raft = cluster.leader.raft
     await raft.call(Cache.allocate, "first", size=100_000)
     assert raft.status.quota is not None
-    assert (raft.status.quota.limit, raft.status.quota.enforced) == (MemoryPlan(node_memory()).state_quota, False)
+    assert (raft.status.quota.limit, raft.status.quota.enforced) == (MemoryPlan(node_memory(1)).state_quota, False)
     await raft.set_state_quota(2_000_000)
     with pytest.raises(QuotaExceeded):
         for number in range(2000):

@@ -11,6 +11,7 @@ from typing import Any
 
 from raftify_ffi import Applied, Refused
 from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._capacity.plan import AMPLE_PLAN, NodePlan
 from raftify_ffi._model.prepare import WAIT, Fragment, PrepareBatch, Proposal, Reply
 from raftify_ffi._model.store import placed
 from raftify_ffi._model.store_interface import Batch
@@ -120,8 +121,9 @@ class Alone:
 
 
 @asynccontextmanager
-async def opened(path: Path, **options: Any) -> AsyncIterator[Alone]:
+async def opened(path: Path, plan: NodePlan = AMPLE_PLAN, **options: Any) -> AsyncIterator[Alone]:
     alone = Alone(path, **options)
+    alone.methods.use_plan(plan)
     alone.index = await alone.methods.open()
     try:
         yield alone

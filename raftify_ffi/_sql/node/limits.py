@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Protocol
 
-from ..._capacity.plan import MemoryPlan
+from ..._capacity.plan import DiskPlan, MemoryPlan
 from ..._errors import InvalidConfig, Refused
 from ..._util.threads import start_daemon
 from ..format import HEARTBEAT_INTERVAL_S
@@ -67,12 +67,13 @@ class WriteLimits:
                 value=size,
             )
 
-    def planned(self, plan: MemoryPlan) -> WriteLimits:
+    def planned(self, memory: MemoryPlan, disk: DiskPlan) -> WriteLimits:
         """Fits the default sizes to a node. One write may then use half of the pool."""
-        pool, write = self.max_pool_memory, self.max_write_memory
-        pool = plan.sql_pool if isinstance(pool, PlannedSize) else pool
+        pool, write, wal = self.max_pool_memory, self.max_write_memory, self.max_wal_bytes
+        pool = memory.sql_pool if isinstance(pool, PlannedSize) else pool
         write = min(int(write), pool // 2) if isinstance(write, PlannedSize) else write
-        return replace(self, max_pool_memory=pool, max_write_memory=write)
+        wal = disk.max_wal_bytes if isinstance(wal, PlannedSize) else wal
+        return replace(self, max_pool_memory=pool, max_write_memory=write, max_wal_bytes=wal)
 
     @property
     def heartbeat_timeout(self) -> float:

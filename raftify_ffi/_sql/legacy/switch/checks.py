@@ -9,6 +9,7 @@ import time
 from functools import partial
 from typing import Final
 
+from ...._capacity.plan import NodePlan
 from ...._model.store_interface import SwitchRequest
 from ...._util.escape import escape
 from ...._util.threads import in_thread
@@ -27,8 +28,8 @@ _MAX_PROBLEM_CHARS: Final = 1000
 class SwitchChecks:
     """The checks of a statement-based file, until it is closed or its content is replaced."""
 
-    def __init__(self, settings: StoreSettings) -> None:
-        self._settings, self._path = settings, settings.path
+    def __init__(self, settings: StoreSettings, plan: NodePlan) -> None:
+        self._settings, self._path, self._plan = settings, settings.path, plan
         self._in_use = threading.Lock()
         self._is_stopped = False
         #: The request for which the file was last read, the result, and when to read a damaged file again.
@@ -68,7 +69,7 @@ class SwitchChecks:
                     db.set_progress_handler(lambda: self._is_stopped, _PROGRESS_STEPS)
                     # The slowest check comes first, so that the other results are recent.
                     problem = self._check_file(db, request.log_index) or self._check_schema(db)
-                    return [problem, check_disk(db, self._path, request)]
+                    return [problem, check_disk(db, self._path, request, self._plan)]
             except Exception as error:
                 return [f"{self._path} could not be checked ({error}); fix that, and the node tries again"]
 

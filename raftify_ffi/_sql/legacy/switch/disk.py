@@ -11,13 +11,13 @@ import contextlib
 import sqlite3
 from pathlib import Path
 
-from ...._capacity.host import disk_size, free_disk
-from ...._capacity.plan import DiskPlan
+from ...._capacity.host import free_disk
+from ...._capacity.plan import NodePlan
 from ...._model.quota import format_size
 from ...._model.store_interface import SwitchRequest
 
 
-def check_disk(db: sqlite3.Connection, path: Path, request: SwitchRequest) -> str:
+def check_disk(db: sqlite3.Connection, path: Path, request: SwitchRequest, plan: NodePlan) -> str:
     """Returns what to fix, or an empty string."""
     ((pages,),), ((page_bytes,),) = db.execute("PRAGMA page_count"), db.execute("PRAGMA page_size")
     size, directory = pages * page_bytes, request.directory
@@ -29,7 +29,7 @@ def check_disk(db: sqlite3.Connection, path: Path, request: SwitchRequest) -> st
         needs = [(directory, snapshot_bytes), (file_directory, wal_bytes)]
     for place, needed in needs:
         sharers = sum(_device(directory.with_name(f"node-{member}")) == _device(place) for member in request.members)
-        needed = needed * max(1, sharers) + DiskPlan(disk_size(place)).reserve
+        needed = needed * max(1, sharers) + plan.disk(place).reserve
         if (free := free_disk(place)) is not None and free < needed:
             return (
                 f"the disk of {place} has {format_size(free)} free, and the switch needs {format_size(needed)} for "

@@ -15,8 +15,6 @@ from typing import Final, TypeVar
 
 from ...._apply.applier import MachineStopped
 from ...._apply.faults import LocalFault
-from ...._capacity.host import disk_size
-from ...._capacity.plan import DiskPlan
 from ...._errors import Closed, DiskFull, Refused
 from ...._model.digests import DigestPart, StateDigest
 from ...._model.store_interface import Apply, Batch, Host
@@ -90,13 +88,16 @@ class PageDatabase(OpenDatabase):
 
     @classmethod
     async def open(
-        cls, settings: StoreSettings, watches: Watches, host: Host, convert: Callable[[Database], None] | None
+        cls,
+        settings: StoreSettings,
+        watches: Watches,
+        host: Host,
+        reserve_bytes: int,
+        convert: Callable[[Database], None] | None,
     ) -> PageDatabase:
         """`convert` turns a statement-based file into pages, on a thread."""
         path, max_entry_bytes = settings.path, host.max_proposal_size
         fragment_bytes = min(_FRAGMENT_BYTES, max_entry_bytes // 2)
-        plan = DiskPlan(disk_size(path))
-        reserve_bytes = plan.reserve if host.disk_reserve is None else min(host.disk_reserve, plan.total // 4)
         database = await in_thread(
             partial(Database, path, settings.limits, fragment_bytes, max_entry_bytes, reserve_bytes)
         )

@@ -44,9 +44,12 @@ class DiskKeeper:
     def check(self) -> None:
         """Truncates a write-ahead log that no further write would. It is called once a second."""
         usage = self._report()
-        is_wasteful = usage.is_wal_too_large or (usage.wal_bytes > _SMALL_WAL_BYTES and self._host.is_disk_low())
+        is_wasteful = usage.is_wal_too_large or (usage.wal_bytes > _SMALL_WAL_BYTES and self._is_disk_low())
         if is_wasteful and not self._truncating:
             spawn("truncating the write-ahead log", self._truncate_wal(), self._truncating)
+
+    def _is_disk_low(self) -> bool:
+        return (disk := self._host.disk_status()) is not None and disk.state != "ok"
 
     def _empty_wal(self, truncate: bool = False) -> None:
         if not self.open_snapshots:
