@@ -13,9 +13,9 @@ from urllib.parse import parse_qsl, urlencode
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.creation import BaseDatabaseCreation
 
+from .._temporary_node import TemporaryNode, free_address
 from ._functions import ON_CONNECT
 from ._settings import release_client, setting_name
-from ._temporary_node import TemporaryNode, free_address
 
 
 class TemporaryUrl(str):

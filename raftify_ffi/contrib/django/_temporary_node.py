@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from .... import Config, connect_blocking, run
-from ...._ffi.offline import rebuild
-from ....kit import SqliteStore
+from ... import Config, connect_blocking, run
+from ..._ffi.offline import rebuild
+from ...kit import SqliteStore
 
 #: A `TestCase` is one transaction, and may wait in a debugger.
 _TRANSACTION_TIMEOUT_S: Final = 24 * 3600.0
@@ -30,7 +30,7 @@ _CHILD_SOURCE: Final = f"import sys; sys.path[:] = sys.argv[4:]; from {__name__}
 
 
 def free_address() -> str:
-    from ....testing import free_ports  # it takes long to import
+    from ...testing import free_ports  # it takes long to import
 
     return f"127.0.0.1:{free_ports(1)[0]}"
 
