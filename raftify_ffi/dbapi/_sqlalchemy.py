@@ -1,4 +1,4 @@
-"""The SQLAlchemy dialect `sqlite+raftify`, for sync and asyncio engines. pyproject.toml registers it."""
+"""The SQLAlchemy dialect, for sync and asyncio engines. pyproject.toml registers it as `raftify` and `sqlite+raftify`."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class RaftifyDialect(SQLiteDialect_pysqlite):
         try:
             parse_url(text)
         except sqlite3.ProgrammingError as error:
-            raise exc.ArgumentError(str(error).replace("use raftify:", "use sqlite+raftify:")) from None
+            raise exc.ArgumentError(str(error).replace("use raftify:", f"use {url.drivername}:")) from None
         return [text], {}
 
     def on_connect(self) -> Any:

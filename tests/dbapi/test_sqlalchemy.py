@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator
@@ -251,9 +252,28 @@ def test_migrations_on_sqlite3_are_unchanged(accounts: sa.Engine) -> None:
     engine.dispose()
 
 
-def test_an_invalid_url_fails_when_the_engine_is_created() -> None:
-    with pytest.raises(sa.exc.ArgumentError, match=r"use sqlite\+raftify://HOST:PORT"):
-        sa.create_engine("sqlite+raftify:///data.db")
+@pytest.mark.parametrize("scheme", ["raftify", "sqlite+raftify"])
+def test_an_invalid_url_fails_when_the_engine_is_created(scheme: str) -> None:
+    with pytest.raises(sa.exc.ArgumentError, match=re.escape(f"use {scheme}://HOST:PORT")):
+        sa.create_engine(f"{scheme}:///data.db")
+
+
+async def test_the_url_of_the_other_clients_works_for_engines_and_migrations(addr: str, accounts: sa.Engine) -> None:
+    down, also_down = free_addrs(2)
+    url = f"raftify://{down}?node={also_down}&node={addr}&timeout=60"
+
+    def fail(op: Operations) -> None:
+        rebuild_accounts(op, "b")
+        raise ZeroDivisionError
+
+    migrate(url, add_a := partial(rebuild_accounts, column="a"))
+    with pytest.raises(ZeroDivisionError):
+        migrate(url, add_a, fail)
+    assert columns_of(accounts) == ["a"]
+    engine = create_async_engine(url)
+    async with engine.connect() as connection:
+        assert await connection.scalar(sa.select(Account.balance)) == 5
+    await engine.dispose()
 
 
 def test_concurrent_transfers_keep_their_total_when_the_leader_fails(tmp_path: Path, failure: Failure) -> None:
