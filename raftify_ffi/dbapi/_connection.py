@@ -31,7 +31,7 @@ LEGACY_TRANSACTION_CONTROL: Final = -1
 
 CLOSED: Final = "Cannot operate on a closed database."
 _ISOLATION_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
-_MISSING_FUNCTION: Final = re.compile(r"(?:no such|unknown) (?:function|collation sequence): (.*?)(?:\(\))?$")
+_MISSING_FUNCTION: Final = re.compile(r"(?:no such|unknown) (?:function|collation sequence): (.*?)(?:\(\))?(?:;|$)")
 _GENERIC_ERROR: Final[dict[str, object]] = {"sqlite_errorcode": 1, "sqlite_errorname": "SQLITE_ERROR"}
 
 

@@ -36,6 +36,8 @@ def rejecting_unsupported(cls: C) -> C:
     """Decorates the connection and the cursor. Applications can still add attributes with other names."""
     for name in _NEEDS_LOCAL_CONNECTION:
         reason = "it needs a local SQLite connection; open a node's file with sqlite3 to read it"
+        if name.endswith("load_extension"):
+            reason = "SQL runs on the nodes; load the extension there, with `serve --sql --extension`"
         setattr(cls, name, _Rejected(f"{cls.__name__}.{name} is not supported, because {reason}"))
     for name in _CONNECTION_SETTINGS:
         if name not in vars(cls):
