@@ -146,12 +146,16 @@ class Connection:
         try:
             with sqlite_errors():
                 #: The version of SQLite on the nodes.
-                self.sqlite_version_info = _connect(runner)
+                self.sqlite_version_info = self._wait_for_cluster()
             self.isolation_level = isolation_level
             self.autocommit = autocommit
         except BaseException:
             self.close()
             raise
+
+    def _wait_for_cluster(self) -> tuple[int, ...]:
+        """Returns the cluster's version of SQLite. Django's connections override it, because they already know it."""
+        return _connect(self._runner)
 
     def _check_open(self) -> None:
         if self._closed:
