@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import inspect
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -32,6 +32,8 @@ from .format import read_entry
 from .node.open_database import OpenDatabase, StoreSettings
 from .node.pages import native
 from .node.pages.database import PageDatabase, failing_apply, try_on_connect
+from .node.pages.disk import DiskKeeper
+from .node.pages.file import PageFile
 from .node.pages.reindex import is_at_switch, mark_switch
 from .node.queries import Queries
 from .node.watches import Watches
@@ -81,6 +83,8 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         self._readable: asyncio.Event | None = None
         #: The queries that began before the file changed its mode. They may finish.
         self._earlier_queries: list[Queries] = []
+        #: Exists while a snapshot with pages replaces a statement-based file.
+        self._converting: DiskKeeper | None = None
         self.format, self.requested_format = NEWEST_FORMAT, PREPARED_SQL_FORMAT
         # Tests of the statement-based code keep their nodes from switching.
         if not os.environ.get("RAFTIFY_TEST_SQL_STATEMENTS"):
@@ -118,7 +122,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         self._on_opened(self)
         return self._database.applied_index
 
-    async def _open_pages(self, convert: Callable[[native.Database], None] | None = None) -> None:
+    async def _open_pages(self, convert: Callable[[native.Database], Awaitable[None]] | None = None) -> None:
         self.opened = await PageDatabase.open(self._settings, self.watched, self.host, self._disk_plan.reserve, convert)
 
     async def _reindex_if_at_switch(self) -> None:
@@ -181,7 +185,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
             with self._holding_queries():
                 await self._leave_mode(clear=is_empty)
                 if version == SQL_PAGES_VERSION:
-                    await self._open_pages(None if is_empty else lambda database: database.adopt(index))
+                    await self._open_pages(None if is_empty else lambda file: in_thread(partial(file.adopt, index)))
                 else:
                     await self._open_statements()
             await self._reindex_if_at_switch()
@@ -205,11 +209,20 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
                 stack.enter_context(self._holding_queries())
                 await self._leave_mode(clear=not has_pages)
                 if has_pages:
-                    return await self._open_pages(lambda database: database.restore(chunks))
+                    return await self._open_pages(partial(self._restore_as_pages, chunks))
                 await self._open_statements()
             await self._stop_switch_checks()
             await self._database.restore(chunks)
             self._start_switch_checks()
+
+    async def _restore_as_pages(self, chunks: Iterable[bytes], database: native.Database) -> None:
+        end_old_reads = self._earlier_queries[-1].end_old_reads
+        disk = self._converting = DiskKeeper(PageFile(database), self._path, self.host, end_old_reads)
+        try:
+            await disk.restore(chunks)
+        finally:
+            self._converting = None
+            disk.close()
 
     @contextlib.contextmanager
     def _holding_queries(self) -> Iterator[None]:
@@ -308,3 +321,5 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
     def interrupt(self) -> None:
         if self.opened is not None:
             self.opened.interrupt()
+        if self._converting is not None:
+            self._converting.stop()

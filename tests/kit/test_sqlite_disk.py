@@ -19,7 +19,7 @@ from polling import until
 from skips import need, not_applicable
 from sqlite_store import TIME, Alone, copied, opened
 
-from raftify_ffi import QuotaExceeded, Raft, Refused, connect_blocking
+from raftify_ffi import Closed, DiskFull, QuotaExceeded, Raft, Refused, connect_blocking
 from raftify_ffi._capacity.host import disk_size
 from raftify_ffi._capacity.plan import MIB, DiskPlan
 from raftify_ffi._model.prepare import WAIT, DiskRoom, PrepareBatch, Proposal
@@ -243,6 +243,31 @@ async def test_a_store_on_a_full_disk_waits_for_room(
         await waiting
         await until(lambda: rooms[-1] is None)
         assert db.rows() == leader.rows()
+
+
+@pytest.mark.parametrize(("size", "free"), [(40_000, 0), (6 * MIB, 4 * MIB)], ids=["small", "large"])
+@pytest.mark.parametrize("stops", [False, True], ids=["gets room", "stops"])
+async def test_a_restore_from_statements_to_pages_waits_for_room(
+    tmp_path: Path, disks: list[Path], monkeypatch: pytest.MonkeyPatch, size: int, free: int, stops: bool
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+        async with opened(disks[0] / "data.db") as older:
+            await older.run(CREATE)
+            before = older.rows()
+    async with opened(tmp_path / "data.db") as leader, reporting(disks[0]) as (db, rooms):
+        await leader.run(CREATE, insert(size))
+        filler = leave_free(disks[0], free)
+        waiting = asyncio.create_task(db.methods.restore_chunks(await copied(leader)))
+        assert "free some" in await until_paused(rooms)
+        if stops:
+            db.methods.interrupt()
+            with pytest.raises((Closed, DiskFull)):
+                await waiting
+        filler.unlink()
+        if not stops:
+            await waiting
+        assert rooms[-1] is None and db.rows() == (before if stops else leader.rows())
 
 
 async def test_the_wal_takes_over_the_space_of_the_fragments(tmp_path: Path, disks: list[Path]) -> None:

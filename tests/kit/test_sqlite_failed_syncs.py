@@ -16,7 +16,7 @@ from sqlite_clusters import TIMEOUT_S
 
 from raftify_ffi import RaftError, Role, StorageError
 from raftify_ffi._sql.legacy import checkpoints, syncs
-from raftify_ffi._sql.node.pages import database, native
+from raftify_ffi._sql.node.pages import disk, native
 from raftify_ffi.kit import SqliteStore
 
 
@@ -28,7 +28,7 @@ async def test_an_idle_node_stops_once_its_database_has_failed(tmp_path: Path, m
     def check(_database: object) -> None:
         raise StorageError("a sync has failed")
 
-    monkeypatch.setattr(database, "_CHECK_INTERVAL_S", 0.01)
+    monkeypatch.setattr(disk, "_CHECK_INTERVAL_S", 0.01)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
         await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
         monkeypatch.setattr(native.Database, "check", check)

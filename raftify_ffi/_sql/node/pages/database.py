@@ -9,7 +9,6 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from itertools import chain
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -43,7 +42,6 @@ _FRAGMENT_BYTES: Final = 1 << 20
 _CHUNK_BYTES: Final = 4 << 20
 #: Commands wait while the pages of one slice are hashed.
 _SLICE_PAGES: Final = 512
-_CHECK_INTERVAL_S: Final = 1.0
 #: The first byte of a digest's cursor, which is followed by a page number.
 _CURSOR_PREFIX: Final = b"P"
 
@@ -65,7 +63,6 @@ class PageDatabase(OpenDatabase):
 
         super().__init__(Queries(connect, lambda: file.changed_at, limits, self.watchdog, file.workers), watches)
         self._disk = DiskKeeper(file, settings.path, self._host_for("disk", host), self.queries.end_old_reads)
-        self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
 
     def _host_for(self, part: str, host: Host) -> Host:
         """Gives a part of the store its own share of the node's one notice."""
@@ -76,16 +73,6 @@ class PageDatabase(OpenDatabase):
 
         return host._replace(set_notice=set_notice)
 
-    def _check(self) -> None:
-        """Stops the node after a failed checkpoint, which an idle node would not notice otherwise."""
-        try:
-            self.file.database.check()
-            self._disk.check()
-        except Exception as error:
-            self._on_damage(error)
-        else:
-            self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
-
     @classmethod
     async def open(
         cls,
@@ -93,9 +80,9 @@ class PageDatabase(OpenDatabase):
         watches: Watches,
         host: Host,
         reserve_bytes: int,
-        convert: Callable[[Database], None] | None,
+        convert: Callable[[Database], Awaitable[None]] | None,
     ) -> PageDatabase:
-        """`convert` turns a statement-based file into pages, on a thread."""
+        """`convert` turns a statement-based file into pages."""
         path, max_entry_bytes = settings.path, host.max_proposal_size
         fragment_bytes = min(_FRAGMENT_BYTES, max_entry_bytes // 2)
         database = await in_thread(
@@ -105,7 +92,7 @@ class PageDatabase(OpenDatabase):
             if database.backup is not None:
                 host.warn(f"{path} was damaged, so the node rebuilds it; the old file is {database.backup}")
             if convert is not None:
-                await in_thread(partial(convert, database))
+                await convert(database)
             return cls(PageFile(database), settings, watches, host)
 
     async def reindex(self) -> list[str]:
@@ -191,13 +178,10 @@ class PageDatabase(OpenDatabase):
 
     async def _replace_content(self, chunks: Iterable[bytes]) -> None:
         await self.leader.discard()
-        head = await in_thread(partial(next, chunks := iter(chunks), b""))
-        await self._disk.write(partial(self.file.database.require_room_to_restore, head[:100]))
-        await self.file.workers.write(partial(self.file.restore, chain([head], chunks)))
+        await self._disk.restore(chunks)
 
     async def _close_file(self) -> None:
-        self._next_check.cancel()
-        self._disk.stop()
+        self._disk.close()
         await in_thread(partial(self.file.close, self._writer.close))
 
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -14,11 +15,13 @@ from ...._model.background import spawn
 from ...._model.prepare import DiskRoom
 from ...._model.store_interface import Host
 from ...._util.escape import escape
+from ...._util.threads import in_thread
 from .file import PageFile
 from .native import DiskUsage, Snapshot
 
 T = TypeVar("T")
 
+_CHECK_INTERVAL_S: Final = 1.0
 _RETRY_DELAY_S: Final = 0.25
 _SNAPSHOT_POLL_INTERVAL_S: Final = 0.02
 #: Truncating a smaller write-ahead log is not worth a sync.
@@ -40,10 +43,16 @@ class DiskKeeper:
         self._notice = ""
         self._truncating: set[asyncio.Task[None]] = set()
         file.database.wait_if_full(True)
+        self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
 
-    def check(self) -> None:
-        """Truncates a write-ahead log that no further write would. It is called once a second."""
-        usage = self._report()
+    def _check(self) -> None:
+        """Does what an idle node would miss: notices a failed checkpoint, and truncates the write-ahead log."""
+        try:
+            self._file.database.check()
+            usage = self._report()
+        except Exception as error:
+            return self._host.fail(error)
+        self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
         is_wasteful = usage.is_wal_too_large or (usage.wal_bytes > _SMALL_WAL_BYTES and self._is_disk_low())
         if is_wasteful and not self._truncating:
             spawn("truncating the write-ahead log", self._truncate_wal(), self._truncating)
@@ -88,6 +97,12 @@ class DiskKeeper:
             if self._room is not None:
                 self._report()
 
+    async def restore(self, chunks: Iterable[bytes]) -> None:
+        """Replaces the file's contents with a snapshot, once there is room for it."""
+        head = await in_thread(partial(next, chunks := iter(chunks), b""))
+        await self.write(partial(self._file.database.require_room_to_restore, head[:100]))
+        await self._file.workers.write(partial(self._file.restore, chain([head], chunks)))
+
     def _with_checkpoints(self, work: Callable[[], T]) -> T:
         if self._file.database.is_checkpoint_overdue:
             self._empty_wal()
@@ -117,6 +132,10 @@ class DiskKeeper:
             room = self._room_above(
                 self._reserve_bytes * 9 // 8 + usage.file_bytes, self._reserve_bytes * 5 // 8, reason
             )
+        self._tell_node(room, notice)
+        return usage
+
+    def _tell_node(self, room: DiskRoom | None, notice: str) -> None:
         if room != self._room:
             self._room = room
             self._host.set_disk_room(room)
@@ -125,7 +144,6 @@ class DiskKeeper:
             self._host.set_notice(notice)
             if notice:
                 self._host.warn(notice)
-        return usage
 
     def _room_above(self, growth_floor: int, freeing_floor: int, reason: str) -> DiskRoom | None:
         if (free := free_disk(self._path)) is None:
@@ -136,9 +154,15 @@ class DiskKeeper:
         """Ends all waits for room."""
         if not self._is_stopping:
             self._is_stopping = True
+            self._next_check.cancel()
             self._file.database.wait_if_full(False)
             for task in self._truncating:
                 task.cancel()
+
+    def close(self) -> None:
+        """Also takes back what it has told the node."""
+        self.stop()
+        self._tell_node(None, "")
 
 
 def rounded_room(size: int) -> int:
