@@ -252,8 +252,8 @@ class Outbox:
         self._loop.call_soon(_fail, waiter, error)
 
     def _submit(self, tokens: range, commands: Sequence[bytes], timeout_ms: int, can_split: bool) -> bool:
-        """Returns False, and submits nothing, if the commands should be split. A node copies those of one call into
-        one buffer, which stays in memory as a whole even if the node has room for only one of them.
+        """Returns False, and submits nothing, if the commands should be split. A node copies all commands of a call
+        into one buffer, which stays in memory as a whole even if the node has room for only one of them.
         """
         count = len(commands)
         sizes = array("Q", map(len, commands))

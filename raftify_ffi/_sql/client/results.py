@@ -93,7 +93,7 @@ class Spool:
 
 
 class SpooledRows:
-    """A complete result that is decoded one batch at a time. Its attributes are those of `Rows`."""
+    """A complete result that is decoded one batch at a time. It has the same attributes as `Rows`."""
 
     def __init__(self, spool: Spool, last: Rows, decode: Callable[[bytes], Rows]) -> None:
         self._spool, self._last, self._decode = spool, last, decode
