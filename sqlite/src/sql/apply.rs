@@ -25,7 +25,7 @@ fn read_note(note: &[u8]) -> Result<(u64, Vec<&str>)> {
     Ok((pages, (0..note.array()?).map(|_| note.text()).collect::<Result<_>>()?))
 }
 
-/// Returns how many pages an entry changes at most. A fragment changes none by itself.
+/// Returns how many pages an entry changes at most. A fragment is only staged, so it changes none.
 fn pages_of(entry: &[u8]) -> Option<u64> {
     let mut note = Decoder(storage::outcome(entry).ok()?.note);
     note.array().and_then(|_| note.unsigned()).ok()

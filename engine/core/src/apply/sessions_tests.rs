@@ -152,7 +152,7 @@ fn results_are_let_go_of_oldest_first_and_verdicts_stay_as_they_were() {
     sessions.record_result(19, (10, 7), Some(&Ok(vec![7; large])));
     sessions.close(20, 10);
     assert_eq!((sessions.commands, sessions.used.len()), (0, 0));
-    assert_eq!(sessions.results, ResultIndex::default(), "a session leaves its results to nobody");
+    assert_eq!(sessions.results, ResultIndex::default(), "a closed session's results are dropped");
 }
 
 #[test]

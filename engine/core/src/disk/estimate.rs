@@ -9,7 +9,7 @@ use crate::types::disk::{DiskUsage, Reserve, Room};
 #[derive(Clone, Copy)]
 pub(crate) struct SnapshotWork {
     pub is_running: bool,
-    /// Whether the node takes snapshots by itself. If not, it keeps no room for one.
+    /// Whether the node takes automatic snapshots. If not, it keeps no room for one.
     pub is_automatic: bool,
     /// Whether an automatic snapshot could begin now.
     pub may_begin: bool,

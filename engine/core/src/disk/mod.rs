@@ -10,7 +10,7 @@
 //!
 //! Invariants:
 //! - Every accepted entry counts against the room until a measurement includes it.
-//! - A shortage that the node is about to end by itself delays commands, and does not fail them.
+//! - If the node is about to free enough space, commands are delayed instead of rejected.
 //! - Without a measurement, there is always room.
 
 pub(crate) mod admission;
@@ -379,7 +379,7 @@ impl Disk {
         let effect = match state {
             DiskState::Ok | DiskState::Low => return None,
             DiskState::Short => "has no room for more data",
-            DiskState::Paused => "is paused, and catches up by itself once there is room",
+            DiskState::Paused => "is paused, and catches up automatically once there is room",
         };
         let is_limit = |store: &&DiskRoom| match self.reported(store.room) {
             Room { for_freeing: 0, .. } => true,

@@ -1,8 +1,8 @@
 //! The queries that are ready for the application. Each client has its own queue, and the clients take turns. So a
 //! client with many queries, or with unread replies, delays mostly itself.
 //!
-//! A client's stale queries count as those of a second client. They fetch the rest of large SQL results, which its other
-//! queries may be waiting for in the application.
+//! A client's stale queries have a queue of their own. They fetch the rest of large SQL results, whose memory its
+//! other queries may be waiting for in the application.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -11,7 +11,7 @@ use crate::types::machine_version::MachineVersion;
 /// Identifies a pending request. The caller chooses it, and the completion carries it.
 pub type Token = u64;
 
-/// Tokens from this value up are internal to the node, such as those of clients' calls. Application tokens are below it.
+/// The node uses the tokens from this value up itself, for example for clients' calls. Application tokens are below it.
 pub const FIRST_INTERNAL_TOKEN: Token = 1 << 63;
 
 /// The maximum number of changes in one membership request. Planning takes time quadratic in their number.

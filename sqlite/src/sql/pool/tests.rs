@@ -177,7 +177,7 @@ impl Model {
         self.check_progress();
     }
 
-    /// A call may wait only for something that ends by itself. An admitted one may wait only for memory that is leaving.
+    /// A call may wait only for work that is certain to end. An admitted one may wait only for memory that is being freed.
     fn check_progress(&self) {
         let is_leaving = |one: &Connection| one.must_stop || (!one.is_running && one.result > 0);
         let will_end = |one: &Connection| is_leaving(one) || (one.is_large && one.waits_for.is_none());

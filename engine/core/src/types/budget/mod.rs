@@ -7,7 +7,7 @@
 //! | `uncommitted` | The commands that are not yet committed, or not yet on this node's disk | `max_uncommitted_size` |
 //! | `replies` | The results that clients have not read ([`replies`]) | `max_reply_bytes` |
 //!
-//! A command is in several shares at once, and counts once towards the total. The total also counts the frames that
+//! A command can be in several shares, but counts only once towards the total. The total also counts the frames that
 //! are being read from peers, the copies that the state machine gets, and entries that the log cache has no room for.
 //!
 //! The total is checked only where bytes enter the node, so nothing is read first and dropped later for its sake. The
