@@ -13,6 +13,8 @@ NOT_PREPARED: Final = "raftify.sql_not_prepared"
 QUERY_WRITES: Final = "raftify.sql_changes"
 #: The error code for a batch of a result that the node does not have. The client repeats the query.
 CURSOR_LOST: Final = "raftify.sql_cursor_lost"
+#: The error code for a query that the node has sent back instead of letting it wait. The client retries it.
+NODE_BUSY: Final = "raftify.sql_node_busy"
 #: How the refusal of a malformed query begins, in older releases too.
 NO_QUERY: Final = "that is no query for an SqliteStore"
 

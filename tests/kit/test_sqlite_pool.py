@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import pickle
 import threading
 import tracemalloc
@@ -19,6 +20,7 @@ from sqlite_store import Alone, opened
 
 from raftify_ffi import InvalidConfig, RaftServiceClient, Refused
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
+from raftify_ffi._sql.errors import NODE_BUSY
 from raftify_ffi._sql.format import (
     ID_BYTES,
     Fetch,
@@ -30,6 +32,7 @@ from raftify_ffi._sql.format import (
     write_query,
     write_session_query,
 )
+from raftify_ffi._sql.node import backlog
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
@@ -201,18 +204,47 @@ async def test_a_client_does_not_repeat_the_query_on_another_node(raft_cluster: 
     assert len(runs) == 1 and raised.value.code == "sqlite3.OperationalError" and not raised.value.retryable
 
 
-async def test_a_clients_waiting_queries_do_not_block_its_cursors(raft_cluster: RaftClusters, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("clients", "queries", "level"),
+    [(1, 80, "linearizable"), (1, 80, "stale"), pytest.param(40, 30, "linearizable", marks=pytest.mark.deep)],
+)
+async def test_waiting_queries_do_not_block_cursors(
+    raft_cluster: RaftClusters, tmp_path: Path, clients: int, queries: int, level: Any
+) -> None:
+    """A node runs 64 queries of one connection at a time, and 1,024 in all."""
     cluster = await raft_cluster(
         lambda _: SqliteStore(tmp_path / "data.db", max_pool_memory=POOL, idle_timeout=3600), nodes=1
     )
 
-    async def count() -> int:
-        return len(
-            await SqliteStore.on(client).query(f"{NUMBERS.format(2)} SELECT zeroblob(6e5) FROM n", timeout=TIMEOUT_S)
-        )
+    async def count(client: RaftServiceClient) -> int:
+        sql = f"{NUMBERS.format(2)} SELECT zeroblob(6e5) FROM n"
+        return len(await SqliteStore.on(client).query(sql, level=level, timeout=5 * TIMEOUT_S))
 
-    async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
-        assert await asyncio.gather(*(count() for _ in range(80))) == [2] * 80
+    async def burst() -> list[int]:
+        async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
+            return await asyncio.gather(*(count(client) for _ in range(queries)))
+
+    await SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE t (a)", timeout=TIMEOUT_S)
+    assert await asyncio.gather(*(burst() for _ in range(clients))) == [[2] * queries] * clients
+
+
+async def test_a_stalled_transfer_sends_back_the_newest_queries_but_none_of_an_older_client(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backlog, "_MAX_KEPT_QUERIES", 1)
+    async with opened(tmp_path / "data.db", idle_timeout=3600) as db:
+
+        def ask(sql: str, header: RequestHeader | None) -> asyncio.Task[bytes]:
+            query = write_session_query(os.urandom(ID_BYTES), sql, (), TIMEOUT_S, header=header)
+            return asyncio.ensure_future(db.methods.query(query))
+
+        assert split_batch(await ask(f"{NUMBERS.format(9)} SELECT i FROM n", RequestHeader(1)))[0]
+        threads = db.methods.opened.queries._threads = asyncio.Semaphore(0)
+        kept, older, newest = (ask("SELECT 1", header) for header in (RequestHeader(MIB), None, RequestHeader(MIB)))
+        with pytest.raises(Refused) as caught:
+            await newest
+        threads.release()
+        assert caught.value.code == NODE_BUSY and await kept == await older
 
 
 @pytest.mark.parametrize(

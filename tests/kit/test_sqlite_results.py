@@ -23,7 +23,7 @@ from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
 from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused, StorageError
 from raftify_ffi._client.caller import caller_of
 from raftify_ffi._sql import format
-from raftify_ffi._sql.client import attempts, query_window, results, write_gate
+from raftify_ffi._sql.client import attempts, results, write_gate
 from raftify_ffi._sql.client import queries as client_queries
 from raftify_ffi._sql.errors import CURSOR_LOST
 from raftify_ffi._sql.format import Fetch, Request, RequestHeader, read_fetch, split_batch, write_fetch
@@ -359,40 +359,6 @@ async def test_more_transfers_than_a_node_keeps_all_finish(site: Site, monkeypat
     monkeypatch.setattr(queries, "_MAX_READ_TRANSACTIONS", 2)
     monkeypatch.setattr(attempts, "BATCH_BYTES", 150)
     assert await asyncio.gather(*(site.db.query("SELECT * FROM t") for _ in range(8))) == [ROWS] * 8
-
-
-async def test_new_queries_never_crowd_out_the_requests_for_batches(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The node below has room for one cursor, and takes three requests at a time."""
-    monkeypatch.setattr(query_window, "_MAX_SENT_QUERIES", 2)
-    monkeypatch.setattr(attempts, "BATCH_BYTES", 150)
-    caller, slots, cursor = caller_of(site.client), asyncio.Semaphore(3), asyncio.Lock()
-
-    async def ask(*arguments: Any) -> Any:
-        async with slots:
-            await cursor.acquire()
-            try:
-                return await type(caller).ask(caller, *arguments)
-            except asyncio.CancelledError:
-                cursor.release()
-                raise
-
-    async def fetch(_: Fetch, send: Send) -> bytes:
-        async with slots:
-            reply = await send()
-        if split_batch(reply)[0] is None:
-            cursor.release()
-        return reply
-
-    caller.ask = ask
-    intercept_fetches(site.client, fetch)
-    tasks = [asyncio.create_task(site.db.query("SELECT * FROM t")) for _ in range(12)]
-    await tasks[0]
-    for task in tasks[7:9]:
-        task.cancel()
-    assert await asyncio.gather(*tasks[:7], *tasks[9:]) == [ROWS] * 10
-    assert query_window.window_of(caller)._sent == 0
 
 
 async def test_a_full_write_ahead_log_ends_a_transfer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -10,14 +10,13 @@ import asyncio
 import os
 import random
 import time
-from functools import partial
 from typing import Any, Final
 
 from ..._client.caller import Caller
 from ..._errors import RaftTimeout, Refused
 from ..._model.quota import format_size
 from ..._model.wrong_cluster import check_cluster_kind
-from ..errors import CURSOR_LOST, NO_QUERY
+from ..errors import CURSOR_LOST, NO_QUERY, NODE_BUSY
 from ..format import (
     ID_BYTES,
     BatchHeader,
@@ -31,11 +30,13 @@ from ..format import (
     write_session_query,
 )
 from .attempts import RETRY_DELAY_S, request_header, start_cancel
-from .query_window import window_of
 from .results import Result, Spool
 from .write_gate import remaining
 
 _MAX_RETRY_DELAY_S: Final = 1.0
+#: The limits of the random delay after a busy node has sent a query back. They are long, because many others retry too.
+_FIRST_BUSY_DELAY_S: Final = 0.25
+_MAX_BUSY_DELAY_S: Final = 2.0
 
 
 async def run_query(
@@ -80,15 +81,14 @@ class QueryTransfer:
 
     async def receive(self, query: bytes) -> bytes:
         """Fills the spool, and returns the last batch."""
-        header, window = None, window_of(self._caller)
+        header = None
         try:
             while True:
-                header, answer = split_batch(await window.send(partial(self._first_batch, query), self._time_left))
+                header, answer = split_batch(await self._first_batch(query))
                 if header is None:
                     return answer
-                with window.transfer():
-                    if (last := await self._later_batches(header, answer)) is not None:
-                        return last
+                if (last := await self._later_batches(header, answer)) is not None:
+                    return last
                 await self._start_again()
         except BaseException as error:
             self.spool.discard()
@@ -103,10 +103,25 @@ class QueryTransfer:
         return remaining(self._limit, self._started)
 
     async def _first_batch(self, query: bytes) -> bytes:
-        limit = self._time_left()
-        if self._is_stale:
-            return await self._caller.ask_stale(query, limit)
-        return (await self._caller.ask(query, None, limit)).data
+        """Sends the query, and again whenever a busy node sends it back."""
+        max_delay = 0.0
+        while True:
+            limit = self._time_left()
+            try:
+                if self._is_stale:
+                    return await self._caller.ask_stale(query, limit)
+                return (await self._caller.ask(query, None, limit)).data
+            except RaftTimeout as error:
+                if max_delay:
+                    raise _busy_timeout() from error
+                raise
+            except Refused as error:
+                if error.code != NODE_BUSY:
+                    raise
+            max_delay, limit = min(2 * max_delay or _FIRST_BUSY_DELAY_S, _MAX_BUSY_DELAY_S), self._time_left()
+            await asyncio.sleep(random.uniform(0, max_delay if limit is None else min(max_delay, limit)))
+            if self._time_left() == 0:
+                raise _busy_timeout()
 
     async def _later_batches(self, header: BatchHeader | None, answer: bytes) -> bytes | None:
         """Returns the last batch, or None if the cursor is lost."""
@@ -149,3 +164,11 @@ class QueryTransfer:
             f"the result was not complete at the deadline: {format_size(self._received_bytes)} had arrived{repeats}; "
             "ask for less at a time, or raise the timeout (statement_timeout for a connection)"
         )
+
+
+def _busy_timeout() -> RaftTimeout:
+    return RaftTimeout(
+        "the query timed out, because the node is busy with large results; send fewer queries at a time, or pass a "
+        "larger timeout=",
+        committed=False,
+    )

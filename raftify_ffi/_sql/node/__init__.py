@@ -2,4 +2,5 @@
 
 - `open_database.py` is the interface of both. `write_lock.py` orders the leader's writers, and `limits.py` limits them.
 - `queries.py` schedules queries, `watches.py` finds the watched ones that a write affects, and `workers.py` has threads.
+- `transfers.py` sends results in batches, and `backlog.py` keeps waiting queries from blocking them.
 """

@@ -31,6 +31,7 @@ from ..._errors import Refused
 from ..._util.threads import tell
 from ..errors import sql_error, stale_snapshot
 from ..format import CANCEL_PREFIX, ID_BYTES, Fetch, RequestHeader, SessionQuery, read_fetch, read_query
+from .backlog import Backlog
 from .limits import Watchdog, WriteLimits
 from .transfers import Transfer, cursor_lost
 from .workers import Workers
@@ -141,6 +142,7 @@ class Queries:
         self._workers = workers
         self._threads = asyncio.Semaphore(_MAX_THREADS)
         self._slow_threads = asyncio.Semaphore(_MAX_THREADS)
+        self._backlog = Backlog(self._longest_pause)
         #: The queries whose callers have left, and whose SQL has not stopped yet.
         self._abandoned: set[asyncio.Task[bytes]] = set()
         self._loop_reader: Reader | None = None
@@ -201,7 +203,8 @@ class Queries:
         @contextlib.asynccontextmanager
         async def using(threads: asyncio.Semaphore) -> AsyncIterator[None]:
             nonlocal is_cancelled
-            await threads.acquire()
+            # The clients of older releases send no header, and do not retry.
+            await (self._backlog.acquire(threads) if query.header and threads.locked() else threads.acquire())
             try:
                 yield
             except asyncio.CancelledError:
@@ -318,6 +321,11 @@ class Queries:
             self._abandoned.add(running)
             raise
         return running.result()
+
+    def _longest_pause(self) -> float:
+        """Returns the most seconds that any transfer has been waiting for the request for its next batch."""
+        expiries = (timer.when() for reader, timer in self._transactions.values() if reader.transfer is not None)
+        return self._loop.time() + self._limits.idle_timeout - next(expiries, math.inf)
 
     def _fetched(self, id: bytes, reader: Reader, running: asyncio.Task[bytes]) -> None:
         self._forget(running)
