@@ -51,6 +51,8 @@ class PrepareBatch(NamedTuple):
     draining: bool = False
     #: The room that the leader and a majority have, or None if it is unknown.
     disk: DiskRoom | None = None
+    #: Whether this is the first batch since a change of leader has rolled back an open transaction. It is only a hint.
+    interrupted: bool = False
 
 
 class Reply(NamedTuple):

@@ -26,13 +26,10 @@ _LOST: Final = (
     f"{ROLLED_BACK} its commit did not reach the log;",
     "the write was rolled back, because it was interrupted",
 )
+#: How a leader says that it has given the write lock to another writer.
+_PREEMPTED: Final = (f"{ROLLED_BACK} it was idle", f"{ROLLED_BACK} its client sent no heartbeat")
 #: The refusals that the transaction's own SQL has not caused.
-_TRANSIENT: Final = (
-    *_LOST,
-    f"{ROLLED_BACK} it was idle",
-    f"{ROLLED_BACK} its client sent no heartbeat",
-    "database is locked",
-)
+_TRANSIENT: Final = (*_LOST, *_PREEMPTED, "database is locked")
 
 
 def sql_error(message: str, kind: str = "OperationalError", **facts: Any) -> Refused:
@@ -75,6 +72,11 @@ def _starts_with(error: BaseException, prefixes: tuple[str, ...]) -> bool:
 def was_lost(error: BaseException) -> bool:
     """Returns whether an error proves that a change of leader has rolled the transaction back."""
     return _starts_with(error, _LOST)
+
+
+def may_replay(error: BaseException) -> bool:
+    """Returns whether an error proves a rollback that the client may undo, by replaying the transaction."""
+    return was_lost(error) or _starts_with(error, _PREEMPTED)
 
 
 def mark_retryable(error: RaftError) -> None:

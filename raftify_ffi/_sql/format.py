@@ -59,8 +59,8 @@ ID_BYTES: Final = 16
 #: Starts the reply to a `BEGIN` that has asked for a token. The token and the answer follow.
 TOKEN_PREFIX: Final = b"\xc1K"
 TOKEN_BYTES: Final = 8
-#: How often the client of an open transaction tells the leader that it is alive.
-HEARTBEAT_INTERVAL_S: Final = 1.0
+#: The longest interval at which the client of an open transaction tells the leader that it is alive, in any release.
+MAX_HEARTBEAT_INTERVAL_S: Final = 1.0
 
 #: The library's own table, which holds the applied index in a database that replicates statements.
 OWN_TABLE: Final = "_raftify"
@@ -138,7 +138,7 @@ class BatchHeader(msgspec.Struct):
 
 
 class RequestHeader(msgspec.Struct, omit_defaults=True):
-    """How a client wants to receive a result. Releases up to 0.3.0 neither write nor read it."""
+    """The options of a request, such as how to send its result. Releases up to 0.3.0 neither write nor read it."""
 
     #: A node sends no more than `BATCH_BYTES`, whatever this asks for.
     batch_bytes: Annotated[int, msgspec.Meta(ge=1)]
@@ -146,6 +146,10 @@ class RequestHeader(msgspec.Struct, omit_defaults=True):
     after: BatchHeader | None = None
     #: In a heartbeat, says that the application has read rows of a large result since the last one, so it is not idle.
     is_reading: bool = False
+    #: In a heartbeat, says that other writers wait in the client itself, where the leader cannot see them.
+    has_waiters: bool = False
+    #: In `BEGIN`, says that it replays a transaction that a change of leader has interrupted.
+    is_replay: bool = False
 
 
 class Request(msgspec.Struct, array_like=True):

@@ -1,4 +1,4 @@
-"""A transaction is replayed after a change of leader, if and only if its caller cannot notice."""
+"""A transaction that has lost the write lock is replayed, if and only if its caller cannot notice."""
 
 from __future__ import annotations
 
@@ -20,11 +20,13 @@ from leader_failures import Failure
 from polling import until
 from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, rows_of, session_of
 
-from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused
+from raftify_ffi import Closed, LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._client.caller import caller_of
 from raftify_ffi._sql.client import attempts, replay
+from raftify_ffi._sql.client.transactions import abort
 from raftify_ffi._sql.format import Action, Request, write_request
 from raftify_ffi._sql.node import write_lock
+from raftify_ffi._util.cancel_scope import cancel_all
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
@@ -49,6 +51,10 @@ class Site:
         await self.leader.discard()
         for sql in writes:
             await self.other.execute(sql, timeout=TIMEOUT_S)
+
+    async def interrupt(self, reason: str = "the leader changed") -> None:
+        """Ends the open transaction on the thread that serves its heartbeats."""
+        await self.leader._file.workers.write(partial(self.leader._abort, reason))
 
 
 @pytest.fixture
@@ -293,6 +299,115 @@ async def test_an_implicit_begin_carries_a_quick_first_statement(
     assert await site.db.query("SELECT * FROM t") == [(1, 0), (2, 0), (3, 7)]
 
 
+# ---- replays between calls -------------------------------------------------------------------------------------------
+
+
+async def replaying(site: Site, monkeypatch: pytest.MonkeyPatch) -> tuple[Any, asyncio.Event]:
+    """Returns a transaction whose replay has begun without a call, and an event that lets it continue."""
+    monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", 0.005)
+    tx, is_replaying, proceed = await site.db.begin(), asyncio.Event(), asyncio.Event()
+    await tx.execute("UPDATE t SET v = v + 1 RETURNING v")
+
+    async def network(request: Request, send: Send) -> bytes:
+        if request.action is Action.RUN:
+            is_replaying.set()
+            await proceed.wait()
+        return await send()
+
+    intercept(site.client, network)
+    await site.interrupt()
+    await is_replaying.wait()
+    return tx, proceed
+
+
+async def test_a_call_waits_for_the_replay_that_is_running(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    tx, proceed = await replaying(site, monkeypatch)
+    calls = asyncio.gather(tx.execute("UPDATE t SET v = v * 10 RETURNING v"), tx.commit())
+    await site.interrupt()  # the replay is lost too
+    proceed.set()
+    assert await calls == [[(10,)], None]
+    assert await site.db.query("SELECT v FROM t") == [(10,)]
+
+
+@pytest.mark.parametrize("how", ["rollback", "cancel", "deadline", "abort", "operator"])
+async def test_a_replay_between_calls_ends_with_its_transaction(
+    site: Site, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    tx, proceed = await replaying(site, monkeypatch)
+    if how == "cancel":
+        call = asyncio.create_task(tx.execute("SELECT 1"))
+        await until(tx._one_at_a_time.locked)
+        await cancel_all([call])
+    elif how == "deadline":
+        with pytest.raises(Refused, match=r"leader changed.*before the deadline") as late:
+            await tx.commit(timeout=0.01)
+        assert late.value.retryable and late.value.committed is False
+    elif how == "operator":
+        await site.interrupt("an operator has ended it")
+        proceed.set()
+        with pytest.raises(Refused, match="because an operator") as ended:
+            await tx.commit()
+        assert not ended.value.retryable
+    else:
+        await (tx.rollback() if how == "rollback" else abort(tx))
+    with pytest.raises(Refused):
+        await tx.commit()
+    assert not tx.active and site.leader._open is None and not site.db._calls.gate._admitted
+    assert await site.db.execute("SELECT v FROM t") == [(0,)]
+
+
+async def test_a_replay_that_fails_between_calls_releases_the_lock_and_fails_the_next_call(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", 0.005)
+    tx = await site.db.begin()
+    await tx.query("SELECT random()")
+    await site.interrupt()
+    await until(lambda: tx._replay and tx._replay[0].done())
+    await site.db.execute("UPDATE t SET v = 1")
+    with pytest.raises(Refused, match=r"leader changed.*different result") as lost:
+        await tx.execute("SELECT 1")
+    assert lost.value.retryable and not tx.active
+
+
+async def test_closing_the_client_ends_a_replay(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    tx, proceed = await replaying(site, monkeypatch)
+    await site.client.close()
+    proceed.set()
+    with pytest.raises(Closed):
+        await tx.commit()
+
+
+async def test_a_transaction_that_an_operator_has_ended_is_not_replayed_on_the_next_leader(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", 0.005)
+    tx = await site.db.begin()
+    await site.interrupt("an operator has ended it")
+    await tx._attempt._heartbeats
+    site.leader._ended.clear()
+    with pytest.raises(Refused, match="because an operator"):
+        await tx.commit()
+
+
+async def test_a_heartbeat_that_follows_the_commit_starts_no_replay(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", 0.005)
+
+    async def network(request: Request, send: Send) -> bytes:
+        reply = await send()
+        if request.action is Action.COMMIT:
+            await until(lambda: tx._attempt.loss)
+        return reply
+
+    intercept(site.client, network)
+    async with site.db.begin() as tx:
+        await tx.execute("UPDATE t SET v = v + 1")
+    assert tx._replay is None and not site.db._calls.gate._admitted
+    assert await site.db.execute("SELECT v FROM t") == [(1,)]
+
+
 # ---- a cluster, compared with `sqlite3` ------------------------------------------------------------------------------
 
 STATEMENTS = [
@@ -340,7 +455,8 @@ def check_serial_order(runs: list[Run], path: Path) -> None:
 async def test_transactions_stay_strictly_serializable_while_leaders_change(
     raft_cluster: RaftClusters, tmp_path: Path, seed: int, failure: Failure
 ) -> None:
-    """Even seeds have one writer, which must see no error. Odd ones have three, and cancel some of their calls."""
+    """Even seeds have one writer, which must see no error. Odd ones have three, cancel some of their calls, and take the
+    lock from idle transactions. The leader changes during calls and between them."""
     choices, writers, clock = random.Random(seed), 1 + 2 * (seed % 2), itertools.count()
     # Some transactions finish within this drain timeout, and the others are replayed.
     cluster = await raft_cluster(
@@ -368,11 +484,27 @@ async def test_transactions_stay_strictly_serializable_while_leaders_change(
             with contextlib.suppress(RaftError):
                 await delayed.pop(0)()
 
+    async def may_change_leader() -> bool:
+        if not planned or not all(fault.done() for fault in faults) or choices.random() > 0.06:
+            return False
+        faults.add(fault := asyncio.create_task(change_leader(planned.pop())))
+        longest = 2 if failure.is_silent else TIMEOUT_S  # a silent leader returns only after the next commit
+        await asyncio.wait([fault], timeout=choices.choice([0, 0.001, 0.003, longest]))
+        return True
+
+    async def between_calls() -> None:
+        """Some pauses end before a replay begins, some during it, and some after it."""
+        if not await may_change_leader():
+            if writers == 1 or choices.random() > 0.08:
+                return
+            for node in cluster.nodes:
+                if node.is_running and (opened := node.store._node.opened) and (held := opened.leader._open):
+                    held.idle_deadline = 0
+        await asyncio.sleep(choices.random() * 3 * attempts.HEARTBEAT_INTERVAL_S)
+
     async def network(request: Request, send: Send) -> bytes:
-        if planned and all(fault.done() for fault in faults) and request.number > 2 and choices.random() < 0.12:
-            faults.add(fault := asyncio.create_task(change_leader(planned.pop())))
-            longest = 2 if failure.is_silent else TIMEOUT_S  # a silent leader returns only after the next commit
-            await asyncio.wait([fault], timeout=choices.choice([0, 0.001, 0.003, longest]))
+        if request.number > 2:
+            await may_change_leader()
         if request.action is Action.RUN and choices.random() < 0.1:  # the request is delayed, or its reply is lost
             delayed.append(send)
             if choices.random() < 0.5:
@@ -396,6 +528,7 @@ async def test_transactions_stay_strictly_serializable_while_leaders_change(
                     if error.retryable:
                         raise
                     run.seen.append((sql, str(error)))
+                await between_calls()
             run.committed = None
             await tx.commit()
             run.committed, run.ended = True, next(clock)

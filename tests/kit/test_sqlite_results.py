@@ -311,6 +311,7 @@ async def test_a_transaction_is_not_idle_while_it_reads_a_large_result(
         assert next(rows) == row
         await until(lambda: tx.idle_deadline == clock.now + NEVER_S)
     clock.now += NEVER_S
+    await site.other.execute("DELETE FROM t", timeout=None)
     with pytest.raises(Refused, match="idle_timeout"):
         await session.commit()
     await session.close()

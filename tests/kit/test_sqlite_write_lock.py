@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import random
 import socket
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,10 +17,12 @@ import pytest
 from cluster import STABLE_LEADER, one_node
 from polling import until
 from processes import Process
+from sqlite_clusters import connect, session_of
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi._monitor.frame import frame
 from raftify_ffi._sql.client import attempts
+from raftify_ffi._sql.format import Action, write_request
 from raftify_ffi._sql.node import write_lock
 from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi.cli import _status
@@ -144,12 +148,51 @@ async def test_the_transaction_of_a_killed_client_is_rolled_back_before_its_idle
         assert await db.query("SELECT v FROM t", timeout=TIMEOUT_S) == [("next",)]
 
 
-async def test_heartbeats_do_not_keep_an_idle_transaction_open(tmp_path: Path) -> None:
-    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=1.5)) as raft:
-        tx = await SqliteStore.on(raft).begin(timeout=TIMEOUT_S)
-        await tx._attempt._heartbeats
-        with pytest.raises(Refused, match="idle_timeout"):
+async def test_an_idle_transaction_keeps_the_lock_while_nobody_waits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(WriteLimits, "heartbeat_timeout", 0.001)
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=0.001)) as raft:
+        db = SqliteStore.on(raft)
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        async with db.begin(timeout=TIMEOUT_S) as tx:
+            unrepeatable = await tx.execute("INSERT INTO t VALUES (random()) RETURNING v", timeout=TIMEOUT_S)
+            held = raft.store._node.opened.leader._open
+            await until(lambda: held.idle_deadline + 0.2 < held.heartbeat_deadline < math.inf)  # several heartbeats
+            async with connect(raft.addr) as client:  # nor do reads, snapshots or other clients' rollbacks end it
+                assert await SqliteStore.on(client).query("SELECT * FROM t") == []
+                await client.snapshot()
+                await client.propose(write_request(b"other", 0, Action.ROLLBACK))
+        assert await db.query("SELECT v FROM t", timeout=TIMEOUT_S) == unrepeatable
+
+
+@pytest.mark.parametrize("writer", ["other client", "autocommit", "same client", "same session", "no heartbeats"])
+async def test_a_waiting_writer_takes_the_lock_of_an_idle_transaction_whose_next_call_replays_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writer: str
+) -> None:
+    if writer == "no heartbeats":
+        monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", NEVER_S)
+    monkeypatch.setattr(WriteLimits, "heartbeat_timeout", 0.05 if writer == "no heartbeats" else NEVER_S)
+    store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S if writer == "no heartbeats" else 0.05)
+    async with one_node(tmp_path, store) as raft, connect(raft.addr, session=writer == "same session") as client:
+        db, other = SqliteStore.on(client), SqliteStore.on(raft)
+        write = partial((db if writer.startswith("same") else other).execute, timeout=TIMEOUT_S)
+        if writer == "autocommit":
+            write = session_of(raft).execute
+        await db.executescript("CREATE TABLE t (v); CREATE TABLE unrelated (v)")
+        async with db.begin() as tx:
+            await tx.execute("INSERT INTO t VALUES ('replayed')")
+            await write("INSERT INTO unrelated VALUES (1)")
+            assert await tx.query("SELECT count(*) FROM unrelated") == [(1,)]
+
+        tx = await db.begin()
+        await tx.execute("INSERT INTO t VALUES ('lost')")
+        await write("INSERT INTO t VALUES ('waited')")
+        with pytest.raises(Refused, match=r"(idle_timeout|no heartbeat).*call 1 of 1 had a different result") as lost:
             await tx.commit()
+        assert lost.value.retryable and lost.value.committed is False
+        assert await db.query("SELECT v FROM t") == [("replayed",), ("waited",)]
+        assert not db._calls.gate.transactions and not db._calls.gate._admitted
 
 
 async def test_a_transaction_that_holds_the_lock_for_long_is_reported(

@@ -8,6 +8,8 @@ with a statement that its caller saw fail.
 - A statement is safe to repeat, because the leader knows its number. So is the request for a batch of its result.
 - `BEGIN` is never repeated under the same id. A delayed copy could reopen the transaction on a later leader, with other
   data than its caller has seen. Later requests carry the token from its reply, so they cannot run on such a copy.
+- An attempt that a change of leader has ended stays admitted to the gate, until it is rolled back or has a `successor`.
+  So the client's other writers cannot overtake its replay.
 """
 
 from __future__ import annotations
@@ -24,14 +26,14 @@ from msgspec.structs import replace
 
 from ..._client.caller import Caller, caller_of
 from ..._client.client import RaftServiceClient
-from ..._errors import Closed, RaftError, RaftTimeout, Refused, ResultLost, plain_copy
-from ..._model.background import spawn
-from ..._util.cancel_scope import CancelScope, shielded, within_seconds
+from ..._errors import RaftError, RaftTimeout, Refused, ResultLost, plain_copy
+from ..._ffi.timeouts import DEFAULT
+from ..._model.background import CLOSED, spawn
+from ..._util.cancel_scope import CancelScope, cancel_all, shielded, within_seconds
 from ..errors import ROLLED_BACK, mark_retryable, sql_error, was_lost
 from ..format import (
     BATCH_BYTES,
     CANCEL_PREFIX,
-    HEARTBEAT_INTERVAL_S,
     ID_BYTES,
     NO_RESULTS,
     Action,
@@ -40,6 +42,7 @@ from ..format import (
     RequestHeader,
     split_batch,
     split_token,
+    write_query,
     write_request,
 )
 from .results import Activity
@@ -48,6 +51,11 @@ from .write_gate import WriteGate, remaining
 #: How long to try to tell the leader about a rollback. Otherwise the missing heartbeats end the transaction.
 _ROLLBACK_TIMEOUT_S: Final = 2.0
 RETRY_DELAY_S: Final = 0.02
+#: Heartbeats also detect a change of leader, and the new one waits only briefly for the replay. They are cheap, because
+#: a cluster has one open transaction.
+HEARTBEAT_INTERVAL_S: Final = 0.05
+#: A heartbeat without a reply for this long may have gone to a silent leader.
+_SLOW_HEARTBEAT_S: Final = 0.5
 _LOGGED_ACTIONS: Final = (Action.COMMIT, Action.WRITE)
 
 #: The rollbacks and cancellations that are being sent, on any event loop.
@@ -118,16 +126,28 @@ def _as_rolled_back(error: RaftError) -> RaftError:
 class Attempt:
     """A transaction as one leader knows it. After any error, it is either still open or certain to end."""
 
-    def __init__(self, caller: Caller, gate: WriteGate, activity: Activity | None = None) -> None:
+    def __init__(
+        self,
+        caller: Caller,
+        gate: WriteGate,
+        activity: Activity | None = None,
+        on_lost: Callable[[], None] | None = None,
+        goes_first: bool = False,
+    ) -> None:
+        """`on_lost` is called when a heartbeat has set `loss`. With `goes_first`, it takes over the admission of a lost
+        attempt, and asks the leader for the lock that is reserved for its replay."""
         self._caller = caller
         self._gate = gate
         self._activity = activity or Activity()
+        self._on_lost = on_lost
         self._id = os.urandom(ID_BYTES)
         self._token: bytes | None = None
         self._requests = 0
         #: Whether the leader may have it open, or waiting to begin.
         self.is_open = False
-        self._is_admitted = False
+        #: The proof that a change of leader has rolled it back.
+        self.loss: Refused | None = None
+        self._is_admitted = self._goes_first = goes_first
         #: Whether the leader may be running one of its statements.
         self._is_running = False
         #: The error for further requests, and the wait that it interrupts.
@@ -136,13 +156,21 @@ class Attempt:
         self._heartbeats: asyncio.Task[None] | None = None
         self._rollback: asyncio.Task[None] | None = None
 
+    def successor(self, on_lost: Callable[[], None]) -> Attempt:
+        """Returns the attempt that replays this one. After a change of leader, it goes before the waiting writers."""
+        successor = Attempt(self._caller, self._gate, self._activity, on_lost, self._is_admitted)
+        self._gate.transactions.add(successor)
+        self._is_admitted = False
+        self._end()
+        return successor
+
     async def begin(self, options: Begin, limit: float | None, first: bytes = b"") -> bytes:
         """Takes the write lock for an interactive transaction. Returns the reply to the command `first`, or
         `NO_RESULTS` if the leader has not run it."""
         self._gate.transactions.add(self)
         reply = await self._checked(Action.BEGIN, self._take_lock(options, limit, first))
         self._heartbeats = spawn("the heartbeat of an SQL transaction", self._send_heartbeats())
-        self._heartbeats.add_done_callback(lambda _: self._leave_gate())
+        self._heartbeats.add_done_callback(lambda _: self.loss or self._leave_gate())
         return reply
 
     async def write(self, command: bytes, limit: float | None) -> bytes:
@@ -197,7 +225,9 @@ class Attempt:
         try:
             return await request
         except Refused as error:
-            if not (isinstance(error.data, dict) and error.data.get("in_transaction")):
+            if was_lost(error) and action is not Action.BEGIN:
+                self.is_open, self.loss = False, error
+            elif not (isinstance(error.data, dict) and error.data.get("in_transaction")):
                 self._end()
             mark_retryable(error)
             raise
@@ -214,13 +244,15 @@ class Attempt:
         caller, started = self._caller, time.monotonic()
         options = replace(options, client=f"process {os.getpid()} on {socket.gethostname()}")
         with self._interruptible():
-            if caller.abandoned and self in self._gate.transactions:  # a single write has waited already
-                await caller.abandoned.wait(limit)
-            await self._gate.enter(True, remaining(limit, started))
+            if not self._is_admitted:
+                if caller.abandoned and self in self._gate.transactions:  # a single write has waited already
+                    await caller.abandoned.wait(limit)
+                await self._gate.enter(True, remaining(limit, started))
             self.is_open = self._is_admitted = True
             while True:
                 self._requests = 1
-                request = write_request(self._id, 1, Action.BEGIN, first, options, b"", request_header())
+                header = RequestHeader(BATCH_BYTES, is_replay=self._goes_first)
+                request = write_request(self._id, 1, Action.BEGIN, first, options, b"", header)
                 try:
                     reply = await caller.propose(request, remaining(limit, started), once=False)
                     self._token, answer = split_token(reply)
@@ -295,17 +327,44 @@ class Attempt:
         """Runs until the attempt ends, here or on the leader."""
         while True:
             await asyncio.sleep(HEARTBEAT_INTERVAL_S)
-            header = RequestHeader(BATCH_BYTES, is_reading=self._activity.has_read)
+            header = RequestHeader(BATCH_BYTES, is_reading=self._activity.has_read, has_waiters=self._gate.has_waiters)
             self._activity.has_read = False
             try:
-                request = write_request(self._id, 0, Action.HEARTBEAT, header=header)
-                await self._caller.propose(request, _ROLLBACK_TIMEOUT_S, once=False)
-            except (Refused, Closed) as error:
-                if isinstance(error, Refused) and was_lost(error):
-                    self._interrupt(error)  # a statement would wait for an unresponsive leader until its deadline
+                await self._send_heartbeat(write_request(self._id, 0, Action.HEARTBEAT, header=header))
+            except CLOSED:
                 return
-            except RaftError:
+            except Refused as error:
+                return self._ended_on_leader(error)
+            except (RaftError, asyncio.TimeoutError):
                 self._activity.has_read |= header.is_reading
+
+    async def _send_heartbeat(self, request: bytes) -> None:
+        """Raises `asyncio.TimeoutError` if the cluster answers a later query first. Unlike a proposal, a query leaves a
+        silent leader as soon as there is a new one, and the next heartbeat then follows it."""
+
+        async def query_later() -> None:
+            await asyncio.sleep(_SLOW_HEARTBEAT_S)
+            await self._caller.ask(write_query("SELECT 1", (), None), None, DEFAULT)
+
+        reply = asyncio.create_task(self._caller.propose(request, DEFAULT, once=False))
+        tasks = [reply, asyncio.create_task(query_later())]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            await cancel_all(tasks)
+        if reply.cancelled():
+            raise asyncio.TimeoutError
+        reply.result()
+
+    def _ended_on_leader(self, error: Refused) -> None:
+        """Keeps the leader's reason for the next request. Another leader would give a different one."""
+        if was_lost(error):
+            self.loss = error
+            self._interrupt(error)  # a statement would wait for an unresponsive leader until its deadline
+            if self._on_lost is not None:
+                self._on_lost()
+        elif str(error).startswith(ROLLED_BACK):
+            self._interruption = self._interruption or error
 
     async def _send_rollback(self, is_running: bool, limit: float | None = None) -> None:
         if is_running:
@@ -316,7 +375,7 @@ class Attempt:
             await self._repeat(write_request(self._id, 0, Action.ROLLBACK), limit)
 
     def _end(self) -> None:
-        self.is_open = False
+        self.is_open, self.loss, self._on_lost = False, None, None
         if self._heartbeats is not None:
             self._heartbeats.cancel()
         self._leave_gate()

@@ -1,4 +1,4 @@
-"""`Journal`: what a transaction has sent and received, so that it can be repeated after a change of leader.
+"""`Journal`: what a transaction has sent and received, so that it can be repeated after it has lost the write lock.
 
 A replay is a new transaction that holds the write lock from its first statement to its commit. If every reply is the
 same as before, the application cannot tell it from the first run, so the transaction stays strictly serializable.
@@ -7,16 +7,14 @@ same as before, the application cannot tell it from the first run, so the transa
 from __future__ import annotations
 
 import hashlib
-import time
 from typing import Final
 
 from msgspec import Raw, msgpack
 
 from ..._errors import Refused
-from ..errors import ROLLED_BACK, failed_statement, sql_error, was_lost
+from ..errors import ROLLED_BACK, failed_statement, may_replay, sql_error, was_lost
 from ..format import Action, Begin
 from .attempts import Attempt
-from .write_gate import remaining
 
 #: The most that a client keeps for one transaction. It is above the default `max_transaction_size`.
 MAX_JOURNAL_BYTES: Final = 16 << 20
@@ -53,9 +51,11 @@ def _digest(outcome: bytes | Refused) -> bytes:
     return outcome
 
 
-def _not_replayed(reason: str) -> Refused:
+def not_replayed(loss: Refused, reason: str) -> Refused:
+    """Returns the error for a transaction that `loss` has rolled back, and that cannot continue."""
+    cause = f"{ROLLED_BACK} the leader changed" if was_lost(loss) else str(loss).partition(";")[0]
     advice = f"run it again from the start (it could not be replayed, because {reason})"
-    return sql_error(f"{ROLLED_BACK} the leader changed; {advice}", retryable=True)
+    return sql_error(f"{cause}; {advice}", retryable=True)
 
 
 class Journal:
@@ -79,30 +79,33 @@ class Journal:
     def discard(self, reason: str) -> None:
         self._steps, self._obstacle = [], self._obstacle or reason
 
-    async def replay(self, attempt: Attempt, limit: float | None) -> bool:
-        """Brings a new attempt to where the transaction was. Returns False if the leader has changed again.
+    async def replay(self, attempt: Attempt, loss: Refused) -> bool:
+        """Brings a new attempt to where the transaction was before `loss`. Returns False if that attempt is lost too.
+        It has no deadline: rolling the attempt back interrupts it.
 
         Raises:
             RaftError: The transaction cannot continue. The caller must roll the attempt back.
         """
         if self._obstacle:
-            raise _not_replayed(self._obstacle)
-        steps, started = self._steps, time.monotonic()
+            raise not_replayed(loss, self._obstacle)
+        steps = self._steps
         try:
             # Reads before the first write have no steps. The leader checks that the data has not changed since.
-            await attempt.begin(self._options, limit)
+            await attempt.begin(self._options, None)
         except Refused as error:
-            raise _not_replayed(str(error).partition(";")[0]) from error
+            raise not_replayed(loss, str(error).partition(";")[0]) from error
         for number, (command, digest) in enumerate(steps, start=1):
             outcome: bytes | Refused
             try:
-                result, reply = ResultDigest(), await attempt.send(Action.RUN, command, remaining(limit, started))
-                outcome = result.finish(await attempt.receive(reply, result.add_batch, remaining(limit, started)))
+                result, reply = ResultDigest(), await attempt.send(Action.RUN, command, None)
+                outcome = result.finish(await attempt.receive(reply, result.add_batch, None))
             except Refused as error:
-                if was_lost(error):
+                if may_replay(error):
                     return False
+                if str(error).startswith(ROLLED_BACK):  # an operator has ended it
+                    raise
                 outcome = error
             if _digest(outcome) != digest or not attempt.is_open:
                 cause = outcome if isinstance(outcome, Refused) else None
-                raise _not_replayed(f"call {number} of {len(steps)} had a different result") from cause
+                raise not_replayed(loss, f"call {number} of {len(steps)} had a different result") from cause
         return True

@@ -26,7 +26,7 @@ from ..._errors import Closed, RaftError, Refused
 from ..._model.tls import TlsConfig
 from ..._util.cancel_scope import CancelScope
 from ..controls import Savepoints
-from ..errors import NO_QUERY, mark_retryable, sql_error, was_lost
+from ..errors import NO_QUERY, mark_retryable, may_replay, sql_error
 from ..format import (
     ID_BYTES,
     Action,
@@ -228,7 +228,7 @@ class Session:
             except Refused as error:
                 if error.code == "sqlite3.IntegrityError":  # a deferred foreign key fails only in the commit
                     self._changes = 0
-                if not was_lost(error) or time.monotonic() >= deadline:
+                if not may_replay(error) or time.monotonic() >= deadline:
                     raise
                 self.last_row_id = row_id
             finally:

@@ -1,7 +1,11 @@
 """Interactive transactions, as their caller sees them.
 
-A transaction runs as an `Attempt` on the leader. If a new leader proves that it was rolled back, its `Journal` repeats it
-as another attempt. A commit goes through the client's session, so that proof also covers every copy of the commit.
+A transaction runs as an `Attempt` on the leader. If a leader proves that it was rolled back, its `Journal` repeats it as
+another attempt. A commit goes through the client's session, so that proof also covers every copy of the commit.
+
+A replay is a task, which the next call waits for. After a change of leader it starts immediately, so that it goes before
+other writers. After an idle transaction has lost the lock, only the next call starts it. It never starts while a request
+is unanswered, because that could be the commit, or a statement that is not in the journal yet.
 """
 
 from __future__ import annotations
@@ -17,8 +21,9 @@ from ..._client.caller import Caller, Cluster, caller_of
 from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, RaftError, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from ..._model.background import spawn
 from ..controls import check_in_transaction
-from ..errors import was_lost
+from ..errors import may_replay
 from ..format import (
     NO_RESULTS,
     Action,
@@ -31,7 +36,7 @@ from ..format import (
     write_statement,
 )
 from .attempts import RETRY_DELAY_S, Attempt, transaction_ended
-from .replay import Journal, ResultDigest
+from .replay import Journal, ResultDigest, not_replayed
 from .results import Activity, Result, Spool, in_memory
 from .scripts import located_statements, naming_lines
 from .write_gate import WriteGate, remaining
@@ -63,8 +68,8 @@ class SqlTransaction:
     As a context manager, it commits when the block ends and rolls back if the block raises. You can also await it, and
     call `commit` or `rollback` yourself.
 
-    After a change of leader, the next call repeats the transaction on the new one. If a statement then has a different
-    result, that call raises a retryable `Refused`.
+    If it loses the lock, because the leader changes or it was idle while another writer waited, it is replayed. If a
+    statement then has a different result, the next call raises a retryable `Refused`.
     """
 
     def __init__(self, cluster: Cluster | Caller, gate: WriteGate, options: Begin, timeout: Timeout) -> None:
@@ -74,8 +79,10 @@ class SqlTransaction:
         self._options = options
         self._timeout = timeout
         self._activity = Activity()
-        self._attempt = Attempt(self._caller, gate, self._activity)
+        self._attempt = Attempt(self._caller, gate, self._activity, self._replay_if_lost)
         self._journal = Journal(options)
+        #: The replay that no call has finished waiting for, and the error that had rolled the transaction back.
+        self._replay: tuple[asyncio.Task[RaftError | None], Refused] | None = None
         self._has_begun = self._active = False
         #: Whether the caller has called `commit` or `rollback`.
         self._finished = False
@@ -135,7 +142,13 @@ class SqlTransaction:
         self._finished = True
         if self._has_begun:
             self._end()
-            await self._attempt.roll_back()
+            await self._roll_back()
+
+    async def _roll_back(self) -> None:
+        replay = self._replay
+        await self._attempt.roll_back()
+        if replay is not None and not replay[0].done():
+            await asyncio.wait([replay[0]])
 
     def _end(self) -> None:
         self._active = False
@@ -167,10 +180,16 @@ class SqlTransaction:
         async with self._one_at_a_time:
             if self._active:
                 self._fail(Action.RUN, asyncio.CancelledError())
-            await self._attempt.roll_back()
+            await self._roll_back()
 
     async def _send(self, action: Action, command: bytes, timeout: Timeout) -> list[Result]:
         """Returns the result of each statement that has run."""
+        try:
+            return await self._send_in_turn(action, command, timeout)
+        finally:
+            self._replay_if_lost()
+
+    async def _send_in_turn(self, action: Action, command: bytes, timeout: Timeout) -> list[Result]:
         self._has_begun |= action is Action.BEGIN
         limit = self._caller.limit(timeout)
         async with self._one_at_a_time:
@@ -209,6 +228,8 @@ class SqlTransaction:
     async def _send_or_replay(self, action: Action, command: bytes, limit: float | None) -> _Received:
         started = time.monotonic()
         while True:
+            if self._replay is not None:
+                await self._finish_replay(*self._replay, remaining(limit, started))
             received = _Received(self._activity)
             try:
                 reply = await self._attempt.send(action, command, remaining(limit, started))
@@ -216,23 +237,51 @@ class SqlTransaction:
                 return received
             except BaseException as error:
                 received.spool.discard()
-                if not was_lost(error):
+                if not (isinstance(error, Refused) and may_replay(error) and self._active):
                     raise
-                lost = error
-            while True:
-                if not self._active or remaining(limit, started) == 0:
-                    raise lost
-                if await self._replay(remaining(limit, started)):
-                    break
+                self._start_replay(error)
 
-    async def _replay(self, limit: float | None) -> bool:
-        attempt = self._attempt = Attempt(self._caller, self._gate, self._activity)
+    def _replay_if_lost(self) -> None:
+        """Starts a replay between calls, if a heartbeat has found that the leader has changed."""
+        is_busy = self._one_at_a_time.locked() or (self._replay is not None and not self._replay[0].done())
+        if self._attempt.loss is not None and self._active and not is_busy:
+            self._start_replay(self._attempt.loss)
+
+    def _start_replay(self, loss: Refused) -> None:
+        self._attempt = self._attempt.successor(self._replay_if_lost)
+        self._replay = spawn("the replay of an SQL transaction", self._run_replay(loss)), loss
+
+    async def _run_replay(self, loss: Refused) -> RaftError | None:
+        """Returns the error for the next call if the transaction cannot continue. It has then released the lock."""
         try:
-            await asyncio.sleep(RETRY_DELAY_S)  # a stopping leader may not have handed over yet
-            return await self._journal.replay(attempt, limit)
-        except (Exception, asyncio.CancelledError):
-            await attempt.roll_back()
+            while True:
+                await asyncio.sleep(RETRY_DELAY_S)  # a stopping leader may not have handed over yet
+                if await self._journal.replay(self._attempt, loss) and self._attempt.loss is None:
+                    return None
+                if not self._active:
+                    raise transaction_ended()
+                self._attempt = self._attempt.successor(self._replay_if_lost)
+        except (Exception, asyncio.CancelledError) as error:
+            await self._attempt.roll_back()
+            if isinstance(error, RaftError):
+                return error
             raise
+
+    async def _finish_replay(self, task: asyncio.Task[RaftError | None], loss: Refused, limit: float | None) -> None:
+        """Waits for the replay, within a call's deadline. If this raises, the transaction is rolled back."""
+        try:
+            if not task.done():
+                await asyncio.wait([task], timeout=limit)
+            if not task.done():
+                raise not_replayed(loss, "it could not take the write lock and finish before the deadline")
+            if error := not_replayed(loss, "its task was cancelled") if task.cancelled() else task.result():
+                raise error
+        except (Exception, asyncio.CancelledError):
+            self._end()
+            await self._roll_back()
+            raise
+        finally:
+            self._replay = None
 
 
 class SessionTransaction(SqlTransaction):

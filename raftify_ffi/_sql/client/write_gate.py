@@ -45,6 +45,11 @@ class WriteGate:
             return False
         return self._is_locking and self._admitted < _MAX_LOCKING_WRITERS
 
+    @property
+    def has_waiters(self) -> bool:
+        """Whether any writers wait here, and so are unknown to the leader."""
+        return bool(self._queue)
+
     def try_enter(self, is_locking: bool) -> bool:
         """Admits a writer unless it has to wait. An admitted writer must call `leave`."""
         with self._lock:

@@ -17,7 +17,7 @@ from typing import Final, Protocol
 from ..._capacity.plan import DiskPlan, MemoryPlan
 from ..._errors import InvalidConfig, Refused
 from ..._util.threads import start_daemon
-from ..format import HEARTBEAT_INTERVAL_S
+from ..format import MAX_HEARTBEAT_INTERVAL_S
 
 _POLL_INTERVAL_S: Final = 0.01
 #: The watchdog thread exits after this many polls with nothing to watch.
@@ -78,7 +78,7 @@ class WriteLimits:
     @property
     def heartbeat_timeout(self) -> float:
         """How many seconds a transaction keeps a contended write lock without any sign of life from its client."""
-        return max(self.idle_timeout / 3, 3 * HEARTBEAT_INTERVAL_S)
+        return max(self.idle_timeout / 3, 3 * MAX_HEARTBEAT_INTERVAL_S)
 
     @cached_property
     def max_value_bytes(self) -> int:

@@ -1,7 +1,9 @@
 """The leader's write lock (S27): the order of writers, and the interactive transaction that holds the lock.
 
 Invariants:
-- Writers get the write lock in the order in which they arrived.
+- Writers get the write lock in the order in which they arrived. Only the replay of a transaction that a change of leader
+  has interrupted goes first: the new leader reserves the lock for it for a short time.
+- A transaction loses the lock to a timeout only if another writer waits.
 - A transaction exists only in this leader's memory until its commit is logged. A request for an unknown transaction
   therefore means that it was rolled back.
 - A transaction begins only in a round that logs nothing, because applying an entry ends it.
@@ -35,6 +37,8 @@ from .transfers import Transfer
 BATCH_TIME_LIMIT_S: Final = 0.05
 #: How long before its deadline a waiting writer is told that the database is locked.
 _LOCK_TIMEOUT_MARGIN_S: Final = 0.05
+#: How long a new leader lets writers wait for the replay of the interrupted transaction.
+_RESERVATION_S: Final = 0.2
 #: The node's status names a transaction that has held the lock for this long, and is updated at this interval.
 _NOTICE_AFTER_S: Final = 2.0
 _NOTICE_INTERVAL_S: Final = 1.0
@@ -51,8 +55,8 @@ class OpenTransaction:
 
     id: bytes
     options: Begin
-    #: When it is rolled back unless it runs a statement or reads a large result, and when another writer may take the
-    #: lock unless the client sends anything. Both are infinite until the batch with its latest request ends.
+    #: When another writer may take the lock: unless it runs a statement or reads a large result, and unless its client
+    #: sends anything. Both are infinite until the batch with its latest request ends.
     idle_deadline: float = math.inf
     heartbeat_deadline: float = math.inf
     #: The number of its last request, and the verdict for a retry of it.
@@ -79,6 +83,8 @@ class WriteLock(ABC, Generic[T]):
         #: Set when the node begins to stop.
         self.is_interrupted = False
         self._open: T | None = None
+        #: Until when the free lock is reserved for a replay.
+        self._reserved_until: float | None = None
         #: Why recent transactions were rolled back, by id.
         self._ended: OrderedDict[bytes, str] = OrderedDict()
         #: When the waiting writers must be offered again.
@@ -160,13 +166,12 @@ class WriteLock(ABC, Generic[T]):
         """Returns the verdicts for a batch, given those for its `first` commands. Blocks while its SQL runs."""
         started = time.monotonic()
         requests = [read_request(proposal.command) for proposal in batch.proposals]
-        if (tx := self._open) is not None:
-            if any(one is not None and one.id == tx.id for one in requests):
-                tx.heartbeat_deadline = math.inf
-            elif started >= tx.idle_deadline:
-                self._abort_idle()
-            elif started >= tx.heartbeat_deadline:
-                self._abort(f"its client sent no heartbeat for {self._limits.heartbeat_timeout:.3g} seconds")
+        if self._open is not None:
+            self._preempt_if_idle(self._open, requests, started)
+        elif batch.interrupted and not first:
+            self._reserved_until = started + _RESERVATION_S
+        elif self._reserved_until is not None and started >= self._reserved_until:
+            self._reserved_until = None
         verdicts = list(first)
         must_wait, has_logged = batch.waiting > 0 or batch.draining, bytes in map(type, first)
         for proposal, request in zip(batch.proposals[len(first) :], requests[len(first) :]):
@@ -179,8 +184,11 @@ class WriteLock(ABC, Generic[T]):
                 if has_turn := self._open is not None and self._open.id == request.id:
                     self._abort("it has ended")
                 proposal, request = Proposal(request.command, proposal.deadline), None
+            elif self._reserved_until is not None and request and request.header and request.header.is_replay:
+                self._reserved_until, has_turn = None, True
+            is_locked = self._open is not None or self._reserved_until is not None
             if request is not None and request.is_autocommit:
-                if self._open is not None:
+                if is_locked:
                     verdict = database_locked()
                 else:
                     verdict = WAIT if must_wait else self._autocommit(request, batch)
@@ -188,7 +196,7 @@ class WriteLock(ABC, Generic[T]):
             elif request is not None and not self._needs_lock(request):
                 verdict = self._continue(request, proposal, batch)
                 must_wait |= type(verdict) is bytes
-            elif self._open is not None:
+            elif is_locked:
                 is_late = (
                     proposal.deadline is not None and time.monotonic() >= proposal.deadline - _LOCK_TIMEOUT_MARGIN_S
                 )
@@ -208,18 +216,39 @@ class WriteLock(ABC, Generic[T]):
             tx.heartbeat_deadline = min(tx.heartbeat_deadline, time.monotonic() + self._limits.heartbeat_timeout)
         return verdicts
 
+    def _preempt_if_idle(self, tx: T, requests: Sequence[Request | None], now: float) -> None:
+        """Rolls the open transaction back if it is past a deadline, and the batch shows that another writer waits."""
+        is_contended = False
+        for request in requests:
+            if request is None or request.id != tx.id:
+                is_contended |= request is None or request.is_autocommit or self._needs_lock(request)
+                continue
+            header, tx.heartbeat_deadline = request.header, math.inf
+            if request.action is not Action.HEARTBEAT or (header is not None and header.is_reading):
+                tx.idle_deadline = math.inf
+            is_contended |= header is not None and header.has_waiters
+        if is_contended and now >= tx.idle_deadline:
+            self._abort(
+                f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds while another writer "
+                "waited"
+            )
+        elif is_contended and now >= tx.heartbeat_deadline:
+            self._abort(f"its client sent no heartbeat for {self._limits.heartbeat_timeout:.3g} seconds")
+
     def _schedule_waiting(self, batch: PrepareBatch, verdicts: list[Verdict]) -> list[Verdict]:
         """Asks the engine to offer the waiting writers again once the lock may be free. Returns `verdicts`."""
         waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
         if self._open is not None and self._notice_timer is None:
             self._update_notice()
+        tx = self._open
+        free_at = self._reserved_until if tx is None else min(tx.idle_deadline, tx.heartbeat_deadline)
         if not (waiting or batch.waiting):
             self.stop_timer()
-        elif self._open is None:
+        elif free_at is None:
             self._wake(batch)
         else:
             deadlines = [one.deadline - _LOCK_TIMEOUT_MARGIN_S for one in waiting if one.deadline is not None]
-            wake_at = min(self._open.idle_deadline, self._open.heartbeat_deadline, self._wake_at, *deadlines)
+            wake_at = min(free_at, self._wake_at, *deadlines)
             self.stop_timer()
             self._wake_at = wake_at
             self._timer = asyncio.get_running_loop().call_later(wake_at - time.monotonic(), self._wake, batch)
@@ -270,9 +299,6 @@ class WriteLock(ABC, Generic[T]):
         self._end(reason)
         self._roll_back()
 
-    def _abort_idle(self) -> None:
-        self._abort(f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds")
-
     def _continue(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
         tx = self._open
         if request.action is Action.ROLLBACK:
@@ -283,18 +309,14 @@ class WriteLock(ABC, Generic[T]):
         if tx is not None and tx.id == request.id:
             if request.token and request.token != tx.token:
                 self._abort(_LEADER_CHANGED)
-            elif request.number <= tx.number and request.action is not Action.HEARTBEAT:
-                return tx.verdict
-            elif time.monotonic() >= tx.idle_deadline:
-                self._abort_idle()
             elif request.action is Action.HEARTBEAT:
-                if request.header is not None and request.header.is_reading:
-                    tx.idle_deadline = math.inf
                 return _DONE
+            elif request.number <= tx.number:
+                return tx.verdict
             elif request.number > tx.number + 1:  # a delayed copy of an older client's BEGIN has reopened it
                 self._abort(_LEADER_CHANGED)
             else:
-                tx.number, tx.idle_deadline = request.number, math.inf
+                tx.number = request.number
                 verdict = tx.verdict = self._step(tx, request, proposal, batch)
                 is_confirmed = request.token and request.action is Action.RUN and self._open is tx
                 return Immediate(verdict) if is_confirmed and isinstance(verdict, (Reply, Refused)) else verdict

@@ -68,7 +68,8 @@ class PageLeader(WriteLock[OpenTransaction]):
         verdicts: list[Verdict] = []
         if self._open is None:
             self._writer.start_round()
-            if not batch.waiting and not (batch.full and self._room_wait.is_freeing(batch.disk)):
+            must_wait = batch.waiting or batch.interrupted or self._reserved_until is not None
+            if not must_wait and not (batch.full and self._room_wait.is_freeing(batch.disk)):
                 verdicts = self._prepare_on_loop(batch)
         if len(verdicts) == len(batch.proposals):
             return verdicts
