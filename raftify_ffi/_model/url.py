@@ -17,9 +17,9 @@ from .paths import check_not_key_text
 from .tls import TlsConfig, checked_tls
 
 _FORM: Final = "use raftify://HOST:PORT?node=HOST:PORT&node=HOST:PORT"
-_SCHEMES: Final = ("raftify", "sqlite+raftify")
+SCHEMES: Final = ("raftify", "sqlite+raftify")
 _TLS_FILES: Final = ("tls_cert", "tls_key", "tls_ca")
-_OPTIONS: Final = ("node", "timeout", "level", *_TLS_FILES, "tls_server_name")
+OPTIONS: Final = ("node", "timeout", "level", *_TLS_FILES, "tls_server_name")
 _NODE: Final = re.compile(r"(?:\[[^\s\[\],/@]+\]|[^\s\[\],/@:]+):([0-9]{1,5})")
 _PREFIX: Final = re.compile(r"[\w.-]{0,100}")
 
@@ -59,9 +59,9 @@ def parse_url(url: str, extra_options: Sequence[str] = ()) -> ClusterUrl:
         raise _invalid(f"the URL is invalid ({error}); {_FORM}") from None
     if "@" in parts.netloc:  # the message leaves out the URL, which may contain a password
         raise _invalid("the URL has a user name; clients authenticate with tls_cert, tls_key and tls_ca")
-    if parts.scheme not in _SCHEMES or parts.fragment:
+    if parts.scheme not in SCHEMES or parts.fragment:
         raise _invalid(f"{url!r} is not the URL of a cluster; {_FORM}")
-    addrs, options, known = [parts.netloc], {}, (*_OPTIONS, *extra_options)
+    addrs, options, known = [parts.netloc], {}, (*OPTIONS, *extra_options)
     for name, value in parse_qsl(parts.query, keep_blank_values=True):
         if name not in known:
             raise _invalid(f"the URL option {name!r} is unknown; the options are {', '.join(known)}")

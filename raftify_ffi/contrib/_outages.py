@@ -21,6 +21,7 @@ from .. import (
     TlsError,
     kit,
 )
+from .._util.escape import escape
 
 _OUTAGES: Final = (ConnectionFailed, LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
 _STARTUP_TIMEOUT_S: Final = 1.0
@@ -62,8 +63,8 @@ def check_cluster(url: str, setting: str, config_error: type[Exception], logger:
         with connection_errors():
             shared.within(_STARTUP_TIMEOUT_S).dict("startup").size()
     except ClusterUnavailable as error:
-        logger.error("No cluster answers at %s; correct it, or start the cluster: %s", setting, error)
+        logger.error("No cluster answers at %s; correct it, or start the cluster: %s", setting, escape(str(error)))
     except RaftError as error:
-        raise config_error(f"cannot use the kit at {setting}: {error}") from error
+        raise config_error(f"cannot use the kit at {setting}: {escape(str(error))}") from error
     finally:
         shared.close()

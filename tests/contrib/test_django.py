@@ -19,12 +19,13 @@ from django.contrib.sessions.backends.base import UpdateError
 from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
+from django.test.utils import setup_test_environment, teardown_test_environment
 from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left, recorded_calls
 from polling import eventually
 from processes import Process, free_ports, run_command
 
 from raftify_ffi import QuotaExceeded, RaftError, kit
-from raftify_ffi.contrib.django import LockError, LockNotOwnedError, RaftifyCache
+from raftify_ffi.contrib.django import LockError, LockNotOwnedError, RaftifyCache, _test_cluster
 from raftify_ffi.contrib.django._patterns import Pattern
 from raftify_ffi.contrib.django.sessions import SessionStore
 
@@ -264,6 +265,28 @@ def test_the_system_check_rejects_evicted_sessions_and_conflicting_sizes(url, se
         else:
             with pytest.raises(ImproperlyConfigured, match=problem):
                 run_checks(tags=["caches"])
+
+
+def test_in_tests_only_the_sites_own_clusters_are_replaced(kit_node, url, sessions, monkeypatch):
+    def site(name, **params):
+        return RaftifyCache(f"raftify://{real}/{name}?timeout={PATIENCE_S}", params)
+
+    real, early = f"127.0.0.1:{free_ports(1)[0]}", RaftifyCache(url, {})
+    early.set("a", "real")
+    monkeypatch.setattr(_test_cluster, "_temporary_address", lambda: kit_node.url("any").split("/")[2])
+    monkeypatch.setattr(settings, "CACHES", {"default": {"LOCATION": f"raftify://{real}"}})
+    setup_test_environment()
+    try:
+        with override_settings(CACHES={}):
+            site("one").set("a", 1)
+            assert [site("one").get("a"), site("two").get("a")] == [1, None]
+            assert site("one", TEST={"LOCATION": url}).get("a") == RaftifyCache(url, {}).get("a") == "real"
+        monkeypatch.setattr(settings, "CACHES", {"default": {"LOCATION": url}})
+        monkeypatch.setattr("django.test.runner._worker_id", 2)
+        assert (early.get("a"), site("one", TEST={"LOCATION": url}).get("a")) == (None, "real")
+    finally:
+        teardown_test_environment()
+    assert early.get("a") == "real"
 
 
 def test_ttl_and_persist_have_the_results_of_django_redis(url):

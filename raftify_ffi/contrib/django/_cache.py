@@ -8,6 +8,7 @@ import math
 import pickle
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
@@ -16,11 +17,13 @@ from django.core.exceptions import ImproperlyConfigured
 
 from ... import QuotaExceeded, Refused, kit
 from ..._errors import suppress_refusal
+from ..._util.escape import escape as escape_controls
 from .._outages import ClusterUnavailable, check_cluster, connection_errors
 from .._upgrades import NewCommands
 from ._eviction import SizeLimit, check_aliases, max_size_of
 from ._lock import MAX_TTL_S, Lock
 from ._patterns import Pattern, escape
+from ._test_cluster import location_in_tests, test_worker
 
 logger = logging.getLogger("raftify.django")
 
@@ -53,6 +56,17 @@ def _loads(stored: int | bytes) -> Any:
     return stored if isinstance(stored, int) else pickle.loads(stored)
 
 
+@dataclass
+class _Keys:
+    """Where an alias keeps its keys."""
+
+    values: kit.BlockingDict[Any]
+    #: The keys that are never evicted, which include all locks.
+    kept: kit.BlockingDict[Any]
+    limit: SizeLimit | None
+    new_commands: NewCommands
+
+
 class RaftifyCache(BaseCache):  # type: ignore[misc]
     """A cache whose `LOCATION` is the URL of a cluster. It keeps working in a forked child."""
 
@@ -65,12 +79,27 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
         options = params.get("OPTIONS", {})
         if (max_size := max_size_of(params)) is not None:
             check_aliases()
-        shared, self._new_commands = _connect(location, bool(options.get("FAIL_FAST", True)))
-        self._limit = None if max_size is None else _size_limit(shared, self.key_prefix, max_size)
-        #: The keys that are never evicted, which include all locks.
-        self._kept = shared.dict("django.cache")
-        self._dict = self._kept if self._limit is None else self._limit.keys
+        self._location, self._test_location = location, params.get("TEST", {}).get("LOCATION")
+        self._fail_fast, self._max_size = bool(options.get("FAIL_FAST", True)), max_size
         self.ignores_outages = bool(options.get("IGNORE_EXCEPTIONS"))
+        self._opened = {test_worker(): self._open(test_worker())}
+
+    def _open(self, worker: int | None) -> _Keys:
+        url = self._location if worker is None else self._test_location or location_in_tests(self._location, worker)
+        shared, new_commands = _connect(url, self._fail_fast)
+        limit = None if self._max_size is None else _size_limit(shared, self.key_prefix, self._max_size)
+        kept = shared.dict("django.cache")
+        return _Keys(kept if limit is None else limit.keys, kept, limit, new_commands)
+
+    @property
+    def _keys(self) -> _Keys:
+        """Django keeps a backend that it created before the tests began, or before it forked their workers."""
+        worker = test_worker()
+        return self._opened.get(worker) or self._opened.setdefault(worker, self._open(worker))
+
+    @property
+    def _dict(self) -> kit.BlockingDict[Any]:
+        return self._keys.values
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
         """Returns the TTL in seconds: None for a key that never expires, and 0 for one that is not stored."""
@@ -87,21 +116,22 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
         except ClusterUnavailable as error:
             if not self.ignores_outages or str(key).startswith(_SESSION_KEY_PREFIX):
                 raise
-            logger.debug("treating an outage as a cache miss: %s", error)
+            logger.debug("treating an outage as a cache miss: %s", escape_controls(str(error)))
 
     def _store(self, values: dict[str, int | bytes], ttl: float | None, if_version: int | None = None) -> bool:
         """Returns False if this cache may evict, but other data leaves it no room. The old values are then deleted."""
+        limit = self._keys.limit
         try:
-            if self._limit is not None:
-                self._limit.declare()
+            if limit is not None:
+                limit.declare()
             if if_version is None:
                 self._dict.update(values, ttl=ttl)
             else:
                 self._dict.set(*next(iter(values.items())), ttl=ttl, if_version=if_version)
         except QuotaExceeded as error:
-            if self._limit is None:
+            if limit is None:
                 raise
-            self._limit.report_full(error)
+            limit.report_full(error)
             if if_version is None:
                 self._delete_all(list(values))
             return False
@@ -159,8 +189,8 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
         if ttl == 0:
             return self._dict.delete(name)
         data = _dumps(value)
-        if self._new_commands.may_work:
-            with self._new_commands.attempt():
+        if self._keys.new_commands.may_work:
+            with self._keys.new_commands.attempt():
                 return self._dict.replace(name, data, ttl=ttl)
         if (entry := self._dict.entry(name)) is None:
             return False
@@ -193,7 +223,8 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
     def delete(self, key: str, version: int | None = None) -> bool:
         name = self.make_and_validate_key(key, version)
         with self._outage_as_miss(key):
-            return self._dict.delete(name) or (self._limit is not None and self._kept.delete(name))  # it may be a lock
+            keys = self._keys
+            return keys.values.delete(name) or (keys.limit is not None and keys.kept.delete(name))  # it may be a lock
         return False
 
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
@@ -274,7 +305,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
             thread_local: Whether only the thread that has acquired the lock can release it.
         """
         name = self.make_and_validate_key(key, version)
-        return Lock(self._kept, name, timeout, sleep, blocking, blocking_timeout, thread_local)
+        return Lock(self._keys.kept, name, timeout, sleep, blocking, blocking_timeout, thread_local)
 
     # The inherited versions of these make one call for each key, and `aincr` is not atomic and resets the TTL.
 

@@ -15,6 +15,7 @@ from django.utils.module_loading import import_string
 
 from ... import QuotaExceeded, Refused, kit
 from ..._model.sizes import SIZE_FORMS, to_bytes
+from ..._util.escape import escape
 
 logger = logging.getLogger("raftify.django")
 
@@ -79,10 +80,10 @@ class SizeLimit:
         except Refused as error:
             if error.code != "raftify.older_release":
                 raise
-            logger.warning("MAX_SIZE has no effect yet: %s", error)
+            logger.warning("MAX_SIZE has no effect yet: %s", escape(str(error)))
         self._check_at = time.monotonic() + _INTERVAL_S
 
     def report_full(self, error: QuotaExceeded) -> None:
         if time.monotonic() >= self._warn_at:
             self._warn_at = time.monotonic() + _INTERVAL_S
-            logger.warning("values are not being cached: %s", error)
+            logger.warning("values are not being cached: %s", escape(str(error)))

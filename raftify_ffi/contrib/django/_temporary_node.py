@@ -1,11 +1,13 @@
 """A cluster of one node in a child process, with its data in a temporary directory.
 
 The child stops and deletes its data when its standard input is closed, so it cleans up even after a parent that was
-killed.
+killed. If it first reads a line with a path, it saves a backup there. The parent asks for that as it exits, when it can
+no longer start a client's threads.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import pkgutil
 import signal
@@ -15,12 +17,10 @@ import tempfile
 import threading
 from contextlib import closing
 from pathlib import Path
-from typing import Final
-from urllib.parse import urlsplit
+from typing import Any, Final
 
-from ... import Config, connect_blocking, run
-from ..._ffi.offline import rebuild
-from ...kit import SqliteStore
+from ... import Config, connect_blocking, kit
+from ..._util.escape import escape
 
 #: A `TestCase` is one transaction, and may wait in a debugger.
 _TRANSACTION_TIMEOUT_S: Final = 24 * 3600.0
@@ -36,12 +36,15 @@ def free_address() -> str:
 
 
 class TemporaryNode:
-    """A running node. Raises `ChildProcessError` with the node's last line of output if it does not start."""
+    """A running node. Raises `ChildProcessError` with the node's last line of output if it does not start.
 
-    def __init__(self, url: str, on_connect: str, backup: Path | None) -> None:
-        self._addr = urlsplit(url).netloc
+    With `on_connect`, it holds an SQL database, which starts as `backup`. Otherwise it runs the kit.
+    """
+
+    def __init__(self, addr: str, on_connect: str = "", backup: Path | None = None) -> None:
+        self._addr, self._parent = addr, os.getpid()
         self._process = subprocess.Popen(
-            [sys.executable, "-c", _CHILD_SOURCE, self._addr, str(on_connect), str(backup or ""), *sys.path],
+            [sys.executable, "-c", _CHILD_SOURCE, addr, on_connect, str(backup or ""), *sys.path],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -55,26 +58,50 @@ class TemporaryNode:
                 return
             last = line.strip() or last
         self.stop()
-        raise ChildProcessError(last)
+        raise ChildProcessError(escape(last))
 
     def save(self, path: Path) -> None:
-        with closing(connect_blocking(self._addr)) as client:
-            client.backup(path)
+        _save(self._addr, path)
 
-    def stop(self) -> None:
-        self._process.terminate()  # a forked process may still have the pipe
-        self._process.communicate()
+    def stop(self, keep_as: Path | None = None) -> None:
+        """Stops the node, after it has replaced the file `keep_as` with a backup. It does nothing in a forked process."""
+        if os.getpid() != self._parent:
+            return
+        if keep_as is None:
+            self._process.terminate()  # a forked process may still have the pipe
+        failure = self._process.communicate(json.dumps(str(keep_as)) + "\n" if keep_as else None)[0].strip()
+        if keep_as is not None and (failure or self._process.returncode):
+            print(
+                f"The test database was not saved as {keep_as}: {escape(failure or 'its node failed')}", file=sys.stderr
+            )
+
+
+def _save(addr: str, path: Path) -> None:
+    with tempfile.TemporaryDirectory(dir=path.parent) as directory, closing(connect_blocking(addr)) as client:
+        client.backup(new := Path(directory, "backup"))
+        new.replace(path)
 
 
 def main(addr: str, on_connect: str, backup: str) -> None:
+    from ... import run
+    from ..._ffi.offline import rebuild
+
+    to_parent = os.dup(1)
+
     def stop_with_parent() -> None:
-        os.read(0, 1)
-        os.kill(os.getpid(), signal.SIGTERM)
+        try:
+            with open(0, "rb", buffering=0, closefd=False) as requests:
+                if line := requests.readline():
+                    _save(addr, Path(json.loads(line)))
+        except Exception as error:
+            os.write(to_parent, str(error).encode(errors="replace"))
+        finally:
+            os.kill(os.getpid(), signal.SIGTERM)
 
     async def announce(_: object) -> None:
         print(_READY, end="", flush=True)
         null = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(null, 1)  # nobody reads the pipe from now on
+        os.dup2(null, 1)  # nobody reads the pipe until the node is stopped
         os.dup2(null, 2)
 
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
@@ -83,10 +110,14 @@ def main(addr: str, on_connect: str, backup: str) -> None:
         logs, nodes = Path(directory, "logs"), {1: addr}
         if backup:
             rebuild(backup, logs, nodes)
-        store = SqliteStore(
-            Path(directory, "data.db"),
-            on_connect=pkgutil.resolve_name(on_connect),
-            write_timeout=_TRANSACTION_TIMEOUT_S,
-            idle_timeout=_TRANSACTION_TIMEOUT_S,
-        )
+        store = _database(Path(directory, "data.db"), on_connect) if on_connect else kit.SharedState()
         run(store, nodes=nodes, node_id=1, config=Config(log_dir=str(logs)), main=announce)
+
+
+def _database(path: Path, on_connect: str) -> Any:
+    return kit.SqliteStore(
+        path,
+        on_connect=pkgutil.resolve_name(on_connect),
+        write_timeout=_TRANSACTION_TIMEOUT_S,
+        idle_timeout=_TRANSACTION_TIMEOUT_S,
+    )

@@ -1,4 +1,4 @@
-"""The system check that reports nodes without Django's SQL functions."""
+"""The system checks: settings that would block the site, and nodes without Django's SQL functions."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from .... import RaftError, Refused, TlsConfig, connect_blocking
+from ...._util.escape import escape
 from ....dbapi._url import parse_url
 from ....kit import SqliteStore
 from ._functions import ON_CONNECT, add_functions
@@ -26,15 +27,35 @@ _TIMEOUT_S: Final = 2.0
 _FUNCTIONS: Final = "SELECT name FROM pragma_function_list"
 
 
-def check_functions(databases: Iterable[str] | None = None, **_: object) -> list[checks.CheckMessage]:
-    """Asks every member, because any of them can become the leader or answer a query."""
-    ours = filter(is_ours, (connections[alias] for alias in (connections if databases is None else databases)))
-    return [
-        message for connection in ours if not is_real_database_in_tests(connection) for message in _check(connection)
-    ]
+def check_databases(databases: Iterable[str] | None = None, **_: object) -> list[checks.CheckMessage]:
+    messages: list[checks.CheckMessage] = []
+    for connection in filter(
+        is_ours, (connections[alias] for alias in (connections if databases is None else databases))
+    ):
+        messages += _check_atomic_requests(connection)
+        if not is_real_database_in_tests(connection):
+            messages += _check(connection)
+    for message in messages:
+        message.msg = escape(message.msg)  # addresses and errors come from the nodes
+    return messages
+
+
+def _check_atomic_requests(connection: Any) -> Iterator[checks.CheckMessage]:
+    settings = connection.settings_dict
+    if settings["ATOMIC_REQUESTS"] and str(settings["OPTIONS"].get("transaction_mode")).upper() != "DEFERRED":
+        yield checks.Warning(
+            f"{setting_name(connection)} has ATOMIC_REQUESTS with immediate transactions. Every request takes the only "
+            'write lock, even if it only reads, so one slow page makes the others fail with "database is locked".',
+            "Remove ATOMIC_REQUESTS, and use transaction.atomic() in the views that write. Or set "
+            "OPTIONS['transaction_mode'] to 'DEFERRED', with which a request's first write fails if another has committed "
+            "since its first read. Or mark the views that only read with transaction.non_atomic_requests, and add "
+            "raftify.W003 to SILENCED_SYSTEM_CHECKS.",
+            id="raftify.W003",
+        )
 
 
 def _check(connection: Any) -> Iterator[checks.CheckMessage]:
+    """Asks every member, because any of them can become the leader or answer a query."""
     name = setting_name(connection)
     try:
         cluster = parse_url(checked_url(connection))
@@ -44,7 +65,7 @@ def _check(connection: Any) -> Iterator[checks.CheckMessage]:
         yield checks.Error(str(error), id="raftify.E001")
         return
     except RaftError as error:
-        hint = "Start the nodes with `raftify_cli serve --sql`, or correct NAME."
+        hint = "Start the nodes with `raftify_cli serve --sql`, or correct their addresses."
         yield checks.Warning(f"The cluster of {name} could not be checked: {error}", hint, id="raftify.W001")
         return
     members = dict(sorted({status.node_id: status.addr, **{id: one.addr for id, one in status.peers.items()}}.items()))
@@ -54,7 +75,7 @@ def _check(connection: Any) -> Iterator[checks.CheckMessage]:
     for (id, addr), found in zip(members.items(), answers):
         node = f"Node {id} of {name}, at {addr},"
         if isinstance(found, Refused) and found.code == "raftify.wrong_call":
-            hint = f"Set NAME to a cluster that you have started {start}."
+            hint = f"Use a cluster that you have started {start}."
             yield checks.Error(f"{node} has no SQL database.", hint, id="raftify.E002")
         elif isinstance(found, RaftError):
             hint = "Run `raftify_cli health` to see the state of the cluster."

@@ -1,22 +1,37 @@
-"""Checks an entry of `DATABASES`, and keeps the client for its cluster."""
+"""Turns an entry of `DATABASES` into the URL of its cluster, and keeps the client for that cluster."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
+from urllib.parse import parse_qsl, urlencode
 
 from django.core.exceptions import ImproperlyConfigured
 
 from .... import InvalidConfig, dbapi
-from ...._model.url import duration_option
-from ....dbapi._url import parse_url
+from ...._model.url import OPTIONS, duration_option, is_url
+from ....dbapi._url import SQL_OPTIONS, parse_url
 
-_OPTIONS: Final = ("init_command", "timeout", "transaction_mode")
+#: The options that do not go into the URL. dj-database-url's `ssl_require` adds `sslmode`.
+_OWN_OPTIONS: Final = ("init_command", "timeout", "transaction_mode", "sslmode")
+_URL_OPTIONS: Final = tuple(name for name in (*OPTIONS, *SQL_OPTIONS) if name not in _OWN_OPTIONS)
+_OPTIONAL_TLS: Final = (None, "", "disable", "allow", "prefer")
 _EXAMPLE: Final = "raftify://HOST:PORT?node=HOST:PORT&node=HOST:PORT"
-_IN_URL: Final = f"remove it, and list the nodes in NAME, as in {_EXAMPLE}"
-_BY_TLS: Final = "remove it, and authenticate with tls_cert, tls_key and tls_ca in the URL"
-_UNUSED: Final = {"HOST": _IN_URL, "PORT": _IN_URL, "USER": _BY_TLS, "PASSWORD": _BY_TLS}
+_HOST: Final = re.compile(r"(?P<host>[\w.-]+|\[[\w:.%-]+\])(?::(?P<port>\d+))?|(?P<ipv6>[\w.]*:[\w.]*:[\w:.%-]*)")
 
 _idle_connections: Final[dict[str, dbapi.Connection]] = {}
+
+
+class TemporaryUrl(str):
+    """The `NAME` of a test database. Django copies it to mirrors and to worker processes, with the URLs of its clones."""
+
+    clones: dict[str, TemporaryUrl]
+
+
+class _InvalidSetting(Exception):
+    def __init__(self, reason: str, *keys: str) -> None:
+        self.reason, self.keys = reason, keys
 
 
 def is_ours(connection: Any) -> bool:
@@ -30,36 +45,91 @@ def setting_name(connection: Any, *keys: str) -> str:
 
 def checked_url(connection: Any) -> str:
     """Returns the URL of a connection's cluster. Raises `ImproperlyConfigured` if any of its settings is invalid."""
-
-    def invalid(reason: str, *keys: str) -> ImproperlyConfigured:
-        return ImproperlyConfigured(f"{setting_name(connection, *keys)} {reason}")
-
-    settings = connection.settings_dict
-    url, options = settings["NAME"], settings["OPTIONS"]
-    for key, advice in _UNUSED.items():
-        if settings[key]:
-            raise invalid(f"is not used by this backend; {advice}", key)
-    if not isinstance(url, str) or "://" not in url:
-        raise invalid(f"is {str(url)!r}; set it to the URL of a cluster, as in {_EXAMPLE}", "NAME")
     try:
-        parse_url(url)
+        return url_of(connection.settings_dict)
+    except _InvalidSetting as error:
+        raise ImproperlyConfigured(f"{setting_name(connection, *error.keys)} {error.reason}") from None
+
+
+def url_of(settings: Mapping[str, Any]) -> str:
+    """Returns the URL that `NAME`, or `HOST` and `PORT`, describe together with `OPTIONS`."""
+    name, options = settings["NAME"], settings["OPTIONS"]
+    _check_options(options)
+    for key in ("USER", "PASSWORD"):
+        if settings[key]:
+            advice = "remove it, and authenticate with the options tls_cert, tls_key and tls_ca"
+            raise _InvalidSetting(f"is not used by this backend; {advice}", key)
+    if isinstance(name, TemporaryUrl):  # the other settings still describe the real cluster
+        return name
+    query = [(key, value) for key in _URL_OPTIONS if key != "node" for value in _values(options.get(key))]
+    if is_url(name):
+        for keys, value in (
+            (["HOST"], settings["HOST"]),
+            (["PORT"], settings["PORT"]),
+            (["OPTIONS", "node"], options.get("node")),
+        ):
+            if value:
+                raise _InvalidSetting("cannot be combined with a URL in NAME; remove one of them", *keys)
+        url: str = name.strip()
+    elif not settings["HOST"]:
+        raise _InvalidSetting(
+            f"is {str(name)!r}; set it to the URL of a cluster, as in {_EXAMPLE}, or set HOST and PORT instead", "NAME"
+        )
+    elif name:
+        reason = "a cluster has only one database; remove it, or the path of your database URL"
+        raise _InvalidSetting(f"is {str(name)!r}, but {reason}", "NAME")
+    else:
+        first, *others = _addresses(settings["HOST"], settings["PORT"], "HOST")
+        others += _addresses(options.get("node"), settings["PORT"], "OPTIONS", "node")
+        url, query = f"raftify://{first}", [*(("node", addr) for addr in others), *query]
+    if query:
+        url += ("&" if "?" in url else "?") + urlencode(query, safe=":/")
+    try:
+        cluster = parse_url(url)
     except dbapi.ProgrammingError as error:
-        raise invalid(f"is invalid: {error}", "NAME") from None
+        raise _InvalidSetting(f"is invalid: {error}", *(["NAME"] if url == name else [])) from None
+    if cluster.tls is None and options.get("sslmode") not in _OPTIONAL_TLS:
+        raise _InvalidSetting("requires TLS; add the options tls_cert, tls_key and tls_ca", "OPTIONS", "sslmode")
+    return url
+
+
+def timeouts_of(settings: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Returns the timeouts that the URL has, even if the settings name no cluster."""
+    query = parse_qsl(str(settings["NAME"]).partition("?")[2])
+    query += [("statement_timeout", value) for value in _values(settings["OPTIONS"].get("statement_timeout"))]
+    return [(name, value) for name, value in query if name.endswith("timeout")]
+
+
+def _check_options(options: Mapping[str, Any]) -> None:
     for key in options:
-        if key not in _OPTIONS:
-            raise invalid(f"is unknown; use {', '.join(_OPTIONS)}, or an option of the URL in NAME", "OPTIONS", key)
+        if key not in (known := (*_OWN_OPTIONS, *_URL_OPTIONS)):
+            raise _InvalidSetting(f"is unknown; use {', '.join(known)}", "OPTIONS", key)
     if options.get("timeout") is not None:
         try:
             duration_option("timeout", options["timeout"])
         except InvalidConfig as error:
-            raise invalid(f"is invalid: {error}", "OPTIONS") from None
-    return url
+            raise _InvalidSetting(f"is invalid: {error}", "OPTIONS") from None
 
 
-def keep_client(url: str) -> None:
-    """Keeps one idle connection. Django connects for each request, and a client ends with its last connection."""
-    if url not in _idle_connections:
-        _idle_connections.setdefault(url, dbapi.connect(url))
+def _values(setting: object) -> list[str]:
+    """Returns the values of a setting as text. An unset environment variable often leaves None or ""."""
+    values = setting if isinstance(setting, list | tuple) else [setting]
+    return [str(value) for value in values if value not in (None, "")]
+
+
+def _addresses(setting: object, default_port: object, *keys: str) -> Iterator[str]:
+    """Yields the `host:port` of each node in a list, or in text with commas."""
+    for text in (part.strip() for value in _values(setting) for part in value.split(",")):
+        if (node := _HOST.fullmatch(text)) is None:  # the message leaves out the text, which may contain a password
+            raise _InvalidSetting("is invalid; list each node as HOST or HOST:PORT, or put a URL in NAME", *keys)
+        if not (port := node["port"] or str(default_port or "").strip()).isdigit():
+            raise _InvalidSetting(f"is {default_port!r}; set it to the port of the node {text!r}", "PORT")
+        yield f"{node['host'] or '[' + node['ipv6'] + ']'}:{port}"
+
+
+def keep_client(url: str, timeout: Any) -> dbapi.Connection:
+    """Returns an idle connection. Django connects for each request, and a client ends with its last connection."""
+    return _idle_connections.get(url) or _idle_connections.setdefault(url, dbapi.connect(url, timeout))
 
 
 def release_client(url: str) -> None:

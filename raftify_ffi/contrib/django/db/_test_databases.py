@@ -2,32 +2,27 @@
 
 from __future__ import annotations
 
+import atexit
 import re
-import sys
 import tempfile
 from functools import cached_property
 from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import urlencode, urlsplit
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 from django.db.backends.base.creation import BaseDatabaseCreation
 
 from .._temporary_node import TemporaryNode, free_address
+from .._test_cluster import is_test_environment
 from ._functions import ON_CONNECT
-from ._settings import release_client, setting_name
-
-
-class TemporaryUrl(str):
-    """The `NAME` of a test database. Django copies it to mirrors and to worker processes, with the URLs of its clones."""
-
-    clones: dict[str, TemporaryUrl]
+from ._settings import TemporaryUrl, release_client, setting_name, timeouts_of
 
 
 def is_real_database_in_tests(connection: Any) -> bool:
     """Django creates only the databases that test cases declare, and leaves the other aliases as they are."""
-    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    return hasattr(state, "saved_data") and not isinstance(connection.settings_dict["NAME"], TemporaryUrl)
+    return is_test_environment() and not isinstance(connection.settings_dict["NAME"], TemporaryUrl)
 
 
 def refuse_real_database_in_tests(connection: Any) -> None:
@@ -39,6 +34,10 @@ def refuse_real_database_in_tests(connection: Any) -> None:
         )
 
 
+def _file_stem(name: object) -> str:
+    return re.sub(r"[^\w.-]", "_", str(name))[-60:]
+
+
 class DatabaseCreation(BaseDatabaseCreation):  # type: ignore[misc]
     @cached_property
     def _nodes(self) -> dict[str, TemporaryNode]:
@@ -48,24 +47,27 @@ class DatabaseCreation(BaseDatabaseCreation):  # type: ignore[misc]
     def _url(self) -> TemporaryUrl:
         return self._new_url()
 
-    @property
+    @cached_property
     def _kept_file(self) -> Path:
-        """The backup in which `--keepdb` keeps the database."""
-        name = self.connection.settings_dict["TEST"]["NAME"] or f"test_{self.connection.alias}"
-        return Path(re.sub(r"[^\w.-]", "_", str(name))[-60:] + ".raftify")
+        """The backup in which `--keepdb` keeps the database. Tests may change the working directory."""
+        alias, name = self.connection.alias, self.connection.settings_dict["TEST"]["NAME"]
+        stem = _file_stem(name or f"test_{alias}")
+        others = (settings["TEST"]["NAME"] for other, settings in connections.settings.items() if other != alias)
+        if name and stem in map(_file_stem, others):  # pytest-xdist gives all aliases without a NAME the same one
+            stem += "." + _file_stem(alias)
+        return Path(f"{stem}.raftify").absolute()
 
     def _new_url(self) -> TemporaryUrl:
         """Returns a URL with a free port, and the timeouts of the real one."""
-        options = parse_qsl(str(self.connection.settings_dict["NAME"]).partition("?")[2])
-        query = urlencode([(name, value) for name, value in options if name.endswith("timeout")])
+        query = urlencode(timeouts_of(self.connection.settings_dict))
         url = TemporaryUrl(f"raftify://{free_address()}?{query}".removesuffix("?"))
         url.clones = {}
         return url
 
     def _start(self, url: str, backup: Path | None) -> None:
-        on_connect = self.connection.settings_dict["TEST"].get("ON_CONNECT", ON_CONNECT)
+        on_connect = self.connection.settings_dict["TEST"].get("ON_CONNECT")
         try:
-            self._nodes[url] = TemporaryNode(url, on_connect, backup)
+            self._nodes[url] = TemporaryNode(urlsplit(url).netloc, str(on_connect or ON_CONNECT), backup)
         except ChildProcessError as error:
             kept = f", or delete {backup}" if backup == self._kept_file else ""
             setting = setting_name(self.connection, "TEST", "ON_CONNECT")
@@ -74,7 +76,18 @@ class DatabaseCreation(BaseDatabaseCreation):  # type: ignore[misc]
     def test_db_signature(self) -> tuple[str, ...]:
         """Aliases of one cluster share a test database."""
         settings = self.connection.settings_dict
-        return settings["ENGINE"], settings["NAME"] or self.connection.alias, settings["TEST"]["NAME"]
+        cluster = settings["NAME"] or (settings["HOST"] and f"{settings['HOST']}:{settings['PORT']}")
+        return settings["ENGINE"], cluster or self.connection.alias, settings["TEST"]["NAME"]
+
+    def create_test_db(self, *arguments: Any, **options: Any) -> Any:
+        """A database that is never destroyed is kept, as on a server. pytest-django's `--reuse-db` relies on that."""
+        name = super().create_test_db(*arguments, **options)
+        atexit.register(self._stop, self._url, keep=True)
+        return name
+
+    def _stop(self, url: str, *, keep: bool) -> None:
+        if (node := self._nodes.pop(url, None)) is not None:
+            node.stop(self._kept_file if keep else None)
 
     def _get_test_db_name(self) -> str:
         return self._url
@@ -105,11 +118,7 @@ class DatabaseCreation(BaseDatabaseCreation):  # type: ignore[misc]
         url = self._url if suffix is None else self._url.clones[suffix]
         super().destroy_test_db(old_database_name, verbosity, keepdb, suffix)
         release_client(url)
-        node = self._nodes.pop(url)
-        if keepdb and suffix is None:
-            self._kept_file.unlink(missing_ok=True)
-            node.save(self._kept_file)
-        node.stop()
+        self._stop(url, keep=keepdb and suffix is None)
 
     def _destroy_test_db(self, test_database_name: str, verbosity: int) -> None:
         """The node stops with `--keepdb` too, so `destroy_test_db` does that."""

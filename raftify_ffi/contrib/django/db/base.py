@@ -21,8 +21,10 @@ from .... import dbapi
 from ...._sql.client.sessions import Session
 from ...._util.frameworks import version_problem
 from . import _migration_lock
-from ._checks import check_functions
-from ._settings import checked_url, keep_client, setting_name
+from ._batches import rows_that_fit
+from ._checks import check_databases
+from ._connection import Connection, Cursor
+from ._settings import checked_url, setting_name, url_of
 from ._test_databases import DatabaseCreation, refuse_real_database_in_tests
 
 if django.VERSION < (5, 1):  # its SQLite backend has no `transaction_mode` or `init_command`
@@ -35,12 +37,15 @@ class DatabaseFeatures(features.DatabaseFeatures):  # type: ignore[misc]
     minimum_database_version = (3, 47)
     can_alter_table_drop_column = can_return_columns_from_insert = supports_json_field = True
     supports_aggregate_order_by_clause = True
-    #: It sets the size of batches, each of which must fit in `max_proposal_size`.
+    #: It limits the number of values in a batch, and `bulk_batch_size` limits their bytes.
     max_query_params = 999
     supports_regex_backreferencing = False
 
 
 class DatabaseOperations(operations.DatabaseOperations):  # type: ignore[misc]
+    def bulk_batch_size(self, fields: Sequence[Any], objs: Iterable[Any]) -> int:
+        return rows_that_fit(self.connection, fields, objs, super().bulk_batch_size(fields, objs))
+
     def force_group_by(self) -> list[str]:
         return []
 
@@ -69,7 +74,7 @@ class DatabaseClient(BaseDatabaseClient):  # type: ignore[misc]
     def settings_to_cmd_args_env(
         cls, settings_dict: Mapping[str, Any], parameters: Sequence[str]
     ) -> tuple[list[str], None]:
-        return [sys.executable, "-m", "raftify_ffi.cli", "sql", "--endpoints", settings_dict["NAME"], *parameters], None
+        return [sys.executable, "-m", "raftify_ffi.cli", "sql", "--endpoints", url_of(settings_dict), *parameters], None
 
     def runshell(self, parameters: Sequence[str]) -> None:
         checked_url(self.connection)
@@ -78,25 +83,6 @@ class DatabaseClient(BaseDatabaseClient):  # type: ignore[misc]
             super().runshell(parameters)
         finally:
             signal.signal(signal.SIGINT, before)
-
-
-class Cursor(dbapi.Cursor):
-    """Converts Django's placeholders, `%s` and `%(name)s`, to SQLite's."""
-
-    convert_query = base.SQLiteCursorWrapper.convert_query
-
-    def _converted(self, sql: str, parameters: Any) -> str:
-        names = list(parameters) if isinstance(parameters, Mapping) else None
-        return self.convert_query(sql, param_names=names)  # type: ignore[no-any-return]
-
-    def execute(self, sql: str, parameters: Any = None, /) -> dbapi.Cursor:
-        if parameters is None:
-            return super().execute(sql)
-        return super().execute(self._converted(sql, parameters), parameters)
-
-    def executemany(self, sql: str, rows: Iterable[Any], /) -> dbapi.Cursor:
-        rows = list(rows)
-        return super().executemany(self._converted(sql, rows[0] if rows else ()), rows)
 
 
 class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
@@ -113,18 +99,24 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
     _commit_failed = False
 
     def get_connection_params(self) -> dict[str, Any]:
+        """Replaces the inherited method, which requires a `NAME`."""
         url, options = checked_url(self), self.settings_dict["OPTIONS"]
-        params = super().get_connection_params()
-        return {"url": url, "timeout": options.get("timeout"), "detect_types": params["detect_types"]}
+        mode = options.get("transaction_mode")
+        self.transaction_mode = None if mode is None else str(mode).upper()
+        if self.transaction_mode not in (None, *self.transaction_modes):
+            setting, modes = (
+                setting_name(self, "OPTIONS", "transaction_mode"),
+                ", ".join(sorted(self.transaction_modes)),
+            )
+            raise ImproperlyConfigured(f"{setting} is improperly configured as {mode!r}; use {modes} or None")
+        self.init_commands = (options.get("init_command") or "").split(";")
+        detect_types = sqlite3.PARSE_DECLTYPES | sqlite3.PARSE_COLNAMES
+        return {"url": url, "timeout": options.get("timeout"), "detect_types": detect_types}
 
     @async_unsafe  # type: ignore[untyped-decorator, misc, unused-ignore]
-    def get_new_connection(self, conn_params: Mapping[str, Any]) -> dbapi.Connection:
-        db = dbapi.connect(**conn_params)
+    def get_new_connection(self, conn_params: Mapping[str, Any]) -> Connection:
         self._commit_failed = False
-        keep_client(conn_params["url"])
-        for sql in ("PRAGMA foreign_keys = ON", *filter(str.strip, self.init_commands)):
-            db.execute(sql)
-        return db
+        return Connection(**conn_params, init_commands=self.init_commands)
 
     def ensure_connection(self) -> None:
         refuse_real_database_in_tests(self)
@@ -148,7 +140,7 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
 
     @property
     def _session(self) -> Session:
-        return self.connection._runner.session  # type: ignore[no-any-return]
+        return self.connection.session  # type: ignore[no-any-return]
 
     @property
     def needs_rollback(self) -> bool:
@@ -204,6 +196,8 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
 
     def is_usable(self) -> bool:
         """A connection survives a failover, but not the restoring of its cluster from a backup."""
+        if self.connection.has_lost_cluster:  # asking again would wait for another `statement_timeout`
+            return False
         try:
             self.connection.execute("SELECT 1")
         except sqlite3.Error:
@@ -215,5 +209,5 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
 
 
 # Django imports this module for ENGINE, so no entry in INSTALLED_APPS is needed.
-checks.register(check_functions)
+checks.register(check_databases)
 _migration_lock.install()

@@ -5,13 +5,15 @@ import os
 import unittest
 from unittest import mock
 
+from django.core.cache import cache
 from django.core.exceptions import ImproperlyConfigured
 from django.db import OperationalError, connection, connections
 from django.db.models import Value
 from django.db.models.functions import MD5, LPad, Repeat
 from django.test import SimpleTestCase, TestCase, TransactionTestCase
 
-from raftify_ffi.contrib.django.db._checks import check_functions
+from raftify_ffi.contrib.django.db._checks import check_databases
+from raftify_ffi.contrib.django.sessions import SessionStore
 
 from .models import Note
 
@@ -53,7 +55,20 @@ class Undeclared(unittest.TestCase):
         with SimpleTestCase().assertRaisesMessage(ImproperlyConfigured, "real cluster of DATABASES['unused']"):
             connections["unused"].cursor()
         with mock.patch.dict(connections["unused"].settings_dict, NAME="an error, if it were checked"):
-            assert check_functions(["unused"]) == []
+            assert check_databases(["unused"]) == []
+
+
+class Caches(SimpleTestCase):
+    def test_the_cache_starts_empty(self):
+        assert cache.add("real", 2)
+        with cache.lock("lock"):
+            cache.delete("real")
+        cache.clear()
+
+    def test_sessions(self):
+        (session := SessionStore())["user"] = 1
+        session.save()
+        assert SessionStore(session.session_key)["user"] == 1
 
 
 class Paused(TestCase):

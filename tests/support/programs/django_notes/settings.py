@@ -12,3 +12,8 @@ DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
 INSTALLED_APPS = ["django_notes"]
 ROOT_URLCONF = os.environ.get("URLS")
 SECRET_KEY = "for tests"
+
+if url := os.environ.get("CACHE_URL"):
+    CACHES = {"default": {"BACKEND": "raftify_ffi.contrib.django.RaftifyCache", "LOCATION": url}}
+    INSTALLED_APPS += ["raftify_ffi.contrib.django"]
+    SESSION_ENGINE = "raftify_ffi.contrib.django.sessions"
