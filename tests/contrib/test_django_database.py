@@ -11,23 +11,21 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from celery_cluster import kill_group
-from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError
-from django.db.utils import ConnectionHandler
+from django_databases import ENGINE, wrapper
 from kit_nodes import PATIENCE_S, kit_nodes
 from polling import eventually
 from processes import Process, free_ports, run_command
 from sql_nodes import drop_all, node
 
-from raftify_ffi import dbapi
+from raftify_ffi import dbapi, kit
 from raftify_ffi.contrib.django.db import _checks, _migration_lock
 
 pytestmark = [pytest.mark.xdist_group("django_database"), pytest.mark.hangs_after(600)]
 PROGRAMS = Path(__file__).resolve().parents[1] / "support" / "programs"
-ENGINE = "raftify_ffi.contrib.django.db"
 WITH_FUNCTIONS = ("--on-connect", f"{ENGINE}:add_functions")
 MANAGE = [sys.executable, "-m", "django"]
-CASES = [f"django_notes.cases.{name}" for name in ("Queries", "Mirror", "Undeclared")]
+CASES = [f"django_notes.cases.{name}" for name in ("Queries", "Mirror", "Undeclared", "Caches")]
 
 
 def addresses(count):
@@ -41,10 +39,6 @@ def connect(addr, **options):
 def rows(addr, sql):
     with connect(addr) as db:
         return db.execute(sql).fetchall()
-
-
-def wrapper(**settings):
-    return ConnectionHandler({"default": {"ENGINE": ENGINE, **settings}})["default"]
 
 
 @pytest.fixture(scope="module")
@@ -62,13 +56,14 @@ def addr(running):
 
 @pytest.fixture
 def environment(addr, tmp_path):
-    """Every alias names the running node. Temporary nodes keep their data in `tmp_path / "tmp"`."""
+    """Every alias names the running node, in one of two ways. Temporary nodes keep their data in `tmp_path / "tmp"`."""
     url = f"raftify://{addr}?timeout={PATIENCE_S}"
+    by_host = {"HOST": addr, "OPTIONS": {"node": addr, "timeout": PATIENCE_S}}
     databases = {
-        "default": {"NAME": url},
+        "default": by_host,
         "other": {"NAME": url, "TEST": {"NAME": "other"}},
-        "replica": {"NAME": url, "TEST": {"MIRROR": "default"}},
-        "unused": {"NAME": url},
+        "replica": {**by_host, "TEST": {"MIRROR": "default"}},
+        "unused": by_host,
     }
     (tmp_path / "tmp").mkdir()
     return {
@@ -91,26 +86,7 @@ def manage(environment, tmp_path):
     return run
 
 
-# ---- settings and checks ---------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("settings", "message"),
-    [
-        ({}, r"DATABASES\['default']\['NAME'] is ''; set it to the URL"),
-        ({"NAME": Path("db.sqlite3")}, r"\['NAME'] is 'db.sqlite3'; set it to the URL"),
-        ({"NAME": "raftify://ann"}, r"\['NAME'] is invalid: 'ann' is not the address"),
-        ({"NAME": "raftify://ann:1/shop"}, r"\['NAME'] is invalid: .* remove the path"),
-        ({"HOST": "ann"}, r"\['HOST'] is not used by this backend; remove it, and list the nodes in NAME"),
-        ({"NAME": "raftify://ann:1", "PASSWORD": "secret"}, r"\['PASSWORD'] is not used .* tls_cert"),
-        ({"NAME": "raftify://ann:1", "OPTIONS": {"pool": True}}, r"\['OPTIONS']\['pool'] is unknown; use init_command"),
-        ({"NAME": "raftify://ann:1", "OPTIONS": {"timeout": "x"}}, r"\['OPTIONS'] is invalid: timeout='x'"),
-        ({"NAME": "raftify://ann:1", "OPTIONS": {"transaction_mode": "x"}}, r"\['transaction_mode'] is improperly"),
-    ],
-)
-def test_a_wrong_setting_is_named(settings, message):
-    with pytest.raises(ImproperlyConfigured, match=message):
-        wrapper(**settings).get_connection_params()
+# ---- checks ----------------------------------------------------------------------------------------------------------
 
 
 def reports(addr):
@@ -189,6 +165,33 @@ def test_a_second_migrate_waits_for_the_first(addr, environment, tmp_path):
     assert rows(addr, "SELECT name FROM sqlite_master WHERE name LIKE 'raftify%'") == []
 
 
+LATE_IMPORT = """
+import sys, django
+from django.conf import settings
+from django.core.management import call_command
+from django.db.models.signals import post_migrate
+
+settings.DATABASES["default"]["ENGINE"] = "django.db.backends.dummy"
+django.setup()
+assert "raftify_ffi.contrib.django.db.base" not in sys.modules
+post_migrate.connect(lambda **_: print("is locked:", bool(django.db.connections["other"].migration_lock)), weak=False)
+call_command("migrate", database="other")
+"""
+
+
+def test_a_migrate_that_is_the_first_to_import_the_backend_waits_too(addr, environment, tmp_path):
+    with connect(addr) as db:
+        (lock := _migration_lock.MigrationLock(db)).acquire(print)
+        with Process([sys.executable, "-c", LATE_IMPORT], tmp_path, environment) as waiter:
+            try:
+                waiter.wait_for_line(f"Waiting for the migrations of process {os.getpid()} on", PATIENCE_S)
+            finally:
+                lock.release()
+            waiter.wait_for_line("is locked: True", PATIENCE_S)
+            assert waiter.wait(PATIENCE_S) == 0
+    assert rows(addr, "SELECT text FROM django_notes_note") == [("first",)]
+
+
 def test_a_lock_that_is_not_renewed_is_taken_over_and_its_holder_stops(addr, monkeypatch):
     monkeypatch.setattr(_migration_lock, "_INTERVAL_S", 0.001)
     with connect(addr) as one, connect(addr) as other:
@@ -225,18 +228,30 @@ def assert_nothing_is_left(addr, tmp_path):
     eventually("the nodes have deleted their data", lambda: not list(tmp_path.glob("tmp/raftify-*")))
 
 
+@pytest.fixture
+def real_cache(environment, kit_url):
+    """Gives the site's caches a running cluster, and checks that the tests leave it alone."""
+    environment |= {"CACHE_URL": kit_url}
+    with kit.connect_blocking(kit_url) as shared:
+        (keys := shared.dict("django.cache")).set(":1:real", 1)
+        yield kit_url
+        assert (keys.size(), keys.get(":1:real")) == (1, 1)
+
+
+@pytest.mark.usefixtures("real_cache")
 def test_tests_use_temporary_nodes(addr, manage, tmp_path):
-    assert "Ran 6 tests" in manage("test", *CASES)
+    assert "Ran 8 tests" in manage("test", *CASES)
     assert_nothing_is_left(addr, tmp_path)
 
 
 @pytest.mark.deep
+@pytest.mark.usefixtures("real_cache")
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 def test_parallel_tests_use_clones(addr, manage, tmp_path, method):
     start = f"import multiprocessing as m, django.core.management as d; m.set_start_method({method!r}); "
     program = [sys.executable, "-c", start + "d.execute_from_command_line()"]
     output = manage("test", "--parallel=2", *CASES, program=program)
-    assert "Ran 6 tests" in output
+    assert "Ran 8 tests" in output
     assert output.count("Cloning test database") == 4
     assert_nothing_is_left(addr, tmp_path)
 
@@ -246,6 +261,39 @@ def test_keepdb_keeps_a_backup_until_a_run_without_it(addr, manage, tmp_path):
     runs = [manage("test", *options, CASES[0]) for options in (["--keepdb"], ["--keepdb"], [])]
     assert [output.count("adding the first note") for output in runs] == [2, 0, 2]
     assert not list(tmp_path.glob("*.raftify"))
+    assert_nothing_is_left(addr, tmp_path)
+
+
+@pytest.mark.deep
+def test_tests_need_no_cluster_for_their_caches(manage):
+    output = manage("test", CASES[-1], CACHE_URL=f"raftify://{addresses(1)[0]}?timeout={PATIENCE_S}")
+    assert "Ran 2 tests" in output
+    assert "No cluster answers" not in output
+
+
+PYTEST_CASES = """
+from django.core.cache import cache
+from django_notes.models import Note
+
+cache.clear()
+
+def test_it(db):
+    assert Note.objects.count() == 1
+    assert cache.add("real", 2)
+"""
+
+
+@pytest.mark.deep
+@pytest.mark.usefixtures("real_cache")
+@pytest.mark.parametrize("workers", [[], ["-n1"]], ids=["plain", "xdist"])
+def test_pytest_reuses_the_database(addr, manage, tmp_path, workers):
+    pytest.importorskip("pytest_django")
+    (tmp_path / "test_notes.py").write_text(PYTEST_CASES)
+    program, migrated = [sys.executable, "-m", "pytest", "-rP", *workers], []
+    for options in (["--reuse-db", "--create-db"], ["--reuse-db"], []):
+        migrated.append(manage(*options, program=program).count("adding the first note"))
+        assert len(list(tmp_path.glob("*.raftify"))) == bool(options)
+    assert migrated == [1, 0, 1]
     assert_nothing_is_left(addr, tmp_path)
 
 
