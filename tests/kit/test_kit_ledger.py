@@ -196,6 +196,8 @@ async def test_a_dict_set_makes_few_python_calls(raft_cluster: RaftClusters) -> 
         counts[-1] += event == "call" and frame.f_code.co_filename.startswith(package)
 
     async with kit.on(cluster.leader.raft) as shared:
+        # Once the history is full, each write also discards a change.
+        await shared.within(60).dict("values").update(dict.fromkeys(map(str, range(10_000)), 0))
         values = shared.dict("values")
         for number in range(100):
             counts.append(0)

@@ -123,11 +123,10 @@ class Channels(Replicated):
     def _append(self, name: str, data: bytes) -> None:
         self.raft._changes("messages_after", name, self.channel_head(name))
         buffer, name_bytes = self.buffer, _size(name, None)
-        fields = self.__dict__  # faster than the checked `__setattr__`
-        fields["newest"] += 1
+        self.newest += 1
         previous = self._last(name)
         buffer[self.newest] = name, previous, data
-        fields["buffer_bytes"] += name_bytes + len(data)
+        self.buffer_bytes += name_bytes + len(data)
         while self.buffer_bytes > _BUFFER_BYTES:
             self._drop_oldest_message()
         if (message := buffer.get(previous)) is None or message[2] is None:
@@ -140,7 +139,7 @@ class Channels(Replicated):
 
     def _drop_oldest_message(self) -> None:
         channel, _, dropped = self.buffer.pop(number := self.newest - len(self.buffer) + 1)
-        self.__dict__["buffer_bytes"] -= _size(channel, dropped)
+        self.buffer_bytes -= _size(channel, dropped)
         if self._last(channel) == number:
             self._channel_names.discard(channel)
 

@@ -8,7 +8,7 @@ behind: readers of a prefix, and of a dict that has no retained changes.
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import Final, NamedTuple, TypedDict
+from typing import Final, NamedTuple, Protocol
 
 from ..._capacity.ledger import text_size
 from ..._replicated.context import Moment
@@ -51,9 +51,10 @@ class Changes(NamedTuple):
         return len(self.changes) >= _MAX_REPLY_CHANGES or sum(one.size for one in self.changes) >= MAX_REPLY_BYTES
 
 
-class History(TypedDict):
+class History(Protocol):
     """The fields of `Dicts` that hold the history. Snapshots store them there, so they cannot become a part."""
 
+    items: Items
     changes: dict[int, Change]
     oldest: int
     size: int
@@ -69,46 +70,57 @@ def extra_size(name: str, key: str) -> int:
     return 2 * max(0, text_size(name) - _FREE_NAME_BYTES) + text_size(key) - len(key)
 
 
-def append(
-    history: History, name: str, key: str, data: bytes | None, version: int, items: Items, moment: Moment
-) -> None:
-    """Records a change that has been made to `items`, and discards the oldest ones that exceed the limits."""
-    changes, versions = history["changes"], history["versions"]
-    versions[name] = versions[name][0] if name in versions else history["gone"], version
-    number = history["oldest"] + len(changes)
-    if number in changes:  # a partial write in an older format has left `oldest` behind
-        history["_extra_history_size"] -= extra_size(changes[number].name, changes[number].key)
-    changes[number] = tuple.__new__(Change, (name, key, data, version))  # twice as fast
-    size = len(key) + len(data or b"")  # `change.size`, without a call for every write
-    history["size"] += size
-    counts_extra = moment._format >= HISTORY_TEXT_FORMAT
-    if not (len(name) <= _FREE_NAME_BYTES and name.isascii() and key.isascii()):  # saves calls for every write
-        history["_extra_history_size"] += (extra := extra_size(name, key))
-        size += extra if counts_extra else 0
-    if moment._format >= CHECKPOINT_FORMAT:
-        # Each change also counts for its share of the limit on their number.
-        history["_checkpoint_room"] = room = history["_checkpoint_room"] - size - _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES
-        if room < 0:
-            history["_checkpoint_version"], history["_checkpoint_room"] = version, _MAX_KEPT_BYTES // 2
-            moment._changes("newest", ...)
-            moment._changes("newest_with_prefix", ...)
-    while (
-        len(changes) > _MAX_KEPT_CHANGES
-        or history["size"] + (history["_extra_history_size"] if counts_extra else 0) > _MAX_KEPT_BYTES
-    ):
-        old = changes.pop(history["oldest"])
-        history["oldest"] += 1
-        history["size"] -= old.size
-        if history["_extra_history_size"]:
-            history["_extra_history_size"] -= extra_size(old.name, old.key)
-        _, newest = versions.get(old.name, (0, 0))
-        if newest > old.version or items.count(old.name):
-            versions[old.name] = old.version, newest
-        else:
-            versions.pop(old.name, None)
-            history["gone"] = old.version
-            # Without a later checkpoint, `gone` is the version of every absent dict.
-            moment._changes("newest", old.name if old.version <= history["_checkpoint_version"] else ...)
+class Recorder:
+    """Records the changes of one write. It keeps the running totals, and `save` stores them in the history."""
+
+    __slots__ = ("_checkpoint_room", "_history", "_moment", "_oldest", "_size")
+
+    def __init__(self, history: History, moment: Moment) -> None:
+        self._history, self._moment = history, moment
+        self._oldest, self._size, self._checkpoint_room = history.oldest, history.size, history._checkpoint_room
+
+    def append(self, change: Change) -> None:
+        """Records a change that has been made to the items, and discards the oldest ones that exceed the limits."""
+        history, moment, (name, key, _, version) = self._history, self._moment, change
+        changes, versions = history.changes, history.versions
+        versions[name] = versions[name][0] if name in versions else history.gone, version
+        number = self._oldest + len(changes)
+        if number in changes:  # a partial write in an older format has left `oldest` behind
+            history._extra_history_size -= extra_size(changes[number].name, changes[number].key)
+        changes[number] = change
+        self._size += (size := change.size)
+        counts_extra = moment._format >= HISTORY_TEXT_FORMAT
+        if len(name) > _FREE_NAME_BYTES or not (name.isascii() and key.isascii()):
+            history._extra_history_size += (extra := extra_size(name, key))
+            size += extra if counts_extra else 0
+        if moment._format >= CHECKPOINT_FORMAT:
+            # Each change also counts for its share of the limit on their number.
+            self._checkpoint_room -= size + _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES
+            if self._checkpoint_room < 0:
+                history._checkpoint_version, self._checkpoint_room = version, _MAX_KEPT_BYTES // 2
+                moment._changes("newest", ...)
+                moment._changes("newest_with_prefix", ...)
+        while (
+            len(changes) > _MAX_KEPT_CHANGES
+            or self._size + (history._extra_history_size if counts_extra else 0) > _MAX_KEPT_BYTES
+        ):
+            old = changes.pop(self._oldest)
+            self._oldest += 1
+            self._size -= old.size
+            if history._extra_history_size:
+                history._extra_history_size -= extra_size(old.name, old.key)
+            _, newest = versions.get(old.name, (0, 0))
+            if newest > old.version or history.items.count(old.name):
+                versions[old.name] = old.version, newest
+            else:
+                versions.pop(old.name, None)
+                history.gone = old.version
+                # Without a later checkpoint, `gone` is the version of every absent dict.
+                moment._changes("newest", old.name if old.version <= history._checkpoint_version else ...)
+
+    def save(self) -> None:
+        history = self._history
+        history.oldest, history.size, history._checkpoint_room = self._oldest, self._size, self._checkpoint_room
 
 
 def changes_after(
@@ -125,7 +137,7 @@ def changes_after(
             complete_to = found[-1].version
             break
         found.append(change)
-        size += len(change.key) + len(change.data or b"")
+        size += change.size
     reserve_result("the changes", len(found), size + len(found) * text_size(name))
     return Changes(found, complete_to)
 

@@ -80,7 +80,7 @@ def _item_of(record: _Record) -> Item:
         if len(data) > _LARGE_VALUE_BYTES:
             reserve_result("a value", 1, len(data))
         data = bytes(data)
-    return tuple.__new__(Item, (data, header.unpack_from(record)[0] >> 1))  # twice as fast as Item(…)
+    return Item(data, header.unpack_from(record)[0] >> 1)
 
 
 def _with_deadline(record: _Record, deadline: float) -> bytes:

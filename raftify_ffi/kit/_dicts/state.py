@@ -17,7 +17,7 @@ import math
 import time
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, islice, repeat
-from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple
+from typing import Annotated, ClassVar, Final, Literal, NamedTuple
 
 from msgspec import Meta, msgpack
 
@@ -26,6 +26,7 @@ from ..._capacity.eviction import Evictable
 from ..._capacity.ledger import text_size
 from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
+from ..._replicated.context import Moment
 from ..._replicated.costs import collect_result, costs, reserve_result
 from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
@@ -253,7 +254,7 @@ class Dicts(Timed):
         first = self._next_version(1, self.raft.index)
         versions = range(first, first + 2 * len(sizes), 2)
         self._last_version = versions[-1]
-        self._store(name, values, ttls, versions, versions)
+        self._store(self.raft, name, values, ttls, versions, versions)
         self._caches.shrink(name, values, self.alarms, self._write)
         return list(versions)
 
@@ -329,7 +330,7 @@ class Dicts(Timed):
         span = 1 << max(changes - 1, 0).bit_length()
         # Following the log index keeps versions rising after a cluster is restored from a backup.
         lowest = max(self._last_version, index - 1) + span
-        self.__dict__["_last_version"] = version = lowest + (span - lowest) % (2 * span)  # skips `__setattr__`
+        self._last_version = version = lowest + (span - lowest) % (2 * span)
         return version
 
     def _is_same_write(self, version: int, of_key: int) -> bool:
@@ -350,10 +351,10 @@ class Dicts(Timed):
             if None in values.values():
                 values = {key: data for key, data in values.items() if data is not None or self.items.has(name, key)}
             version = self._next_version(len(values), moment.index)
-            self._store(name, values, ttls, repeat(version), range(version - len(values) + 1, version + 1), keeps_ttl)
+            change_versions: Iterable[int] = range(version - len(values) + 1, version + 1)
         else:
-            version = moment.index
-            self._store(name, values, ttls, repeat(version), repeat(version), keeps_ttl)
+            change_versions = repeat(version := moment.index)
+        self._store(moment, name, values, ttls, repeat(version), change_versions, keeps_ttl)
         return version
 
     def _set_key_ttl(self, name: str, key: str, ttl: Seconds | None) -> None:
@@ -362,6 +363,7 @@ class Dicts(Timed):
 
     def _store(
         self,
+        moment: Moment,
         name: str,
         values: dict[str, bytes | None],
         ttls: dict[str, Seconds],
@@ -370,7 +372,7 @@ class Dicts(Timed):
         keeps_ttl: str | None = None,
     ) -> None:
         """Stores values and records their changes. `keeps_ttl` is a key whose TTL stays as it is."""
-        items, alarms, moment = self.items, self.alarms, self.raft
+        items, alarms = self.items, self.alarms
         has_alarms, is_cache = bool(alarms.fresh or alarms.times), self._caches.has(name)
         if (changed := moment._changed) is not None:
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
@@ -380,9 +382,7 @@ class Dicts(Timed):
             else:
                 for length in lengths:
                     changed.update(("newest_with_prefix", name, key[:length]) for key in values)
-        has_own_ttls = (format := moment._format) >= INLINE_TTL_FORMAT
-        fields: Any = self.__dict__  # faster than the checked `__setattr__`
-        oldest, size, room = self.oldest, self.size, self._checkpoint_room
+        has_own_ttls, recorder = moment._format >= INLINE_TTL_FORMAT, history.Recorder(self, moment)
         try:
             for (key, data), version, change_version in zip(values.items(), key_versions, change_versions):
                 # A command of the application can pass any value, and an invalid TTL would stop all keys from expiring.
@@ -400,11 +400,12 @@ class Dicts(Timed):
                     items.add_ttl(name, key, ttl)
                 elif data is not None and key in ttls:
                     alarms.set(pair(name, key), ttls[key])
-                history.append(fields, name, key, data, change_version, items, moment)
+                recorder.append(Change(name, key, data, change_version))
         except BaseException:
-            if format < PARTIAL_WRITE_FORMAT:  # these formats recorded the three only after the last key
-                fields.update(oldest=oldest, size=size, _checkpoint_room=room)
+            if moment._format >= PARTIAL_WRITE_FORMAT:  # older formats lose the totals of a partial write
+                recorder.save()
             raise
+        recorder.save()
 
     def on_alarm(self, name: str) -> None:
         if name.startswith(CACHE_ALARM_PREFIX):

@@ -156,7 +156,7 @@ class Queues(Dispatcher):
 
     def _put(self, queue: str, new: New, ttl: float | None = None, date: float | None = None) -> int:
         data, priority, delay, attempts = new
-        self.__dict__["last"] = number = self.last + 1  # faster than the checked `__setattr__`
+        self.last = number = self.last + 1
         self._use_queue(queue)
         job = Record(number, data, attempts, priority=priority)
         if ttl is not None and self.raft._format >= JOB_TTL_FORMAT:
