@@ -33,6 +33,11 @@ def work_for_quota(state_quota: int) -> int:
     return max(MIN_WORK_BYTES, state_quota * 3 // 2)
 
 
+def result_for_quota(state_quota: int) -> int:
+    """Returns how much stored data one command may return. Its result is encoded, validated and copied."""
+    return work_for_quota(state_quota) // 4
+
+
 def retained_for_quota(quota: int) -> int:
     """Returns the part of a quota that one kind of data may hold without being evicted or named in the quota's error."""
     return quota // 8
@@ -84,7 +89,10 @@ class MemoryPlan:
 
     @property
     def work(self) -> int:
-        return work_for_quota(self.state_quota)
+        """It gives up to a sixth to the buffers, so that a burst of commands can fill `max_pending_bytes`."""
+        burst = self.buffer_limits(0)["max_pending_bytes"] + 3 * self.max_proposal_size
+        most = work_for_quota(self.state_quota)
+        return min(most, max(self._divisible - self.state - burst, most * 5 // 6, MIN_WORK_BYTES))
 
     @property
     def small_command(self) -> int:

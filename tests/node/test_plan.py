@@ -38,6 +38,15 @@ def test_a_large_node_can_fill_all_its_buffers_at_once(holds_sql):
     assert plan.buffers >= sum(limits.values())
 
 
+def test_from_1_gib_a_burst_can_fill_max_pending_bytes() -> None:
+    for plan in (MemoryPlan(memory) for memory in SIZES[::64] if memory >= 1 << 30):
+        assert plan.buffers >= plan.buffer_limits(0)["max_pending_bytes"] + 3 * plan.max_proposal_size
+
+
+def test_the_work_share_holds_a_second_state() -> None:
+    assert all(plan.work > plan.state for plan in map(MemoryPlan, SIZES[::64]))
+
+
 @pytest.mark.parametrize("memory", [MIB, 256 * MIB, 1 << 40])
 @pytest.mark.parametrize("max_proposal_size", [1000, 16 * MIB, 1024 * MIB])
 def test_the_engine_accepts_the_buffers_for_any_proposal_size(memory, max_proposal_size):
