@@ -73,6 +73,9 @@ async def recounted(replica: Replica, make: Any) -> dict[str, int]:
     """Measures a state that has been loaded from a snapshot, and to which no command has been applied."""
     other = Replica(make)
     other.machine.restore(await replica.snapshot())
+    if replica.state.counters._counter_table._dict is not None:
+        other.state.counters._counter_table.as_dict()
+        other.machine.size.reset(0)
     quotas = {one.prefix: one.size for one in other.state.prefix_usage() if one.quota}
     return {"": other.machine.state_size()} | quotas
 
@@ -106,6 +109,24 @@ async def test_the_ledger_equals_a_recount(seed: int, monkeypatch: pytest.Monkey
         assert room in (least, 0) and replica.machine.room() == least
         if step % 50 == 49:
             assert found == await recounted(replica, Application)
+
+
+@pytest.mark.parametrize("part", ["counters", "limits"])
+def test_the_dict_of_a_public_field_counts_once_it_is_used(part: str) -> None:
+    replica = Replica(SharedState, format=NEWEST_FORMAT)
+    use, empty = OrdinaryUse(replica, random.Random(0)), replica.machine.state_size()
+    add = {"counters": ("add", 1000), "limits": ("take", 1e-6, 1)}[part]
+    for number in range(500):
+        use.call(part, add[0], f"name {number}", *add[1:])
+        if number == 250:
+            entries = replica.state.counters.numbers if part == "counters" else replica.state.limits.free
+    packed = copy.deepcopy(replica.state)
+    counted = replica.machine.state_size() - type(replica.machine)(packed).state_size()
+    real = sys.getsizeof(entries) + sum(map(sys.getsizeof, [*entries, *entries.values()]))
+    assert 0.9 < counted / real < 1.5
+    for name in entries:
+        use.call(part, *{"counters": ("set", name, 0), "limits": ("reset_limit", name)}[part])
+    assert replica.machine.state_size() == empty
 
 
 def test_a_prefix_is_measured_only_once(monkeypatch: pytest.MonkeyPatch) -> None:

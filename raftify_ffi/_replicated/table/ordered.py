@@ -42,6 +42,8 @@ _MAX_PREFIX_BYTES: Final = 40
 _HASH_BYTES: Final = 16
 #: Copying a shorter value is faster than making a view of it.
 _MIN_VIEW_BYTES: Final = 4096
+#: What an entry of a real dict needs, with its key and an integer, beyond its size in the table.
+_DICT_ENTRY_BYTES: Final = 110
 _KEPT_NAME_BYTES: Final = _MAX_PREFIX_BYTES - _HASH_BYTES
 #: Precedes the names of the groups in a snapshot. It sorts above every prefix.
 _COUNT_PREFIX: Final = b"\xff"
@@ -133,7 +135,7 @@ class OrderedTable(TableBackedMapping[K, V]):
     its keys first. If the field is public, declare it as a `DictField`.
     """
 
-    __slots__ = ("__weakref__", "_dict")
+    __slots__ = ("__weakref__", "_dict", "_dict_account")
 
     PACKED_FORMAT = ORDERED_TABLE_FORMAT
 
@@ -144,10 +146,20 @@ class OrderedTable(TableBackedMapping[K, V]):
         self._data = _Positioned()
         #: A copy of the entries as a real dict, once an application has used the field.
         self._dict: TableDict | None = None
+        #: The memory for that copy. It counts towards no prefix, and only on the nodes that have one.
+        self._dict_account = Account()
 
     def __setstate__(self, state: Any) -> None:
         super().__setstate__(state)
-        self._dict = None
+        self._dict, self._dict_account = None, Account()
+
+    def accounts(self) -> Iterable[Account]:
+        return self._data, self._dict_account
+
+    def _charge_dict(self) -> None:
+        """The size of the table stands in for the text of the keys."""
+        size = 0 if self._dict is None else len(self._dict) * _DICT_ENTRY_BYTES + self._data.size
+        self._dict_account.charge("", size - self._dict_account.size)
 
     def as_dict(self) -> TableDict:
         """Returns a dict that follows this table, and writes to it."""
@@ -158,12 +170,14 @@ class OrderedTable(TableBackedMapping[K, V]):
             # A query that was abandoned keeps running on its thread while commands change the table.
             if self._data.changes == changes and self._dict is None:
                 self._dict = unpacked
+                self._charge_dict()
         return self._dict
 
     def _update_dict(self, key: str) -> None:
         """Copies an entry in its decoded form, which is the same whenever a node has unpacked the table."""
         if self._dict is not None:
             dict.__setitem__(self._dict, decode_text(encode_text(key)), self[key])
+            self._charge_dict()
 
     def set_from_dict(self, key: str, value: V) -> None:
         self[key] = value
@@ -175,6 +189,7 @@ class OrderedTable(TableBackedMapping[K, V]):
         if self._dict is not None:
             del self._dict.table
             self._dict = None
+            self._charge_dict()
 
     def get(self, key: str, default: Any = None) -> Any:
         value = self._data.get(encode_text(key))
@@ -198,18 +213,21 @@ class OrderedTable(TableBackedMapping[K, V]):
             raise KeyError(key)
         if self._dict is not None:
             dict.pop(self._dict, key, None)
+            self._charge_dict()
 
     def discard(self, key: str) -> bool:
         """Removes a key, and returns whether it existed."""
         existed = self._data.pop(encode_text(key), key) is not None
         if self._dict is not None:
             dict.pop(self._dict, key, None)
+            self._charge_dict()
         return existed
 
     def clear(self) -> None:
         super().clear()
         if self._dict is not None:
             dict.clear(self._dict)
+            self._charge_dict()
 
     def __iter__(self) -> Iterator[K]:
         return (self._type.key.decode(key) for key, _ in sorted(self._data.scan(), key=itemgetter(1)))
@@ -232,6 +250,7 @@ class OrderedTable(TableBackedMapping[K, V]):
     def load(self, piece: dict[bytes, bytes]) -> None:
         self._data.load(list(piece.items()))
         self._dict = None
+        self._charge_dict()
 
 
 def _prefix(name: str) -> bytes:

@@ -46,7 +46,7 @@ def is_accepted(state: SharedState, part: str, name: str, arguments: dict[str, A
     if part == "counters":
         return arguments["number"] == 0 or state.counters.value(arguments["name"]) != 0
     assert part == "limits", f"add {part}.{name} to the simulator's rules for the quota"
-    return arguments["name"] in state.limits.free or None
+    return arguments["name"] in state.limits._limit_table or None
 
 
 def _is_write_accepted(state: SharedState, name: str, arguments: dict[str, Any]) -> bool | None:
