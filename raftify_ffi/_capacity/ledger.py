@@ -100,7 +100,7 @@ class Sizes(Account):
 class Ledger:
     """The sum of the accounts of one state."""
 
-    __slots__ = ("_accounts", "by_prefix", "changed", "total")
+    __slots__ = ("_accounts", "by_prefix", "changed", "spare", "total")
 
     def __init__(self) -> None:
         self.total: float = 0
@@ -109,6 +109,8 @@ class Ledger:
         self.by_prefix: dict[str, float] = {}
         #: The tracked prefixes that have been charged since the reader last cleared this.
         self.changed: set[str] = set()
+        #: `Limit.spare` for the command that the leader is judging. Only marks for freeing space may read it.
+        self.spare = 0
         self._accounts: dict[int, Account] = {}
 
     def charge_prefix(self, name: str, size: float) -> None:

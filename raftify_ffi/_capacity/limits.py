@@ -1,4 +1,4 @@
-"""The limits that the leader enforces on a state in memory: the cluster's quota, and those of prefixes (S28).
+"""The limits that the leader enforces on a state in memory: the cluster's quota, and the prefix quotas (S28).
 
 Each has headroom above it for the commands that ask for it, and evictable data gives way before it rejects a command.
 Only the leader acts on these limits. Applying a command never depends on them.
@@ -14,6 +14,7 @@ from .._errors import QuotaExceeded
 from .._model.quota import HEADROOM_FRACTION
 from .eviction import EVICT_FROM, Evictable, Eviction, Path, Sweep
 from .ledger import Ledger, Measured
+from .plan import MemoryPlan, work_for_quota
 
 #: How far commands that are in flight together may take the state above its quota.
 _BURST_FRACTION: Final = HEADROOM_FRACTION / 4
@@ -56,9 +57,9 @@ class State(Protocol):
     def quota_hints(self, start: str, quota: int) -> Iterable[str]:
         """Describes the data that counts towards a limit although no listing shows it, and how to remove it."""
 
-    def burst_factor(self) -> int:
-        """Returns by what factor a command with a declared growth can exceed the engine's estimate, or 0 if the state
-        has no such commands.
+    def burst_factor(self, quota: int) -> float:
+        """Returns by what factor a command with a declared growth can exceed the engine's estimate. It is 0 if the state
+        has no such commands, and infinite if every command needs a verdict.
         """
 
 
@@ -96,6 +97,14 @@ class Limit:
         room = max(0, self.quota - self.size) + self.quota * _BURST_FRACTION
         return not self.pending or self.pending + growth <= max(room, _MIN_BURST_BYTES)
 
+    def spare(self, plan: MemoryPlan) -> int:
+        """Returns what the commands that are accepted at the quota may still add, because the node has the memory.
+
+        Another member may have only enough for the quota, so this never exceeds half of what that member has for work.
+        """
+        ceiling = min(plan.state_quota, self.quota + work_for_quota(self.quota) // 2)
+        return max(ceiling, int(self.quota * (1 + _BURST_FRACTION))) - self.size - self.pending
+
     def error(self, growth: int, headroom_percent: int) -> QuotaExceeded:
         owner = f"the prefix {self.prefix!r}" if self.prefix else "the state"
         if self.has_room(0, headroom_percent):
@@ -128,11 +137,8 @@ class Limits:
         #: The room below each quota whose prefix the ledger tracks, and the least of them.
         self._rooms: dict[str, int] = {}
         self._least_room = 0
-        #: The last result of `State.burst_factor`, and the step of the size at which it was read.
-        self._burst_factor, self._size_step = 0, -1
-        #: The leader needs no verdicts while the engine's estimate for the commands in flight is below this. None if that
-        #: estimate is good enough. `room` updates it.
-        self.burst_room: int | None = None
+        #: The last result of `State.burst_factor`, and the quota and the step of the size at which it was read.
+        self._burst_factor, self._burst_factor_at = 0.0, (0, 0)
 
     @property
     def prefixes(self) -> Prefixes | None:
@@ -170,18 +176,22 @@ class Limits:
         return None if quota is None else Limit(prefix, quota, size, hints=self._state.quota_hints)
 
     def room(self) -> int | None:
-        """Returns the least of `burst_room` and the room of each prefix. It also notices when something should give way."""
+        """Returns the growth, by the engine's estimate, from which the commands in flight need verdicts. That is the
+        room below each prefix's quota, and the cluster's room divided by the burst factor.
+
+        It also notices when something should give way.
+        """
         size, ledger, quota = self._size.estimate(), self._state.ledger, self._size.limit
-        self.burst_room = None
+        burst_room = None
         if quota is not None and self._size.is_enforced:
             if size >= quota * EVICT_FROM:
                 self.eviction.check("")
-            if (step := size // _BURST_FACTOR_STEP_BYTES) != self._size_step:
-                self._burst_factor, self._size_step = self._state.burst_factor(), step
+            if (at := (quota, size // _BURST_FACTOR_STEP_BYTES)) != self._burst_factor_at:
+                self._burst_factor, self._burst_factor_at = self._state.burst_factor(quota), at
             if self._burst_factor:
-                self.burst_room = max(0, quota + int(quota * _BURST_FRACTION) - size) // self._burst_factor
+                burst_room = int(max(0, quota * (1 + _BURST_FRACTION) - size) / self._burst_factor)
         if not (quotas := self._read_quotas()):
-            return self.burst_room
+            return burst_room
         if len(ledger.by_prefix) < len(quotas):  # one at a time, because measuring them all would block a large state
             self._size_of(next(start for start in quotas if start not in ledger.by_prefix))
         if ledger.changed:
@@ -193,7 +203,7 @@ class Limits:
                     self.eviction.check(start[:-1])
             self._least_room = max(0, min(self._rooms.values()))
         least = self._least_room if len(ledger.by_prefix) == len(quotas) else 0
-        return least if self.burst_room is None else min(least, self.burst_room)
+        return least if burst_room is None else min(least, burst_room)
 
     def reached(self) -> list[str]:
         """Returns `Limit.start` for each limit that has no room."""

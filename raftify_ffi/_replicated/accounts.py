@@ -98,8 +98,8 @@ class StateAccounts:
     def evictable(self, start: str, quota: int) -> Iterator[tuple[Path, Evictable | Sweep]]:
         return ((path, found) for path, part, hook in self._evicting for found in hook(part, start, quota))
 
-    def burst_factor(self) -> int:
-        return max((hook(part) for _, part, hook in self._bursting), default=0)
+    def burst_factor(self, quota: int) -> float:
+        return max((hook(part, quota) for _, part, hook in self._bursting), default=0)
 
     def quota_hints(self, start: str, quota: int) -> Iterator[str]:
         return (hint for _, part, hook in self._hinting for hint in hook(part, start, quota))

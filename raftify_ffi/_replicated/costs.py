@@ -1,7 +1,8 @@
 """How the commands and queries of the library's parts state the memory that they need (`_capacity/admission.py`).
 
 A command declares its cost, and the leader prices it before it is logged. The state may change before the command is
-applied, so the cost is a bound that holds for every state, and the command keeps to it by working in steps.
+applied, so the cost is a bound that holds for every state, and the command keeps to it by working in steps. A command that
+cannot do so declares its `result`, and its part asks for verdicts on all commands while that could be too large.
 
 A query runs on one node and at one index. It reserves the memory for its result before it copies the stored data.
 """
@@ -24,11 +25,17 @@ _BYTES_PER_BYTE: Final = 4
 _RESERVATION_STEP_BYTES: Final = 1 << 19
 
 
-def costs(*, value_copies: int = 0, step_bytes: int = 0, growth: Callable[..., int] | None = None) -> Callable[[C], C]:
+def costs(
+    *,
+    value_copies: int = 0,
+    step_bytes: int = 0,
+    growth: Callable[..., int] | None = None,
+    result: Callable[..., int] | None = None,
+) -> Callable[[C], C]:
     """Declares the `Cost` of a command. It also applies to a subclass's override."""
 
     def mark(command: C) -> C:
-        command.cost = Cost(value_copies, step_bytes, growth)
+        command.cost = Cost(value_copies, step_bytes, growth, result)
         return command
 
     return mark

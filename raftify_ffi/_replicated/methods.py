@@ -22,12 +22,14 @@ R_co = TypeVar("R_co", covariant=True)
 class Cost(NamedTuple):
     """The memory that a command of the library's parts needs besides its arguments (`costs.py`)."""
 
-    #: How many copies of a stored value it holds at once. It may read any number of values, but one after another.
+    #: How many copies of a stored value it holds at the same time. It may read any number of values, but one after another.
     value_copies: int
     #: The bytes of stored data that it gathers before it stops or returns.
     step_bytes: int
     #: Takes the command's arguments, and returns the most bytes that it adds to the state. None if that is negligible.
     growth: Callable[..., int] | None
+    #: For a command that returns any amount of stored data: takes the part and the arguments, and returns a bound on it.
+    result: Callable[..., int] | None
 
 
 class Method(Generic[S_contra, P, R_co]):

@@ -86,6 +86,10 @@ class Alarms(Replicated):
         fresh[name] = moment.index, seconds
         moment._alarmed.set()
 
+    def _size(self) -> float:
+        """Returns the bytes that all alarms count for in the ledger."""
+        return self._account.size + self._due.size
+
     def _seconds(self, duration: Duration) -> float:
         if self.raft._format < ALARM_DURATION_FORMAT or not isinstance(duration, (str, timedelta)):
             return float(duration)  # type: ignore[arg-type]  # format 1 takes only numbers

@@ -213,7 +213,7 @@ def test_the_history_and_the_idempotency_keys_fit_into_their_share(
 
 
 def test_format_4_adds_no_field_to_the_digests() -> None:
-    """Digests cover the fields of the newest format in every format, and must agree with those of release 0.3.0."""
+    """Digests cover the fields of the newest format in every format, and must match the digests of release 0.3.0."""
     interface = interface_of(SharedState)
     assert set(interface.in_format(NEWEST_FORMAT).places()) == set(interface.in_format(3).places())
 

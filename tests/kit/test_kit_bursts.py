@@ -14,6 +14,7 @@ from machines import Replica
 from polling import until
 
 from raftify_ffi import QuotaExceeded, kit
+from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._model.quota import HEADROOM_FRACTION
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi.kit import Dicts, Queues, SharedState
@@ -47,6 +48,7 @@ class Cluster:
         await until(lambda: self.machine.size.is_enforced)
         while (missing := QUOTA - room - self.size) > 0:
             await self.shared.dict("ballast").set(str(missing), bytes(missing // 2 + 5000))
+        self.machine.use_plan(NodePlan(MemoryPlan(256 * MIB)))  # the smallest node for this quota
         for _ in range(30):
             await self.shared.counter("none").add(0)
 
@@ -129,6 +131,15 @@ async def test_a_worker_outlasts_a_full_quota(cluster: Cluster, caplog: pytest.L
     assert not stop.is_set()
     await queue.done_many(held)
     await worker
+
+
+async def test_a_failed_job_keeps_the_start_of_its_reason_without_spare_memory(cluster: Cluster) -> None:
+    queue = cluster.shared.queue("q")
+    await asyncio.gather(queue.put(bytes(MIB), attempts=1), queue.put(bytes(MIB)))
+    await cluster.raft.set_state_quota(MIB)
+    cluster.machine.use_plan(NodePlan(MemoryPlan(16 * MIB)))
+    assert await (await queue.take()).fail("r" * 500) and await (await queue.take()).dead_letter("r" * 500)
+    assert [one.reason for one in cluster.raft.store.queues.dead_letters("q")] == ["r" * 50] * 2
 
 
 async def test_few_keys_get_their_first_ttl_at_the_quota(cluster: Cluster) -> None:

@@ -356,21 +356,24 @@ def test_a_command_of_the_kit_must_declare_its_cost() -> None:
                 pass
 
 
-def declared_memory(method: Command[Any, Any, Any], entry: bytes) -> int:
+def declared_memory(method: Command[Any, Any, Any], entry: bytes, state: Any) -> int:
     """Alarms may need as much as their part's most expensive command."""
     if method.name == "pass_time":
         costs = [one.cost for one in methods_of(method.owner) if getattr(one, "cost", None)]
         return max(cost.value_copies * VALUE_BYTES + cost.step_bytes for cost in costs)
     cost, entry = method.cost, entry.removeprefix(INTERNAL_PREFIX)
-    growth = cost.growth(*signature_of(method).peek(read_call(entry).arguments)) if cost.growth else 0
-    return command_memory(cost, contents_of(entry), len(entry), VALUE_BYTES) + growth
+    arguments = signature_of(method).peek(read_call(entry).arguments)
+    growth = cost.growth(*arguments) if cost.growth else 0
+    result = cost.result(getattr(state, PARTS[method.owner]), *arguments) if cost.result else 0
+    return command_memory(cost, contents_of(entry), len(entry), VALUE_BYTES) + growth + 2 * result
 
 
 @pytest.mark.parametrize("case", cases_of("command"))
 def test_a_command_keeps_to_its_declared_cost(case: Case) -> None:
     case.state(node := Node())
     entry = encode(case.method, *case.arguments)
-    assert peak_of(lambda: node.apply(entry)) <= declared_memory(case.method, entry) + FIXED_BYTES
+    declared = declared_memory(case.method, entry, node.machine.state)
+    assert peak_of(lambda: node.apply(entry)) <= declared + FIXED_BYTES
 
 
 @lru_cache(maxsize=1)
@@ -412,14 +415,11 @@ def test_a_number_is_recognised_exactly_if_it_decodes_to_one(seed: int) -> None:
         assert repr(number_in(data)) == repr(value if type(value) in (int, float) else None)
 
 
-def test_jobs_that_exceed_one_result_stay_in_their_queue_from_format_4() -> None:
-    takers = [Taker(name, 5.0) for name in MANY[:5]]
-    large_jobs(old := Node(3))
-    assert [job.data for job in old.call(Queues.take_all, "q", takers)] == [LIST] * 5
-    large_jobs(new := Node())
-    with pytest.raises(Refused, match="take fewer jobs at a time"):
-        new.call(Queues.take_all, "q", takers)
-    assert [job.number for job in new.call(Queues.take_all, "q", takers[:4])] == [1, 2, 3, 4]
+@pytest.mark.parametrize(("format", "copies"), [(3, 10), (4, 6)])
+def test_a_worker_that_is_listed_many_times_gets_fewer_copies_from_format_4(format: int, copies: int) -> None:
+    large_jobs(node := Node(format))
+    jobs = node.call(Queues.take_all, "q", [Taker("w", 5.0)] * 10 + [Taker("other", 5.0)])
+    assert [job.number for job in jobs if job] == [1] * copies + [2]
 
 
 @pytest.mark.parametrize(("format", "length"), [(3, VALUE_BYTES), (4, 65_536)])
@@ -446,10 +446,10 @@ def test_long_keys_are_cleared_in_more_steps_from_format_4(format: int, pages: l
 
 
 async def test_workers_that_ask_together_all_get_their_large_jobs(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(SharedState, nodes=1)
+    cluster = await raft_cluster(SharedState, nodes=1, state_quota=32 * MIB)
     queue = kit.on(cluster.leader.raft).within(60).queue("q")
     for number in range(6):
-        await queue.put(bytes([number]) * MIB)
+        await queue.put(bytes([number]) * 3 * MIB)
     jobs = await asyncio.gather(*(queue.take(timeout=0, lease=600) for _ in range(6)))
     assert sorted(job.value[0] for job in jobs) == [*range(6)]
     assert all(await asyncio.gather(*(job.done() for job in jobs)))

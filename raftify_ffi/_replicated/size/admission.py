@@ -5,7 +5,7 @@ call is priced from its encoding first, and decoded only if that is affordable. 
 parts always is, because each of their commands keeps to its declared cost in every state (`costs.py`).
 
 A small call can still add far more to the state than the engine expects, because each of its items may store a name. So the
-engine asks for verdicts on a burst that could fill the state in the worst case (`Limits.burst_room`).
+engine asks for verdicts on a burst that could fill the state in the worst case (`Limits.room`).
 """
 
 from __future__ import annotations
@@ -17,96 +17,113 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from ..._capacity.limits import Limit
-from ..._capacity.plan import work_for_quota
+from ..._capacity.plan import result_for_quota, work_for_quota
 from ..._errors import QuotaExceeded, Refused
-from ..._model.call_format import read_call, split_headroom
+from ..._model.call_format import EncodedCall, read_call, split_headroom
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..arguments import MAX_COMMAND_ITEMS
 from ..formats import HEADROOM_FORMAT
+from ..layout import Part
 from ..methods import Command
 from ..part_paths import ResolvedPath
 from ..replicated import signature_of
 from ..signature import wrong_call
 from .command_cost import MAX_EXPANSION, command_memory, contents_of
-from .frees_space import resolved_path
+from .frees_space import part_at, resolved_path
 
 if TYPE_CHECKING:
     from ..machine import Machine
 
 #: What a small call may add to the state, besides its length.
 _ENTRY_OVERHEAD_BYTES: Final = 100
-#: The engine's estimate of the growth from a command and from each of its bytes (S28, state quota).
-_ESTIMATED_BYTES_PER_COMMAND: Final = 256
-_ESTIMATED_BYTES_PER_BYTE: Final = 8
 
 
 def judge(machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
-    by_prefix: dict[str, Limit | None] = {}
-    cluster, prefixes = _cluster_limit(machine, batch), machine.limits.prefixes
-    is_batch_full = False
+    judged = _BatchJudge(machine, batch, is_exempt)
+    return [judged.verdict(command) for command, _ in batch.proposals]
 
-    def defer(call: bytes, limit: Limit) -> Verdict:
-        """The next batch knows what the earlier commands have really added. Small commands keep their order."""
-        nonlocal is_batch_full
-        is_batch_full = limit is cluster and len(call) < machine.judged_command_size
-        batch.wake()
-        return WAIT
 
-    def verdict(command: bytes) -> Verdict:
+class _BatchJudge:
+    """Judges the commands of one batch in order, and adds up what the accepted ones may add to each limit."""
+
+    def __init__(self, machine: Machine, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> None:
+        self._machine, self._batch, self._is_exempt = machine, batch, is_exempt
+        self._cluster, self._prefixes = _cluster_limit(machine, batch.full), machine.limits.prefixes
+        self._by_prefix: dict[str, Limit | None] = {}
+        #: Set once a small command waits for the cluster's quota. The later ones then wait too, to keep their order.
+        self._is_closed = False
+
+    def verdict(self, command: bytes) -> Verdict:
+        machine, cluster = self._machine, self._cluster
         if command.startswith(machine.reserved_prefix):
             return command
-        if is_batch_full:
+        if self._is_closed:
             return WAIT
-        headroom, call = split_headroom(command) if batch.format >= HEADROOM_FORMAT else (0, command)
+        headroom, call = split_headroom(command) if self._batch.format >= HEADROOM_FORMAT else (0, command)
+        room, pending = (inf, 0) if cluster is None else (cluster.quota - cluster.size, cluster.pending)
+        is_small = len(call) < machine.judged_command_size
         try:
-            growth = checked_growth(machine, call, inf if cluster is None else cluster.quota - cluster.size)
+            growth = _small_growth(machine, call, pending) if is_small else checked_growth(machine, call, room, pending)
         except (Refused, QuotaExceeded) as error:
             return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
-        if (prefix := prefixes.of_call(call) if prefixes else "") and prefix not in by_prefix:
-            by_prefix[prefix] = machine.limits.of(prefix)
-        limits = [limit for limit in (by_prefix.get(prefix), cluster) if limit is not None]
-        declared = growth
-        if limits and len(call) < machine.judged_command_size:
-            declared = _small_growth(machine, call)
-            growth = declared if declared >= machine.judged_command_size else 0  # less is accepted up to the quota
-        if not all(limit.has_room(growth + limit.pending) for limit in limits) and is_exempt(call):
-            # The data of such a command replaces other data, but the copies of its names are new.
-            if cluster is not None and (added := declared - 2 * len(call)) > 0:
-                if not cluster.has_burst_room(added):
-                    return defer(call, cluster)
-                cluster.pending += added
-            return command
+        # A small command that adds little is accepted until the quota has been reached.
+        needed = 0 if is_small and growth < machine.judged_command_size else growth
+        limits = self._limits_of(call)
+        if not all(limit.has_room(needed + limit.pending) for limit in limits) and self._frees_space(call, limits):
+            growth = max(0, growth - 2 * len(call))  # its data replaces other data, but the copies of its names are new
+            if growth and cluster is not None and not cluster.has_burst_room(growth):
+                return self._defer(cluster, is_small)
+        elif (objection := self._objection(limits, needed, headroom, is_small)) is not None:
+            return objection
+        else:
+            growth = max(growth, len(call) + _ENTRY_OVERHEAD_BYTES)
         for limit in limits:
-            if not limit.has_room(growth) and machine.limits.make_room(limit, growth, batch.wake):
-                return WAIT
-            if not limit.has_room(growth, headroom):
-                return limit.error(growth, headroom)
-        for limit in limits:
-            if not limit.has_room(growth + limit.pending, headroom):
-                return defer(call, limit)
-        for limit in limits:
-            limit.pending += growth or max(declared, len(call) + _ENTRY_OVERHEAD_BYTES)
+            limit.pending += growth
         return command
 
-    return [verdict(command) for command, _ in batch.proposals]
+    def _limits_of(self, call: bytes) -> list[Limit]:
+        prefix = self._prefixes.of_call(call) if self._prefixes else ""
+        if prefix and prefix not in self._by_prefix:
+            self._by_prefix[prefix] = self._machine.limits.of(prefix)
+        return [limit for limit in (self._by_prefix.get(prefix), self._cluster) if limit is not None]
 
+    def _frees_space(self, call: bytes, limits: list[Limit]) -> bool:
+        self._machine.size.accounts.ledger.spare = min(limit.spare(self._machine.work.plan) for limit in limits)
+        return self._is_exempt(call)
 
-def _cluster_limit(machine: Machine, batch: PrepareBatch) -> Limit | None:
-    """Returns None if the batch fits. The engine decides whether the state is full."""
-    lengths, room = [len(command) for command, _ in batch.proposals], machine.limits.burst_room
-    estimate = _ESTIMATED_BYTES_PER_COMMAND * len(lengths) + _ESTIMATED_BYTES_PER_BYTE * sum(lengths)
-    if not batch.full and max(lengths, default=0) < machine.judged_command_size and (room is None or estimate < room):
+    def _objection(self, limits: list[Limit], needed: int, headroom: int, is_small: bool) -> Verdict | None:
+        """Returns None if a command that needs this many bytes fits now."""
+        for limit in limits:
+            if not limit.has_room(needed) and self._machine.limits.make_room(limit, needed, self._batch.wake):
+                return WAIT
+            if not limit.has_room(needed, headroom):
+                return limit.error(needed, headroom)
+        for limit in limits:
+            if not limit.has_room(needed + limit.pending, headroom):
+                return self._defer(limit, is_small)
         return None
+
+    def _defer(self, limit: Limit, is_small: bool) -> Verdict:
+        """Leaves a command to the next batch, which knows what the earlier ones have really added."""
+        self._is_closed = is_small and limit is self._cluster
+        self._batch.wake()
+        return WAIT
+
+
+def _cluster_limit(machine: Machine, is_full: bool) -> Limit | None:
+    """Returns None if no quota is enforced. The engine decides whether the state is full."""
     machine.size.refresh_limit()
     if (limit := machine.limits.of("")) is None:
-        return Limit("", size := machine.state_size(), size) if batch.full else None  # the status may lag
-    limit.size = max(limit.size, limit.quota) if batch.full else min(limit.size, limit.quota - 1)
+        return Limit("", size := machine.state_size(), size) if is_full else None  # the status may lag
+    limit.size = max(limit.size, limit.quota) if is_full else min(limit.size, limit.quota - 1)
     return limit
 
 
-def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
+def checked_growth(machine: Machine, entry: bytes, room: float = inf, pending: int = 0) -> int:
     """Returns the bytes that a large command may add to the state, and 0 for a small one. Raises if a node cannot afford
     to decode and run it. A call that certainly fits into `room` is not read in full.
+
+    `pending` is what the earlier commands of its batch may add.
     """
     if len(entry) < machine.judged_command_size or not machine.has_begun:
         return 0
@@ -116,10 +133,10 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
         path = bytes(call.path)
         if contents_of(path, MAX_COMMAND_ITEMS).items > MAX_COMMAND_ITEMS:
             raise wrong_call("the path of the call is too long; check its encoding")
-        target = ResolvedPath(machine.interface, path).part if path else machine.interface
+        steps = ResolvedPath(machine.interface, path).steps if path else []
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return 0  # running it gives the caller the right error, before any argument is decoded
-    work, what = machine.work, f"one call to {call.cls[:100]}.{call.name[:100]}"
+    target, work, what = steps[-1][0] if steps else machine.interface, machine.work, _describe(call)
     quota = machine.size.limit if machine.size.is_enforced else None
     max_memory = work.limit if quota is None else min(work.limit, work_for_quota(quota))
     command = _declaration(target.cls, call.name)
@@ -139,7 +156,7 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
         largest_value = min(work.plan.max_proposal_size, machine.state_size())
         own, needed = contents.working_memory, command_memory(command.cost, contents, len(entry), largest_value)
         if own <= max_memory and needed <= work.limit:
-            growth = _growth(command, call.arguments)
+            growth = _declared_growth(machine, steps, command, call, pending)
     # The quota stands for the smallest member, which may have less memory than the leader.
     if quota is not None and max(own, growth) > work_for_quota(quota):
         raise QuotaExceeded(
@@ -150,17 +167,17 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf) -> int:
     return growth
 
 
-def _small_growth(machine: Machine, entry: bytes) -> int:
+def _small_growth(machine: Machine, entry: bytes, pending: int) -> int:
     """Returns the growth that a small command declares, or 0."""
     if not machine.has_begun:
         return 0
     try:
         call = read_call(entry)
-        target = resolved_path(machine, path).part if (path := bytes(call.path)) else machine.interface
+        steps = resolved_path(machine, path).steps if (path := bytes(call.path)) else []
     except (ValueError, RecursionError, msgspec.MsgspecError):
         return 0
-    command = _declaration(target.cls, call.name)
-    return 0 if command is None else _growth(command, call.arguments)
+    command = _declaration((steps[-1][0] if steps else machine.interface).cls, call.name)
+    return 0 if command is None else _declared_growth(machine, steps, command, call, pending)
 
 
 def _declaration(cls: type[Any], name: str) -> Command[Any, Any, Any] | None:
@@ -169,10 +186,30 @@ def _declaration(cls: type[Any], name: str) -> Command[Any, Any, Any] | None:
     return next((one for one in commands if isinstance(one, Command) and one.cost is not None), None)
 
 
-def _growth(command: Command[Any, Any, Any], arguments: msgspec.Raw) -> int:
-    if command.cost is None or command.cost.growth is None:
+def _declared_growth(
+    machine: Machine, steps: list[tuple[Part, Any]], command: Command[Any, Any, Any], call: EncodedCall, pending: int
+) -> int:
+    """Returns the growth that a command declares. Raises if its result could be too large for the smallest member."""
+    if (cost := command.cost) is None or cost.growth is None:
         return 0
     try:
-        return command.cost.growth(*signature_of(command).peek(arguments))
-    except (ValueError, RecursionError, msgspec.MsgspecError):
-        return len(arguments)  # an override has other parameters, or the call is invalid
+        arguments = signature_of(command).peek(call.arguments)
+        growth = cost.growth(*arguments)
+        part = part_at(machine, steps) if cost.result else None
+    except (ValueError, TypeError, RecursionError, msgspec.MsgspecError):
+        return len(call.arguments)  # an override has other parameters, or the call is invalid
+    quota = machine.size.limit if machine.size.is_enforced else None
+    if cost.result is not None and quota is not None and part is not None:
+        size, limit = cost.result(part, *arguments) + pending, result_for_quota(quota)
+        if size > limit:
+            raise Refused(
+                f"{_describe(call)} could return {size:,} bytes, but the limit is {limit:,} with this state quota; "
+                "split it into several calls, or raise the state quota",
+                code="raftify.too_large",
+                data={"limit": limit},
+            )
+    return growth
+
+
+def _describe(call: EncodedCall) -> str:
+    return f"one call to {call.cls[:100]}.{call.name[:100]}"

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from ..._errors import Refused
 from ..._model.call_format import read_call
+from ..layout import Part
 from ..part_paths import ResolvedPath
 
 if TYPE_CHECKING:
@@ -18,6 +20,16 @@ def resolved_path(machine: Machine, path: bytes) -> ResolvedPath:
     target: ResolvedPath | None = machine.part_methods.get(path)
     if target is None:
         machine.part_methods.keep(path, target := ResolvedPath(machine.interface, path), len(path))
+    return target
+
+
+def part_at(machine: Machine, steps: Iterable[tuple[Part, Any]]) -> Any:
+    """Returns the object at the end of a path, or None if it does not exist yet."""
+    target: Any = machine.state
+    for part, key in steps:
+        target = part.of(target.__dict__)
+        if part.key is not None and (target := target.get(key)) is None:
+            break
     return target
 
 
@@ -38,11 +50,8 @@ def frees_space(machine: Machine, entry: bytes) -> bool:
         return True
     if isinstance(signature.frees_space, bool):
         return signature.frees_space
-    target: Any = machine.state
-    for part, key in steps:
-        target = part.of(target.__dict__)
-        if part.key is not None and (target := target.get(key)) is None:
-            return False  # the call would create the part
+    if (target := part_at(machine, steps)) is None:
+        return False  # the call would create the part
     name = f"{steps[-1][0].name}.{call.name}" if steps else call.name
     try:
         return machine.versions.for_callers(name, signature, call.version).test(

@@ -20,10 +20,15 @@ _EXEMPT_FRACTION: Final = 1 / 32
 _MIN_EXEMPT_BYTES: Final = 1 << 20
 
 
-def is_within_exemption(size: float, account: Account) -> bool:
-    """Returns whether one kind of data may still grow at the quota. `account` is any account of the state."""
+def has_spare_memory(growth: float, account: Account) -> bool:
+    """Returns whether the node can afford to add this much at the quota. `account` is any account of the state."""
+    return account.ledger is not None and growth < account.ledger.spare
+
+
+def is_within_exemption(size: float, growth: float, account: Account) -> bool:
+    """Returns whether one kind of data, which has `size` bytes, may still grow at the quota."""
     total = 0 if account.ledger is None else account.ledger.total
-    return size < max(_MIN_EXEMPT_BYTES, total * _EXEMPT_FRACTION)
+    return size + growth < max(_MIN_EXEMPT_BYTES, total * _EXEMPT_FRACTION) or has_spare_memory(growth, account)
 
 
 def is_evictable(part: Replicated) -> bool:
@@ -37,6 +42,6 @@ def kit_part(cls: T) -> T:
         if isinstance(method, Command) and method.cost is None and method.home is not Timed:
             raise TypeError(f"{cls.__name__}.{name} must declare the memory that it needs; decorate it with @costs(…)")
     if "__raftify_burst_factor__" not in vars(cls):
-        cls.__raftify_burst_factor__ = lambda part: BURST_FACTOR
+        cls.__raftify_burst_factor__ = lambda part, quota: BURST_FACTOR
     declared_fields_only(cls)
     return cls

@@ -20,6 +20,7 @@ from ..._replicated.table.field import PIECE_ENTRIES
 from ..._replicated.table.keys import decode_text, encode_text
 from ..._replicated.table.typed import Table
 from ..._replicated.timed import Alarms
+from .._common.declaration import is_within_exemption
 from .._common.steps import max_step_chars
 from .items import Item, Items
 
@@ -119,6 +120,10 @@ class Caches(Replicated):
 
     def has(self, name: str) -> bool:
         return name in self._indexes.caches
+
+    def may_add(self) -> bool:
+        """Returns whether another dict may become a cache at the quota. Eviction frees all but the empty index."""
+        return is_within_exemption(_EMPTY_INDEX_BYTES * len(self._indexes), _EMPTY_INDEX_BYTES, self._indexes)
 
     def info(self, name: str) -> CacheInfo | None:
         cache = self._indexes.caches.get(name)

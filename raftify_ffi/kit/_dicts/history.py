@@ -52,7 +52,7 @@ class Changes(NamedTuple):
 
 
 class History(Protocol):
-    """The fields of `Dicts` that hold the history. Snapshots store them there, so they cannot become a part."""
+    """The public fields of `Dicts` that hold the history. Snapshots store them there, so they cannot become a part."""
 
     items: Items
     changes: dict[int, Change]
@@ -60,9 +60,6 @@ class History(Protocol):
     size: int
     versions: dict[str, tuple[int, int]]
     gone: int
-    _checkpoint_version: int
-    _checkpoint_room: int
-    _extra_history_size: int
 
 
 def extra_size(name: str, key: str) -> int:
@@ -71,44 +68,44 @@ def extra_size(name: str, key: str) -> int:
 
 
 class Recorder:
-    """Records the changes of one write. It keeps the running totals, and `save` stores them in the history."""
+    """Records the changes of one write. It keeps the running totals, which `Dicts` stores afterwards."""
 
-    __slots__ = ("_checkpoint_room", "_history", "_moment", "_oldest", "_size")
+    __slots__ = ("_format", "_history", "_moment", "checkpoint", "checkpoint_room", "extra_size", "oldest", "size")
 
-    def __init__(self, history: History, moment: Moment) -> None:
-        self._history, self._moment = history, moment
-        self._oldest, self._size, self._checkpoint_room = history.oldest, history.size, history._checkpoint_room
+    def __init__(self, history: History, moment: Moment, checkpoint: int, checkpoint_room: int, extra: int) -> None:
+        self._history, self._moment, self._format = history, moment, moment._format
+        self.oldest, self.size, self.extra_size = history.oldest, history.size, extra
+        self.checkpoint, self.checkpoint_room = checkpoint, checkpoint_room
 
     def append(self, change: Change) -> None:
         """Records a change that has been made to the items, and discards the oldest ones that exceed the limits."""
         history, moment, (name, key, _, version) = self._history, self._moment, change
         changes, versions = history.changes, history.versions
         versions[name] = versions[name][0] if name in versions else history.gone, version
-        number = self._oldest + len(changes)
+        number = self.oldest + len(changes)
         if number in changes:  # a partial write in an older format has left `oldest` behind
-            history._extra_history_size -= extra_size(changes[number].name, changes[number].key)
+            self.extra_size -= extra_size(changes[number].name, changes[number].key)
         changes[number] = change
-        self._size += (size := change.size)
-        counts_extra = moment._format >= HISTORY_TEXT_FORMAT
+        self.size += (size := change.size)
+        counts_extra = self._format >= HISTORY_TEXT_FORMAT
         if len(name) > _FREE_NAME_BYTES or not (name.isascii() and key.isascii()):
-            history._extra_history_size += (extra := extra_size(name, key))
+            self.extra_size += (extra := extra_size(name, key))
             size += extra if counts_extra else 0
-        if moment._format >= CHECKPOINT_FORMAT:
+        if self._format >= CHECKPOINT_FORMAT:
             # Each change also counts for its share of the limit on their number.
-            self._checkpoint_room -= size + _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES
-            if self._checkpoint_room < 0:
-                history._checkpoint_version, self._checkpoint_room = version, _MAX_KEPT_BYTES // 2
+            self.checkpoint_room -= size + _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES
+            if self.checkpoint_room < 0:
+                self.checkpoint, self.checkpoint_room = version, _MAX_KEPT_BYTES // 2
                 moment._changes("newest", ...)
                 moment._changes("newest_with_prefix", ...)
         while (
-            len(changes) > _MAX_KEPT_CHANGES
-            or self._size + (history._extra_history_size if counts_extra else 0) > _MAX_KEPT_BYTES
+            len(changes) > _MAX_KEPT_CHANGES or self.size + (self.extra_size if counts_extra else 0) > _MAX_KEPT_BYTES
         ):
-            old = changes.pop(self._oldest)
-            self._oldest += 1
-            self._size -= old.size
-            if history._extra_history_size:
-                history._extra_history_size -= extra_size(old.name, old.key)
+            old = changes.pop(self.oldest)
+            self.oldest += 1
+            self.size -= old.size
+            if self.extra_size:
+                self.extra_size -= extra_size(old.name, old.key)
             _, newest = versions.get(old.name, (0, 0))
             if newest > old.version or history.items.count(old.name):
                 versions[old.name] = old.version, newest
@@ -116,11 +113,7 @@ class Recorder:
                 versions.pop(old.name, None)
                 history.gone = old.version
                 # Without a later checkpoint, `gone` is the version of every absent dict.
-                moment._changes("newest", old.name if old.version <= history._checkpoint_version else ...)
-
-    def save(self) -> None:
-        history = self._history
-        history.oldest, history.size, history._checkpoint_room = self._oldest, self._size, self._checkpoint_room
+                moment._changes("newest", old.name if old.version <= self.checkpoint else ...)
 
 
 def changes_after(

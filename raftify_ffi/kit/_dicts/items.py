@@ -225,7 +225,7 @@ class Items(GroupedRows, Replicated):
     def may_set_ttls(self, name: str, keys: Collection[str], written: Iterable[str]) -> bool:
         """Returns whether a write may give TTLs to these keys at the quota. It may always replace as many as it removes."""
         sizes = self._deadline_sizes
-        if not keys or is_within_exemption(sizes.size + sum(fresh_ttl_size(name, key) for key in keys), sizes):
+        if not keys or is_within_exemption(sizes.size, sum(fresh_ttl_size(name, key) for key in keys), sizes):
             return True
         return len(keys) <= sum((name, key) in self.fresh or self.deadline(name, key) is not None for key in written)
 

@@ -49,7 +49,7 @@ from .._common.values import Seconds
 from . import history
 from .caches import CACHE_ALARM_PREFIX, CacheInfo, Caches
 from .growth import replacement_growth, touch_growth, write_growth
-from .history import MAX_REPLY_BYTES, Change, Changes
+from .history import MAX_REPLY_BYTES, Change, Changes, Recorder
 from .integers import incremented
 from .items import QUOTED_CHARS, Item, Items, describe_key
 from .windows import exceeds_sliding_window, moving_window_hit
@@ -382,7 +382,8 @@ class Dicts(Timed):
             else:
                 for length in lengths:
                     changed.update(("newest_with_prefix", name, key[:length]) for key in values)
-        has_own_ttls, recorder = moment._format >= INLINE_TTL_FORMAT, history.Recorder(self, moment)
+        has_own_ttls = (format := moment._format) >= INLINE_TTL_FORMAT
+        recorder = Recorder(self, moment, self._checkpoint_version, self._checkpoint_room, self._extra_history_size)
         try:
             for (key, data), version, change_version in zip(values.items(), key_versions, change_versions):
                 # A command of the application can pass any value, and an invalid TTL would stop all keys from expiring.
@@ -402,10 +403,16 @@ class Dicts(Timed):
                     alarms.set(pair(name, key), ttls[key])
                 recorder.append(Change(name, key, data, change_version))
         except BaseException:
-            if moment._format >= PARTIAL_WRITE_FORMAT:  # older formats lose the totals of a partial write
-                recorder.save()
+            self._save_history(recorder, has_totals=format >= PARTIAL_WRITE_FORMAT)
             raise
-        recorder.save()
+        self._save_history(recorder, has_totals=True)
+
+    def _save_history(self, recorder: Recorder, *, has_totals: bool) -> None:
+        """Older library formats lose the totals of a write that has failed halfway."""
+        if (recorder.checkpoint, recorder.extra_size) != (self._checkpoint_version, self._extra_history_size):
+            self._checkpoint_version, self._extra_history_size = recorder.checkpoint, recorder.extra_size
+        if has_totals:
+            self.oldest, self.size, self._checkpoint_room = recorder.oldest, recorder.size, recorder.checkpoint_room
 
     def on_alarm(self, name: str) -> None:
         if name.startswith(CACHE_ALARM_PREFIX):
@@ -444,9 +451,12 @@ class Dicts(Timed):
 
     # ---- caches ------------------------------------------------------------------------------------------------------
 
+    def _may_limit_cache(self, name: str, max_size: int | None) -> bool:
+        return not max_size or self._caches.has(name) or (self.items.count(name) > 0 and self._caches.may_add())
+
     @added_in(3)
     @costs(value_copies=2, step_bytes=KEY_STEP_BYTES)
-    @command(frees_space=lambda self, name, max_size: not max_size or self._caches.has(name) or self.items.count(name))
+    @command(frees_space=_may_limit_cache)
     def limit_cache(self, name: str, max_size: _Bytes | None) -> None:
         """Makes a dict a cache with this size limit, or with None an ordinary dict."""
         if max_size is not None:

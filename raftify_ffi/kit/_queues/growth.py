@@ -11,6 +11,8 @@ from .messages import New, Put, Taker
 _JOB_BYTES: Final = 85
 _DEADLINE_BYTES: Final = 50
 _WORKER_BYTES: Final = 1000
+#: What the alarm that deletes a queue takes, apart from its two copies of the name.
+_ALARM_BYTES: Final = 200
 #: A worker's names are in its row, in the key of its job, and twice in its alarm.
 NAMES_PER_WORKER: Final = 3
 
@@ -39,6 +41,10 @@ def take_all_growth(queue: str, takers: list[Taker]) -> int:
 def take_from_queues_growth(queues: list[str], taker: Taker, count: int, *_: object) -> int:
     sizes = [_worker_size(queue, taker.worker) for queue in queues]
     return max(sum(sizes), count * max(sizes))
+
+
+def expiry_growth(queue: str, ttl: float | None) -> int:
+    return 0 if ttl is None else _ALARM_BYTES + 2 * text_size(queue)
 
 
 def _deadline_size(queue: str) -> int:

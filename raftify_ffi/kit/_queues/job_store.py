@@ -99,11 +99,11 @@ class JobStore(Timers):
 
     def _index_queue(self, queue: str) -> None:
         self._queue_names.include(queue)
-        self._queue_sizes.add(queue, _queue_size(queue))
+        self._queue_sizes.add(queue, queue_size(queue))
 
     def _forget_queue(self, queue: str) -> None:
         if self.priorities.pop(queue, None) is not None:
-            self._queue_sizes.add(queue, -_queue_size(queue))
+            self._queue_sizes.add(queue, -queue_size(queue))
         if queue not in self._timers_per_queue:
             self._queue_names.discard(queue)
 
@@ -310,7 +310,7 @@ class JobStore(Timers):
         self._begin_migration()
 
 
-def _queue_size(queue: str) -> int:
+def queue_size(queue: str) -> int:
     return _QUEUE_BYTES + 2 * text_size(queue)
 
 

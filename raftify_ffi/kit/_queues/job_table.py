@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from itertools import islice
 from typing import Annotated, ClassVar, Final, NamedTuple
 
 from msgspec import Struct, msgpack, structs
@@ -97,12 +96,15 @@ class JobTable(Replicated):
     ticks: int
     dead_count: int
     sizes: Annotated[Sizes, Derived(Sizes)]
+    #: At least the length of each long payload. It differs between nodes, so only the leader's verdicts may depend on it.
+    largest_payload: Annotated[int, Derived(int)]
 
     def __init__(self) -> None:
         self.records, self.lines, self.taken, self.payloads, self.tallies = Pages(), Pages(), {}, {}, {}
         self.ticks = self.dead_count = 0
 
     def _finish_loading(self) -> Iterator[None]:
+        self.largest_payload = max(map(len, self.payloads.values()), default=0)
         for (queue, number), data in self.taken.items():
             self.sizes.add(queue, self._job_size(queue, number, TAKEN, data))
             yield
@@ -151,12 +153,10 @@ class JobTable(Replicated):
         assert record is not None
         return self._decoded(record[_RECORD_KEY.size :])
 
-    def next_numbers(self, queue: str, count: int) -> list[int]:
-        """Returns the numbers of the waiting jobs that are taken next."""
-        if (tally := self.tallies.get(queue)) is None:
-            return []
-        prefix = _ID.pack(tally.id)
-        return [_LINE_ENTRY.unpack(entry)[-1] for entry in islice(self.lines.scan(prefix, prefix), count)]
+    def max_payloads_size(self, count: int) -> int:
+        """Returns a bound on the payloads of any `count` jobs."""
+        long = min(count, len(self.payloads))
+        return min(long * self.largest_payload + (count - long) * _MAX_INLINE_BYTES, int(self.sizes.size))
 
     def scan(self, queue: str, state: int, after: int) -> Iterator[Record]:
         """Yields the jobs in a state with a number above `after`, in ascending order."""
@@ -216,6 +216,8 @@ class JobTable(Replicated):
     def _encoded(self, job: Record) -> bytes:
         if len(job.data) <= _MAX_INLINE_BYTES:
             return _encode(job)
+        if not self.payloads or len(job.data) > self.largest_payload:
+            self.largest_payload = len(job.data)
         self.payloads[job.number] = job.data
         return _encode(structs.replace(job, data=b""))
 

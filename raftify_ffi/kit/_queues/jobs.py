@@ -10,10 +10,11 @@ from functools import cached_property, partial
 from types import TracebackType
 from typing import Final, Generic
 
-from ..._errors import InvalidArgument, RaftError
+from ..._errors import InvalidArgument, QuotaExceeded, RaftError
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from ..._model.background import CLOSED, spawn
+from ..._replicated.methods import Method
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
 from .._common.releases import RELEASE_WAIT_S
@@ -24,7 +25,7 @@ from .._common.values import text_of, time_of
 from .calls import QueueCalls, Request
 from .messages import Delivery, Held, Receipt, Taker
 from .stall_guard import StallGuard
-from .state import Queues
+from .state import MAX_FREE_REASON_CHARS, Queues
 
 #: The range of the deadline for reporting the outcome of a job.
 _MIN_REPORT_DEADLINE_S: Final = 5.0
@@ -115,13 +116,20 @@ class Job(Generic[V]):
         """
         backoff = float(min(2 ** min(self.attempt, 32), _MAX_BACKOFF_S))
         delay = backoff if retry_in is None else time_of("retry_in", retry_in, may_be_0=True)
-        text, part = printable(text_of("fail()", reason)), self._calls.part.within(self._report_deadline())
-        return await self._settle(part.call(Queues.fail, self._queue, self.number, self.token, text, delay))
+        return await self._settle(self._report_failure(Queues.fail, printable(text_of("fail()", reason)), delay))
 
     async def dead_letter(self, reason: str = "") -> bool:
         """Makes the job a dead letter, even if it has attempts left. Returns False if the lease had expired."""
-        text, part = printable(text_of("dead_letter()", reason)), self._calls.part.within(self._report_deadline())
-        return await self._settle(part.call(Queues.dead_letter_job, self._queue, self.number, self.token, text))
+        text = printable(text_of("dead_letter()", reason))
+        return await self._settle(self._report_failure(Queues.dead_letter_job, text))
+
+    async def _report_failure(self, command: Method[Queues, ..., bool], reason: str, *arguments: float) -> bool:
+        """Stores only the start of the reason if the state has no room for more."""
+        part, job = self._calls.part.within(self._report_deadline()), (self._queue, self.number, self.token)
+        try:
+            return await part.call(command, *job, reason, *arguments)
+        except QuotaExceeded:
+            return await part.call(command, *job, reason[:MAX_FREE_REASON_CHARS], *arguments)
 
     async def renew(self, lease: Duration | None = None) -> bool:
         """Restarts the lease, with a new length if you give one. Returns False if it had expired."""

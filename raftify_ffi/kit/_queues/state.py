@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import chain, islice
+from math import inf
 from typing import Annotated, Any, ClassVar, Final
 
 from msgspec import Meta
 
 from ... import Refused, command, query
 from ..._capacity.ledger import text_size
+from ..._capacity.plan import result_for_quota
 from ..._legacy.format_1_messages import message_in
 from ..._replicated.costs import collect_result, costs, reserve_result
 from ..._replicated.formats import (
@@ -30,15 +32,16 @@ from ..._replicated.formats import (
     changed_in,
     internal_in,
 )
-from .._common.declaration import BURST_FACTOR, is_within_exemption, kit_part
+from .._common.declaration import BURST_FACTOR, has_spare_memory, is_within_exemption, kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
-from .._common.steps import MAX_RESULT_BYTES, RESULT_STEP_BYTES, limit_in, max_result_bytes
+from .._common.steps import RESULT_STEP_BYTES, limit_in, max_result_bytes
 from .._common.values import Seconds
 from .deadlines import EXPIRES
 from .dispatcher import LISTENER_ALARM_PREFIX, Dispatcher
 from .growth import (
     NAMES_PER_WORKER,
+    expiry_growth,
     put_all_growth,
     put_growth,
     put_jobs_growth,
@@ -47,7 +50,7 @@ from .growth import (
     take_growth,
     worker_names_size,
 )
-from .job_store import JOB_ALARM_PREFIX, JOBS_PER_ALARM, Busy, Idle, job_alarm
+from .job_store import JOB_ALARM_PREFIX, JOBS_PER_ALARM, Busy, Idle, job_alarm, queue_size
 from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
 from .linked_jobs import LinkedJobs
 from .messages import (
@@ -83,19 +86,15 @@ _MAX_BATCH_NAME_BYTES: Final = 1 << 20
 #: The memory for changing one job, whose record holds its reason. A payload is only copied if it is returned.
 _JOB_STEP_BYTES: Final = 1 << 21
 _TAKE_STEP_BYTES: Final = _JOB_STEP_BYTES + RESULT_STEP_BYTES
-#: The longest reason that is stored, and the longest that does not count as new data at a quota.
+#: The longest reason that is stored, and the longest that is accepted at a quota without spare memory.
 _MAX_REASON_CHARS: Final = 1 << 16
-_MAX_FREE_REASON_CHARS: Final = 10_000
+MAX_FREE_REASON_CHARS: Final = 50
 #: The prefix of the alarm that ends a wait in `take`.
 _WORKER_ALARM_PREFIX: Final = "worker "
 #: The prefix of the alarm that deletes a queue, and how long that alarm is postponed while a job is running.
 _QUEUE_ALARM_PREFIX: Final = "_expire queue "
 _QUEUE_RECHECK_S: Final = 10.0
 _STATE_NAMES: Final = {state: name for name, state in STATES.items()}
-
-
-def _has_short_reason(queues: Queues, queue: str, number: int, token: int, reason: str, *_: object) -> bool:
-    return len(reason) <= _MAX_FREE_REASON_CHARS
 
 
 @changed_in(BOUNDED_STEP_FORMAT)
@@ -197,28 +196,36 @@ class Queues(Dispatcher):
 
     # ---- for workers -------------------------------------------------------------------------------------------------
 
-    def __raftify_burst_factor__(self) -> int:
-        """With a backlog, one short `take_from_queues` can add a thousand leases."""
-        return BURST_FACTOR * (4 if self._job_table.records.count >= MAX_JOBS_PER_COMMAND // 4 else 1)
+    def __raftify_burst_factor__(self, quota: int) -> float:
+        """With a backlog, one short `take_from_queues` can add a thousand leases, and `take_all` can return too much."""
+        table = self._job_table
+        if table.max_payloads_size(len(table.payloads)) > result_for_quota(quota):
+            return inf
+        return BURST_FACTOR * (4 if table.records.count >= MAX_JOBS_PER_COMMAND // 4 else 1)
 
-    # Workers drain a full queue, so the quota admits them, but only while they take little memory. Busy and idle ones count
-    # separately, so that the idle workers of one queue cannot keep another one full.
+    # Workers drain a full queue, so the quota admits them, but only while they take little memory. Idle ones do not count
+    # against busy ones, so that the idle workers of one queue cannot keep another one full.
 
     def _admits_workers(self, workers: Busy | Idle, growth: int = 0) -> bool:
-        return is_within_exemption(NAMES_PER_WORKER * workers.sizes.size + growth, workers.sizes)
+        return is_within_exemption(NAMES_PER_WORKER * workers.sizes.size, growth, workers.sizes)
+
+    def _may_wait(self, queues: list[str], growth: int = 0) -> bool:
+        """A waiting worker becomes busy without another verdict, and the queues that it creates outlast it."""
+        sizes, created = self._queue_sizes, sum(queue_size(queue) for queue in queues if queue not in self.priorities)
+        if created and not is_within_exemption(sizes.size, created, sizes):
+            return False
+        return self._admits_workers(self.busy) and self._admits_workers(self.idle, growth)
 
     def _may_take(self, queue: str, worker: str, lease: float, wait: float) -> bool:
         if self.busy.has(queue, worker) or self.idle.has(queue, worker):
             return True
         if self._count_jobs(queue)[WAITING]:
             return self._admits_workers(self.busy)
-        return not wait or self._admits_workers(self.idle)
+        return not wait or self._may_wait([queue])
 
     def _may_take_all(self, queue: str, takers: list[Taker]) -> bool:
         growth = take_all_growth(queue, takers)
-        return len(takers) <= MAX_JOBS_PER_COMMAND and all(
-            self._admits_workers(workers, growth) for workers in (self.busy, self.idle)
-        )
+        return self._admits_workers(self.busy, growth) and self._may_wait([queue], growth)
 
     def _may_take_from_queues(self, queues: list[str], taker: Taker, *_: object) -> bool:
         if any(self._count_jobs(queue)[WAITING] for queue in queues):
@@ -226,7 +233,10 @@ class Queues(Dispatcher):
         first = slot_of(taker.worker, 0)
         if not taker.wait or first in self._busy_slots or self._listening_slots.get(first) == tuple(queues):
             return True
-        return self._admits_workers(self.idle, sum(worker_names_size(queue, first) for queue in queues))
+        return self._may_wait(queues, sum(worker_names_size(queue, first) for queue in queues))
+
+    def _max_taken_size(self, queue: str, takers: list[Taker]) -> int:
+        return self._job_table.max_payloads_size(len(takers))
 
     @costs(value_copies=3, step_bytes=_JOB_STEP_BYTES, growth=take_growth)
     @command(frees_space=_may_take)
@@ -237,34 +247,21 @@ class Queues(Dispatcher):
         self._check_takers(queue, [taker])
         return self._take(queue, taker)
 
-    @costs(value_copies=3, step_bytes=_TAKE_STEP_BYTES, growth=take_all_growth)
+    @costs(value_copies=3, step_bytes=_TAKE_STEP_BYTES, growth=take_all_growth, result=_max_taken_size)
     @command(frees_space=_may_take_all)
     def take_all(self, queue: str, takers: list[Taker]) -> list[Taken | None]:
-        """Gives each of these workers a job, as `take` does. It is rejected if their jobs are too large for one result,
-        and handles then call `take` for each worker."""
+        """Gives each of these workers a job, as `take` does. The leader rejects it if their jobs could be too large for
+        one result, and handles then call `take` for each worker."""
         self._check_takers(queue, takers)
-        bytes_left = max_result_bytes(self)
-        if len(takers) > 1 and (size := self._next_payloads_size(queue, takers)) > bytes_left:
-            raise Refused(
-                f"the next jobs in the queue {queue[:100]!r} have {size:,} bytes, but the limit for one call is "
-                f"{MAX_RESULT_BYTES:,}; take fewer jobs at a time",
-                code="raftify.too_large",
-                data={"limit": MAX_RESULT_BYTES},
-            )
         jobs: list[Taken | None] = []
+        # A worker that is listed again gets the same job, which the leader's bound counts only once.
+        seen, repeatable_bytes = set[str](), max_result_bytes(self)
         for taker in takers:
-            # The check above does not foresee expired jobs, or a worker that is listed twice.
-            jobs.append(job := self._take(queue, taker) if bytes_left >= 0 else None)
-            bytes_left -= 0 if job is None else len(job.data)
+            is_repeated = taker[0] in seen
+            seen.add(taker[0])
+            jobs.append(job := None if is_repeated and repeatable_bytes < 0 else self._take(queue, taker))
+            repeatable_bytes -= len(job.data) if is_repeated and job else 0
         return jobs
-
-    def _next_payloads_size(self, queue: str, takers: list[Taker]) -> int:
-        """Returns the size of the long payloads that these workers have or would get."""
-        if not (payloads := self._job_table.payloads):
-            return 0
-        numbers = [number for taker in takers if (number := self.busy.get(queue, taker.worker)) is not None]
-        numbers += self._job_table.next_numbers(queue, len(takers) - len(numbers))
-        return sum(len(payloads.get(number, b"")) for number in numbers)
 
     def _check_takers(self, queue: str, takers: list[Taker]) -> None:
         self._check_queue_name(queue, len(takers))
@@ -411,9 +408,12 @@ class Queues(Dispatcher):
         self._delete_job(queue, job)
         return True
 
+    def _may_store_reason(self, queue: str, number: int, token: int, reason: str, *_: object) -> bool:
+        return len(reason) <= MAX_FREE_REASON_CHARS or has_spare_memory(text_size(reason), self._queue_sizes)
+
     @added_in(3)
     @costs(step_bytes=_JOB_STEP_BYTES)
-    @command(frees_space=_has_short_reason)
+    @command(frees_space=_may_store_reason)
     def dead_letter_job(self, queue: str, number: int, token: int, reason: str) -> bool:
         """Like `fail`, but the job becomes a dead letter even if it has attempts left."""
         if (job := self._held_job(queue, number, token)) is None:
@@ -422,7 +422,7 @@ class Queues(Dispatcher):
         return True
 
     @costs(step_bytes=_JOB_STEP_BYTES)
-    @command(frees_space=_has_short_reason)
+    @command(frees_space=_may_store_reason)
     def fail(self, queue: str, number: int, token: int, reason: str, delay: Delay = 0.0) -> bool:
         """Requeues the job for another attempt. After its last attempt it becomes a dead letter."""
         if (job := self._held_job(queue, number, token)) is None:
@@ -484,9 +484,15 @@ class Queues(Dispatcher):
             self._forget_queue(queue)
         return left
 
+    def _may_expire(self, queue: str, ttl: float | None) -> bool:
+        alarms, name = self.alarms, _QUEUE_ALARM_PREFIX + queue
+        if ttl is None or name in alarms.fresh or name in alarms.times:
+            return True
+        return is_within_exemption(alarms._size(), expiry_growth(queue, ttl), self._queue_sizes)
+
     @added_in(3)
-    @costs()
-    @command(frees_space=True)
+    @costs(growth=expiry_growth)
+    @command(frees_space=_may_expire)
     def expire_queue(self, queue: str, ttl: Seconds | None) -> None:
         """Deletes a queue after `ttl` seconds, once none of its jobs is running. None cancels that."""
         self._check_queue_name(queue)

@@ -31,7 +31,7 @@ from ..._replicated.formats import (
     added_in,
     internal_in,
 )
-from .._common.declaration import is_evictable
+from .._common.declaration import has_spare_memory, is_evictable
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex
 from .._common.values import Seconds
@@ -114,8 +114,13 @@ _DEFAULT_OPTIONS: Final = Options()
 
 
 def _timer_growth(name: str, when: object, queue: str, data: bytes, *options: object) -> int:
+    return _TIMER_BYTES + text_size(name, queue) + 2 * len(data) + _schedule_size(when, *options)
+
+
+def _schedule_size(when: object, *options: object) -> int:
+    """Returns the size of a cron schedule with its time zone, and 0 for other timers."""
     zones = sum(_zone_size(one) for one in options if isinstance(one, Zone))
-    return _TIMER_BYTES + _CRON_BYTES + text_size(name, queue) + 2 * len(data) + zones
+    return _CRON_BYTES + zones if isinstance(when, tuple) else 0
 
 
 class Timers(Timed):
@@ -148,9 +153,12 @@ class Timers(Timed):
             yield
         self._queue_sizes.add("", sum(_zone_size(zone) for zone, _ in self._timer_zones.values()))
 
-    def _replaces_timer(self, name: str, when: object, queue: str, data: bytes, *_: object) -> bool:
+    def _replaces_timer(self, name: str, when: object, queue: str, data: bytes, *options: object) -> bool:
         """Lets an application that sets its timers at every start do so at the quota."""
-        return (old := self.timers.get(name)) is not None and old.queue == queue and len(data) <= len(old.data)
+        if (old := self.timers.get(name)) is None or old.queue != queue or len(data) > len(old.data):
+            return False
+        growth = _schedule_size(when, *options) - _schedule_size(old.times, self._zone_of(name))
+        return growth <= 0 or has_spare_memory(growth, self._queue_sizes)
 
     @costs(growth=_timer_growth)
     @command(frees_space=_replaces_timer)
