@@ -20,8 +20,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-import threading
 import warnings
+from _thread import RLock
 from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import partial
@@ -54,7 +54,7 @@ class Bridge:
         self._forked = False
         self._pid = os.getpid()
         #: Guards `closed`. Reentrant, because a signal handler may find another closed event loop.
-        self._ending = threading.RLock()
+        self._ending = RLock()
 
         # Incoming records and their recipients.
         self._records: deque[Record] = deque()

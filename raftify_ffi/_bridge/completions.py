@@ -16,7 +16,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import threading
+from _thread import RLock
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -37,7 +37,7 @@ class Tokens:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = RLock()
         self._next = 1
 
     def take(self, count: int) -> range:
@@ -54,7 +54,7 @@ class Tokens:
 
     def after_fork_in_child(self) -> None:
         """Replaces the lock, which may be held by a thread that does not exist in the child."""
-        self._lock = threading.Lock()
+        self._lock = RLock()
 
 
 TOKENS = Tokens()
@@ -113,7 +113,7 @@ class Waiters:
         #: The sorted keys of `batches`, for finding the batch that contains a token. Updated together with `batches`,
         #: under the lock.
         self._firsts: list[int] = []
-        self._lock = threading.RLock()
+        self._lock = RLock()
         #: Outcomes for futures on other event loops, buffered until `tell_others`.
         self._elsewhere: dict[asyncio.AbstractEventLoop, list[Resolved]] = {}
         self.withdrawals = Withdrawals()

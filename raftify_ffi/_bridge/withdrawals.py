@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import threading
+from _thread import RLock
 from collections.abc import Callable
 from typing import Any
 
@@ -22,7 +22,7 @@ class Withdrawals:
         self._pending: dict[Withdraw, set[Any]] = {}
         #: Held until the library has been told. Reentrant, because a signal handler or a finalizer
         #: may propose in the middle.
-        self._lock = threading.RLock()
+        self._lock = RLock()
 
     def add(self, withdraw: Withdraw, waiter: Any) -> None:
         """Queues a future or batch. `flush` calls `withdraw` once with all that were queued for it."""

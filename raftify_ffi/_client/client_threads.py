@@ -23,8 +23,8 @@ class ClientThreads(ProcessThreads[RaftServiceClient]):
         self._allow_in_event_loop = allow_in_event_loop
         self.is_closed = False
 
-    def run(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
-        """Runs `work` on the client's event loop, and returns its result. `what` names the call in messages."""
+    def run(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]], *, must_finish: bool = False) -> T:
+        """Runs `work` on the client's event loop, like `LoopThread.call`. `what` names the call in messages."""
         refuse_inside_store(what)
         if not self._allow_in_event_loop:
             _refuse_inside_loop(what)
@@ -33,7 +33,7 @@ class ClientThreads(ProcessThreads[RaftServiceClient]):
         thread = self.here()
         if self._allow_in_event_loop and thread.is_current():
             raise InvalidArgument(f"{what} would deadlock on the client's own thread; call it from another thread")
-        return thread.call(work)
+        return thread.call(work, must_finish=must_finish)
 
     def close(self) -> None:
         """Closes the client, and waits for its thread to exit."""

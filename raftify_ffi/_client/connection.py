@@ -7,7 +7,6 @@ applications of earlier releases do, therefore does not leak its connections.
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
@@ -21,7 +20,7 @@ from .._ffi.logs import hand_over
 from .._ffi.pointer import Pointer
 from .._model.native_config import NativeConfig
 from .._util.latch import Latch
-from .._util.threads import EXIT_TIMEOUT_S, in_thread, start_daemon_or_run, tell
+from .._util.threads import EXIT_TIMEOUT_S, Thread, current_thread, in_thread, start_daemon_or_run, tell
 
 _EVENT_CLOSED: Final[int] = lib.RAFTIFY_EVENT_CLOSED
 _EVENT_LOG: Final[int] = lib.RAFTIFY_EVENT_LOG
@@ -44,7 +43,7 @@ class Connection:
         self.once_outboxes = Outboxes()
         self.ended: Latch[None] = Latch()
         self.pointer: Pointer | None = None
-        self._freeing: threading.Thread | None = None
+        self._freeing: Thread | None = None
         self._ends = 0
         self.bridge = bridge = bridge_of_running_loop()
         bridge.enter(self)
@@ -126,7 +125,7 @@ class Connection:
     def close_hard(self) -> bool:
         self.closed = True
         freed = self.pointer is None or self.pointer.retire(lib.raftify_client_free, EXIT_TIMEOUT_S)
-        if self._freeing is threading.current_thread():
+        if self._freeing is current_thread():
             freed = False  # the garbage collector has called this in the middle of `_free_pointer`
         elif self._freeing is not None:
             self._freeing.join(EXIT_TIMEOUT_S)

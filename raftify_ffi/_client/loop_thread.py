@@ -6,7 +6,8 @@ Invariants:
   still accepted, and the thread stops accepting calls before checking which ones remain.
 - Outcomes are only set on this thread.
 - An interrupted caller schedules the cancellation before it continues, so the event loop handles that before any later
-  call.
+  call. A call that releases something continues instead (`must_finish`). Otherwise it would often not even start: under
+  gevent, a timeout that expires while a greenlet computes interrupts the next call immediately.
 - A forked child does not have the thread, and must not touch its objects, because the event loop shares its file
   descriptors with the parent.
 """
@@ -27,8 +28,9 @@ from .._bridge import registry  # noqa: F401  (what it does at the exit of the p
 from .._errors import Closed, InvalidArgument
 from .._util.cancel_scope import cancel_all
 from .._util.latch import Latch
+from .._util.monkey_patching import held_lock, new_event_loop, own_thread
 from .._util.process_hooks import at_exit
-from .._util.threads import EXIT_TIMEOUT_S, start_daemon, tell
+from .._util.threads import EXIT_TIMEOUT_S, Thread, start_daemon, tell
 
 
 class Closable(Protocol):
@@ -53,8 +55,7 @@ class ThreadCall(Generic[T]):
 
     def __init__(self) -> None:
         #: The lock that the caller waits for. It is held until there is an outcome.
-        self._end = threading.Lock()
-        self._end.acquire()
+        self._end = held_lock()
         self._is_over = self._given_up = False
         self._result: T
         self._error: BaseException | None = None
@@ -64,7 +65,7 @@ class ThreadCall(Generic[T]):
 
     def outcome(self) -> T:
         """Waits for the outcome, and returns or raises it. A signal handler, such as the one for Ctrl-C, may raise
-        during the wait.
+        during the wait, and so may gevent for a timeout or a killed greenlet.
         """
         self._end.acquire()
         error, self._error = self._error, None
@@ -108,6 +109,12 @@ class ThreadCall(Generic[T]):
             self._error, self._is_over, self._task = error, True, None
             self._end.release()
 
+    def when_done(self, callback: Callable[[ThreadCall[T]], object]) -> None:
+        if self._task is None:
+            callback(self)
+        else:
+            self._task.add_done_callback(lambda _: callback(self))
+
     def cancel(self) -> asyncio.Task[None] | None:
         """Cancels the call's task and returns it, unless the task has not been created or is the current one."""
         task = self._task
@@ -127,13 +134,14 @@ class LoopThread(Generic[C]):
     the object before it exits.
     """
 
-    def __init__(self, subject: C) -> None:
+    def __init__(self, subject: C, name: str = "raftify-client") -> None:
         self.subject = subject
+        self._name = name
         self._pid = os.getpid()
         #: Guards startup. It is reentrant, because a signal handler may make a call.
-        self._starting = threading.RLock()
+        self._starting = _thread.RLock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: threading.Thread | None = None
+        self._thread: Thread | None = None
         self._calls: set[ThreadCall[Any]] = set()
         self._takes_calls = True
         self._end_was_asked: Latch[None] = Latch()
@@ -141,9 +149,9 @@ class LoopThread(Generic[C]):
 
     # ---- on the callers' threads -----------------------------------------------------------------------
 
-    def call(self, work: Callable[[C], Awaitable[T]]) -> T:
+    def call(self, work: Callable[[C], Awaitable[T]], *, must_finish: bool = False) -> T:
         """Runs `work` with the object on the event loop, and returns its result or raises its error. If the caller is
-        interrupted, the work is cancelled.
+        interrupted, the work is cancelled, or with `must_finish` continues in the background.
         """
         loop = self.started_loop()
         call: ThreadCall[T] = ThreadCall()
@@ -155,17 +163,20 @@ class LoopThread(Generic[C]):
                 raise closed(False)
             return call.outcome()
         finally:
-            call.give_up(loop)
-            self._calls.discard(call)
+            if must_finish:  # it stays registered, so that `cancel_others` finds it
+                tell(loop, call.when_done, self._calls.discard)
+            else:
+                call.give_up(loop)
+                self._calls.discard(call)
 
     def started_loop(self) -> asyncio.AbstractEventLoop:
         """Returns the event loop, and starts the thread if necessary."""
         if self._loop is None:
             with self._starting:
                 if self._loop is None:
-                    loop = asyncio.new_event_loop()
+                    loop = new_event_loop()
                     try:
-                        self._thread = start_daemon(partial(self._run, loop), "raftify-client")
+                        self._thread = start_daemon(partial(self._run, loop), self._name, real=True)
                     except RuntimeError:  # the system is out of threads
                         loop.close()
                         raise
@@ -175,7 +186,7 @@ class LoopThread(Generic[C]):
 
     def is_current(self) -> bool:
         """Returns whether the caller runs on this thread."""
-        return self._thread is threading.current_thread()
+        return self._thread is not None and self._thread is own_thread()
 
     def belongs_here(self) -> bool:
         """Returns whether the thread belongs to this process rather than to its parent."""
@@ -253,7 +264,7 @@ class ProcessThreads(Generic[C]):
         """Returns this process's thread, and creates it if necessary."""
         thread = self._by_pid.get(os.getpid())
         if thread is None:
-            _refuse_green_threads()
+            _refuse_eventlet()
             # If several threads race here, all use the `LoopThread` that is stored first. The others never start.
             thread = self._by_pid.setdefault(os.getpid(), LoopThread(self.make()))
         return thread
@@ -264,14 +275,12 @@ def _end(threads: dict[int, LoopThread[Any]]) -> None:
         thread.end()
 
 
-def _refuse_green_threads() -> None:
-    """Raises `InvalidArgument` if gevent or eventlet has replaced Python's threads: the event loop needs a
-    real one."""
-    maker = str(getattr(_thread.start_new_thread, "__module__", "")).partition(".")[0]
-    if maker in ("gevent", "eventlet"):
+def _refuse_eventlet() -> None:
+    """Raises `InvalidArgument` if eventlet has replaced Python's threads: the event loop needs a real one."""
+    if str(getattr(_thread.start_new_thread, "__module__", "")).partition(".")[0] == "eventlet":
         raise InvalidArgument(
-            f"connect_blocking() requires real threads, but {maker} has monkey-patched them; use threads instead "
-            f"(gunicorn: --worker-class gthread), or make the calls from a process without {maker}"
+            "connect_blocking() requires real threads, but eventlet has monkey-patched them; use gevent or threads "
+            "instead (gunicorn: --worker-class gevent or gthread)"
         )
 
 

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from .._util.threads import EXIT_TIMEOUT_S, start_daemon, tell
+from .._util.threads import EXIT_TIMEOUT_S, Thread, start_daemon, tell
 from .library import call, ffi, lib
 
 #: token, index, term, data, source, kind, status, count, version
@@ -63,7 +63,7 @@ class Queue:
         self._stopped = False
         #: A thread that waits for records if the event loop cannot watch a file descriptor (the Windows proactor loop).
         #: It polls again only after a `take`, so there is still one wake-up per batch.
-        self._thread: threading.Thread | None = None
+        self._thread: Thread | None = None
         self._taken = threading.Event()
         #: The raw queue pointer, for library functions that post to the queue.
         self.raw = _new_queue(lib.RAFTIFY_WAKE_FD)

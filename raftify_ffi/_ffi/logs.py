@@ -16,6 +16,7 @@ from typing import Any, Final
 from .._legacy import loggers as legacy_loggers
 from .._legacy.loggers import Slogger
 from .._util.escape import escape, escape_traceback
+from .._util.monkey_patching import handle_in_greenlet
 
 TRACE: Final = 5
 #: How often a node checks its loggers for a changed level, in seconds.
@@ -61,9 +62,13 @@ def _escaping(logger: logging.Logger) -> logging.Logger:
     return logger
 
 
-_LOGGER_BY_TARGET: Final[Loggers] = {
-    name: _escaping(logging.getLogger(f"raftify.{name}")) for name in ("raft", "storage", "transport")
-}
+def _package_logger(name: str) -> logging.Logger:
+    logger = logging.getLogger(f"raftify.{name}")
+    logger.addFilter(handle_in_greenlet)
+    return _escaping(logger)
+
+
+_LOGGER_BY_TARGET: Final[Loggers] = {name: _package_logger(name) for name in ("raft", "storage", "transport")}
 raft_log: Final = _LOGGER_BY_TARGET["raft"]
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import threading
+from _thread import RLock
 from collections.abc import Callable
 from typing import Any, Final
 
 from .._errors import Closed, Forked, RaftError
+from .._util.monkey_patching import HeldLock, held_lock
 from .library import ffi, take_error
 
 _ERROR_SLOT: Final = ffi.typeof("raftify_error **")
@@ -22,14 +23,14 @@ class Pointer:
     The lock is reentrant, because a signal handler may request the status in the middle of a call.
     """
 
-    __slots__ = ("_free_error", "_inside", "_lock", "_raw", "_state", "number")
+    __slots__ = ("_free_error", "_inside", "_lock", "_raw", "_unused", "number")
 
     def __init__(self, raw: Any, number: int, name: str) -> None:
         self._raw = raw
         self._inside = 0
-        #: The lock underlying `_state`. Hot paths acquire it directly.
-        self._lock = threading.RLock()
-        self._state = threading.Condition(self._lock)
+        self._lock = RLock()
+        #: What `retire` waits for while a `with` block is in progress.
+        self._unused: HeldLock | None = None
         self._free_error: RaftError = Closed(f"{name} is closed")
         #: The source number that identifies this object in queue records.
         self.number = number
@@ -61,8 +62,8 @@ class Pointer:
     def __exit__(self, *_: object) -> None:
         with self._lock:
             self._inside -= 1
-            if self._inside == 0 and self._raw is None:
-                self._state.notify_all()
+            if self._inside == 0 and self._unused is not None:
+                self._unused.release()
 
     def retire(self, free: Callable[[Any], None], timeout: float | None = None) -> bool:
         """Frees the pointer once no call is using it. Later calls raise `Closed`. Idempotent.
@@ -70,12 +71,15 @@ class Pointer:
         Returns False if a call is still in progress after the timeout. The object is then leaked, because freeing it
         while in use is unsafe.
         """
-        with self._state:
+        unused = held_lock()
+        with self._lock:
             raw, self._raw = self._raw, None
             if raw is None:
                 return True
-            if not self._state.wait_for(lambda: self._inside == 0, timeout):
-                return False
+            if is_in_use := self._inside > 0:
+                self._unused = unused
+        if is_in_use and not unused.acquire(timeout=-1 if timeout is None else timeout):
+            return False
         free(raw)
         return True
 
@@ -84,7 +88,6 @@ class Pointer:
 
         Acquires no lock and frees nothing, because locks may be held by threads that do not exist in the child.
         """
-        self._lock = threading.RLock()
-        self._state = threading.Condition(self._lock)
+        self._lock = RLock()
         self._raw = None
         self._free_error = Forked("this handle belongs to the parent process; build a new node or client in the child")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from concurrent import futures
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -27,7 +26,7 @@ def spawn(what: str, work: Coroutine[Any, Any, T], running: set[Any] | None = No
     return task
 
 
-def log_if_failed(what: str, task: asyncio.Future[Any] | futures.Future[Any]) -> None:
+def log_if_failed(what: str, task: asyncio.Future[Any]) -> None:
     """The done callback of a background task."""
     error = None if task.cancelled() else task.exception()
     if error is not None and not isinstance(error, CLOSED):

@@ -54,6 +54,7 @@ from .._replicated.machine import Machine
 from .._replicated.state_id import repair_index_of
 from .._telemetry.tracing import ApplySpans
 from .._util.cancel_scope import shielded
+from .._util.monkey_patching import uses_gevent
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .changed_code import CodeWatch
 from .final_snapshot import take_final_snapshot
@@ -155,6 +156,11 @@ class RunningNode(NodeCalls):
     async def _start(self) -> None:
         """Starts the node, and returns once it is listening."""
         self._begun = True
+        if uses_gevent():
+            self._log.warning(
+                "gevent has monkey-patched this process, so slow queries and disk writes block all of its greenlets; "
+                "run the node in a process of its own, such as `raftify_cli serve`, and connect to it as a client"
+            )
         self.bridge.sources.starts()
         try:
             pointer = await self._open()

@@ -8,7 +8,7 @@ that callback.
 from __future__ import annotations
 
 import asyncio
-import threading
+from _thread import RLock
 from typing import Generic, TypeVar
 
 from .threads import resolve, tell
@@ -24,7 +24,7 @@ class Latch(Generic[T]):
     """
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()
+        self._lock = RLock()
         self._value: list[T] = []
         self._waiters: list[asyncio.Future[None]] = []
 

@@ -20,12 +20,15 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, Final, TypeVar
 
+from .monkey_patching import RealThread, mark_own_thread, original, own_thread, run_in_greenlet
+
 T = TypeVar("T")
+Thread = threading.Thread | RealThread
 
 #: How long process exit waits for threads that are inside the library, in seconds.
 EXIT_TIMEOUT_S: Final = 2.0
 
-_running: set[threading.Thread] = set()
+_running: set[Thread] = set()
 
 #: The signals that these threads leave unblocked: those raised by a fault in the thread itself, and those used by
 #: profilers.
@@ -116,17 +119,29 @@ async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: No
     return await future
 
 
-def start_daemon(body: Callable[[], object], name: str, *, awaited: bool = True) -> threading.Thread:
-    """Starts a daemon thread. Unless `awaited` is False, process exit waits for it for a limited time."""
+def start_daemon(body: Callable[[], object], name: str, *, awaited: bool = True, real: bool = False) -> Thread:
+    """Starts a daemon thread. Unless `awaited` is False, process exit waits for it for a limited time.
+
+    Under gevent it is a greenlet, unless `real` is set or the caller is one of these real threads, which run no greenlets.
+    """
+    is_patched = threading.Thread is not original(threading, "Thread")
+    is_greenlet = is_patched and not real and own_thread() is None
 
     def run() -> None:
-        _take_no_signals()
+        if not is_greenlet:  # that would block the signals of the application's thread
+            _take_no_signals()
+            mark_own_thread(thread)
         try:
             body()
         finally:
-            _running.discard(threading.current_thread())
+            _running.discard(thread)
+            if not is_patched:
+                # If gevent has patched meanwhile, this registers the thread's new id, which `threading` is about to delete.
+                threading.current_thread()
 
-    thread = threading.Thread(target=run, name=name, daemon=True)
+    thread: Thread = (
+        RealThread(run) if is_patched and not is_greenlet else threading.Thread(target=run, name=name, daemon=True)
+    )
     if awaited:
         _running.add(thread)
     try:
@@ -137,7 +152,18 @@ def start_daemon(body: Callable[[], object], name: str, *, awaited: bool = True)
     return thread
 
 
-def start_daemon_or_run(body: Callable[[], None], name: str) -> threading.Thread | None:
+def start_callback(callback: Callable[[], object], name: str) -> None:
+    """Runs a function of the application on a new thread, or under gevent in a new greenlet."""
+    if not run_in_greenlet(callback):
+        start_daemon(callback, name, awaited=False)
+
+
+def current_thread() -> Thread:
+    """Like `threading.current_thread`, which under gevent knows only greenlets."""
+    return own_thread() or threading.current_thread()
+
+
+def start_daemon_or_run(body: Callable[[], None], name: str) -> Thread | None:
     """Runs essential work on a thread, or inline if no thread can be started.
 
     That happens during interpreter shutdown, or when a system limit is reached.

@@ -485,20 +485,6 @@ async def test_a_cell_of_a_notebook_may_call(tmp_path: Path, raft_cluster: RaftC
     assert done.stdout == "1\nbetween cells: InvalidArgument\n", done.stderr
 
 
-def test_threads_that_are_none_are_refused_by_name(tmp_path: Path) -> None:
-    pytest.importorskip("gevent")
-    text = f"""
-        import gevent.monkey
-        gevent.monkey.patch_all()
-        from raftify_ffi import connect_blocking
-        connect_blocking("{free_addrs(1)[0]}").status()
-    """
-    (tmp_path / "program.py").write_text(textwrap.dedent(text))
-    done = run_command([sys.executable, "program.py"], tmp_path, environment(), PATIENCE)
-    assert done.returncode == 1
-    assert "requires real threads, but gevent has monkey-patched them" in done.stderr.splitlines()[-1]
-
-
 @pytest.mark.smoke
 def test_the_programs_of_the_guide_do_what_it_says(tmp_path: Path) -> None:
     page = {block.directive: block for block in blocks(ROOT / "docs" / "guides" / "clients.md")}

@@ -27,7 +27,9 @@ def is_empty(url: str) -> bool:
         return shared.queue("celery").counts()[:4] == (0, 0, 0, 0)
 
 
-@pytest.mark.parametrize("pool", ["prefork", pytest.param("threads", marks=pytest.mark.deep)])
+@pytest.mark.parametrize(
+    "pool", ["prefork", *(pytest.param(pool, marks=pytest.mark.deep) for pool in ("threads", "gevent"))]
+)
 def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path, failure: Failure) -> None:
     with cluster_of(3, tmp_path) as cluster, app_for(url := cluster.url()) as app:
         run = app.signature("run")
@@ -144,11 +146,3 @@ def test_beat_continues_after_a_scheduler_is_killed_and_the_leader_fails(tmp_pat
         sent = shared.queue("celery").counts().waiting
         ticks = shared.dict("celery.beat").get("tick")["total_run_count"]
         assert ticks - 3 <= sent <= ticks  # each killed scheduler may have claimed a tick without sending it
-
-
-@pytest.mark.deep
-def test_a_gevent_worker_is_rejected(tmp_path: Path) -> None:
-    with cluster_of(1, tmp_path) as cluster:
-        worker = cluster.worker(cluster.url(), "gevent")
-        worker.wait_for_line("gevent has monkey-patched this process; start workers with --pool=threads", PATIENCE_S)
-        assert worker.wait(PATIENCE_S) != 0

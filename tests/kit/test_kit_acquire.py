@@ -99,7 +99,7 @@ async def test_an_interrupt_just_after_the_grant_releases_the_lock(addr, monkeyp
 
 
 async def test_an_interrupt_at_the_end_of_a_block_still_releases_the_lock(addr, monkeypatch):
-    def interrupt(*_):
+    def interrupt(*_, **__):
         raise KeyboardInterrupt
 
     def program():

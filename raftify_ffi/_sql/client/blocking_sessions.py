@@ -113,7 +113,7 @@ class BlockingSession:
         self._threads = _CLIENTS[_key(self._settings)] = self._new_client()
 
     def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
-        """Runs `work` with the session. If a signal interrupts it, the open transaction is aborted before this raises."""
+        """Runs `work` with the session. If the caller is interrupted, the open transaction is aborted first."""
         refuse_inside_store("an SQL connection")
         running = self._in_this_process()
         if running.thread.is_current():
@@ -126,7 +126,7 @@ class BlockingSession:
             raise
         except BaseException:
             with contextlib.suppress(RaftError):
-                running.thread.call(lambda _: running.session.abort())
+                running.thread.call(lambda _: running.session.abort(), must_finish=True)
             raise
 
     async def call_async(self, work: Callable[[Session], Awaitable[T]]) -> T:

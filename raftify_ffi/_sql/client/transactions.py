@@ -322,7 +322,7 @@ class BlockingSqlTransaction:
             raise
         except BaseException:
             with contextlib.suppress(RaftError):
-                self._threads.run(what, lambda _: abort(self._tx))
+                self._threads.run(what, lambda _: abort(self._tx), must_finish=True)
             raise
 
     @property

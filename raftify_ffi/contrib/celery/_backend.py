@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
-from concurrent.futures import Future
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 
 from celery import states
@@ -24,8 +24,9 @@ from vine import promise
 
 from ... import QuotaExceeded, RaftError, kit
 from ..._errors import suppress_refusal
+from ..._util.cancel_scope import within_seconds
 from ._chords import Chord
-from ._session import Session, check_setup, is_outage, session_for, through_outages
+from ._session import BackgroundCall, Session, check_setup, is_outage, session_for, through_outages
 
 T = TypeVar("T")
 Meta = dict[str, Any]
@@ -253,7 +254,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         self, keys: list[str], final: frozenset[str], deadline: float, interval: float, on_interval: Callback | None
     ) -> Generator[tuple[str, Meta], None, None]:
         """Yields the states of these keys as they change, until each has a final one."""
-        changes: SimpleQueue[tuple[str, AsyncIterator[Any], Any]] = SimpleQueue()
+        changes: deque[tuple[str, AsyncIterator[Any], Any]] = deque()
+        changed = asyncio.Event()
 
         async def watch(key: str, values: AsyncIterator[Any]) -> None:
             """Reports the next state."""
@@ -262,23 +264,31 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                     pass
             except Exception as error:
                 value = error
-            changes.put((key, values, value))
+            changes.append((key, values, value))
+            changed.set()
+
+        async def wait_for_change(seconds: float) -> None:
+            if not changes:
+                changed.clear()
+                with suppress(asyncio.TimeoutError):
+                    await within_seconds(seconds, changed.wait())
 
         waiting, results = keys[::-1], self._session.shared.dict(_RESULTS)
-        watches: dict[str, Future[None]] = {}
+        watches: dict[str, BackgroundCall] = {}
         try:
             while waiting or watches:
                 while waiting and len(watches) < _MAX_WATCHES:
                     key = waiting.pop()
                     watches[key] = self._session.start(watch(key, results.watch(key)))
-                try:
-                    key, values, value = changes.get(timeout=max(0.0, min(interval, deadline - time.monotonic())))
-                except Empty:
+                if not changes:
+                    self._session.run(wait_for_change(max(0.0, min(interval, deadline - time.monotonic()))))
+                if not changes:
                     if on_interval is not None:
                         on_interval()
                     if time.monotonic() >= deadline:
-                        raise ResultTimeout("The operation timed out.") from None
+                        raise ResultTimeout("The operation timed out.")
                     continue
+                key, values, value = changes.popleft()
                 if isinstance(value, Exception):
                     raise BackendGetMetaError(f"cannot read from the result backend {self.url}: {value}") from value
                 if (meta := self.decode_result(value))["status"] in final:
@@ -287,8 +297,8 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                     watches[key] = self._session.start(watch(key, values))
                 yield key, meta
         finally:
-            for future in watches.values():
-                future.cancel()
+            for call in watches.values():
+                call.cancel()
 
     # ---- chords ------------------------------------------------------------------------------------------------------
 

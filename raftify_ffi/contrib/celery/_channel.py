@@ -15,7 +15,6 @@ import logging
 import os
 from collections import deque
 from collections.abc import Awaitable, Callable
-from concurrent import futures
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -28,8 +27,8 @@ from ._distant import find_revoked, revoke_here
 from ._publisher import Publisher
 from ._redeliveries import Redeliveries
 from ._session import (
-    FLUSH_TIMEOUT_S,
     RETRY_DELAY_S,
+    BackgroundCall,
     is_outage,
     through_outages,
 )
@@ -63,7 +62,7 @@ class Channel(Publisher):
         self._pid = os.getpid()
         #: The queues that are being consumed: their callbacks, and whether messages need no acknowledgement.
         self._receivers: dict[str, tuple[Callable[[Any], object], bool]] = {}
-        self._listening: dict[str, list[futures.Future[None]]] = {}
+        self._listening: dict[str, list[BackgroundCall]] = {}
         #: Identifies the take in flight, whose task only the session's thread uses.
         self._taking: object = None
         self._take_task: asyncio.Task[Any] | None = None
@@ -278,7 +277,7 @@ class Channel(Publisher):
             return
         if requeue:  # this waits, because the caller may ask for the message again right away
             requeued = self._settle(_send_outcome(job, partial(job.fail, "requeued", retry_in=0)))
-            futures.wait([requeued], FLUSH_TIMEOUT_S)
+            self._session.flush({requeued})
         else:
             self._ack(job)
 
@@ -323,7 +322,7 @@ class Channel(Publisher):
         super().close()
         if self._pid == os.getpid():
             self.basic_recover()
-            futures.wait(self._settling.copy(), FLUSH_TIMEOUT_S)
+            self._session.flush(self._settling)
 
 
 async def _release(jobs: list[Job]) -> None:

@@ -10,7 +10,6 @@ import json
 import logging
 import secrets
 from collections.abc import Awaitable, Callable, Coroutine
-from concurrent import futures
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -28,7 +27,7 @@ from ._distant import WAITS, control_command, delivery_date, ids_to_revoke, stor
 from ._expiry import ExpiringQueue, Lifetime, ttl_of
 from ._session import (
     BINDINGS,
-    FLUSH_TIMEOUT_S,
+    BackgroundCall,
     Session,
     if_supported,
     is_outage,
@@ -69,7 +68,7 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
         #: The expiring queues in the routing table that was read last.
         self._routed: dict[str, Lifetime] = {}
         #: The background calls that `close` waits for.
-        self._settling: set[futures.Future[Any]] = set()
+        self._settling: set[BackgroundCall] = set()
         self._is_dropping_events = False
 
     @property
@@ -87,12 +86,9 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
     def _run(self, call: Coroutine[Any, Any, T]) -> T:
         return call_kit(self._session.run, call)
 
-    def _settle(self, call: Coroutine[Any, Any, None]) -> futures.Future[None]:
+    def _settle(self, call: Coroutine[Any, Any, None]) -> BackgroundCall:
         """Starts a background call that `close` waits for."""
-        settled = self._session.finish_later(call)
-        self._settling.add(settled)
-        settled.add_done_callback(self._settling.discard)
-        return settled
+        return self._session.finish_later(call, self._settling)
 
     def _listen(self, queue: str) -> None:
         """Makes the queue's background calls match its consumers and fanout bindings."""
@@ -198,7 +194,7 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
         if if_empty and self._size(queue):
             return
-        futures.wait(self._settling.copy(), FLUSH_TIMEOUT_S)  # later, an acknowledgement would look like a lost lease
+        self._session.flush(self._settling)  # later, an acknowledgement would look like a lost lease
         self._transport.subscriptions.pop(queue, None)
         self._transport.routed_queues.discard(queue)
         self._transport.lifetimes.pop(queue, None)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
 from importlib import metadata
 from typing import Any, Final, TypeVar
 
@@ -19,7 +18,7 @@ from ._channel import Channel
 from ._expiry import ExpiringQueue, Lifetime
 from ._inbox import Inbox
 from ._publisher import call_kit
-from ._session import BINDINGS, check_setup, session_for
+from ._session import BINDINGS, BackgroundCall, check_setup, session_for
 
 T = TypeVar("T")
 
@@ -83,7 +82,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         self.lifetimes: dict[str, Lifetime] = {}
         self.expiring: dict[str, ExpiringQueue] = {}
         #: The bindings that a quota has rejected, by key: the pattern, and the background call that retries it.
-        self.postponed: dict[str, tuple[str | None, Future[None]]] = {}
+        self.postponed: dict[str, tuple[str | None, BackgroundCall]] = {}
         self.inbox = Inbox()
         self._pid = os.getpid()
         self._hub: Any = None

@@ -7,15 +7,18 @@ import pickle
 import secrets
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from types import SimpleNamespace
 from typing import Any, Final
 
-from ... import kit
+from ... import RaftError, kit
 from ..._errors import suppress_refusal
 from .._outages import connection_errors
 
 MAX_TTL_S: Final = 1e9
+#: How long an interrupted caller waits for the release of its lock, which then continues in the background.
+_CLEANUP_WAIT_S: Final = 1.0
 
 
 class LockError(ValueError):
@@ -71,15 +74,37 @@ class Lock:
         blocking = self.blocking if blocking is None else blocking
         blocking_timeout = self.blocking_timeout if blocking_timeout is None else blocking_timeout
         deadline = math.inf if blocking_timeout is None else time.monotonic() + blocking_timeout
+        # A token of the caller's may be that of the current holder, whose lock an interruption must not release.
+        guard = self._released_if_interrupted if token is None else lambda _: nullcontext()
         token = secrets.token_hex(16) if token is None else token
         is_free = True
-        while not (is_free and self._set(token, self.timeout, version=0)):
+        while True:
+            with guard(token):
+                if is_free and self._set(token, self.timeout, version=0):
+                    self.local.token = _encoded(token)
+                    return True
             if not blocking or time.monotonic() + sleep > deadline:
                 return False
             time.sleep(sleep)
             is_free = not self.locked()  # a waiter only reads, because a rejected write is logged too
-        self.local.token = _encoded(token)
-        return True
+
+    @contextmanager
+    def _released_if_interrupted(self, token: str | bytes) -> Iterator[None]:
+        """Frees the lock after Ctrl-C, a `gevent.Timeout` or a kill. Without a `timeout`, it would stay forever."""
+        try:
+            yield
+        except (RaftError, LockError):
+            raise
+        except BaseException:
+            cleanup = threading.Thread(target=self._release_quietly, args=[token], name="raftify-unlock", daemon=True)
+            cleanup.start()
+            cleanup.join(_CLEANUP_WAIT_S)
+            raise
+
+    def _release_quietly(self, token: str | bytes) -> None:
+        with suppress(Exception):  # the caller gets its own error
+            self._set(token, self.timeout, version=0)  # unlike a read, this cannot overtake the interrupted write
+            self.do_release(token)
 
     @connection_errors()
     def locked(self) -> bool:
@@ -97,7 +122,8 @@ class Lock:
         token = self._token("release")
         self.local.token = None  # first, because the next holder may share this object
         try:
-            self.do_release(token)
+            with self._released_if_interrupted(token):
+                self.do_release(token)
         except ConnectionError:
             self.local.token = self.local.token or token
             raise

@@ -17,6 +17,7 @@ import socket
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from ..._client.caller import Caller
@@ -24,7 +25,8 @@ from ..._errors import ConnectionFailed, NoLeader, RaftError, RaftTimeout
 from ..._ffi.logs import raft_log
 from ..._model.background import spawn
 from ..._util.cancel_scope import CancelScope, within_seconds
-from ..._util.threads import tell
+from ..._util.monkey_patching import original
+from ..._util.threads import in_thread, tell
 from .retry import is_transient
 
 T = TypeVar("T")
@@ -176,9 +178,11 @@ async def _all_refuse(addrs: tuple[str, ...]) -> bool:
         for addr in addrs:
             host, _, port = addr.rpartition(":")
             was_refused = False
-            for family, kind, _, _, target in await loop.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM):
+            # Under gevent, the loop's own `getaddrinfo` would run in a greenlet that never gets a turn.
+            resolve = partial(original(socket, "getaddrinfo"), host.strip("[]"), port, type=socket.SOCK_STREAM)
+            for family, kind, _, _, target in await in_thread(resolve):
                 try:
-                    with socket.socket(family, kind) as connection:
+                    with original(socket, "socket")(family, kind) as connection:
                         connection.setblocking(False)
                         await loop.sock_connect(connection, target)
                     return False

@@ -54,8 +54,8 @@ class Runner(Generic[S]):
     def __post_init__(self) -> None:
         _runners.add(self)
 
-    def run(self, what: str, work: Callable[[S], Awaitable[T]]) -> T:
-        """Runs `work` and returns its result. `what` names the call in error messages."""
+    def run(self, what: str, work: Callable[[S], Awaitable[T]], *, must_finish: bool = False) -> T:
+        """Runs `work` like `LoopThread.call`. `what` names the call in error messages."""
 
         def there(client: RaftServiceClient) -> Awaitable[T]:
             shared = self._shared.get(os.getpid())
@@ -65,7 +65,7 @@ class Runner(Generic[S]):
                 shared = shared.with_headroom(self.headroom)
             return work(shared if self.limit is DEFAULT else shared.within(self.limit))
 
-        return self.threads.run(what, there)
+        return self.threads.run(what, there, must_finish=must_finish)
 
     def within(self, timeout: Duration | None) -> Runner[S]:
         """Returns a runner for the same client that gives each call a deadline."""
@@ -142,9 +142,9 @@ class BlockingHandle(Generic[H]):
         self._runner: Runner[Any] = runner
         self._make: Callable[[Any], H] = make
 
-    def _run(self, what: str, work: Callable[[H], Awaitable[T]]) -> T:
+    def _run(self, what: str, work: Callable[[H], Awaitable[T]], *, must_finish: bool = False) -> T:
         """Runs `work` with the async handle, and returns its result."""
-        return self._runner.run(what, lambda shared: work(self._make(shared)))
+        return self._runner.run(what, lambda shared: work(self._make(shared)), must_finish=must_finish)
 
     def _begin(self, what: str, work: Callable[[H], Awaitable[T]], undo: Callable[[H, T], Awaitable[object]]) -> T:
         """Like `_run`, for work that must be undone later. If the caller is interrupted just as the work completes,
@@ -164,5 +164,5 @@ class BlockingHandle(Generic[H]):
         except BaseException:
             # The cancellation is already scheduled, so the event loop handles it before this call.
             with suppress(RaftError):
-                self._run(what, give_up)
+                self._run(what, give_up, must_finish=True)
             raise

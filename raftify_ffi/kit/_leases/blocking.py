@@ -16,7 +16,7 @@ from ..._client.blocking_watch import BlockingWatch
 from ..._errors import InvalidArgument, RaftError
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout
-from ..._util.threads import start_daemon
+from ..._util.threads import start_callback
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, Runner, S, plain, refuse_async
 from .handles import Barrier, Election, Group, Lease, ReadWriteLock, check_callback
@@ -86,7 +86,7 @@ class BlockingLease(BlockingHandle[L]):
     def acquire(self, *, timeout: Timeout = DEFAULT, on_lost: Callable[[], object] | None = None) -> Held:
         """Waits for the lease, and holds it until `release`, like `Lease.acquire`. `on_lost` runs on a new thread."""
         check_callback(on_lost)
-        notify = None if on_lost is None else partial(start_daemon, on_lost, "raftify-lost", awaited=False)
+        notify = None if on_lost is None else partial(start_callback, on_lost, "raftify-lost")
         caller = threading.current_thread()
 
         async def begin(lease: L) -> Held:
@@ -110,7 +110,7 @@ class BlockingLease(BlockingHandle[L]):
         is_last = claimed.depth == 1  # otherwise an outer block shares the claim
         try:
             with suppress(RaftError):  # if the release fails, the lease expires
-                self._run(what, lambda lease: lease._release(claimed))
+                self._run(what, lambda lease: lease._release(claimed), must_finish=not is_last)
         finally:
             if is_last:
                 claimed.keeper.release_soon(claimed)
@@ -226,7 +226,7 @@ class BlockingGroup(BlockingHandle[Group]):
         pid, group = self._joined.pop()
         if pid == os.getpid():
             with suppress(RaftError):  # if leaving fails, the membership expires
-                self._run("a group", lambda _: group.__aexit__())
+                self._run("a group", lambda _: group.__aexit__(), must_finish=True)
 
     def watch(self) -> BlockingWatch[list[str]]:
         """Returns an iterator over the members' values: the current ones, and then each change."""

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from datetime import datetime, tzinfo
 from functools import cached_property
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 
+from ..._errors import RaftError
 from ..._ffi.durations import Duration
+from ..._util.monkey_patching import is_greenlet_kill
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, plain, refuse_async
 from .._common.typed import V
@@ -39,8 +42,8 @@ class BlockingJob(Generic[V]):
         #: As in `Job`.
         self.queue, self.number, self.token, self.attempt = job.queue, job.number, job.token, job.attempt
 
-    def _run(self, what: str, work: Callable[[Job[V]], Awaitable[T]]) -> T:
-        return self._queue._run(what, lambda _: work(self._job))
+    def _run(self, what: str, work: Callable[[Job[V]], Awaitable[T]], *, must_finish: bool = False) -> T:
+        return self._queue._run(what, lambda _: work(self._job), must_finish=must_finish)
 
     @cached_property
     def value(self) -> V:
@@ -61,14 +64,22 @@ class BlockingJob(Generic[V]):
         async def begin(job: Job[V]) -> None:
             job._begin()
 
-        self._run("a job", begin)
+        try:
+            self._run("a job", begin)
+        except RaftError:
+            raise
+        except BaseException:  # the caller was interrupted, so the block never runs
+            with suppress(RaftError):
+                self._run("a job", lambda job: job.release(), must_finish=True)
+            raise
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if self._pid == os.getpid():
-            self._run("a job", lambda job: job._end(error, is_shutdown=is_interruption(error)))
+            is_shutdown = is_interruption(error) or is_greenlet_kill(error)
+            self._run("a job", lambda job: job._end(error, is_shutdown=is_shutdown), must_finish=True)
         elif error is None:
             raise LeaseLost(
                 f"{self._job} was taken before this process was forked, so only the parent process can finish it"

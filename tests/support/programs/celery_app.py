@@ -7,10 +7,13 @@ import json
 import os
 import signal
 import time
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 from celery import Celery, signals
+
+from raftify_ffi import kit
 
 app = Celery()
 app.conf.update(
@@ -91,6 +94,25 @@ def kill_worker_early(name: str) -> None:
 def join(names: list[str]) -> str:
     record("started", "join")
     return " ".join(names)
+
+
+@cache
+def shared() -> kit.BlockingShared:
+    return kit.connect_blocking(os.environ["TEST_URL"])
+
+
+@app.task(name="meet", acks_late=False)
+def meet(parties: int) -> str:
+    shared().barrier("meeting", parties).wait()
+    return "met"
+
+
+@app.task(name="lock")
+def lock(name: str) -> str:
+    record("started", name)
+    with shared().lock("lock", ttl=3600):
+        record("locked", name)
+    return name
 
 
 @app.task(name="tick", ignore_result=True, bind=True)
