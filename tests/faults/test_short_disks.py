@@ -105,10 +105,6 @@ async def test_a_follower_on_a_full_disk_pauses_restarts_and_catches_up(
                 await three.read(timeout=TIMEOUT_S)
             async with RaftServiceClient(three.addr, session=True) as client:
                 await client.propose(b"key=last", timeout=TIMEOUT_S)
-        if log_engine == "lmdb":  # it cannot record its start without a free page
-            with pytest.raises(DiskFull, match="free space on it"):
-                await node(3).run()
-            filler.write_bytes(bytes(filler.stat().st_size - (768 << 10)))
         async with node(3) as three:
             await until_state(three, "paused")
             filler.unlink()

@@ -34,7 +34,6 @@ use super::lock::DirectoryLock;
 use super::options::{EngineLog, LogOptions};
 use super::pending_state::PendingState;
 use super::record::{Bounds, Meta};
-use super::traits::LogWriter;
 use crate::error::Result;
 use crate::log_state::{LogState, LogWrite};
 use bounds::RecentBounds;
@@ -81,17 +80,16 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     let pending = PendingState::new(&loaded);
     let bounds = RecentBounds::new(root.txn, loaded.bounds);
     let shared = Arc::new(LmdbShared { db, data_path, log_dir, bounds, _lock: Arc::clone(&lock) });
-    let writer = LmdbWriter::new(shared.clone(), pending, Prover::new(pages, root), durable, options.disk_quota);
-    let mut writer = FailStop::new(writer, lock);
+    let mut writer = LmdbWriter::new(shared.clone(), pending, Prover::new(pages, root), durable, options.disk_quota);
     let mut state = loaded.state;
     if let Some(start) = options.start {
         state.identity.past.begin(start);
         let identity = Some(state.identity.clone());
-        writer.write(&[LogWrite { identity, ..LogWrite::default() }])?;
+        writer.record_start(LogWrite { identity, ..LogWrite::default() })?;
     }
     Ok(EngineLog {
         state,
-        writer: Box::new(writer),
+        writer: Box::new(FailStop::new(writer, lock)),
         reader: Box::new(LmdbReader::new(shared)),
         clean,
         session_notes: None,

@@ -56,6 +56,12 @@ impl LmdbWriter {
         LmdbWriter { shared, state, prover, durable, quota, room: 0, buffer: Vec::new() }
     }
 
+    /// Writes the record of a start without checking for room. It usually fits into free pages of the file, so that a
+    /// node can start on a full disk. If it does not, the log stays as it was, as after a crash during the commit.
+    pub(crate) fn record_start(&mut self, write: LogWrite) -> Result<()> {
+        self.transact(&[write], 0)
+    }
+
     fn failed(&self, attempted: &str, error: heed::Error) -> Error {
         write_error(&self.shared.data_path, attempted, error)
     }
