@@ -9,6 +9,7 @@ import sqlite3
 import subprocess
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +23,16 @@ from sqlite_store import TIME, Alone, copied, opened
 from raftify_ffi import Closed, DiskFull, QuotaExceeded, Raft, Refused, connect_blocking
 from raftify_ffi._capacity.host import disk_size
 from raftify_ffi._capacity.plan import MIB, DiskPlan
-from raftify_ffi._model.prepare import WAIT, DiskRoom, PrepareBatch, Proposal
+from raftify_ffi._model.prepare import WAIT, DiskRoom, Fragment, PrepareBatch, Proposal, Reply
 from raftify_ffi._model.store_interface import Host
-from raftify_ffi._sql.format import read_indexed_rows, write_command, write_session_query
+from raftify_ffi._sql.format import (
+    ID_BYTES,
+    Action,
+    read_indexed_rows,
+    write_command,
+    write_request,
+    write_session_query,
+)
 from raftify_ffi._sql.node.pages import leader as page_leader
 from raftify_ffi.cli._status import assess
 from raftify_ffi.kit import SqliteStore
@@ -337,6 +345,35 @@ async def test_a_write_waits_only_while_the_members_are_freeing_space(tmp_path: 
         assert "node 2 is short of disk space" in str(await verdict(4096, 0))
         assert await verdict(4096, MIB) is WAIT
         assert isinstance(await verdict(MIB, 0), bytes)
+
+
+@pytest.mark.parametrize("is_freed", [True, False], ids=["freed", "not freed after all"])
+@pytest.mark.parametrize("room", [0, MIB])
+async def test_a_transaction_may_use_space_that_is_being_freed_and_its_commit_waits_for_it(
+    tmp_path: Path, room: int, is_freed: bool
+) -> None:
+    async with opened(tmp_path / "data.db") as db:
+        wakes = []
+
+        async def verdict(request: bytes, room: int, being_freed: int) -> Any:
+            disk = DiskRoom(room, room, "node 2 is short of disk space; free space on its disk", being_freed)
+            proposals, wake = [Proposal(request, None)], partial(wakes.append, None)
+            batch = PrepareBatch(proposals, TIME, db.version, db.format, not room, 0, wake, disk=disk)
+            verdicts = db.methods.prepare(batch)
+            return (await verdicts if inspect.isawaitable(verdicts) else verdicts)[0]
+
+        await db.run(CREATE)
+        id, statement = bytes(ID_BYTES), write_command([(insert(3 * MIB), [()])])
+        commit = write_request(id, 3, Action.COMMIT)
+        for request in (write_request(id, 1, Action.BEGIN), write_request(id, 2, Action.RUN, statement)):
+            assert isinstance(await verdict(request, room, 20 * MIB), Reply)
+        assert await verdict(commit, room, 20 * MIB) is WAIT and wakes
+        if is_freed:
+            assert isinstance(await verdict(commit, 20 * MIB, 0), Fragment)
+        else:
+            rejection = await verdict(commit, room, 0)
+            assert rejection.committed is False and not db.methods.in_transaction
+            assert str(rejection).endswith("; free space on its disk. Otherwise, write less at a time")
 
 
 async def test_a_write_is_rejected_if_a_majority_lacks_room_for_it(disks: list[Path]) -> None:

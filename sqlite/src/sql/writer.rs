@@ -145,6 +145,7 @@ impl Writer {
 
     pub fn commit(&mut self, call: &Call<'_>, result: &[u8]) -> Reply {
         self.must_be_open()?;
+        self.limit_size(None);
         self.guarded(call, true, |writer| writer.finish(call, result.to_vec()))
     }
 

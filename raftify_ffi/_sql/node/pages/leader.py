@@ -41,6 +41,9 @@ _MAX_AUTOCOMMIT_ANSWER_BYTES: Final = 64 << 10
 _QUOTA_MARGIN_BYTES: Final = 256 << 10
 #: How long a `VACUUM` without room waits in any case, because members truncate their write-ahead logs unannounced.
 _VACUUM_WAIT_S: Final = 3.0
+#: The most changed pages that a transaction keeps in memory, and the most disk space that a member needs for each byte.
+_MAX_UNSPILLED_BYTES: Final = 6 << 20
+_DISK_BYTES_PER_BYTE: Final = 4
 _UNLIMITED_BYTES: Final = 1 << 63
 
 
@@ -60,6 +63,8 @@ class PageLeader(WriteLock[OpenTransaction]):
         #: The arguments of the latest `Writer.limit_disk`.
         self._room, self._frees_space = _UNLIMITED_BYTES, False
         self._room_wait = RoomWait()
+        #: Whether the current batch has a commit that waits for disk space.
+        self._is_commit_waiting = False
 
     def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
         self._has_logged, self._disk = False, batch.disk
@@ -95,7 +100,11 @@ class PageLeader(WriteLock[OpenTransaction]):
         return verdicts
 
     async def _prepare_later(self, batch: PrepareBatch, judge: Callable[[], list[Verdict]]) -> list[Verdict]:
-        return self._schedule_waiting(batch, await self._on_thread(judge))
+        self._is_commit_waiting = False
+        verdicts = self._schedule_waiting(batch, await self._on_thread(judge))
+        if self._is_commit_waiting:
+            batch.wake()
+        return verdicts
 
     async def _continue_fragments(self, batch: PrepareBatch) -> list[Verdict]:
         verdict = await self._on_thread(self._next_entry)
@@ -153,19 +162,27 @@ class PageLeader(WriteLock[OpenTransaction]):
         """Limits a call of the writer to the members' disks, and to the quota unless its statements free space."""
         frees = frees_space(statements)
         self._has_added = not frees or (self._has_added and self._open is not None)
-        self._limit_disk(not self._has_added)
+        # The statements of an interactive transaction log nothing, and its commit waits for the space being freed.
+        self._limit_disk(not self._has_added, counts_freed=self._open is not None)
         quota = None if frees else self._host.state_quota()
         return run if quota is None else partial(run, max_size=quota + _QUOTA_MARGIN_BYTES)
 
-    def _limit_disk(self, frees: bool) -> None:
-        disk = self._disk
-        room = _UNLIMITED_BYTES if disk is None else rounded_room(disk.for_freeing if frees else disk.for_growth)
+    def _limit_disk(self, frees: bool, *, counts_freed: bool = False) -> None:
+        disk, room = self._disk, _UNLIMITED_BYTES
+        if disk is not None:
+            room = disk.for_freeing if frees else disk.for_growth
+            room = rounded_room(min(room + disk.being_freed, _UNLIMITED_BYTES) if counts_freed else room)
         if (room, frees) != (self._room, self._frees_space):
             self._room, self._frees_space = room, frees
             self._writer.limit_disk(room, frees)
 
     def _lack_of_room(self, error: DiskFull) -> str:
-        return f"it needs more disk space than is left: {(self._disk and self._disk.reason) or error}"
+        reason = (self._disk and self._disk.reason) or f"{error}; free some disk space"
+        return f"it needs more disk space than is left: {reason}"
+
+    def _is_short(self) -> bool:
+        """Returns whether a full state is below its quota, so that the disks are the cause."""
+        return self._file.size_bytes < (self._host.state_quota() or _UNLIMITED_BYTES)
 
     def _interruption(self) -> str:
         if (tx := self._open) is not None and tx.id in self._watchdog.cancelled:
@@ -192,12 +209,9 @@ class PageLeader(WriteLock[OpenTransaction]):
             if (error.data or {}).get("sqlite_errorname") == "SQLITE_TOOBIG":
                 refused = Refused(f"{error}: {self._limits.value_limit}", code=error.code, data=error.data)
         elif isinstance(error, DiskFull):
-            advice = (
-                "To free space, delete in smaller batches"
-                if self._frees_space
-                else "Write less at a time, or free some disk space"
-            )
-            refused = LimitExceeded(f"the write was rolled back, because {self._lack_of_room(error)}. {advice}")
+            smaller = "delete in smaller batches" if self._frees_space else "write less at a time"
+            reason = f"{self._lack_of_room(error)}. Otherwise, {smaller}"
+            refused = LimitExceeded(f"the write was rolled back, because {reason}")
         else:
             refused = LimitExceeded(f"the write was rolled back, because of an error on the leader: {error}")
         data = {**(refused.data or {}), "in_transaction": self._open is not None and self._writer.in_transaction}
@@ -216,9 +230,7 @@ class PageLeader(WriteLock[OpenTransaction]):
 
     def _write(self, proposal: Proposal, batch: PrepareBatch) -> tuple[Verdict, bool]:
         verdict = WAIT if self._room_wait.continues(proposal, batch.disk) else self._try_write(proposal, batch)
-        # Below the quota, the state is full because of the disks.
-        is_short = verdict is FULL and self._file.size_bytes < (self._host.state_quota() or _UNLIMITED_BYTES)
-        if is_short and self._room_wait.after_failure(proposal, batch.disk, 0.0):
+        if verdict is FULL and self._is_short() and self._room_wait.after_failure(proposal, batch.disk, 0.0):
             verdict = WAIT
         if verdict is not WAIT:
             self._room_wait.end()
@@ -296,6 +308,24 @@ class PageLeader(WriteLock[OpenTransaction]):
     def _roll_back(self) -> None:
         self._writer.rollback()
 
+    def _continue(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
+        if request.action is Action.COMMIT and self._open is not None and self._open.id == request.id:
+            if self._may_need_freed_space() and self._room_wait.after_failure(proposal, batch.disk, 0.0):
+                self._is_commit_waiting = True
+                return WAIT
+            self._room_wait.end()
+        return super()._continue(request, proposal, batch)
+
+    def _will_have_room(self, batch: PrepareBatch) -> bool:
+        return batch.disk is not None and batch.disk.being_freed > 0 and self._is_short()
+
+    def _may_need_freed_space(self) -> bool:
+        """A commit that does not fit cannot be repeated, so this uses an upper bound on the transaction's size."""
+        if (disk := self._disk) is None or not disk.being_freed:
+            return False
+        size = self._file.database.disk_usage().temporary_bytes + _MAX_UNSPILLED_BYTES
+        return size * _DISK_BYTES_PER_BYTE > (disk.for_growth if self._has_added else disk.for_freeing)
+
     def _step(self, tx: OpenTransaction, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
         writer, transfer, tx.transfer = self._writer, tx.transfer, None
         try:
@@ -307,7 +337,7 @@ class PageLeader(WriteLock[OpenTransaction]):
             if request.action is Action.RUN:
                 statements = self._read_texts(request.command, proposal.deadline)
                 check_in_transaction(statements, tx.options.foreign_keys)
-                if batch.full and not frees_space(statements):
+                if batch.full and not (frees_space(statements) or self._will_have_room(batch)):
                     self._abort("the database has reached its quota")
                     return FULL
                 run = self._within_quota(partial(writer.run, batch_bytes=batch_bytes(request.header)), statements)
@@ -316,6 +346,7 @@ class PageLeader(WriteLock[OpenTransaction]):
                     return Reply(answers)
                 tx.latest_sql = statements
                 return self._reply(tx, Transfer(self._limits), answers)
+            self._limit_disk(not self._has_added)
             commit = self._watched(writer.commit, NO_RESULTS, deadline=proposal.deadline)
         except WRITE_FAILURES as error:
             rejection = self._write_rejection(error)
