@@ -18,6 +18,9 @@ MessagePack never uses.
 A `Request` or `SessionQuery` with a `RequestHeader` accepts its result in batches. Each batch is an answer with some of
 the rows. All but the last follow a `BatchHeader`, so a small result looks the same as from an older node, which ignores
 the header. Headers are maps, and readers skip the fields that they do not know.
+
+If a transaction's `Begin` has `total_changes`, the leader puts `Counters` before the last batch of each result, and in the
+`data` of each error of a statement.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import msgpack
@@ -34,6 +37,8 @@ from .._errors import InvalidArgument, Refused
 from .._model.wrong_cluster import unreadable_result
 from .errors import NO_QUERY
 from .flags import BATCH_FLAG, SINGLE_CALLER_FLAG
+
+T = TypeVar("T")
 
 #: The types that SQLite supports.
 Value = None | int | float | str | bytes
@@ -51,6 +56,8 @@ _SESSION_QUERY_PREFIX: Final = b"\xc1Q"
 _FETCH_PREFIX: Final = b"\xc1F"
 #: Followed by the length of a `BatchHeader` in two bytes, the header, and an answer.
 _BATCH_PREFIX: Final = b"\xc1B"
+#: Likewise for `Counters`.
+_COUNTERS_PREFIX: Final = b"\xc1C"
 #: The size of a batch of rows. A larger row is a batch of its own.
 BATCH_BYTES: Final = 1 << 20
 #: Followed by the id of a transaction or a `SessionQuery`.
@@ -126,6 +133,17 @@ class Begin(msgspec.Struct, array_like=True):
     read_index: int | None = None
     #: The host and the process id of the client. Release 0.2.0 neither writes nor reads this field.
     client: str = ""
+    #: Where `total_changes()` starts. It also asks for `Counters`. Releases up to 0.3.0 neither write nor read it.
+    total_changes: Annotated[int, msgspec.Meta(ge=_MIN_INTEGER, le=MAX_ROW_ID)] | None = None
+
+
+class Counters(NamedTuple):
+    """The values of `changes()`, `total_changes()` and `last_insert_rowid()` after a command."""
+
+    #: None until a statement of the transaction has set it.
+    changes: int | None
+    total_changes: int
+    last_row_id: int
 
 
 class BatchHeader(msgspec.Struct):
@@ -208,6 +226,7 @@ _REQUEST: Final = msgpack.Decoder(Request)
 _SESSION_QUERY: Final = msgpack.Decoder(SessionQuery)
 _FETCH: Final = msgpack.Decoder(Fetch)
 _BATCH_HEADER: Final = msgpack.Decoder(BatchHeader)
+_COUNTERS: Final = msgpack.Decoder(Counters)
 
 
 class Rows(list[tuple[Any, ...]]):
@@ -375,13 +394,28 @@ def write_fetch(fetch: Fetch) -> bytes:
     return _FETCH_PREFIX + msgpack.encode(fetch)
 
 
+def _split_header(reply: bytes, prefix: bytes, decoder: msgpack.Decoder[T]) -> tuple[T | None, bytes]:
+    if not reply.startswith(prefix):
+        return None, reply
+    start = len(prefix) + 2
+    end = start + int.from_bytes(reply[start - 2 : start], "big")
+    return decoder.decode(reply[start:end]), reply[end:]
+
+
 def split_batch(reply: bytes) -> tuple[BatchHeader | None, bytes]:
     """Returns the header of a batch, or None for the last one, and its answer."""
-    if not reply.startswith(_BATCH_PREFIX):
-        return None, reply
-    start = len(_BATCH_PREFIX) + 2
-    end = start + int.from_bytes(reply[start - 2 : start], "big")
-    return _BATCH_HEADER.decode(reply[start:end]), reply[end:]
+    return _split_header(reply, _BATCH_PREFIX, _BATCH_HEADER)
+
+
+def split_counters(reply: bytes) -> tuple[Counters | None, bytes]:
+    """Returns the counters in a reply, if it has any, and the rest of it."""
+    return _split_header(reply, _COUNTERS_PREFIX, _COUNTERS)
+
+
+def counters_in(error: BaseException) -> Counters | None:
+    """Returns the counters after a failed statement, if its leader has sent them."""
+    data = error.data if isinstance(error, Refused) else None
+    return Counters(*data["counters"]) if isinstance(data, dict) and "counters" in data else None
 
 
 def read_answers(answer: bytes, start: int = 0) -> list[Rows]:
@@ -416,9 +450,17 @@ def read_request(command: bytes) -> Request | None:
         return None
 
 
-def write_batch(header: BatchHeader, answer: bytes) -> bytes:
+def _with_header(prefix: bytes, header: object, answer: bytes) -> bytes:
     encoded = msgpack.encode(header)
-    return b"".join((_BATCH_PREFIX, len(encoded).to_bytes(2, "big"), encoded, answer))
+    return b"".join((prefix, len(encoded).to_bytes(2, "big"), encoded, answer))
+
+
+def write_batch(header: BatchHeader, answer: bytes) -> bytes:
+    return _with_header(_BATCH_PREFIX, header, answer)
+
+
+def with_counters(counters: Counters, answer: bytes) -> bytes:
+    return _with_header(_COUNTERS_PREFIX, counters, answer)
 
 
 def read_fetch(data: bytes) -> Fetch | None:

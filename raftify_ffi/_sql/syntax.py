@@ -14,12 +14,10 @@ from typing import Final, NamedTuple
 
 from .._errors import Refused
 from .errors import refusal_of
-from .tokens import QUOTES, TOKEN, tokens_of, words_of
+from .tokens import QUOTES, tokens_of, words_of
 
 #: Longer statements contain their data, and rarely repeat.
 _MAX_CACHED_SQL_LENGTH: Final = 4096
-_CHANGES_OR_TOKEN: Final = re.compile(rf"(changes\s*\(\s*\))|{TOKEN.pattern}", re.DOTALL | re.IGNORECASE)
-_PINNED_CHANGES: Final = re.compile(r"coalesce\(\d+, (changes\s*\(\s*\))\)", re.IGNORECASE)
 
 DML_VERBS: Final = ("INSERT", "REPLACE", "UPDATE", "DELETE")
 #: The first keywords of SQLite's transaction control statements.
@@ -206,15 +204,3 @@ def is_leader_only(sql: str) -> bool:
     if verb == "PRAGMA":
         return len(words) in (2, 4) and words[-1].strip(QUOTES) in ("PAGE_SIZE", "DATA_VERSION")
     return verb == "EXPLAIN" and ("QUERY" not in words[1:2] or "PRAGMA" in words[:4])
-
-
-def pin_changes(sql: str, count: int) -> str:
-    """Rewrites a statement so that its calls of `changes()` return `count`."""
-    if "changes" not in sql.lower():
-        return sql
-    return _CHANGES_OR_TOKEN.sub(lambda token: f"coalesce({count}, {token[1]})" if token[1] else token[0], sql)
-
-
-def unpin_changes(column: str) -> str:
-    """Returns the name that a result column would have had without `pin_changes`."""
-    return _PINNED_CHANGES.sub(r"\1", column)

@@ -173,6 +173,13 @@ class Connection:
         return self._runner.session.in_transaction
 
     @property
+    def total_changes(self) -> int:
+        """The number of rows that this connection has inserted, updated or deleted, including through triggers and
+        foreign keys. As in `sqlite3`, a rollback does not lower it."""
+        self._check_open()
+        return self._runner.session.total_changes
+
+    @property
     def autocommit(self) -> bool | int:
         """How transactions begin, as in `sqlite3` since Python 3.12.
 

@@ -10,9 +10,9 @@ C = TypeVar("C", bound=type)
 _NEEDS_LOCAL_CONNECTION: Final = (
     *("backup", "blobopen", "deserialize", "enable_load_extension", "getconfig", "getlimit"),
     *("interrupt", "iterdump", "load_extension", "serialize", "set_authorizer", "set_progress_handler"),
-    *("set_trace_callback", "setconfig", "setlimit", "total_changes"),
+    *("set_trace_callback", "setconfig", "setlimit"),
 )
-_CONNECTION_SETTINGS: Final = ("autocommit", "isolation_level", "text_factory")
+_CONNECTION_ATTRIBUTES: Final = ("autocommit", "isolation_level", "text_factory", "total_changes")
 
 
 class UnsupportedAttribute(sqlite3.NotSupportedError, AttributeError):
@@ -39,7 +39,7 @@ def rejecting_unsupported(cls: C) -> C:
         if name.endswith("load_extension"):
             reason = "SQL runs on the nodes; load the extension there, with `serve --sql --extension`"
         setattr(cls, name, _Rejected(f"{cls.__name__}.{name} is not supported, because {reason}"))
-    for name in _CONNECTION_SETTINGS:
+    for name in _CONNECTION_ATTRIBUTES:
         if name not in vars(cls):
             setattr(cls, name, _Rejected(f"{cls.__name__}.{name} does not exist; use cursor.connection.{name}"))
     return cls

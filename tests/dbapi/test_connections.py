@@ -45,7 +45,6 @@ def db(addr: str) -> Iterator[dbapi.Connection]:
 # The column is unique because SQLite's count of violations goes below zero if one new parent matches several old
 # orphans. Releases of SQLite disagree on whether such a transaction commits.
 CREATE_CHILD = "CREATE TABLE child (parent UNIQUE ON CONFLICT REPLACE REFERENCES t DEFERRABLE INITIALLY DEFERRED)"
-SET_LAST_ROW_ID = "REPLACE INTO t VALUES (7, 0)"
 STEPS = [
     *["INSERT INTO t VALUES ({n}, 'a')", "INSERT OR ROLLBACK INTO t VALUES ({n}, 'b')", "INSERT INTO t (v) VALUES (1)"],
     *["INSERT OR FAIL INTO t VALUES ({n} + 10, 1), ({n}, 2)", "REPLACE INTO t VALUES ({n}, x'00')"],
@@ -65,8 +64,7 @@ def outcome(db: Any, step: Any) -> object:
         if step in ("commit()", "rollback()"):
             return getattr(db, step[:-2])(), db.in_transaction
         cursor = db.execute(step)
-        row_id = cursor.lastrowid if step.startswith(("INSERT", "REPLACE")) else None
-        return cursor.fetchall(), cursor.description, cursor.rowcount, row_id, db.in_transaction
+        return cursor.fetchall(), cursor.description, cursor.rowcount, cursor.lastrowid, db.in_transaction
     except sqlite3.Error as error:
         return type(error), str(error), db.in_transaction
 
@@ -83,8 +81,6 @@ def test_generated_statements_have_the_outcomes_of_sqlite3(db: dbapi.Connection,
             if "OR FAIL" in step and model.isolation_level is None and not model.in_transaction:
                 continue  # a documented difference: a call that fails is never committed
             assert outcome(db, step) == outcome(model, step), steps[:number]
-            if "OR FAIL" in step:  # another one: `changes()` and `lastrowid` can differ after it fails
-                assert outcome(db, SET_LAST_ROW_ID) == outcome(model, SET_LAST_ROW_ID)
 
 
 @pytest.mark.parametrize("write", ["INSERT INTO child VALUES (2)", "DELETE FROM t", "UPDATE t SET id = 2 WHERE id = 1"])
@@ -129,8 +125,6 @@ def test_autocommit_has_the_outcomes_of_sqlite3(db: dbapi.Connection, seed: int)
         for _ in range(200):
             statement = choose(statements).format(n=choose(range(1, 7)), s=choose("ab"))
             steps.append(choose([statement, statement, choose(calls)]))
-            if steps[-1] is insert_many:  # a documented difference: its rows do not set `lastrowid`
-                steps.append(SET_LAST_ROW_ID)
         for number, step in enumerate(steps, start=1):
             assert outcome(db, step) == outcome(model, step), steps[:number]
             assert db.autocommit == model.autocommit

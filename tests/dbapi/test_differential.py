@@ -13,6 +13,7 @@ import random
 import sqlite3
 import sys
 import warnings
+from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -60,6 +61,14 @@ CREATE TABLE t (id INTEGER PRIMARY KEY, v);
 CREATE TABLE child (parent REFERENCES t DEFERRABLE INITIALLY DEFERRED);
 CREATE TABLE strict_child (parent REFERENCES t);
 CREATE TABLE keyed (name TEXT PRIMARY KEY, n) WITHOUT ROWID;
+CREATE TABLE item (id INTEGER PRIMARY KEY, n);
+CREATE TABLE part (item REFERENCES item ON DELETE CASCADE);
+CREATE VIEW items AS SELECT * FROM item;
+CREATE TRIGGER add_parts AFTER INSERT ON item BEGIN
+    INSERT INTO part VALUES (new.id), (new.id);
+    SELECT CASE new.n WHEN 1 THEN RAISE(FAIL, 'a') WHEN 2 THEN RAISE(ABORT, 'b') WHEN 3 THEN RAISE(ROLLBACK, 'c') END;
+END;
+CREATE TRIGGER add_item INSTEAD OF INSERT ON items BEGIN INSERT INTO item (n) VALUES (total_changes() + 9); END;
 """
 VALUES = [
     *["None", "True", "-2**63", "1.5", "float('inf')", "float('nan')", "''", "'Blue'", "'blue'", "'é\\0x'", "b''"],
@@ -94,6 +103,24 @@ STATEMENTS = [
     # SQLite forgets a size of 0 when it reloads the schema.
     *["PRAGMA cache_size", "PRAGMA cache_size = {n}00"],
 ]
+COUNTERS = "SELECT changes(), Total_Changes( ), last_insert_rowid(), 'changes()'"
+#: Statements that read the connection's counters, or change them through triggers and foreign keys, or as they fail.
+COUNTED_STATEMENTS = [
+    *[COUNTERS, "INSERT INTO t (v) VALUES (changes() || ' ' || total_changes() || ' ' || last_insert_rowid())"],
+    *["INSERT INTO item (n) VALUES (0), (0)", "INSERT INTO items VALUES (1, 1)", "SELECT * FROM item"],
+    *["DELETE FROM item WHERE id % {n} = 0", "UPDATE item SET n = 0 WHERE id > {n}", "DELETE FROM part"],
+    *["INSERT INTO t VALUES (NULL, 1), ({n}, 2)"],
+    *["INSERT INTO t VALUES ('no row id', 1)", "UPDATE missing SET v = 1", "DELETE FROM t WHERE id = ?"],
+]
+#: Calls that can fail after they have changed some rows for good.
+PARTIAL_WRITES = [
+    "execute('INSERT OR FAIL INTO t VALUES (NULL, 1), (NULL, 2), ({n}, 3)')",
+    "execute('UPDATE OR FAIL t SET id = id + {n} WHERE id % 3 > 0')",
+    "execute('INSERT INTO item (n) VALUES (0), ({n})')",
+    "executemany('INSERT INTO t VALUES (?, 0)', [[None], [None], [{n}], [None]])",
+    "executemany('INSERT INTO item (n) VALUES (?), (0)', [[0], [{n}], [0]])",
+    "executemany('INSERT INTO t (v) VALUES (?)', [[1], [2], [3, 4]])",
+]
 PRAGMAS = [
     *["foreign_keys", "foreign_keys", "case_sensitive_like", "recursive_triggers", "legacy_alter_table"],
     *["read_uncommitted", "analysis_limit", "automatic_index", "journal_size_limit", "trusted_schema"],
@@ -101,6 +128,7 @@ PRAGMAS = [
 ]
 CALLS = [
     *["{on}.execute({sql!r})"] * 24,
+    *["{on}.execute({counted!r})", "all_or_nothing(lambda: {on}.{partial})"] * 8,
     *["{on}.execute('PRAGMA {pragma}')", "{on}.execute('pragma main.{pragma} = {flag};')"],
     *["{on}.execute('PRAGMA {pragma}({flag})')", "read_only({write!r})"],
     *["{on}.execute('INSERT INTO t (v) VALUES (?)', [{value}])", "{on}.execute('SELECT ?, typeof(?1)', ({value},))"]
@@ -120,6 +148,8 @@ CALLS = [
     *["setattr({on}, 'row_factory', {factory})", "setattr(db, 'text_factory', {text})"],
     *["set_level({level})", "db.commit()", "db.commit()", "db.rollback()", "in_block({sql!r})"] * 2,
     *["db.create_function('unused{unique}', 1, len, deterministic=True)", "db.create_collation('unused{unique}', max)"],
+    *["db.execute('INSERT INTO item (n) VALUES (0), (0), (0) RETURNING id')"] * (sys.version_info >= (3, 11)),
+    "in_block('INSERT INTO item (n) VALUES (0), (abs(-9223372036854775807 - 1))')",
     *["setattr(db, 'autocommit', {mode})"] * (2 if sys.version_info >= (3, 12) else 0),
 ]
 FETCHES = ["cursor.fetchone()", "cursor.fetchmany()", "cursor.fetchmany(size=2)", "next(cursor)"]
@@ -127,7 +157,7 @@ FETCHES = ["cursor.fetchone()", "cursor.fetchmany()", "cursor.fetchmany(size=2)"
 LAST_CALLS = [
     *["cursor.close()", "cursor.close()", "cursor.fetchall()", "cursor.execute('SELECT 1')", "renew_cursor()"],
     *["db.close()", "db.close()", "db.commit()", "db.cursor()", "cursor.fetchone()"],
-    *["db.create_function('f', 1, len)", "in_block('SELECT 1')", "db.in_transaction"],
+    *["db.create_function('f', 1, len)", "in_block('SELECT 1')", "db.in_transaction", "db.total_changes"],
 ]
 
 
@@ -136,6 +166,8 @@ def generate(choices: random.Random) -> str:
     return choose(CALLS).format(
         on=choose(["db", "cursor", "cursor"]),
         sql=choose(STATEMENTS).format(n=n, s=choose(["a", '"A"', "b"])),
+        counted=choose(COUNTED_STATEMENTS).format(n=n),
+        partial=choose(PARTIAL_WRITES).format(n=n),
         write=choose(["DELETE FROM t", "CREATE TABLE new (a)", "PRAGMA user_version = 9", "SELECT * FROM t"]),
         n=n,
         unique=choices.getrandbits(32),
@@ -156,7 +188,9 @@ class Subject:
     def __init__(self, module: Any, db: Any) -> None:
         self.db, self.module = db, module
         self.names = {**globals(), "db": db, "renew_cursor": self.renew_cursor, "in_block": self.in_block}
-        self.names.update(read_only=self.read_only, set_level=partial(set_isolation_level, db))
+        self.names.update(
+            read_only=self.read_only, all_or_nothing=self.all_or_nothing, set_level=partial(set_isolation_level, db)
+        )
         self.names.update(Subclass=type("Subclass", (module.Cursor,), {}), collections=collections, decimal=decimal)
         db.executescript(SCHEMA)
         self.renew_cursor()
@@ -175,6 +209,22 @@ class Subject:
             return self.db.execute(sql).fetchall()
         finally:
             self.db.execute("PRAGMA query_only = OFF")
+
+    def all_or_nothing(self, write: Callable[[], Any]) -> object:
+        """Gives `sqlite3` a documented difference: in autocommit mode, a call that fails keeps none of its rows."""
+        db, mode = self.db, getattr(self.db, "autocommit", -1)
+        is_autocommit = not db.in_transaction and (mode != -1 or db.isolation_level is None)
+        if self.module is dbapi or not is_autocommit:
+            return self.plain(write())
+        db.execute("BEGIN")
+        try:
+            result = self.plain(write())
+        except sqlite3.Error:
+            if db.in_transaction:
+                db.execute("ROLLBACK")
+            raise
+        db.execute("COMMIT")
+        return result
 
     def plain(self, value: Any) -> object:
         if isinstance(value, self.module.Cursor):
@@ -202,7 +252,7 @@ class Subject:
 
     def state(self) -> object:
         level = self.db.isolation_level
-        return self.db.in_transaction, level and level.upper()  # Python 3.10 keeps its case
+        return self.db.in_transaction, self.db.total_changes, level and level.upper()  # Python 3.10 keeps its case
 
 
 @pytest.fixture
@@ -238,6 +288,8 @@ def test_generated_calls_have_the_outcomes_of_sqlite3(addr: str, tmp_path: Path,
                 ("cursor.execute('", 'cursor.execute("')
             ):  # `sqlite3` runs a statement until its last row is fetched
                 calls += [*choices.sample(FETCHES, choices.randrange(3)), "cursor.fetchall()"]
+            if choices.random() < 0.3:
+                calls.append(f"db.execute({COUNTERS!r})")
         for number, call in enumerate(calls, start=1):
             found, expected = ((one.outcome(call), one.state()) for one in (ours, theirs))
             assert found == expected, "\n".join(calls[:number])
@@ -255,7 +307,10 @@ def test_a_write_under_query_only_begins_a_transaction_as_in_sqlite3(addr: str, 
         ours, theirs = Subject(dbapi, db), Subject(sqlite3, model)
         writes = ["db.execute('DELETE FROM t')", "db.executemany('DELETE FROM t WHERE id = ?', [[1], [2]])"]
         for write in writes:
-            for call in ("db.execute('PRAGMA query_only = ON')", write, "db.execute('BEGIN')", write, "db.rollback()"):
+            query_only, counters = "db.execute('PRAGMA query_only = ON')", f"db.execute({COUNTERS!r})"
+            insert = "db.executescript('PRAGMA query_only = OFF; BEGIN; INSERT INTO t (v) VALUES (1)')"
+            calls = [query_only, write, counters, "db.execute('BEGIN')", write, "db.rollback()"]
+            for call in [*calls, insert, query_only, write, counters, counters, "db.rollback()", counters]:
                 assert (ours.outcome(call), ours.state()) == (theirs.outcome(call), theirs.state()), call
 
 

@@ -226,6 +226,10 @@ def test_a_transaction_sees_only_its_own_counters(db: NativeSql) -> None:
     counters = "SELECT changes(), total_changes(), last_insert_rowid()"
     assert db.run(counters, "UPDATE t SET v = 0")[0] == [(0, 0, 7)]
     assert db.run(counters) == [[(2, 2, 7)]]
+    db.writer.rollback()
+    assert db.writer.counters() == (2, 2, 7)
+    db.writer.begin(total_changes=40)
+    assert db.run(counters) == [[(0, 40, 0)]] and db.writer.counters() == (None, 40, 0)
 
 
 @pytest.mark.parametrize(

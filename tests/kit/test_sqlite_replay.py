@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 from cluster import one_node
 from leader_failures import Failure
+from msgspec.structs import replace
 from polling import until
 from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, rows_of, session_of
 
@@ -102,6 +103,23 @@ async def test_a_replay_ends_at_the_first_different_result(site: Site) -> None:
     assert await site.other.execute("SELECT names FROM commits") == [("",)]
 
 
+@pytest.mark.parametrize(("is_read", "children"), [(True, 0), (False, 1), (True, 1)])
+async def test_a_replay_must_reproduce_total_changes_once_it_was_read(site: Site, is_read: bool, children: int) -> None:
+    session = session_of(site.client)
+    await session.execute("CREATE TRIGGER touch AFTER UPDATE ON t BEGIN UPDATE child SET parent = 1; END")
+    await session.execute("INSERT INTO t VALUES (2, 0)")
+    await session.execute("UPDATE t SET v = 1 WHERE id = 1", begins=True)
+    assert not is_read or session.total_changes == 2
+    await site.lose(*["INSERT INTO child VALUES (1)"] * children)
+    if is_read and children:
+        with pytest.raises(Refused, match="total_changes was different"):
+            await session.commit()
+        assert session.total_changes == 2
+    else:
+        await session.commit()
+        assert await session.execute("SELECT changes(), total_changes()") == [(1, 2 + children)]
+
+
 async def test_a_transaction_is_not_replayed_above_the_limit_or_after_a_failed_commit(site: Site) -> None:
     tx = await site.db.begin()
     for _ in range(2):
@@ -120,6 +138,17 @@ async def test_a_transaction_is_not_replayed_above_the_limit_or_after_a_failed_c
         await tx.execute("SELECT 1")
     assert large.value.retryable and failed.value.retryable
     assert await site.db.query("SELECT * FROM child") == []
+
+
+async def test_a_session_counts_rows_itself_if_the_leader_reports_no_counters(site: Site) -> None:
+    session = session_of(site.client)
+    begin = site.leader._begin
+    await session.execute("INSERT INTO t VALUES (2, 0)", begins=True)
+    site.leader._begin = lambda id, options: begin(id, replace(options, total_changes=None))  # as release 0.3.0
+    await site.lose()
+    await session.execute("INSERT INTO t VALUES (3, 0), (4, 0)")
+    await session.commit()
+    assert await session.execute("SELECT changes(), total_changes(), last_insert_rowid()") == [(2, 3, 4)]
 
 
 async def test_a_transaction_that_began_with_reads_is_replayed_only_on_unchanged_data(site: Site) -> None:

@@ -39,8 +39,11 @@ from ..format import (
     Action,
     BatchHeader,
     Begin,
+    Counters,
     RequestHeader,
+    counters_in,
     split_batch,
+    split_counters,
     split_token,
     write_query,
     write_request,
@@ -143,6 +146,8 @@ class Attempt:
         self._id = os.urandom(ID_BYTES)
         self._token: bytes | None = None
         self._requests = 0
+        #: The latest that the leader has reported.
+        self.counters: Counters | None = None
         #: Whether the leader may have it open, or waiting to begin.
         self.is_open = False
         #: The proof that a change of leader has rolled it back.
@@ -223,8 +228,11 @@ class Attempt:
     async def _checked(self, action: Action, request: Coroutine[Any, Any, bytes]) -> bytes:
         """Runs a request, and ends the attempt if its error requires that."""
         try:
-            return await request
+            counters, reply = split_counters(await request)
+            self.counters = counters or self.counters
+            return reply
         except Refused as error:
+            self.counters = counters_in(error) or self.counters
             if was_lost(error) and action is not Action.BEGIN:
                 self.is_open, self.loss = False, error
             elif not (isinstance(error.data, dict) and error.data.get("in_transaction")):

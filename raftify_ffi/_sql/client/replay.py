@@ -13,7 +13,7 @@ from msgspec import Raw, msgpack
 
 from ..._errors import Refused
 from ..errors import ROLLED_BACK, failed_statement, may_replay, sql_error, was_lost
-from ..format import Action, Begin
+from ..format import Action, Begin, Counters
 from .attempts import Attempt
 
 #: The most that a client keeps for one transaction. It is above the default `max_transaction_size`.
@@ -51,6 +51,10 @@ def _digest(outcome: bytes | Refused) -> bytes:
     return outcome
 
 
+def _total_of(counters: Counters | None) -> int | None:
+    return None if counters is None else counters.total_changes
+
+
 def not_replayed(loss: Refused, reason: str) -> Refused:
     """Returns the error for a transaction that `loss` has rolled back, and that cannot continue."""
     cause = f"{ROLLED_BACK} the leader changed" if was_lost(loss) else str(loss).partition(";")[0]
@@ -67,6 +71,11 @@ class Journal:
         self._size = 0
         #: Why the transaction cannot be replayed, or an empty string.
         self._obstacle = ""
+        #: The counters after the latest command, and `total_changes` after each. An older leader reports none.
+        self.counters: Counters | None = None
+        self._totals: list[int | None] = []
+        #: Whether the application has read `total_changes`. Only then must triggers change as many rows in a replay.
+        self.is_total_read = False
 
     def add(self, command: bytes, outcome: bytes | Refused) -> None:
         """Records a command with its `ResultDigest` or its error."""
@@ -75,6 +84,7 @@ class Journal:
             self.discard(f"its statements and parameters exceed {MAX_JOURNAL_BYTES >> 20} MiB")
         if not self._obstacle:
             self._steps.append((command, _digest(outcome)))
+            self._totals.append(_total_of(self.counters))
 
     def discard(self, reason: str) -> None:
         self._steps, self._obstacle = [], self._obstacle or reason
@@ -94,6 +104,7 @@ class Journal:
             await attempt.begin(self._options, None)
         except Refused as error:
             raise not_replayed(loss, str(error).partition(";")[0]) from error
+        totals = []
         for number, (command, digest) in enumerate(steps, start=1):
             outcome: bytes | Refused
             try:
@@ -108,4 +119,8 @@ class Journal:
             if _digest(outcome) != digest or not attempt.is_open:
                 cause = outcome if isinstance(outcome, Refused) else None
                 raise not_replayed(loss, f"call {number} of {len(steps)} had a different result") from cause
+            totals.append(_total_of(attempt.counters))
+        if self.is_total_read and any(None not in pair and pair[0] != pair[1] for pair in zip(totals, self._totals)):
+            raise not_replayed(loss, "total_changes was different")
+        self.counters, self._totals = attempt.counters, totals
         return True

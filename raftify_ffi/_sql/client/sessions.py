@@ -8,7 +8,6 @@ The DB-API module and the SQL shell pass every statement through a `Session`, in
 - A transaction is *aborted* if it ends without a successful commit or the caller's rollback. Every statement and every
   commit then fails until the caller rolls back. So the rest of its statements never commit on their own, and a repeated
   commit never reports success.
-- The nodes know `changes()` only within a transaction. Until its first write, statements get the session's value.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ import contextlib
 import os
 import time
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from ..._client.caller import Caller
@@ -36,16 +35,18 @@ from ..format import (
     read_answers,
     read_indexed_rows,
     read_rows,
+    split_counters,
     write_query,
     write_request,
     write_session_query,
     write_statement,
 )
-from ..syntax import CONTROL_VERBS, SETTING_PRAGMAS, Kind, classify, parse_control, pin_changes, unpin_changes
+from ..syntax import CONTROL_VERBS, SETTING_PRAGMAS, Kind, classify, parse_control
 from ..tokens import quoted, words_of
 from .attempts import cancel_sql, request_header
 from .batches import execute_in_batches
 from .calls import calls_of
+from .counters import SessionCounters, unpinned
 from .database import Database
 from .like import CaseSensitiveLike
 from .pragmas import connection_pragma, run_pragma
@@ -101,10 +102,7 @@ class Session:
         self.in_transaction = settings.starts_in_transaction
         #: Whether a conflict with `OR ROLLBACK` aborts the open transaction. Otherwise it just ends, as in `sqlite3`.
         self.aborts_on_conflict = False
-        self.last_row_id = 0
-        #: The number of rows that the latest DML changed, and whether it ran in the open transaction.
-        self._changes = 0
-        self._has_written = False
+        self._counters = SessionCounters()
         #: The open transaction, once it has the write lock.
         self._tx: SessionTransaction | None = None
         #: The id and log index of the snapshot that it reads until then.
@@ -121,6 +119,19 @@ class Session:
     def is_aborted(self) -> bool:
         """Whether the open transaction has ended on the cluster, so that it can only be rolled back."""
         return self._tx is not None and not self._tx.active
+
+    @property
+    def last_row_id(self) -> int:
+        return self._counters.last_row_id
+
+    @property
+    def total_changes(self) -> int:
+        """The number of rows that the session has changed. Any thread may read it."""
+        if (tx := self._tx) is not None:
+            tx.note_total_read()
+            if (reported := tx.counters) is not None:  # a replay may have changed it since the latest call
+                return reported.total_changes
+        return self._counters.total_changes
 
     @contextlib.asynccontextmanager
     async def _exclusive_call(self) -> AsyncIterator[None]:
@@ -158,7 +169,9 @@ class Session:
             if verb == "PRAGMA" and (name := connection_pragma(sql)):
                 return await self._pragma(name, sql, rows[0])
             if self.settings.pragmas.get("query_only") and kind is not Kind.READ:
-                self.in_transaction |= begins and not immediate and kind is Kind.WRITE
+                if kind is Kind.WRITE and (self.in_transaction or not (begins and immediate)):  # else `BEGIN` fails
+                    self.in_transaction |= begins
+                    self._counters.reset_changes()
                 raise _read_only()
             if kind in (Kind.READ, Kind.WRITE):
                 return await self._rewritten(sql, rows, kind, begins)
@@ -186,7 +199,7 @@ class Session:
 
     async def _rewritten(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Result:
         """Runs a query or DML, after writing the session's own state into it."""
-        pinned = pin_changes(sql, self._changes) if len(rows) == 1 and not self._has_written else sql
+        pinned = self._counters.pin(sql, is_query=kind is Kind.READ and self._tx is None) if len(rows) == 1 else sql
         like = None
         if self.settings.pragmas.get("case_sensitive_like") and "like" in sql.lower():
             like = CaseSensitiveLike(pinned)
@@ -194,12 +207,11 @@ class Session:
         if like is not None:
             result.columns = tuple(map(like.original_name, result.columns))
         if pinned != sql:
-            result.columns = tuple(map(unpin_changes, result.columns))
+            result.columns = tuple(map(unpinned, result.columns))
         return result
 
     async def _statement(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Result:
-        # Only the write connection can have this session's last row id.
-        if kind is Kind.READ and self._tx is None and "last_insert_rowid" not in sql.lower():
+        if kind is Kind.READ and self._tx is None:
             return await self._query(sql, rows[0])
         if self.in_transaction:
             return await self._run(sql, rows)
@@ -217,22 +229,26 @@ class Session:
 
     async def _autocommit(self, sql: str, rows: Sequence[Parameters]) -> Result:
         """Runs a statement as its own transaction. Its caller has seen nothing yet, so a failed replay is harmless."""
-        row_id, deadline = self.last_row_id, time.monotonic() + self.settings.statement_timeout
+        before, deadline = replace(self._counters), time.monotonic() + self.settings.statement_timeout
         if (committed := await self._write_and_commit(sql, rows)) is not None:
             return committed
         while True:
+            result = None
             try:
-                result = await self._run(sql, rows)
-                await self._commit()
-                return result
+                try:
+                    result = await self._run(sql, rows)
+                    await self._commit()
+                    return result
+                finally:
+                    await self._rollback()
             except Refused as error:
-                if error.code == "sqlite3.IntegrityError":  # a deferred foreign key fails only in the commit
-                    self._changes = 0
+                # A deferred foreign key has failed the commit. SQLite would have failed the statement, and not counted it.
+                if result is not None and error.code == "sqlite3.IntegrityError":
+                    self._counters.reset_changes()
+                    self._counters.total_changes -= result.rowcount
                 if not may_replay(error) or time.monotonic() >= deadline:
                     raise
-                self.last_row_id = row_id
-            finally:
-                await self._rollback()
+                self._counters = replace(before)
 
     async def _write_and_commit(self, sql: str, rows: Sequence[Parameters]) -> Rows | None:
         """Tries to run and commit a quick write with one request. Returns None if the leader has not run it."""
@@ -246,10 +262,12 @@ class Session:
                 return None
             mark_retryable(error)
             raise
-        result = read_answers(reply)[0]
-        self._changes = result.rowcount
-        if result.lastrowid is not None:
-            self.last_row_id = result.lastrowid
+        reported, answers = split_counters(reply)
+        result = read_answers(answers)[0]
+        if reported is None:
+            self._counters.estimate(result, 1)
+        self._counters.update(reported)
+        self._counters.end_transaction()
         return result
 
     async def end_and_begin(self, sql: str) -> None:
@@ -323,7 +341,8 @@ class Session:
 
     def _begin_options(self) -> Begin:
         foreign_keys = bool(self.settings.pragmas.get("foreign_keys"))
-        return Begin(foreign_keys, self.last_row_id, self._snapshot and self._snapshot[1])
+        read_index = self._snapshot and self._snapshot[1]
+        return Begin(foreign_keys, self.last_row_id, read_index, total_changes=self._counters.total_changes)
 
     def _pending_statements(self) -> list[str]:
         """Returns what must run on the leader before the first write of a transaction."""
@@ -349,14 +368,16 @@ class Session:
                 result = await execute_in_batches(tx, sql, rows, self.settings.statement_timeout)
         except Refused as error:
             if error.code == "sqlite3.IntegrityError":
-                self._changes, self._has_written = 0, True
+                if tx.counters is None:
+                    self._counters.estimate(Rows(), 1)
                 if not (tx.active or self.aborts_on_conflict):  # the SQL asked for it, with OR ROLLBACK
                     await self._rollback()
             raise
-        if is_write:  # only the total of several runs is known
-            self._changes, self._has_written = result.rowcount if len(rows) == 1 else min(result.rowcount, 1), True
-        if result.lastrowid is not None:
-            self.last_row_id = result.lastrowid
+        finally:
+            if self._tx is tx:
+                self._counters.update(tx.counters)
+        if is_write and tx.counters is None:
+            self._counters.estimate(result, len(rows))
         return result
 
     async def _commit(self) -> None:
@@ -366,8 +387,11 @@ class Session:
         await self._rollback()
 
     async def _rollback(self) -> None:
+        if self._tx is not None:
+            self._counters.update(self._tx.counters)
         tx, self._tx, self._savepoints, self.in_transaction = self._tx, None, Savepoints(), False
-        self._began_with_savepoint = self._has_written = self.aborts_on_conflict = False
+        self._began_with_savepoint = self.aborts_on_conflict = False
+        self._counters.end_transaction()
         try:
             if tx is not None:
                 self.settings.pragmas.pop("defer_foreign_keys", None)

@@ -28,8 +28,10 @@ from ..format import (
     NO_RESULTS,
     Action,
     Begin,
+    Counters,
     Parameters,
     Rows,
+    counters_in,
     read_answers,
     read_texts,
     write_command,
@@ -204,6 +206,7 @@ class SqlTransaction:
                 else:
                     received = await self._send_or_replay(action, command, limit)
             except BaseException as error:
+                self._journal.counters = counters_in(error) or self._journal.counters
                 if not (isinstance(error, Refused) and self._attempt.is_open):
                     self._fail(action, error)
                 elif action is Action.COMMIT:  # a repeated commit could succeed
@@ -213,6 +216,7 @@ class SqlTransaction:
                 raise
             if received.last == NO_RESULTS:
                 return []
+            self._journal.counters = self._attempt.counters
             self._journal.add(command, received.digest.finish(received.last))
             return received.results()
 
@@ -286,6 +290,15 @@ class SqlTransaction:
 
 class SessionTransaction(SqlTransaction):
     """The transaction of a `Session`, which leaves large results in their spool."""
+
+    @property
+    def counters(self) -> Counters | None:
+        """The counters after its latest statement. None before the first, and if the leader does not report them."""
+        return self._journal.counters
+
+    def note_total_read(self) -> None:
+        """Makes a replay fail unless it reproduces `total_changes`, which the application is about to read."""
+        self._journal.is_total_read = True
 
     async def begin(self, first: bytes) -> Result | None:
         """Takes the write lock, and offers the leader the first statement. Returns its result if it has run."""

@@ -66,8 +66,10 @@ pub struct Call<'a> {
     /// Where a query's temporary files go, and how many more bytes they may have.
     pub disk: RefCell<Option<Arc<Disk>>>,
     pub bytes_left: Cell<u64>,
-    /// The connection's `total_changes()` when the transaction began.
+    /// The part of the connection's `total_changes()` that other callers have caused.
     pub earlier_changes: Cell<i64>,
+    /// Whether it has started an `INSERT`, `UPDATE` or `DELETE`. That sets `changes()`, even if it fails.
+    pub has_run_dml: Cell<bool>,
     is_limited: Cell<bool>,
     stop: Cell<Option<Stop>>,
     /// The rules for the statement that is being prepared or run. None for the library's own statements.
@@ -120,6 +122,7 @@ impl<'a> Call<'a> {
             disk: RefCell::new(None),
             bytes_left: Cell::new(u64::MAX),
             earlier_changes: Cell::new(0),
+            has_run_dml: Cell::new(false),
             is_limited: Cell::new(true),
             stop: Cell::new(None),
             access: Cell::new(None),

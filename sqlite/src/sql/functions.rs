@@ -97,14 +97,14 @@ pub fn define_regexp(db: &Db) -> Result<()> {
     define(db, c"regexp", 2, ffi::SQLITE_DETERMINISTIC, function)
 }
 
-/// Makes `total_changes()` count from the start of the transaction, so that it says nothing about other callers.
+/// Makes `total_changes()` continue from the caller's own count, so that it says nothing about other callers.
 pub fn define_total_changes(db: &Db) -> Result<()> {
     unsafe extern "C" fn function(context: *mut Context, _: c_int, _: *mut *mut sqlite3_value) {
         let earlier = with_current(|call| call.earlier_changes.get()).unwrap_or_default();
         // SAFETY: the context is live.
         unsafe {
             let total = ffi::sqlite3_total_changes64(ffi::sqlite3_context_db_handle(context));
-            ffi::sqlite3_result_int64(context, total - earlier);
+            ffi::sqlite3_result_int64(context, total.wrapping_sub(earlier));
         }
     }
     define(db, c"total_changes", 0, 0, function)

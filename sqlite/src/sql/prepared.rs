@@ -55,7 +55,10 @@ impl Prepared {
 
     /// Binds the next row of parameters, runs the statement, and adds its rows to `rows`.
     pub fn run(&mut self, call: &Call<'_>, parameters: &mut Decoder<'_>, rows: &mut Rows) -> Result<()> {
-        let has_row = self.bind(parameters).and_then(|()| self.statement.step());
+        let has_row = self.bind(parameters).and_then(|()| {
+            call.has_run_dml.set(call.has_run_dml.get() || self.kind.is_dml());
+            self.statement.step()
+        });
         self.read(call, has_row, rows)
     }
 

@@ -203,7 +203,7 @@ fn on_writer(writer: &mut Writer, call: &Call<'_>, name: &str, request: &mut Dec
         "write" => {
             return writer.write(call, request.blob()?, request.boolean()?, request.optional(Decoder::unsigned)?)
         }
-        "begin" => return writer.begin(call, request.boolean()?, request.integer()?),
+        "begin" => return writer.begin(call, request.boolean()?, request.integer()?, request.integer()?),
         "run" => {
             let (command, max_size) = (request.blob()?, request.optional(Decoder::unsigned)?);
             return writer.run(call, command, max_size, request.optional(Decoder::unsigned)?);
@@ -214,6 +214,7 @@ fn on_writer(writer: &mut Writer, call: &Call<'_>, name: &str, request: &mut Dec
         _ => call.lift_limits(),
     }
     match name {
+        "counters" => return Ok(writer.counters()),
         "next_entry" => return Ok(writer.next_entry()?),
         "rollback" => writer.roll_back(),
         "limit_disk" => writer.disk_limit = (request.unsigned()?, request.boolean()?),

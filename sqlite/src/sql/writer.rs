@@ -11,7 +11,7 @@ use super::command::Command;
 use super::connection::{Connection, Database};
 use super::error::{Error, Failure, Reply, Result, Stop};
 use super::functions::define_total_changes;
-use super::msgpack::{nothing, Encode, Value};
+use super::msgpack::{encoded, nothing, Encode, Value};
 use super::raw::{Db, Statement};
 use super::rules::{Access, Effects, SETTING_PRAGMAS};
 use super::statements::{self, Answer, Statements};
@@ -25,6 +25,7 @@ struct Transaction {
     /// How long its calls have run.
     spent: Duration,
     earlier_changes: i64,
+    has_run_dml: bool,
     /// The position of the running statement in its command.
     position: Option<usize>,
 }
@@ -94,7 +95,7 @@ impl Writer {
         self.guarded(call, false, |writer| {
             call.need_thread_if(command.len() > QUICK_MAX_BYTES || !foreign_keys)?;
             let command = Command::read(command)?;
-            writer.start(call, foreign_keys)?;
+            writer.start(call, foreign_keys, 0)?;
             writer.limit_size(max_size);
             if let Some((position, sql)) = command.only.filter(|(_, sql)| Kind::is_vacuum(sql)) {
                 writer.transaction.position = Some(position);
@@ -107,10 +108,10 @@ impl Writer {
         })
     }
 
-    pub fn begin(&mut self, call: &Call<'_>, foreign_keys: bool, last_row_id: i64) -> Reply {
+    pub fn begin(&mut self, call: &Call<'_>, foreign_keys: bool, last_row_id: i64, total_changes: i64) -> Reply {
         self.must_be_idle()?;
         self.guarded(call, false, |writer| {
-            writer.start(call, foreign_keys)?;
+            writer.start(call, foreign_keys, total_changes)?;
             writer.open_transaction(last_row_id)?;
             Ok(nothing())
         })
@@ -147,6 +148,16 @@ impl Writer {
         self.must_be_open()?;
         self.limit_size(None);
         self.guarded(call, true, |writer| writer.finish(call, result.to_vec()))
+    }
+
+    /// Returns the `Counters` of `format.py` for the latest transaction. A rollback does not change them.
+    pub fn counters(&self) -> Vec<u8> {
+        let db = &self.connection.db;
+        let is_set = self.transaction.has_run_dml || db.changes() != 0; // DDL can run DML of its own
+        encoded(|out| {
+            out.array(3).value(if is_set { Value::Integer(db.changes()) } else { Value::Null });
+            out.integer(db.total_changes().wrapping_sub(self.transaction.earlier_changes)).integer(db.last_row_id())
+        })
     }
 
     /// Returns `[entry, is_fragment, changed_pages]`.
@@ -225,6 +236,7 @@ impl Writer {
         let result = body(self);
         call.lift_limits();
         self.transaction.spent += call.started.elapsed();
+        self.transaction.has_run_dml |= call.has_run_dml.get();
         self.has_own_schema |= self.transaction.effects.changes_schema;
         self.has_own_settings |= self.transaction.effects.changes_settings;
         result.map_err(|error| {
@@ -243,7 +255,7 @@ impl Writer {
     }
 
     /// Removes all traces of earlier callers.
-    fn start(&mut self, call: &Call<'_>, foreign_keys: bool) -> Result<()> {
+    fn start(&mut self, call: &Call<'_>, foreign_keys: bool, total_changes: i64) -> Result<()> {
         let db = self.connection.db.clone();
         if self.connection.refresh()? {
             self.may_batch = None;
@@ -257,8 +269,8 @@ impl Writer {
             SETTING_PRAGMAS.iter().try_for_each(|name| db.execute(&format!("PRAGMA {name} = OFF"), &[]).map(drop))?;
             self.has_own_settings = false;
         }
-        self.transaction.earlier_changes = db.total_changes();
-        call.earlier_changes.set(db.total_changes());
+        self.transaction.earlier_changes = db.total_changes().wrapping_sub(total_changes);
+        call.earlier_changes.set(self.transaction.earlier_changes);
         db.set_foreign_keys(foreign_keys)
     }
 

@@ -16,7 +16,7 @@ from ...._model.quota import format_size
 from ...._model.store_interface import Host
 from ...controls import check_command, check_in_transaction, frees_space
 from ...errors import stale_snapshot
-from ...format import NO_RESULTS, Action, Begin, Request, count_statements, read_request, read_texts
+from ...format import NO_RESULTS, Action, Begin, Request, count_statements, read_request, read_texts, with_counters
 from ...syntax import Kind, classify, is_write
 from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
 from ..transfers import Transfer, batch_bytes, cursor_lost
@@ -215,6 +215,8 @@ class PageLeader(WriteLock[OpenTransaction]):
         else:
             refused = LimitExceeded(f"the write was rolled back, because of an error on the leader: {error}")
         data = {**(refused.data or {}), "in_transaction": self._open is not None and self._writer.in_transaction}
+        if self._open is not None and self._open.options.total_changes is not None:
+            data["counters"] = list(self._writer.counters())
         return Refused(str(refused), code=refused.code, data=data, committed=False)
 
     # ---- a write that is its own transaction -------------------------------------------------------------------------
@@ -282,12 +284,13 @@ class PageLeader(WriteLock[OpenTransaction]):
             )
             if not batch.full:
                 self._limit_disk(False)
-                writer.begin(options.foreign_keys, options.last_row_id)
+                writer.begin(options.foreign_keys, options.last_row_id, options.total_changes or 0)
                 max_size = self._file.size_bytes + _QUOTA_MARGIN_BYTES
                 run = partial(writer.run, max_size=max_size, batch_bytes=_MAX_AUTOCOMMIT_ANSWER_BYTES)
                 answers = self._watched(run, request.command, deadline=time.monotonic() + BATCH_TIME_LIMIT_S)
                 if len(answers) <= _MAX_AUTOCOMMIT_ANSWER_BYTES and not writer.has_more_rows:
-                    return self._accept(self._watched(writer.commit, answers, deadline=None))
+                    result = self._with_counters(options, answers)
+                    return self._accept(self._watched(writer.commit, result, deadline=None))
         except WRITE_FAILURES:
             pass  # the interactive transaction reports it, and keeps what `OR FAIL` keeps
         writer.rollback()
@@ -299,7 +302,7 @@ class PageLeader(WriteLock[OpenTransaction]):
         if options.read_index is not None and self._file.changed_at > options.read_index:
             return stale_snapshot()
         try:
-            self._writer.begin(options.foreign_keys, options.last_row_id)
+            self._writer.begin(options.foreign_keys, options.last_row_id, options.total_changes or 0)
         except WRITE_FAILURES as error:
             return self._rejection(error)
         self._has_added = False
@@ -368,4 +371,7 @@ class PageLeader(WriteLock[OpenTransaction]):
                 self._writer.rollback()
             raise
         tx.transfer = transfer
-        return Reply(reply)
+        return Reply(reply if self._writer.has_more_rows else self._with_counters(tx.options, reply))
+
+    def _with_counters(self, options: Begin, answers: bytes) -> bytes:
+        return answers if options.total_changes is None else with_counters(self._writer.counters(), answers)

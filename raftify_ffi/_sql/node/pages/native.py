@@ -21,7 +21,7 @@ import msgspec
 
 from ...._errors import Closed
 from ...._util.threads import start_daemon
-from ...format import Parameters, Rows, read_answers, read_rows, write_statement
+from ...format import Counters, Parameters, Rows, read_answers, read_rows, write_statement
 from ..limits import WriteLimits
 from .functions import UserFunctions
 from .library import call
@@ -318,9 +318,13 @@ class Writer(Connection):
         """Runs a command as its own transaction. The entry carries its answers. A failure has no effect."""
         return Commit(*self._run("write", command, foreign_keys, max_size, seconds=seconds, quick=quick))
 
-    def begin(self, foreign_keys: bool = True, last_row_id: int = 0) -> None:
+    def begin(self, foreign_keys: bool = True, last_row_id: int = 0, total_changes: int = 0) -> None:
         """Begins an interactive transaction, in which `changes()` starts at 0."""
-        self._run("begin", foreign_keys, last_row_id)
+        self._run("begin", foreign_keys, last_row_id, total_changes)
+
+    def counters(self) -> Counters:
+        """Returns the counters of the latest transaction, even if it was rolled back. This closes the cursor."""
+        return Counters(*self._run("counters"))
 
     def run(
         self,
