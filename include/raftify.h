@@ -1166,6 +1166,7 @@ struct raftify_config *raftify_config_new(void);
  *   code_error                    -          reported as the status's "error": see below
  *   code_notice                   -          reported as the status's "code_notice": see below
  *   store_notice                  -          reported as the status's "store_notice"; can be changed
+ *   store_alarm                   -          reported as the status's "store_alarm"; can be changed
  *   shares                        -          JSON rows for the status's "shares"; can be changed
  *   election_tick                 10         ticks without a leader before an election
  *   heartbeat_tick                2          ticks between heartbeats
@@ -1502,8 +1503,9 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
  * "languages" is a string that is present if the members' state machines run in different languages.
  * "other_code":{"2":"…"} has the "code" setting of each connected member where it differs from this node's,
- * and "code_notice" and "store_notice" are present if those settings are. Until a switch begins, there are also
- * "switch_blocker" and "switch_check_index", if the state machine makes checks for it: see raftify_config_set.
+ * and "code_notice", "store_notice" and "store_alarm" are present if those settings are. Until a switch begins,
+ * there are also "switch_blocker" and "switch_check_index", if the state machine makes checks for it: see
+ * raftify_config_set.
  *
  * If the state machine reports its size, there is "quota":{"size", "limit", "enforced"}. "size" and "limit"
  * are in bytes, and "limit" is null if the cluster has no state quota.

@@ -141,6 +141,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   code_error                    -          reported as the status's "error": see below
 ///   code_notice                   -          reported as the status's "code_notice": see below
 ///   store_notice                  -          reported as the status's "store_notice"; can be changed
+///   store_alarm                   -          reported as the status's "store_alarm"; can be changed
 ///   shares                        -          JSON rows for the status's "shares"; can be changed
 ///   election_tick                 10         ticks without a leader before an election
 ///   heartbeat_tick                2          ticks between heartbeats

@@ -257,8 +257,9 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
 /// "languages" is a string that is present if the members' state machines run in different languages.
 /// "other_code":{"2":"…"} has the "code" setting of each connected member where it differs from this node's,
-/// and "code_notice" and "store_notice" are present if those settings are. Until a switch begins, there are also
-/// "switch_blocker" and "switch_check_index", if the state machine makes checks for it: see raftify_config_set.
+/// and "code_notice", "store_notice" and "store_alarm" are present if those settings are. Until a switch begins,
+/// there are also "switch_blocker" and "switch_check_index", if the state machine makes checks for it: see
+/// raftify_config_set.
 ///
 /// If the state machine reports its size, there is "quota":{"size", "limit", "enforced"}. "size" and "limit"
 /// are in bytes, and "limit" is null if the cluster has no state quota.

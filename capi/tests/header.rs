@@ -241,6 +241,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         quota: Some(raftify_engine::status::QuotaStatus { size: 0, limit: None, enforced: false }),
         code_notice: Some(String::new()),
         store_notice: Some(String::new()),
+        store_alarm: Some(String::new()),
         switch_blocker: Some(String::new()),
         switch_check_index: Some(0),
         release: Some(String::new()),

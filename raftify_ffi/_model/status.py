@@ -191,6 +191,9 @@ class Status:
     disk: DiskStatus | None = None
     #: How the node shares out its memory and disk. Empty if it is not running, or is too old to report that.
     shares: tuple[ShareStatus, ...] = ()
+    #: A problem that the store reports, and that makes the cluster unhealthy. For SQL, it names a transaction that has
+    #: blocked other writers for longer than `write_timeout`.
+    store_alarm: str | None = None
 
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""

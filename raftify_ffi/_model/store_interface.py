@@ -153,6 +153,10 @@ class Host(NamedTuple):
     disk_status: Callable[[], DiskStatus | None] = lambda: None
     #: A path on the disk whose free space the node watches itself. Empty if it is unknown.
     log_dir: str = ""
+    #: Like `set_notice`, for `store_alarm`. It makes `raftify_cli health` fail, but not the node's probes.
+    set_alarm: Callable[[str], None] = lambda text: None
+    #: The node's address, for the commands that messages suggest.
+    addr: str = "ADDR"
 
 
 class SwitchRequest(NamedTuple):

@@ -46,7 +46,7 @@ def _notices(status: Status, overview: Overview | None, now: float) -> list[tupl
         "a snapshot replaced a state that differed": verification and verification.replaced_states,
     }
     notices = [(f"{text}; for details, run raftify_cli status", True) for text, found in problems.items() if found]
-    notices.append((status.store_notice or "", False))
+    notices.append((status.store_alarm or status.store_notice or "", bool(status.store_alarm)))
     if status.switch_blocker:  # its text has paths and names from the schema
         notices.append(("this node is not ready for the switch to pages; for details, run raftify_cli status", False))
     if quota and quota.limit is not None:

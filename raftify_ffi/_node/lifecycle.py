@@ -19,6 +19,7 @@ import json
 import time
 import warnings
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -238,18 +239,20 @@ class RunningNode(NodeCalls):
         self._store.host = Host(
             self._config.max_proposal_size,
             self._log.warning,
-            self._set_store_notice,
+            partial(self._set_store_text, "store_notice"),
             self._store_failed,
             self._state_quota,
             self._set_disk_room,
             self._disk_status,
             log_dir=str(expand_path("log_dir", self._config.log_dir, holding=f"node-{self.node_id}")),
+            set_alarm=partial(self._set_store_text, "store_alarm"),
+            addr=self.addr,
         )
         return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
 
-    def _set_store_notice(self, text: str) -> None:
+    def _set_store_text(self, setting: str, text: str) -> None:
         with contextlib.suppress(RaftError):  # the node has stopped
-            self.change_setting("store_notice", text)
+            self.change_setting(setting, text)
 
     def _state_quota(self) -> int | None:
         try:

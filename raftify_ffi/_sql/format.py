@@ -155,6 +155,15 @@ class BatchHeader(msgspec.Struct):
     number: int
 
 
+class Termination(msgspec.Struct):
+    """An operator's request to end a transaction. The reply is the description of its client, in UTF-8."""
+
+    #: The name that the leader's status gives the transaction.
+    name: str
+    #: The host and the process id of the operator, for the leader's log.
+    operator: str
+
+
 class RequestHeader(msgspec.Struct, omit_defaults=True):
     """The options of a request, such as how to send its result. Releases up to 0.3.0 neither write nor read it."""
 
@@ -168,6 +177,8 @@ class RequestHeader(msgspec.Struct, omit_defaults=True):
     has_waiters: bool = False
     #: In `BEGIN`, says that it replays a transaction that a change of leader has interrupted.
     is_replay: bool = False
+    #: In `ROLLBACK`, names another client's transaction to end.
+    termination: Termination | None = None
 
 
 class Request(msgspec.Struct, array_like=True):

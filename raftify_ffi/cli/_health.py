@@ -58,7 +58,8 @@ def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     """Check that the cluster has a leader, and that every member answers, reports no error, and applies the leader's
     current log within --timeout. The members' states must not be known to differ. Addresses that belong to no member
     are ignored. A state at 80% of its quota adds a warning, and one that has reached an enforced quota is unhealthy.
-    A node's certificate adds a warning when it is due for renewal, and is unhealthy once it has expired.
+    A node's certificate adds a warning when it is due for renewal, and is unhealthy once it has expired. So is an SQL
+    transaction that has blocked other writers for longer than write_timeout.
 
     The exit code is 0 if the cluster is healthy, 5 if it is not, and 3 if no node answers.
     """

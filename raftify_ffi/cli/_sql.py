@@ -15,6 +15,7 @@ from click.core import ParameterSource
 
 from .._errors import Refused
 from .._model.url import duration_option
+from .._util.escape import escape
 from . import _arguments, _calls, _cluster, _endpoints, _options, _render
 from ._exit import CliError, ExitCode
 
@@ -32,6 +33,7 @@ _PAGE_CHARS: Final = 512 << 10
 _MIN_COLUMN_CHARS: Final = 12
 #: Text that a table puts in quotes, because it would look like a value of another type, or like such quoted text.
 _AMBIGUOUS_TEXT: Final = re.compile(r"[\s']*(NULL|-?Infinity|base64:\S*)[\s']*")
+_TRANSACTION_ID: Final = re.compile(r"[0-9a-f]{8}")
 
 
 def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
@@ -68,6 +70,26 @@ def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: 
 
     with _on_database():
         _show(_cluster.change(addr, timeout, work), output)
+
+
+def _end_transaction(addr: str, name: str, timeout: float, output: str | None) -> None:
+    from .._client.caller import caller_of
+    from .._sql.client.termination import terminate
+
+    with _on_database():
+        owner = _cluster.change(addr, timeout, lambda client: terminate(caller_of(client), name, timeout))
+    if _render.wants_json(output):
+        _render.print_json({"ended": name, "client": owner})
+    else:
+        click.echo(f"rolled back transaction {name} of {escape(owner)}")
+
+
+def _checked_transaction(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    if text is not None and not _TRANSACTION_ID.fullmatch(text := text.strip().lower()):
+        raise click.BadParameter(
+            f"{text!r} is not a transaction id; use the 8 characters that raftify_cli health shows"
+        )
+    return text
 
 
 def _has_timeout_option() -> bool:
@@ -184,6 +206,13 @@ def _print(rows: Rows, first_number: int) -> None:
 @click.option(
     "--stale", is_flag=True, help="Only read, from one node whose rows may be out of date. Needs no majority."
 )
+@click.option(
+    "--end-transaction",
+    "transaction",
+    metavar="ID",
+    callback=_checked_transaction,
+    help="Roll back the transaction that holds the write lock, if it has this id. status and health show the id.",
+)
 @click.argument("statement", required=False)
 @click.argument("parameters", metavar="[PARAMETER]...", nargs=-1, type=click.UNPROCESSED)
 def sql(
@@ -192,6 +221,7 @@ def sql(
     parameters: tuple[str, ...],
     file: str | None,
     stale: bool,
+    transaction: str | None,
     timeout: float,
     output: str | None,
 ) -> None:
@@ -221,6 +251,10 @@ def sql(
         raise CliError(
             f"the URL has the prefix {url.prefix}, but a cluster has one database; remove it", ExitCode.USAGE
         )
+    if transaction is not None:
+        if statement is not None or file is not None or stale:
+            raise click.UsageError("--end-transaction cannot be combined with a statement, --import or --stale")
+        return _end_transaction(addr, transaction, timeout, output)
     if file is not None and stale:
         raise click.UsageError("--import cannot be combined with --stale, which only reads")
     if file is not None and statement is not None:

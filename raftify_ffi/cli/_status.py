@@ -277,6 +277,7 @@ class View:
             counted += f", {len(sound)} healthy"
         if (spare := len(sound) - majority) >= 0:
             counted += f", tolerates {spare} {'failure' if spare == 1 else 'failures'}"
+        wrong += [status["store_alarm"] for status in self.statuses if status.get("store_alarm")]
         if self.is_full():
             wrong.append(self.quota_warning())
         expired, expiring = self.certificates()
@@ -318,7 +319,10 @@ class View:
         silent = {node: since for node in missing if (since := self._silence(node)) >= REPLACE_AFTER_S}
         if newest["leader_id"] is None or self._lacks_majority():
             return _without_majority(silent) if 2 * len(silent) >= len(voters) else []
-        found = [Advice(newest["store_notice"], ())] if newest.get("store_notice") else []
+        # An alarm is among the verdict's reasons. The notice repeats it for older clients.
+        found = (
+            [Advice(newest["store_notice"], ())] if newest.get("store_notice") and "store_alarm" not in newest else []
+        )
         found += [Advice(f"warning: {text}", ()) for text in self.switch_blockers()]
         if _differences.known(newest):
             found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest["addr"]),)))

@@ -47,6 +47,7 @@ impl NodeShared {
             disk: None,
             code_notice: None,
             store_notice: None,
+            store_alarm: None,
             switch_blocker: None,
             switch_check_index: None,
             other_code: Default::default(),

@@ -73,6 +73,11 @@ def request_header(after: BatchHeader | None = None) -> RequestHeader:
     return RequestHeader(BATCH_BYTES, after)
 
 
+def this_process() -> str:
+    """Returns how the leader describes this client to operators."""
+    return f"process {os.getpid()} on {socket.gethostname()}"
+
+
 def transaction_ended() -> Refused:
     return sql_error("the transaction has ended; begin a new one")
 
@@ -250,7 +255,7 @@ class Attempt:
 
     async def _take_lock(self, options: Begin, limit: float | None, first: bytes = b"") -> bytes:
         caller, started = self._caller, time.monotonic()
-        options = replace(options, client=f"process {os.getpid()} on {socket.gethostname()}")
+        options = replace(options, client=this_process())
         with self._interruptible():
             if not self._is_admitted:
                 if caller.abandoned and self in self._gate.transactions:  # a single write has waited already

@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import math
 import os
 import time
@@ -28,8 +29,8 @@ from ..._errors import Refused
 from ..._model.prepare import WAIT, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
 from ..._model.store_interface import Host
 from ..._util.escape import escape
-from ..errors import ROLLED_BACK, database_locked
-from ..format import NO_RESULTS, TOKEN_BYTES, TOKEN_PREFIX, Action, Begin, Request, read_request
+from ..errors import ROLLED_BACK, database_locked, sql_error
+from ..format import NO_RESULTS, TOKEN_BYTES, TOKEN_PREFIX, Action, Begin, Request, Termination, read_request
 from .limits import LimitExceeded, WriteLimits
 from .transfers import Transfer
 
@@ -45,8 +46,22 @@ _NOTICE_INTERVAL_S: Final = 1.0
 _MAX_CLIENT_CHARS: Final = 100
 _MAX_ENDED_TRANSACTIONS: Final = 1024
 _LEADER_CHANGED: Final = "the leader changed"
+#: Clients neither replay nor retry a transaction after this error.
+_TERMINATED: Final = (
+    f"{ROLLED_BACK} an operator ended it with raftify_cli sql --end-transaction; "
+    "check that the application commits its transactions promptly"
+)
 
 _DONE: Final = Reply(NO_RESULTS)
+
+
+def _name_of(id: bytes) -> str:
+    """Returns what operators call a transaction. The id itself stays secret, because any role can cancel SQL with it."""
+    return hashlib.sha256(id).hexdigest()[:8]
+
+
+def _shown(client: str) -> str:
+    return escape(client[:_MAX_CLIENT_CHARS]) or "an older client"
 
 
 @dataclass
@@ -65,6 +80,9 @@ class OpenTransaction:
     #: Distinguishes it from a transaction that another copy of its `BEGIN` has opened.
     token: bytes = field(default_factory=lambda: os.urandom(TOKEN_BYTES))
     began: float = field(default_factory=time.monotonic)
+    #: When another writer first waited for it, and how much later one last did. Each waiter gives up at its own deadline.
+    blocks_since: float = math.inf
+    blocked_seconds: float = 0.0
     #: Whether the node has logged that it blocks other writers.
     is_reported: bool = False
     #: The SQL of its latest command, and the transfer of that command's result.
@@ -87,11 +105,15 @@ class WriteLock(ABC, Generic[T]):
         self._reserved_until: float | None = None
         #: Why recent transactions were rolled back, by id.
         self._ended: OrderedDict[bytes, str] = OrderedDict()
+        #: The clients of the transactions that operators have ended, by name. A busy leader soon drops them from `_ended`.
+        self._terminated: OrderedDict[str, str] = OrderedDict()
         #: When the waiting writers must be offered again.
         self._timer: asyncio.TimerHandle | None = None
         self._wake_at = math.inf
         self._notice_timer: asyncio.TimerHandle | None = None
-        self._notice = ""
+        self._notice = self._alarm = ""
+        #: What to log about a termination, once its batch is back on the loop.
+        self._audit_lines: list[str] = []
 
     @property
     def in_transaction(self) -> bool:
@@ -138,24 +160,35 @@ class WriteLock(ABC, Generic[T]):
         self.stop_timer()
         if self._notice_timer is not None:
             self._notice_timer.cancel()
-        if self._notice:
-            self._host.set_notice("")
+        self._report("", "")
 
     def _update_notice(self) -> None:
         """Reports a transaction that has held the lock for a long time. It repeats until the lock can be taken."""
-        tx, now, notice = self._open, time.monotonic(), ""
+        tx, now, notice, alarm = self._open, time.monotonic(), "", ""
         self._notice_timer = None
         if tx is not None and now < min(tx.idle_deadline, tx.heartbeat_deadline):
             self._notice_timer = asyncio.get_running_loop().call_later(_NOTICE_INTERVAL_S, self._update_notice)
-            if (seconds := now - tx.began) >= _NOTICE_AFTER_S:
-                client = escape(tx.options.client[:_MAX_CLIENT_CHARS]) or "an older client"
-                notice = (
-                    f"a transaction of {client} has held the write lock for {seconds:.0f} s; if it blocks other "
-                    "writers, commit it or stop that process"
+            holder, seconds = f"a transaction of {_shown(tx.options.client)}", now - tx.began
+            command = f"raftify_cli sql --end-transaction {_name_of(tx.id)} {self._host.addr}"
+            if tx.blocked_seconds > self._limits.write_timeout:
+                notice = alarm = (
+                    f"{holder} has blocked other writers for {tx.blocked_seconds:.0f} s, which exceeds "
+                    f"write_timeout={self._limits.write_timeout:g}; commit it, or roll it back with: {command}"
                 )
-                if self._timer is not None and seconds >= self._limits.idle_timeout and not tx.is_reported:
-                    tx.is_reported = True
-                    self._host.warn(notice)
+            elif seconds >= _NOTICE_AFTER_S:
+                notice = (
+                    f"{holder} has held the write lock for {seconds:.0f} s; if it blocks other writers, commit it, or "
+                    f"roll it back with: {command}"
+                )
+            if notice and self._timer is not None and seconds >= self._limits.idle_timeout and not tx.is_reported:
+                tx.is_reported = True
+                self._host.warn(notice)
+        self._report(notice, alarm)
+
+    def _report(self, notice: str, alarm: str) -> None:
+        if alarm != self._alarm:
+            self._alarm = alarm
+            self._host.set_alarm(alarm)
         if notice != self._notice:
             self._notice = notice
             self._host.set_notice(notice)
@@ -167,7 +200,7 @@ class WriteLock(ABC, Generic[T]):
         started = time.monotonic()
         requests = [read_request(proposal.command) for proposal in batch.proposals]
         if self._open is not None:
-            self._preempt_if_idle(self._open, requests, started)
+            self._check_contention(self._open, requests, batch.waiting, started)
         elif batch.interrupted and not first:
             self._reserved_until = started + _RESERVATION_S
         elif self._reserved_until is not None and started >= self._reserved_until:
@@ -216,8 +249,8 @@ class WriteLock(ABC, Generic[T]):
             tx.heartbeat_deadline = min(tx.heartbeat_deadline, time.monotonic() + self._limits.heartbeat_timeout)
         return verdicts
 
-    def _preempt_if_idle(self, tx: T, requests: Sequence[Request | None], now: float) -> None:
-        """Rolls the open transaction back if it is past a deadline, and the batch shows that another writer waits."""
+    def _check_contention(self, tx: T, requests: Sequence[Request | None], waiting: int, now: float) -> None:
+        """If the batch shows that another writer waits, notes that, and rolls back a transaction past its deadline."""
         is_contended = False
         for request in requests:
             if request is None or request.id != tx.id:
@@ -227,6 +260,9 @@ class WriteLock(ABC, Generic[T]):
             if request.action is not Action.HEARTBEAT or (header is not None and header.is_reading):
                 tx.idle_deadline = math.inf
             is_contended |= header is not None and header.has_waiters
+        if is_contended or waiting:
+            tx.blocks_since = min(tx.blocks_since, now)
+            tx.blocked_seconds = now - tx.blocks_since
         if is_contended and now >= tx.idle_deadline:
             self._abort(
                 f"it was idle for longer than idle_timeout={self._limits.idle_timeout:g} seconds while another writer "
@@ -238,6 +274,9 @@ class WriteLock(ABC, Generic[T]):
     def _schedule_waiting(self, batch: PrepareBatch, verdicts: list[Verdict]) -> list[Verdict]:
         """Asks the engine to offer the waiting writers again once the lock may be free. Returns `verdicts`."""
         waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
+        while self._audit_lines:
+            self._host.warn(self._audit_lines.pop(0))
+            self._report("", "")
         if self._open is not None and self._notice_timer is None:
             self._update_notice()
         tx = self._open
@@ -299,9 +338,27 @@ class WriteLock(ABC, Generic[T]):
         self._end(reason)
         self._roll_back()
 
+    def _terminate(self, termination: Termination) -> Verdict:
+        """Ends the open transaction for an operator, unless it is another one than the operator has seen."""
+        tx, name = self._open, termination.name
+        if tx is not None and _name_of(tx.id) == name:
+            client = self._terminated[name] = _shown(tx.options.client)
+            if len(self._terminated) > _MAX_ENDED_TRANSACTIONS:
+                self._terminated.popitem(last=False)
+            self._abort("an operator ended it")
+            self._audit_lines.append(f"audit: {_shown(termination.operator)} ended transaction {name} of {client}")
+        if name in self._terminated:
+            return Reply(self._terminated[name].encode())
+        return sql_error(
+            f"transaction {escape(name[:_MAX_CLIENT_CHARS])} does not hold the write lock, so nothing was ended; run "
+            "raftify_cli health to see whether another one blocks writers"
+        )
+
     def _continue(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
         tx = self._open
         if request.action is Action.ROLLBACK:
+            if request.header is not None and request.header.termination is not None:
+                return self._terminate(request.header.termination)
             if tx is not None and tx.id == request.id:
                 self._abort("its caller asked for it")
             self._end("its caller asked for it", request.id)  # its BEGIN may still be waiting
@@ -320,5 +377,7 @@ class WriteLock(ABC, Generic[T]):
                 verdict = tx.verdict = self._step(tx, request, proposal, batch)
                 is_confirmed = request.token and request.action is Action.RUN and self._open is tx
                 return Immediate(verdict) if is_confirmed and isinstance(verdict, (Reply, Refused)) else verdict
+        if _name_of(request.id) in self._terminated:
+            return sql_error(_TERMINATED)
         reason = self._ended.get(request.id, _LEADER_CHANGED)
         return LimitExceeded(f"{ROLLED_BACK} {reason}; run it again from the start")

@@ -134,6 +134,7 @@ impl Core {
             disk: self.disk.status(),
             code_notice: self.local.config.code_notice.clone(),
             store_notice: self.local.config.store_notice.clone(),
+            store_alarm: self.local.config.store_alarm.clone(),
             switch_blocker: switch_blocker(&self.local).cloned(),
             switch_check_index: switch_check_index(&self.local),
             other_code: other_code(&self.local, &self.peers),

@@ -23,7 +23,7 @@ const MAX_LANGUAGE: usize = 64;
 /// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
 pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
 /// The settings that the state machine changes at run time. They are not offered to operators.
-const SET_BY_MACHINE: [&str; 12] = [
+const SET_BY_MACHINE: [&str; 13] = [
     "activate_format",
     "machine_paused",
     "prepare_command_size",
@@ -33,6 +33,7 @@ const SET_BY_MACHINE: [&str; 12] = [
     "code_error",
     "code_notice",
     "store_notice",
+    "store_alarm",
     "shares",
     "switch_blocker",
     "switch_checked_index",
@@ -270,6 +271,8 @@ settings! {
     code_notice: Option<String> = None, code_text;
     /// Anything else that the state machine wants an operator to see in the status.
     store_notice: Option<String> = None, code_text;
+    /// Like `store_notice`, for a problem that makes the cluster unhealthy although the node itself works.
+    store_alarm: Option<String> = None, code_text;
     /// The application's own shares of memory and disk, for the status.
     shares: Vec<ShareStatus> = Vec::new(), shares;
     /// The maximum number of outstanding batches for the state machine; the next two fields limit the size of

@@ -80,6 +80,9 @@ pub struct Status {
     /// A notice from the state machine, such as a lock that has been held for long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_notice: Option<String>,
+    /// A problem that the state machine needs an operator to solve, such as a lock that blocks all writers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_alarm: Option<String>,
     /// Why this node keeps its cluster from switching, and what to do about it (S35, switch).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switch_blocker: Option<String>,

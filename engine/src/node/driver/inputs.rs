@@ -113,6 +113,7 @@ impl Driver {
                 | "snapshot_overhead"
                 | "store_disk_room"
                 | "store_notice"
+                | "store_alarm"
                 | "switch_blocker"
                 | "switch_checked_index"
         );
