@@ -135,7 +135,8 @@ async def test_a_worker_outlasts_a_full_quota(cluster: Cluster, caplog: pytest.L
 
 async def test_a_failed_job_keeps_the_start_of_its_reason_without_spare_memory(cluster: Cluster) -> None:
     queue = cluster.shared.queue("q")
-    await asyncio.gather(queue.put(bytes(MIB), attempts=1), queue.put(bytes(MIB)))
+    await queue.put(bytes(MIB), attempts=1)
+    await queue.put(bytes(MIB))
     await cluster.raft.set_state_quota(MIB)
     cluster.machine.use_plan(NodePlan(MemoryPlan(16 * MIB)))
     assert await (await queue.take()).fail("r" * 500) and await (await queue.take()).dead_letter("r" * 500)
