@@ -1487,8 +1487,8 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  *
  * "shares":[{"resource", "name", "limit", "used", "within"}] lists parts of the node's "memory" or "disk", in bytes.
  * "used" is null if it is not measured, and "within" is null or names the share that contains this one. The library
- * reports "buffers" (max_buffer_bytes), its parts "calls", "pending", "uncommitted" and "replies", and "log_cache". A
- * command can be in several parts at once. The rows of the setting "shares" follow.
+ * reports "buffers" (max_buffer_bytes), its parts "calls", "pending", "uncommitted" and "replies", "log_cache" and
+ * "cached_results". A command can count towards several parts. The rows of the setting "shares" follow.
  *
  * "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
  * lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for

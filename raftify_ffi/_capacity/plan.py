@@ -65,7 +65,7 @@ class MemoryPlan:
 
     @property
     def bookkeeping(self) -> int:
-        """What the state keeps outside its quota: the cached results of clients' sessions, and its histories."""
+        """What the state keeps outside its quota: clients' sessions with their cached results, and its histories."""
         return 16 * MIB + (0 if self.holds_sql else self.histories)
 
     @property
@@ -142,10 +142,10 @@ class MemoryPlan:
         return self.total - self.total // 32 - self.runtime - self.bookkeeping - self.log_cache
 
     def shares(self) -> dict[str, int]:
-        common = {"runtime": self.runtime, "bookkeeping": self.bookkeeping, "log_cache": self.log_cache}
+        common = {"runtime": self.runtime, "cached_results": self.cached_results, "log_cache": self.log_cache}
         if self.holds_sql:
             return {**common, "buffers": self.buffers, "sql_applying": self.sql_applying, "sql_pool": self.sql_pool}
-        return {**common, "buffers": self.buffers, "state": self.state, "work": self.work}
+        return {**common, "buffers": self.buffers, "histories": self.histories, "state": self.state, "work": self.work}
 
 
 @dataclass(frozen=True)

@@ -100,6 +100,8 @@ class RunningNode(NodeCalls):
         self._config = config
         self._peers = peers
         self._plan = NodePlan.of_node(node_id, peers or {}, store.kind == SQL_STORE, config.disk_reserve)
+        #: The use of the share `runtime`. Later, it cannot be told apart from the use of the other shares.
+        self._memory_at_start = resident_memory()
         if isinstance(store, ShareOwner):
             store.use_plan(self._plan)
         #: The value of the setting `store_disk_room`, which a store may set before its node has opened.
@@ -229,8 +231,7 @@ class RunningNode(NodeCalls):
         plan, store = self._plan.memory, self._store
         return [
             *(store.shares() if isinstance(store, ShareOwner) else ()),
-            ShareStatus("memory", "bookkeeping", plan.bookkeeping),
-            ShareStatus("memory", "runtime", plan.runtime),
+            ShareStatus("memory", "runtime", plan.runtime, self._memory_at_start),
             ShareStatus("memory", "total", plan.total, resident_memory()),
         ]
 

@@ -101,5 +101,9 @@ class StateAccounts:
     def burst_factor(self, quota: int) -> float:
         return max((hook(part, quota) for _, part, hook in self._bursting), default=0)
 
+    def history_bytes(self) -> int:
+        """Returns the estimated memory of the bounded data that counts towards no quota."""
+        return sum(hook(part) for _, part, hook in self._hooks("__raftify_history_bytes__"))
+
     def quota_hints(self, start: str, quota: int) -> Iterator[str]:
         return (hint for _, part, hook in self._hinting for hint in hook(part, start, quota))

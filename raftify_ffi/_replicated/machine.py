@@ -178,6 +178,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         return [
             ShareStatus("memory", "state", with_headroom(quota or work.plan.state_quota), self.state_size()),
             ShareStatus("memory", "work", work.limit, work.used),
+            ShareStatus("memory", "histories", work.plan.histories, self.size.accounts.history_bytes()),
         ]
 
     def state_size(self) -> int:

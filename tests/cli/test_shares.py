@@ -36,6 +36,10 @@ async def test_every_share_is_shown_with_its_use(raft_cluster, tmp_path, monkeyp
     await until(lambda: grown in shares() and shares()[grown].used > 2_000_000)
     memory = {name: share.limit for name, share in shares().items() if share.resource == "memory" and not share.within}
     assert memory == {**plan.shares(), "total": plan.total}
+    assert {name for name, share in shares().items() if share.used is None} == (
+        {"sql_applying"} if holds_sql else set()
+    )
+    assert holds_sql or shares()["histories"].used > 2_000_000
     disk = {name for name, share in shares().items() if share.resource == "disk"}
     assert disk == ({*DiskPlan(1).shares(), "temporary_files"} if holds_sql else {"log", "snapshots", "reserve"})
 

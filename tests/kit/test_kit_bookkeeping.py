@@ -210,6 +210,7 @@ def test_the_history_and_the_idempotency_keys_fit_into_their_share(
         tracemalloc.stop()
     least = 0.75 if len(name) < 64 else 0.5  # a long name counts twice, but only a deleted dict has the second copy
     assert least < 8 * used / MemoryPlan(256 << 20).histories <= 1
+    assert 0.6 < used / (dicts.__raftify_history_bytes__() + keys.__raftify_history_bytes__()) < 1.2
 
 
 def test_format_4_adds_no_field_to_the_digests() -> None:

@@ -21,6 +21,8 @@ _MAX_KEPT_CHANGES: Final = 10_000
 _MAX_KEPT_BYTES: Final = 1 << 24
 #: The limit on the number of changes pays for a dict's name of up to this size.
 _FREE_NAME_BYTES: Final = 64
+#: The memory of a retained change besides its key and value.
+CHANGE_OVERHEAD_BYTES: Final = 350
 #: The maximum number of changes and bytes in a reply. The changes of its last version may exceed these limits.
 _MAX_REPLY_CHANGES: Final = 1000
 MAX_REPLY_BYTES: Final = 1 << 20

@@ -468,6 +468,9 @@ class Dicts(Timed):
         if size := self.evictable_cache_size(start):
             yield Evictable(size, type(self).evict_cached_keys, (start,))
 
+    def __raftify_history_bytes__(self) -> int:
+        return self.size + self._extra_history_size + len(self.changes) * history.CHANGE_OVERHEAD_BYTES
+
     def __raftify_quota_hints__(self, start: str, quota: int) -> Iterator[str]:
         if names := self._caches.empty_examples(start, retained_for_quota(quota)):
             examples = ", ".join(repr(name[:QUOTED_CHARS]) for name in names)

@@ -10,6 +10,8 @@ from .._common.rows import pair
 
 #: How many keys are remembered at least. At most twice as many are stored.
 KEYS_PER_GENERATION: Final = 25_000
+#: The memory of one key, with its job number and its slot.
+_KEY_BYTES: Final = 130
 
 
 class RecentKeys(Replicated):
@@ -23,6 +25,9 @@ class RecentKeys(Replicated):
 
     def __init__(self) -> None:
         self.newer, self.older = {}, {}
+
+    def __raftify_history_bytes__(self) -> int:
+        return (len(self.newer) + len(self.older)) * _KEY_BYTES
 
     def claim(self, queue: str, key: str, number: int) -> int:
         """Returns the number of the job that was put with this key. If there is none, the key gets `number`."""

@@ -24,7 +24,6 @@ fn cost_and_group(bytes: usize) -> (usize, u32) {
 }
 
 impl<N> ResultIndex<N> {
-    #[cfg(test)]
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -224,6 +224,11 @@ impl Sessions {
         }
     }
 
+    /// Returns the size that counts towards the limit on cached results.
+    pub fn result_bytes(&self) -> u64 {
+        self.results.bytes() as u64
+    }
+
     /// Sets the limit on the total size of cached results.
     pub fn limit_results(&mut self, bytes: u64) {
         self.max_result_bytes = to_size(bytes);

@@ -95,10 +95,18 @@ impl Core {
             .collect();
         let replaced = &self.snapshots.catch_up.replaced;
         let engine_shares = self.budget.iter().flat_map(|budget| budget.shares());
+        let memory = |name: &str, limit, used| ShareStatus {
+            resource: Resource::Memory,
+            name: name.into(),
+            limit,
+            used: Some(used),
+            within: None,
+        };
         let limit = self.local.config.log_cache_size;
         // What exceeds the limit counts as `buffers`.
-        let used = Some(self.consensus.log().cached_bytes().min(limit));
-        let log_cache = ShareStatus { resource: Resource::Memory, name: "log_cache".into(), limit, used, within: None };
+        let log_cache = memory("log_cache", limit, self.consensus.log().cached_bytes().min(limit));
+        let cached_results =
+            memory("cached_results", self.local.config.max_cached_result_bytes, self.pipeline.sessions.result_bytes());
         Status {
             node_id: self.local.id,
             addr: self.local.addr.clone(),
@@ -145,7 +153,7 @@ impl Core {
             certificate_renewal_due: self.certificate_renewal_due,
             replies: self.budget.as_ref().map(|budget| budget.reply_status()),
             shares: engine_shares
-                .chain([log_cache])
+                .chain([log_cache, cached_results])
                 .chain(self.disk.shares(&self.local))
                 .chain(self.local.config.shares.iter().cloned())
                 .collect(),
