@@ -459,6 +459,12 @@
 #define RAFTIFY_PREPARE_DISK 4
 
 /**
+ * A transaction was open when the leader changed or its work was discarded, so its client may be about to repeat it.
+ * This is a hint, which only the first PREPARE with commands has.
+ */
+#define RAFTIFY_PREPARE_INTERRUPTED 8
+
+/**
  * Pull form, with the setting "digest_version": hash one slice of the state at exactly `index`, and change
  * nothing. `token` is the request's number, and `data` is the slice's cursor. Answer with raftify_digest_done,
  * in order with the other requests.

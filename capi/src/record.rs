@@ -107,6 +107,9 @@ pub const RAFTIFY_PREPARE_DRAINING: u32 = 2;
 /// the bytes that they are about to free, and a UTF-8 text for errors, which names the nodes.
 /// Set only with "prepare" set to "always".
 pub const RAFTIFY_PREPARE_DISK: u32 = 4;
+/// A transaction was open when the leader changed or its work was discarded, so its client may be about to repeat it.
+/// This is a hint, which only the first PREPARE with commands has.
+pub const RAFTIFY_PREPARE_INTERRUPTED: u32 = 8;
 /// Pull form, with the setting "digest_version": hash one slice of the state at exactly `index`, and change
 /// nothing. `token` is the request's number, and `data` is the slice's cursor. Answer with raftify_digest_done,
 /// in order with the other requests.
@@ -367,6 +370,7 @@ fn packed_proposals(batch: &PrepareBatch) -> Vec<u8> {
     let flag = |is_set, flag| if is_set { flag } else { 0 };
     let flags = flag(batch.full, RAFTIFY_PREPARE_FULL)
         | flag(batch.draining, RAFTIFY_PREPARE_DRAINING)
+        | flag(batch.interrupted, RAFTIFY_PREPARE_INTERRUPTED)
         | flag(batch.disk.is_some(), RAFTIFY_PREPARE_DISK);
     data.extend(flags.to_le_bytes());
     for proposal in &batch.proposals {

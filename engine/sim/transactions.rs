@@ -84,7 +84,7 @@ fn s36_a_planned_change_of_leader_waits_for_the_open_transaction() {
         assert_eq!((world.leader(), world.term(leader)), (Some(leader), term));
 
         // The waiting command would begin another transaction on this leader.
-        *transaction(&mut world, leader) = Transaction { batches: 1, is_requested: true };
+        *transaction(&mut world, leader) = Transaction { batches: 1, is_requested: true, interruptions: 0 };
         world.run_for(DRAIN / 4);
         assert!(world.result(token).is_some() && world.term(follower) > term);
         world.outcome(token).unwrap();
@@ -102,6 +102,33 @@ fn s36_a_transaction_delays_a_transfer_by_at_most_the_drain_timeout() {
     assert!(matches!(world.result(token), Some(Ok(Reply::Leader(successor))) if *successor != leader));
     assert!(!transaction(&mut world, leader).is_open());
     finish(&mut world);
+}
+
+/// Returns how often the next leader hears of an interrupted transaction, in its first two batches.
+fn interruptions_after(world: &mut World, leader: u64) -> u64 {
+    world.cut_off(leader);
+    world.run_for(10 * SECOND);
+    let successor = world.leader().filter(|successor| *successor != leader).unwrap();
+    for _ in 0..2 {
+        let (token, _) = world.propose(successor, DEADLINE).unwrap();
+        let _ = world.outcome(token);
+    }
+    transaction(world, successor).interruptions
+}
+
+#[test]
+fn s36_the_next_leader_hears_once_of_an_interrupted_transaction() {
+    let (mut world, leader) = in_transaction();
+    world.run_for(20 * MILLI);
+    assert_eq!(interruptions_after(&mut world, leader), 1);
+
+    let (mut world, leader) = before_transaction();
+    assert_eq!(interruptions_after(&mut world, leader), 0);
+
+    let (mut world, leader) = in_transaction();
+    transaction(&mut world, leader).batches = 0;
+    world.done(leader, 1);
+    assert_eq!(interruptions_after(&mut world, leader), 0, "the transaction had ended");
 }
 
 #[test]

@@ -50,8 +50,10 @@ class Preparer:
             for_growth, for_freeing, being_freed = _DISK.unpack_from(request.data, end)
             disk = DiskRoom(for_growth, for_freeing, request.data[end + _DISK.size :].decode(), being_freed)
         full, draining = bool(flags & lib.RAFTIFY_PREPARE_FULL), bool(flags & lib.RAFTIFY_PREPARE_DRAINING)
-        version = request.version or 1
-        batch = PrepareBatch(proposals, time_us / 1e6, version, format, full, waiting, self._wake, draining, disk)
+        version, interrupted = request.version or 1, bool(flags & lib.RAFTIFY_PREPARE_INTERRUPTED)
+        batch = PrepareBatch(
+            proposals, time_us / 1e6, version, format, full, waiting, self._wake, draining, disk, interrupted
+        )
         verdicts: Sequence[Verdict]
         if (step := self._store.prepare_step) is None:
             assert self._store.quota is not None

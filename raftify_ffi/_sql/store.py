@@ -49,7 +49,7 @@ class SqliteStore:
         versions: Only for a cluster that still replicates statements: every version of Python's SQLite that has applied
             its commands, oldest first, as in `["3.40.1", "3.46.1"]`.
         write_timeout: How long the statements of one transaction may run.
-        idle_timeout: How long an interactive transaction may wait for its next statement.
+        idle_timeout: How long an interactive transaction may pause between statements while another writer waits.
         max_write_memory: How many bytes of memory SQLite may use for a write. A value or row may have a quarter
             of that. The default is at most half of `max_pool_memory`.
         max_write_bytes: How many bytes one transaction may write to disk.

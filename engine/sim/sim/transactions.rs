@@ -16,6 +16,8 @@ pub struct Transaction {
     pub batches: u64,
     /// Set by a scenario: the next command begins a transaction that does not end by itself.
     pub is_requested: bool,
+    /// The number of batches that have reported an interrupted transaction.
+    pub interruptions: u64,
 }
 
 impl Transaction {
@@ -39,6 +41,7 @@ impl Machine {
     pub fn transact(&mut self, batch: &PrepareBatch, rng: &mut Rng) -> Option<Vec<PrepareVerdict>> {
         let commands: Vec<u64> = batch.proposals.iter().map(|proposal| machine::decode(&proposal.data)).collect();
         let transaction = &mut self.transaction;
+        transaction.interruptions += u64::from(batch.interrupted);
         let Some(&first) = commands.first() else {
             transaction.batches = 0;
             return None;

@@ -58,7 +58,7 @@ RETRY_DELAY_S: Final = 0.02
 #: a cluster has one open transaction.
 HEARTBEAT_INTERVAL_S: Final = 0.05
 #: A heartbeat without a reply for this long may have gone to a silent leader.
-_SLOW_HEARTBEAT_S: Final = 0.5
+_SLOW_HEARTBEAT_S: Final = 0.25
 _LOGGED_ACTIONS: Final = (Action.COMMIT, Action.WRITE)
 
 #: The rollbacks and cancellations that are being sent, on any event loop.
@@ -180,7 +180,7 @@ class Attempt:
         self._gate.transactions.add(self)
         reply = await self._checked(Action.BEGIN, self._take_lock(options, limit, first))
         self._heartbeats = spawn("the heartbeat of an SQL transaction", self._send_heartbeats())
-        self._heartbeats.add_done_callback(lambda _: self.loss or self._leave_gate())
+        self._heartbeats.add_done_callback(lambda _: self._leave_gate() if self.loss is None else None)
         return reply
 
     async def write(self, command: bytes, limit: float | None) -> bytes:

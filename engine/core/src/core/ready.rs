@@ -112,8 +112,12 @@ impl Core {
     }
 
     /// Converts a raft message to its outgoing form and queues it. Snapshots are sent separately.
-    fn queue_message(&mut self, after_write: &mut Vec<Outbound>, message: Message) {
+    fn queue_message(&mut self, after_write: &mut Vec<Outbound>, mut message: Message) {
         let to = message.to;
+        if message.msg_type == MessageType::MsgHeartbeat as i32 {
+            // Raft neither sets nor reads this field of a heartbeat.
+            message.index = self.prepare.open_transaction_index(&self.consensus);
+        }
         if message.msg_type == MessageType::MsgSnapshot as i32 {
             self.snapshots.send_snapshot(&self.local, &mut self.consensus, &self.peers, &mut self.out, message);
         } else if message.msg_type == MessageType::MsgAppend as i32
@@ -141,6 +145,7 @@ impl Core {
         for entry in entries {
             if let Some(context) = Context::of(entry) {
                 self.log_time.observe(context.time_us, self.local.now);
+                self.prepare.note_entry(context.kind, entry.index);
                 called |= context.kind == EntryKind::RollCall && self.roll_calls.appended(entry);
                 if matches!(context.kind, EntryKind::SetVersion | EntryKind::Founding) {
                     self.program.note_named_version(&self.local, &self.peers, &mut self.out, entry);

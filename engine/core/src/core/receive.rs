@@ -91,6 +91,9 @@ impl Core {
             // in turn a term behind the other (found by seed 330254).
             return self.reject(MessageType::MsgRequestVoteResponse, from, self.consensus.term(), 0);
         }
+        if kind == MessageType::MsgHeartbeat as i32 && message.term >= self.consensus.term() {
+            self.prepare.note_open_transaction(message.index);
+        }
         if kind == MessageType::MsgReadIndex as i32 && self.consensus.answer_read_index(&message) {
             return;
         }

@@ -14,7 +14,7 @@
 //! Invariants:
 //! - At most one batch is prepared or uncommitted at a time.
 //! - Between the start of a round and its end, no entry is appended that changes the state or the session table.
-//! - Everything in [`PrepareStep`] belongs to one term of leadership.
+//! - Everything in [`PrepareStep`] belongs to one term of leadership, except `open_at` and `command_index`.
 
 mod fragments;
 pub(crate) mod held;
@@ -77,6 +77,12 @@ pub(crate) struct PrepareStep {
     dirty: bool,
     /// Whether the state machine has an open transaction (S36, transactions).
     in_transaction: bool,
+    /// While this node does not lead, the latest leader's last index if it had an open transaction, and otherwise 0.
+    open_at: u64,
+    /// The latest command that was appended to this node's log.
+    command_index: u64,
+    /// Whether an open transaction was lost, and the state machine has not been told yet.
+    interrupted: bool,
     /// Whether this leader is about to give up leadership, and so admits no new work.
     draining: bool,
     /// When to tell other nodes again that their forwards are still held.
@@ -117,6 +123,28 @@ impl PrepareStep {
         self.woken = true;
     }
 
+    /// Returns what a heartbeat says about the open transaction: the log's last index, or 0 if there is none. An index
+    /// stays meaningful if the heartbeat overtakes an append, or is overtaken by one (S36, transactions).
+    pub(crate) fn open_transaction_index(&self, consensus: &Consensus) -> u64 {
+        if self.in_transaction || self.interrupted {
+            consensus.last_index()
+        } else {
+            0
+        }
+    }
+
+    /// Records the [`Self::open_transaction_index`] in a leader's heartbeat.
+    pub(crate) fn note_open_transaction(&mut self, index: u64) {
+        self.open_at = index;
+    }
+
+    /// Records an appended entry. A command shows that the transaction that was open before it has ended.
+    pub(crate) fn note_entry(&mut self, kind: EntryKind, index: u64) {
+        if matches!(kind, EntryKind::Command | EntryKind::CommandInSession) {
+            self.command_index = index;
+        }
+    }
+
     /// Whether a change of leader now could roll back or repeat work that has begun.
     pub fn is_busy(&self, pipeline: &ApplyPipeline) -> bool {
         self.in_transaction
@@ -154,6 +182,7 @@ impl PrepareStep {
         if term == self.term {
             return false;
         }
+        let open_at = self.open_at.max(self.open_transaction_index(consensus));
         self.discard_round(pipeline, out);
         self.return_held(requests);
         let last = consensus.last_index();
@@ -163,6 +192,9 @@ impl PrepareStep {
             inherited: last,
             state_index: last,
             format_index: last,
+            open_at: if term == 0 { open_at } else { 0 },
+            command_index: self.command_index,
+            interrupted: term != 0 && open_at != 0 && self.command_index <= open_at,
             outbox,
             ..PrepareStep::default()
         };
@@ -256,7 +288,8 @@ impl PrepareStep {
         }
         self.held.wake();
         self.abandon_fragments();
-        (self.accepted, self.in_transaction) = (None, false);
+        self.accepted = None;
+        self.interrupted |= std::mem::take(&mut self.in_transaction);
         if std::mem::take(&mut self.dirty) {
             let id = pipeline.next_id();
             out.machine.push(MachineRequest::Prepare(PrepareBatch { id, ..PrepareBatch::default() }));

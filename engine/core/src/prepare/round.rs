@@ -155,6 +155,7 @@ impl PrepareStep {
             full,
             disk: local.disk.clone().filter(|_| local.config.prepare == PrepareMode::Always),
             draining: self.draining && self.in_transaction,
+            interrupted: std::mem::take(&mut self.interrupted),
             waiting: if continued.is_some() { 0 } else { self.held.waiting() },
         }));
     }

@@ -43,6 +43,9 @@ pub struct PrepareBatch {
     /// Whether the leader is about to give up leadership. Only the open transaction may continue, and other commands must
     /// wait (S36, transactions).
     pub draining: bool,
+    /// Whether a transaction was open when the leader changed or its work was discarded, so that its client may be about
+    /// to repeat it. Only the first batch afterwards says so. It is a hint, which can be wrong either way.
+    pub interrupted: bool,
     /// The number of older commands that got [`PrepareVerdict::Wait`], and are not in this batch.
     pub waiting: u64,
 }
