@@ -482,7 +482,7 @@ def check_serial_order(runs: list[Run], path: Path) -> None:
 
 @pytest.mark.parametrize("seed", range(2))
 async def test_transactions_stay_strictly_serializable_while_leaders_change(
-    raft_cluster: RaftClusters, tmp_path: Path, seed: int, failure: Failure
+    raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, failure: Failure
 ) -> None:
     """Even seeds have one writer, which must see no error. Odd ones have three, cancel some of their calls, and take the
     lock from idle transactions. The leader changes during calls and between them."""
@@ -498,6 +498,7 @@ async def test_transactions_stay_strictly_serializable_while_leaders_change(
     choices.shuffle(planned)
 
     async def change_leader(how: str) -> None:
+        monkeypatch.setattr(write_lock, "_RESERVATION_S", choices.choice([0.0, 0.2]))  # some replays come too late
         leader = await cluster.wait_for_leader()
         if how == "kill":
             await failure.fail(leader)
@@ -513,17 +514,17 @@ async def test_transactions_stay_strictly_serializable_while_leaders_change(
             with contextlib.suppress(RaftError):
                 await delayed.pop(0)()
 
-    async def may_change_leader() -> bool:
-        if not planned or not all(fault.done() for fault in faults) or choices.random() > 0.06:
+    async def may_change_leader(chance: float, short_waits: list[float]) -> bool:
+        if not planned or not all(fault.done() for fault in faults) or choices.random() > chance:
             return False
         faults.add(fault := asyncio.create_task(change_leader(planned.pop())))
         longest = 2 if failure.is_silent else TIMEOUT_S  # a silent leader returns only after the next commit
-        await asyncio.wait([fault], timeout=choices.choice([0, 0.001, 0.003, longest]))
+        await asyncio.wait([fault], timeout=choices.choice([*short_waits, longest]))
         return True
 
     async def between_calls() -> None:
         """Some pauses end before a replay begins, some during it, and some after it."""
-        if not await may_change_leader():
+        if not await may_change_leader(0.12, []):
             if writers == 1 or choices.random() > 0.08:
                 return
             for node in cluster.nodes:
@@ -533,7 +534,7 @@ async def test_transactions_stay_strictly_serializable_while_leaders_change(
 
     async def network(request: Request, send: Send) -> bytes:
         if request.number > 2:
-            await may_change_leader()
+            await may_change_leader(0.08, [0, 0.001, 0.003])
         if request.action is Action.RUN and choices.random() < 0.1:  # the request is delayed, or its reply is lost
             delayed.append(send)
             if choices.random() < 0.5:
