@@ -202,7 +202,7 @@ def test_six_django_writers_fail_at_most_one_request_in_twenty_kills(tmp_path: P
             writer.wait_for_line("writing", TIMEOUT_S)
         for _ in range(20):
             wanted = orders() + 12
-            eventually("the writers go on", lambda wanted=wanted: orders() >= wanted, TIMEOUT_S)
+            eventually("the writers continue", lambda wanted=wanted: orders() >= wanted, TIMEOUT_S)
             leader = eventually("there is a leader", lambda: client.status().leader_id)
             nodes[leader].kill()
             nodes[leader] = start(leader)
