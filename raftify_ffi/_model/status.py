@@ -192,7 +192,7 @@ class Status:
     #: How the node shares out its memory and disk. Empty if it is not running, or is too old to report that.
     shares: tuple[ShareStatus, ...] = ()
     #: A problem that the store reports, and that makes the cluster unhealthy. For SQL, it names a transaction that has
-    #: blocked other writers for longer than `write_timeout`.
+    #: blocked other writers for longer than `write_timeout`, or a write-ahead log that another process has pinned.
     store_alarm: str | None = None
 
     def to_dict(self) -> dict[str, Any]:

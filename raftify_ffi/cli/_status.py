@@ -277,7 +277,7 @@ class View:
             counted += f", {len(sound)} healthy"
         if (spare := len(sound) - majority) >= 0:
             counted += f", tolerates {spare} {'failure' if spare == 1 else 'failures'}"
-        wrong += [status["store_alarm"] for status in self.statuses if status.get("store_alarm")]
+        wrong += self._alarms()
         if self.is_full():
             wrong.append(self.quota_warning())
         expired, expiring = self.certificates()
@@ -293,7 +293,12 @@ class View:
     def judge(self) -> tuple[bool, str]:
         """Returns whether the cluster is healthy, and the sentence that says why."""
         healthy, summary, reasons = self.verdict()
-        return healthy, "; ".join([summary, *reasons[:1], *self.hints()])
+        # An alarm may be the cause of the first reason, as a pinned write-ahead log is for a full disk.
+        shown = dict.fromkeys([*reasons[:1], *self._alarms()[:1]])
+        return healthy, "; ".join([summary, *shown, *self.hints()])
+
+    def _alarms(self) -> list[str]:
+        return [status["store_alarm"] for status in self.statuses if status.get("store_alarm")]
 
     def _lacks_majority(self) -> bool:
         """Returns whether a cluster exists, and too few of its voters run with their data to elect a leader."""

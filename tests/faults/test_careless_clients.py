@@ -213,7 +213,7 @@ def pin_the_wal(cluster: SmallCluster, node_id: int, *, restart: bool) -> None:
         print(message)
         assert message and NAMES_A_WAY_OUT.search(message), message
         # A node learns the cause only once it has failed to truncate the WAL, which takes seconds after a restart.
-        cluster.wait("the cause to be named", lambda: "another process" in str(cluster.status(node_id).error))
+        cluster.wait("the cause to be named", lambda: "another process" in str(cluster.status(node_id).store_alarm))
 
     write_until_it_is_reported()
     if restart:
@@ -221,7 +221,7 @@ def pin_the_wal(cluster: SmallCluster, node_id: int, *, restart: bool) -> None:
         cluster.nodes.start(node_id)
         write_until_it_is_reported()
         code, report = cluster.health()
-        assert code == UNHEALTHY, report
+        assert code == UNHEALTHY and "another process" in report, report
     reader.kill()
 
 

@@ -108,14 +108,16 @@ async def until_paused(rooms: list[DiskRoom | None]) -> str:
 class Members:
     """Three nodes in this process, each with its own disk and the default quota of `serve --sql`."""
 
-    def __init__(self, disks: list[Path]) -> None:
+    def __init__(self, disks: list[Path], **options: Any) -> None:
+        self._options = options
         self.disks, self.addrs = dict(enumerate(disks, 1)), dict(enumerate(free_addrs(3), 1))
         self.nodes: dict[int, Raft[Any]] = {}
 
     async def start(self, node_id: int) -> None:
         disk = self.disks[node_id]
         config = quick_config(disk, state_quota=PLAN.state_quota, raft_config=STABLE_LEADER, hung_program=600)
-        node = Raft.build(node_id, self.addrs[node_id], SqliteStore(disk / "data.db"), config, self.addrs)
+        store = SqliteStore(disk / "data.db", **self._options)
+        node = Raft.build(node_id, self.addrs[node_id], store, config, self.addrs)
         self.nodes[node_id] = await node.__aenter__()
 
     async def stop(self, node_id: int) -> None:
@@ -186,6 +188,18 @@ async def test_applying_waits_for_a_snapshot_that_keeps_the_wal_full(tmp_path: P
         assert [chunk async for chunk in snapshot] and not writing.done() and wal_bytes(tmp_path) == size
         await snapshot.aclose()
         assert await writing == [[]] and wal_bytes(tmp_path) < MIB
+
+
+async def test_health_names_a_pinned_wal_while_the_follower_still_has_room(tmp_path: Path) -> None:
+    async with Members([tmp_path / name for name in "abc"], max_wal_bytes=MIB) as members:
+        await members.execute(insert(MIB))
+        await members.assert_equal()
+        with closing(sqlite3.connect(members.disks[members.followers[0]] / "data.db")) as other:
+            other.executescript("BEGIN; SELECT count(*) FROM t")
+            for _ in range(2):
+                await members.execute(REWRITE)
+            await until(members.health, lambda result: not result[0] and PINNED in result[1])
+        await until(members.health, lambda result: result[0] and PINNED not in result[1])
 
 
 @pytest.mark.deep

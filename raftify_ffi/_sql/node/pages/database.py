@@ -54,7 +54,9 @@ class PageDatabase(OpenDatabase):
         self.watchdog = Watchdog()
         self._on_connect, limits = settings.on_connect, settings.limits
         self._on_damage = partial(tell, asyncio.get_running_loop(), host.fail)
+        #: The texts of the store's parts, by part.
         self._notices: dict[str, str] = {}
+        self._alarms: dict[str, str] = {}
         self._writer = self._with_user_functions(file.database.writer())
         self.leader = PageLeader(file, self._writer, limits, self.watchdog, self._host_for("leader", host))
 
@@ -65,13 +67,16 @@ class PageDatabase(OpenDatabase):
         self._disk = DiskKeeper(file, settings.path, self._host_for("disk", host), self.queries.end_old_reads)
 
     def _host_for(self, part: str, host: Host) -> Host:
-        """Gives a part of the store its own share of the node's one notice."""
+        """Gives a part of the store its own share of the node's one notice and one alarm."""
 
-        def set_notice(text: str) -> None:
-            self._notices[part] = text
-            host.set_notice(". Also, ".join(filter(None, self._notices.values())))
+        def report(texts: dict[str, str], set_text: Callable[[str], None], text: str) -> None:
+            texts[part] = text
+            set_text(". Also, ".join(filter(None, texts.values())))
 
-        return host._replace(set_notice=set_notice)
+        return host._replace(
+            set_notice=partial(report, self._notices, host.set_notice),
+            set_alarm=partial(report, self._alarms, host.set_alarm),
+        )
 
     @classmethod
     async def open(

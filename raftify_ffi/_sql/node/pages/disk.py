@@ -142,6 +142,7 @@ class DiskKeeper:
         if notice != self._notice:
             self._notice = notice
             self._host.set_notice(notice)
+            self._host.set_alarm(notice and f"on {self._host.addr}, {notice}")
             if notice:
                 self._host.warn(notice)
 
