@@ -112,7 +112,7 @@ COUNTED_STATEMENTS = [
     *["INSERT INTO t VALUES (NULL, 1), ({n}, 2)"],
     *["INSERT INTO t VALUES ('no row id', 1)", "UPDATE missing SET v = 1", "DELETE FROM t WHERE id = ?"],
 ]
-#: Calls that can fail after they have changed some rows for good.
+#: Calls that keep some of their changes when they fail.
 PARTIAL_WRITES = [
     "execute('INSERT OR FAIL INTO t VALUES (NULL, 1), (NULL, 2), ({n}, 3)')",
     "execute('UPDATE OR FAIL t SET id = id + {n} WHERE id % 3 > 0')",
