@@ -136,7 +136,7 @@ class WatchIndex(Protocol):
 
 
 class Host(NamedTuple):
-    """What a store may use of its node. Only `state_quota` and `disk_status` may be called outside the node's loop."""
+    """What a store may use of its node. Only `warn`, `state_quota` and `disk_status` are thread-safe."""
 
     max_proposal_size: int = DEFAULT_MAX_PROPOSAL_BYTES
     #: Logs a warning.

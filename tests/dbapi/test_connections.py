@@ -279,7 +279,7 @@ def test_pragmas_for_a_local_file_are_harmless(db: dbapi.Connection) -> None:
     db.executescript("PRAGMA synchronous = OFF; PRAGMA temp_store = MEMORY")
     for pragma, row in [
         *[("synchronous", (0,)), ("temp_store", (2,)), ("page_size", (4096,)), ("wal_checkpoint(FULL)", (0, 0, 0))],
-        *[("journal_mode = DELETE", ("wal",)), ("locking_mode = EXCLUSIVE", ("normal",)), ("secure_delete = 1", (0,))],
+        *[("journal_mode = DELETE", ("wal",)), ("locking_mode = EXCLUSIVE", ("normal",)), ("secure_delete = 0", (1,))],
     ]:
         assert db.execute(f"PRAGMA {pragma}").fetchall() == [row]
     for pragma in ("ignore_check_constraints = ON", "max_page_count = 10"):

@@ -34,7 +34,8 @@ _FIXED: Final[dict[str, tuple[object, ...]]] = {
     "journal_mode": ("wal",),
     "locking_mode": ("normal",),
     "wal_checkpoint": (0, 0, 0),
-    **dict.fromkeys(("mmap_size", "secure_delete", "soft_heap_limit"), (0,)),
+    "secure_delete": (1,),
+    **dict.fromkeys(("mmap_size", "soft_heap_limit"), (0,)),
 }
 #: Pragmas that do nothing, and pragmas that SQLite lets you set only for a new file.
 _IGNORED: Final = ("auto_vacuum", "incremental_vacuum", "legacy_file_format", "optimize", "shrink_memory")

@@ -35,6 +35,7 @@ struct Committed {
     result: Vec<u8>,
     note: Vec<u8>,
     changed_pages: bool,
+    unerased_pages: usize,
 }
 
 /// The library's own statements.
@@ -160,7 +161,7 @@ impl Writer {
         })
     }
 
-    /// Returns `[entry, is_fragment, changed_pages]`.
+    /// Returns `[entry, is_fragment, changed_pages, unerased_pages]`.
     pub fn next_entry(&mut self) -> Result<Vec<u8>> {
         let Some(committed) = self.committed.take() else { return Err(Error::Discarded) };
         let (db, size) = (self.connection.db.connection(), self.connection.database.limits.fragment_bytes);
@@ -169,10 +170,10 @@ impl Writer {
             Piece::Fragment(entry) => (entry, true),
             Piece::Last(entry) => (entry, false),
         };
-        let changed_pages = committed.changed_pages;
+        let Committed { changed_pages, unerased_pages, .. } = committed;
         self.committed = is_fragment.then_some(committed);
-        let mut reply = Vec::with_capacity(entry.len() + 8);
-        reply.array(3).blob(&entry).boolean(is_fragment).boolean(changed_pages);
+        let mut reply = Vec::with_capacity(entry.len() + 16);
+        reply.array(4).blob(&entry).boolean(is_fragment).boolean(changed_pages).unsigned(unerased_pages as u64);
         Ok(reply)
     }
 
@@ -355,7 +356,7 @@ impl Writer {
     }
 
     fn first_entry(&mut self, result: Vec<u8>) -> Result<Vec<u8>> {
-        let pages = self.overlay.written_pages();
+        let (pages, unerased_pages) = self.overlay.finish_writing()?;
         let note = write_note(pages, &self.transaction.effects);
         let room = self.connection.database.limits.entry_bytes.saturating_sub(note.len() + ENTRY_OVERHEAD_BYTES);
         if result.len() > room {
@@ -364,7 +365,7 @@ impl Writer {
                 format!("the answer has more than {room} bytes; ask for less at a time, or raise max_proposal_size"),
             ));
         }
-        self.committed = Some(Committed { result, note, changed_pages: pages > 0 });
+        self.committed = Some(Committed { result, note, changed_pages: pages > 0, unerased_pages });
         self.next_entry()
     }
 }

@@ -15,6 +15,7 @@ mod failure;
 mod file;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod journal;
 mod locks;
 mod overlay;
 mod page;

@@ -4,10 +4,13 @@
 //! entries are not applied yet. A page that is in neither is the same before and after each of these entries, so it can
 //! be read from the file while they are applied.
 //!
+//! SQLite overwrites the pages that it frees with zeros (`secure_delete`). That must never make a write fail, so those
+//! pages stay outside `command` and its limits until the transaction has ended.
+//!
 //! Invariant: `round` is dropped only when its entries were applied or abandoned. A failed command never affects it,
 //! because the next entry must build on the last one that was produced.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::sync::atomic::Ordering;
 
@@ -96,9 +99,10 @@ impl Overlay {
         self.0.state().layers.failure.clone()
     }
 
-    /// Returns how many pages the command has committed or spilled.
-    pub fn written_pages(&self) -> usize {
-        self.0.state().layers.command.len()
+    /// Returns how many pages the command has written, and how many of the pages that it has freed keep their contents
+    /// for lack of disk space. Its transaction must have ended.
+    pub fn finish_writing(&self) -> Result<(usize, usize)> {
+        self.0.use_layers(|file, layers| layers.add_erased(file).map(|skipped| (layers.command.len(), skipped)))
     }
 
     /// Returns the size of the pages in use, as of the connection's last commit.
@@ -175,6 +179,8 @@ pub(super) struct Layers {
     /// The state after each entry in `round` that is not applied yet.
     pending: VecDeque<Version>,
     command: PageMap,
+    /// The pages that the running command has overwritten with zeros, and that are not in `command`.
+    erased: BTreeSet<u32>,
     /// The size of the database that the connection sees. A layer has every page that it has added.
     page_count: u32,
     counters: Counters,
@@ -198,6 +204,7 @@ impl Layers {
             round: PageMap::new(spill.clone()),
             pending: VecDeque::new(),
             command: PageMap::new(spill.clone()),
+            erased: BTreeSet::new(),
             page_count: 0,
             counters: Counters::default(),
             schema_cookie_at_begin: 0,
@@ -249,7 +256,7 @@ impl Layers {
     }
 
     fn undo(&mut self) {
-        if mem::replace(&mut self.command, self.round.next_layer()).len() > 0 {
+        if mem::replace(&mut self.command, self.round.next_layer()).len() + mem::take(&mut self.erased).len() > 0 {
             self.mark_stale();
         }
         self.encoded = None;
@@ -279,7 +286,7 @@ impl Layers {
     }
 
     /// Reads a page of that state, and returns its hash.
-    fn read_base(&self, file: &mut CommittedFile, number: u32, page: &mut Page) -> Result<u64> {
+    pub(super) fn read_base(&self, file: &mut CommittedFile, number: u32, page: &mut Page) -> Result<u64> {
         if number == LOCK_PAGE {
             page.fill(0);
         } else if !self.round.read(number, page)? {
@@ -289,13 +296,24 @@ impl Layers {
         Ok(page::hash(number, page))
     }
 
+    /// Returns whether these bytes are that state's page with this number.
+    pub(super) fn is_in_base(&self, file: &mut CommittedFile, number: u32, bytes: &[u8]) -> Result<bool> {
+        if bytes.len() != PAGE_BYTES || !(2..=self.page_count_at_begin).contains(&number) {
+            return Ok(false);
+        }
+        let mut page = ZEROS;
+        self.read_base(file, number, &mut page).map(|_| page == bytes)
+    }
+
     pub(super) fn page_count(&self) -> u32 {
         self.page_count
     }
 
     /// Reads a page as the connection sees it.
     pub(super) fn read(&self, file: &mut CommittedFile, number: u32, page: &mut Page) -> Result<()> {
-        if !self.command.read(number, page)? && !self.round.read(number, page)? {
+        if self.erased.contains(&number) {
+            page.fill(0);
+        } else if !self.command.read(number, page)? && !self.round.read(number, page)? {
             file.read(number, page)?;
         }
         if number == 1 {
@@ -304,7 +322,7 @@ impl Layers {
         Ok(())
     }
 
-    pub(super) fn write(&mut self, number: u32, page: &Page) -> Result<()> {
+    pub(super) fn write(&mut self, file: &mut CommittedFile, number: u32, page: &Page) -> Result<()> {
         if self.encoded.is_some() {
             return Err(Error::misuse("a command cannot write after its first entry"));
         }
@@ -312,8 +330,13 @@ impl Layers {
         if number == 1 {
             self.counters = Counters::read(page);
             self.command.write(1, &page::canonical(page))?;
+        } else if number != LOCK_PAGE && *page == ZEROS && !self.command.contains(number) {
+            self.erased.insert(number);
         } else if number != LOCK_PAGE {
-            self.command.write(number, page)?;
+            let is_rolled_back = self.erased.remove(&number) && self.is_in_base(file, number, page)?;
+            if !is_rolled_back {
+                self.command.write(number, page)?;
+            }
         }
         self.check_size(self.command.len() as u64 * PAGE_BYTES as u64)?;
         self.check_room(self.command.len() as u64).map(drop)
@@ -329,7 +352,10 @@ impl Layers {
         for number in (self.page_count..page_count).map(|before| before + 1).filter(|number| *number != LOCK_PAGE) {
             self.command.write_zeros(number);
         }
-        self.command.truncate(page_count);
+        if page_count < self.page_count {
+            self.command.truncate(page_count);
+            self.erased.retain(|number| *number <= page_count);
+        }
         self.page_count = page_count;
         Ok(())
     }
@@ -362,7 +388,39 @@ impl Layers {
         Ok(needed)
     }
 
-    fn start_encoding(&self, file: &mut CommittedFile, base: Version) -> Result<Encoded> {
+    /// Returns the disk space that a member needs for this many pages, and fails unless the disks have it.
+    fn require_room(&self, pages: usize) -> Result<u64> {
+        let needed = self.check_room(pages as u64)?;
+        self.spill.disk.require(needed.saturating_sub(self.command.spilled_bytes()), Purpose::Write)?;
+        Ok(needed)
+    }
+
+    /// Moves the erased pages into the command. If the disks have no room for them, this skips those that are leaves of
+    /// the freelist, and returns their number. The zeros of any other page are data.
+    fn add_erased(&mut self, file: &mut CommittedFile) -> Result<usize> {
+        let count = self.erased.len();
+        if count > 0 && self.require_room(self.command.len() + count).is_err() {
+            let mut page = ZEROS;
+            self.read(file, 1, &mut page)?;
+            let mut trunk = page::first_trunk(&page);
+            // The count ends the loop even if the list has a cycle.
+            for _ in 0..self.page_count {
+                if !(2..=self.page_count).contains(&trunk) {
+                    break;
+                }
+                self.read(file, trunk, &mut page)?;
+                let (next, leaves) = page::read_trunk(&page);
+                leaves.for_each(|leaf| _ = self.erased.remove(&leaf));
+                trunk = next;
+            }
+        }
+        let skipped = count - self.erased.len();
+        mem::take(&mut self.erased).into_iter().for_each(|number| self.command.write_zeros(number));
+        Ok(skipped)
+    }
+
+    fn start_encoding(&mut self, file: &mut CommittedFile, base: Version) -> Result<Encoded> {
+        self.add_erased(file)?;
         let mut page = ZEROS;
         self.read(file, 1, &mut page)?;
         if !page::is_supported(&page) || page::page_count(&page) != self.page_count {
@@ -375,8 +433,7 @@ impl Layers {
                 return Err(self.over_quota());
             }
         }
-        let (needed, spilled) = (self.check_room(self.command.len() as u64)?, self.command.spilled_bytes());
-        self.spill.disk.require(needed.saturating_sub(spilled), Purpose::Write)?;
+        let (needed, spilled) = (self.require_room(self.command.len())?, self.command.spilled_bytes());
         let frees_pages = spilled > 0 && self.spill.disk.is_tight(needed + spilled);
         let mut checksum = base.checksum;
         for number in (self.page_count..base.page_count).map(|before| before + 1) {

@@ -25,6 +25,7 @@ const JOURNAL_MODE: usize = 18;
 const PAYLOAD_FRACTIONS: usize = 21;
 const CHANGE_COUNTER: usize = 24;
 const PAGE_COUNT: usize = 28;
+const FIRST_TRUNK: usize = 32;
 const FREE_PAGES: usize = 36;
 const SCHEMA_COOKIE: usize = 40;
 const SCHEMA_FORMAT: usize = 44;
@@ -101,6 +102,17 @@ pub(super) fn page_count(first: &Page) -> u32 {
 /// Returns the size of the pages that are not on the freelist.
 pub(super) fn used_bytes(first: &Page) -> u64 {
     u64::from(page_count(first).saturating_sub(number(first, FREE_PAGES))) * PAGE_BYTES as u64
+}
+
+/// Returns the number of the freelist's first trunk page, or 0.
+pub(super) fn first_trunk(first: &Page) -> u32 {
+    number(first, FIRST_TRUNK)
+}
+
+/// Returns the number of the next trunk page or 0, and the leaves that this one lists. SQLite never reads a leaf.
+pub(super) fn read_trunk(trunk: &Page) -> (u32, impl Iterator<Item = u32> + '_) {
+    let leaves = trunk.as_chunks().0.iter().skip(2).take(number(trunk, 4) as usize);
+    (number(trunk, 0), leaves.map(|leaf| u32::from_be_bytes(*leaf)))
 }
 
 #[derive(Clone, Copy)]

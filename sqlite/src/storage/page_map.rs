@@ -68,6 +68,10 @@ impl PageMap {
         self.slots.range(number.checked_add(1)?..).next().map(|(number, _)| *number)
     }
 
+    pub(super) fn contains(&self, number: u32) -> bool {
+        self.slots.contains_key(&number)
+    }
+
     /// Returns whether the map has the page.
     pub(super) fn read(&self, number: u32, page: &mut Page) -> Result<bool> {
         match self.slots.get(&number) {

@@ -1,6 +1,6 @@
 //! The SQLite VFS through which the write connection sees the overlay.
 //!
-//! The connection uses a rollback journal. That journal and all temporary files are [`Scratch`] files, so the connection
+//! The connection uses a rollback journal. That journal and all temporary files use [`Scratch`] files, so the connection
 //! never opens a file by name, and needs neither locks nor syncs.
 
 use std::ffi::{c_char, c_int, c_void, CString};
@@ -11,6 +11,7 @@ use rusqlite::{ffi, Connection, OpenFlags};
 
 use super::database::Database;
 use super::error::{Error, ErrorKind, Result};
+use super::journal::Journal;
 use super::page::{Page, PAGE_BYTES, ZEROS};
 use super::scratch::Scratch;
 use super::{lock, locks};
@@ -43,7 +44,8 @@ pub(super) fn connect(database: &Database) -> Result<Connection> {
         lock(&slot.database).take_if(|other| other.path() == database.path());
     })?;
     // This reads the schema, which may be invalid until the user's functions are defined. `writable_schema` tolerates that.
-    let settings = "PRAGMA writable_schema = ON; PRAGMA synchronous = OFF; PRAGMA writable_schema = RESET";
+    let settings = "PRAGMA writable_schema = ON; PRAGMA synchronous = OFF; PRAGMA secure_delete = ON; \
+                    PRAGMA writable_schema = RESET";
     let configured = writer.execute_batch(settings);
     configured.map_err(|error| Error::new(ErrorKind::Storage, format!("the schema cannot be read: {error}")))?;
     Ok(writer)
@@ -74,8 +76,8 @@ fn register(slots: &mut Vec<&'static Slot>) -> Result<&'static Slot> {
 
 enum Content {
     Overlay(&'static Slot),
-    /// It has no limit of its own, because it holds one old page for each changed one.
-    Journal(Scratch),
+    /// It has no limit of its own, because it holds at most one old page for each changed one.
+    Journal(Journal),
     Temporary(Scratch),
 }
 
@@ -93,7 +95,7 @@ impl File {
             let was_connected = mem::replace(&mut database.state().layers.is_connected, true);
             (!was_connected).then_some(Content::Overlay(slot))?
         } else if flags & ffi::SQLITE_OPEN_MAIN_JOURNAL != 0 {
-            Content::Journal(scratch)
+            Content::Journal(Journal::new(scratch))
         } else {
             (flags & ffi::SQLITE_OPEN_WAL == 0).then_some(Content::Temporary(scratch))?
         };
@@ -105,7 +107,8 @@ impl File {
             Content::Overlay(_) => {
                 self.database.use_layers(|_, layers| Ok(u64::from(layers.page_count()) * PAGE_BYTES as u64))
             }
-            Content::Journal(scratch) | Content::Temporary(scratch) => Ok(scratch.len()),
+            Content::Journal(journal) => Ok(journal.len()),
+            Content::Temporary(scratch) => Ok(scratch.len()),
         }
     }
 
@@ -122,41 +125,40 @@ impl File {
                 buffer.copy_from_slice(page.get(start..start + buffer.len()).ok_or_else(not_a_page)?);
                 Ok(buffer.len())
             }),
-            Content::Journal(scratch) | Content::Temporary(scratch) => {
-                let length = scratch.len().saturating_sub(offset).min(buffer.len() as u64) as usize;
-                scratch.read(offset, buffer.get_mut(..length).unwrap_or_default())?;
-                Ok(length)
+            Content::Journal(journal) => {
+                let part = before_end(buffer, offset, journal.len());
+                journal.read(&self.database, offset, part).map(|()| part.len())
+            }
+            Content::Temporary(scratch) => {
+                let part = before_end(buffer, offset, scratch.len());
+                scratch.read(offset, part)?;
+                Ok(part.len())
             }
         }
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
-        if let Content::Overlay(_) = self.content {
-            let (Ok((number, 0)), Ok(page)) = (locate(offset), <&Page>::try_from(bytes)) else {
-                return Err(not_a_page());
-            };
-            return self.database.use_layers(|_, layers| layers.write(number, page));
+        match &mut self.content {
+            Content::Overlay(_) => {
+                let (Ok((number, 0)), Ok(page)) = (locate(offset), <&Page>::try_from(bytes)) else {
+                    return Err(not_a_page());
+                };
+                self.database.use_layers(|file, layers| layers.write(file, number, page))
+            }
+            Content::Journal(journal) => journal.write(&self.database, offset, bytes),
+            Content::Temporary(scratch) => change_temporary(&self.database, scratch, |it| it.write(offset, bytes)),
         }
-        self.change_scratch(|scratch| scratch.write(offset, bytes))
     }
 
     fn truncate(&mut self, len: u64) -> Result<()> {
-        if let Content::Overlay(_) = self.content {
-            let (next, 0) = locate(len)? else { return Err(not_a_page()) };
-            return self.database.use_layers(|_, layers| layers.resize(next - 1));
-        }
-        self.change_scratch(|scratch| scratch.set_len(len.min(scratch.len())))
-    }
-
-    fn change_scratch(&mut self, change: impl FnOnce(&mut Scratch) -> std::io::Result<()>) -> Result<()> {
         match &mut self.content {
-            Content::Overlay(_) => Ok(()),
-            Content::Journal(scratch) => Ok(change(scratch)?),
+            Content::Overlay(_) => {
+                let (next, 0) = locate(len)? else { return Err(not_a_page()) };
+                self.database.use_layers(|_, layers| layers.resize(next - 1))
+            }
+            Content::Journal(journal) => journal.truncate(len),
             Content::Temporary(scratch) => {
-                let old_len = scratch.len();
-                let changed = change(scratch);
-                self.database.state().layers.resize_temporary(old_len, scratch.len())?;
-                Ok(changed?)
+                change_temporary(&self.database, scratch, |it| it.set_len(len.min(it.len())))
             }
         }
     }
@@ -181,6 +183,24 @@ impl Drop for File {
             Content::Temporary(scratch) => drop(self.database.state().layers.resize_temporary(scratch.len(), 0)),
         }
     }
+}
+
+/// Returns the part of a buffer that a read at this offset fills, in a file of this length.
+fn before_end(buffer: &mut [u8], offset: u64, len: u64) -> &mut [u8] {
+    let length = len.saturating_sub(offset).min(buffer.len() as u64) as usize;
+    buffer.get_mut(..length).unwrap_or_default()
+}
+
+/// Changes a temporary file, and counts its new size against the command's limit.
+fn change_temporary(
+    database: &Database,
+    scratch: &mut Scratch,
+    change: impl FnOnce(&mut Scratch) -> std::io::Result<()>,
+) -> Result<()> {
+    let old_len = scratch.len();
+    let changed = change(scratch);
+    database.state().layers.resize_temporary(old_len, scratch.len())?;
+    Ok(changed?)
 }
 
 /// Returns the page that has this byte, and the byte's offset in it.

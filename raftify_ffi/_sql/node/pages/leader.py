@@ -24,7 +24,7 @@ from ..write_lock import BATCH_TIME_LIMIT_S, OpenTransaction, WriteLock
 from .disk import rounded_room
 from .file import PageFile
 from .library import WRITE_FAILURES, NeedsThread, Stopped
-from .native import Commit, Writer
+from .native import PAGE_BYTES, Commit, Writer
 from .room_wait import RoomWait
 
 T = TypeVar("T")
@@ -137,6 +137,11 @@ class PageLeader(WriteLock[OpenTransaction]):
         self._has_logged, self._has_fragments = True, commit.is_fragment
         if commit.is_fragment:
             self._room_wait.note_fragment()
+        elif commit.unerased_pages:
+            self._host.warn(
+                f"{format_size(commit.unerased_pages * PAGE_BYTES)} of deleted data were not erased, because the disks "
+                "are short of space. Backups contain that data until its pages are reused; run VACUUM to erase it"
+            )
         return Fragment(commit.entry) if commit.is_fragment else commit.entry
 
     def _next_entry(self) -> Verdict:

@@ -40,6 +40,8 @@ class Commit(NamedTuple):
     #: Whether `Writer.next_entry` has more.
     is_fragment: bool
     changed_pages: bool
+    #: How many of the pages that the transaction has freed keep their contents, because the disks are short.
+    unerased_pages: int = 0
 
 
 class Applied(NamedTuple):

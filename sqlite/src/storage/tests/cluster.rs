@@ -8,7 +8,7 @@ fn statement(random: &mut Random) -> String {
     let (table, key, seed) = (random.pick(&["a", "b", "c"]), random.below(300), random.below(1000));
     let (bytes, count) = (random.pick(&[0, 10, 200, 3000, 9000]), random.pick(&[1, 5, 60]));
     let series = format!("WITH RECURSIVE n(i) AS (SELECT {key} UNION ALL SELECT i + 1 FROM n LIMIT {count})");
-    match random.below(24) {
+    match random.below(25) {
         0..=2 => {
             let options = random.pick(&["", "WITHOUT ROWID"]);
             format!("CREATE TABLE {table} (id INTEGER PRIMARY KEY, n, data) {options}")
@@ -27,6 +27,7 @@ fn statement(random: &mut Random) -> String {
         20 => format!("DELETE FROM text WHERE text MATCH 'w{}'", seed % 5),
         21 => format!("SAVEPOINT s; UPDATE {table} SET data = noise(id, 5000) WHERE id < 99; ROLLBACK TO s; RELEASE s"),
         22 => format!("PRAGMA user_version = {seed}"),
+        23 => format!("SAVEPOINT s; DELETE FROM {table}; ROLLBACK TO s; RELEASE s"),
         _ => random.pick(&["PRAGMA incremental_vacuum(5)", "SELECT 1", "REINDEX"]).into(),
     }
 }
@@ -125,15 +126,18 @@ impl Cluster {
                 let max_bytes = if random.one_in(8) { 40_000 } else { NO_LIMIT };
                 node.overlay.begin(&node.writer, max_bytes).unwrap();
                 let sql = command(random);
+                if random.one_in(4) {
+                    node.overlay.limit_disk(1 << 19, true);
+                }
                 (sql.clone(), execute(&node.writer, &sql))
             };
-            if let Some(failure) = node.overlay.failure() {
-                assert_eq!(failure.kind(), ErrorKind::TooLarge, "{failure}");
+            if let Err(failure) = node.overlay.finish_writing() {
+                assert!(matches!(failure.kind(), ErrorKind::TooLarge | ErrorKind::DiskFull), "{failure}");
                 continue;
             }
             if random.one_in(8) {
                 // The command is abandoned, before or after its first fragment.
-                if random.one_in(2) && node.overlay.written_pages() > 0 {
+                if random.one_in(2) && node.overlay.finish_writing().unwrap().0 > 0 {
                     match node.overlay.next_entry(&node.writer, b"x", b"", 0).unwrap() {
                         Piece::Fragment(fragment) => accepted.push((fragment, None)),
                         Piece::Last(entry) => assert!(!outcome(&entry).unwrap().changed),

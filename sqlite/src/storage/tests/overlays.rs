@@ -125,6 +125,56 @@ fn pages_that_sqlite_never_writes_are_zeros_even_where_the_file_had_data() {
     contents(&node.reader);
 }
 
+/// Returns a node whose table `t` has about 250 pages, all with the text `secret`. The table `zeros` has pages of zeros.
+fn node_with_secrets(path: &Path) -> Node {
+    let node = Node::open(path);
+    node.writer.execute_batch("PRAGMA cache_size = 5").unwrap();
+    node.run(&fill(50, 1));
+    node.run("UPDATE t SET data = replace(hex(zeroblob(1700)), '0', 'secret')");
+    node.run("CREATE TABLE zeros (data); INSERT INTO zeros VALUES (noise(1, 9000))");
+    node
+}
+
+fn has_secret(node: &Node) -> bool {
+    pages(&node.database).windows(6).any(|bytes| bytes == b"secret")
+}
+
+#[test]
+fn freed_pages_are_erased_without_counting_against_the_limit_or_filling_the_journal() {
+    for sql in ["DROP TABLE t", "DELETE FROM t"] {
+        let (_directory, path) = new_path();
+        let node = node_with_secrets(&path);
+        let before = contents(&node.reader);
+        node.overlay.begin(&node.writer, 100_000).unwrap();
+        node.writer.execute_batch(&format!("BEGIN; SAVEPOINT s; {sql}; ROLLBACK TO s")).unwrap();
+        assert!(contents(&node.writer) == before);
+        node.writer.execute_batch(&format!("COMMIT; BEGIN; {sql}")).unwrap();
+        assert!(node.database.disk_usage().temporary_bytes < 200_000);
+        node.writer.execute_batch("COMMIT").unwrap();
+        assert_eq!(node.overlay.finish_writing().unwrap().1, 0);
+        node.apply(&node.entries(b"", 64 << 10)).unwrap();
+        assert!(!has_secret(&node));
+        contents(&node.reader);
+    }
+}
+
+#[test]
+fn on_a_short_disk_freed_pages_keep_their_contents_but_data_that_is_all_zeros_is_written() {
+    let (_directory, path) = new_path();
+    let node = node_with_secrets(&path);
+    node.overlay.begin(&node.writer, NO_LIMIT).unwrap();
+    node.overlay.limit_disk(200_000, true);
+    node.writer.execute_batch("BEGIN; UPDATE zeros SET data = zeroblob(9000); DROP TABLE t; COMMIT").unwrap();
+    assert!(node.overlay.finish_writing().unwrap().1 > 200);
+    node.apply(&node.entries(b"", 64 << 10)).unwrap();
+    assert!(has_secret(&node));
+    assert_eq!(number(&node.reader, "SELECT data = zeroblob(9000) FROM zeros"), 1);
+    node.run(&fill(20, 9000));
+    assert!(contents(&node.reader) == contents(&node.writer));
+    node.run("VACUUM");
+    assert!(!has_secret(&node));
+}
+
 #[test]
 #[ignore = "writes several gigabytes"]
 fn a_database_grows_and_shrinks_across_the_lock_page() {
