@@ -49,7 +49,7 @@ _CHANGEABLE: Final = (
 #: The settings that are implemented in Python, and unknown to the engine.
 _PYTHON_ONLY_SETTINGS: Final = ("on_apply_error", "replace_lost_voters", "shutdown_snapshot_timeout")
 #: The keys that exist only in the table `[serve]`, and the keys of its `sql_setting`.
-_SERVE_OPTIONS: Final = ("sql", "sql_setting", "on_connect", "http", "log_level", "log_format")
+_SERVE_OPTIONS: Final = ("sql", "sql_setting", "on_connect", "extension", "http", "log_level", "log_format")
 SQL_DURATIONS: Final = ("write_timeout", "idle_timeout")
 SQL_SIZES: Final = (
     "max_write_memory",

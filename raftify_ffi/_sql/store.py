@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, overload
 
@@ -27,6 +28,7 @@ from .node.limits import (
 )
 from .node.open_database import StoreSettings
 from .node.pages.database import PAGES_PREFIX
+from .node.pages.native import Connection
 from .node_store import SqlNodeStore
 
 #: The first SQLite release with generated columns, which are needed to evaluate the date functions.
@@ -46,6 +48,8 @@ class SqliteStore:
         path: This node's database file.
         on_connect: Called with each connection that the node opens, to define functions, aggregates and collations
             with the `create_*` methods of `sqlite3`. Use the same one on every node. They cannot be interrupted.
+        extensions: The paths of native SQLite extensions, which the node loads before `on_connect`. Use the same ones
+            on every node. An extension is trusted code, and must keep all its data in the database.
         versions: Only for a cluster that still replicates statements: every version of Python's SQLite that has applied
             its commands, oldest first, as in `["3.40.1", "3.46.1"]`.
         write_timeout: How long the statements of one transaction may run.
@@ -78,6 +82,7 @@ class SqliteStore:
         path: str | os.PathLike[str],
         *,
         on_connect: Callable[[Any], object] | None = None,
+        extensions: Sequence[str | os.PathLike[str]] = (),
         versions: Sequence[str] | None = None,
         write_timeout: Duration = 60.0,
         idle_timeout: Duration = 10.0,
@@ -122,6 +127,7 @@ class SqliteStore:
                 value=skip_schema_check,
             )
         self._on_connect, self._skip_schema_check = on_connect, skip_schema_check
+        self._extensions = _extension_paths(extensions)
         # After the switch to pages, the list has no effect, so it need not name a later SQLite.
         known = (*(versions or ()), *(() if sqlite in (versions or ()) else (sqlite,)))
         if len(set(known)) < len(known):
@@ -183,10 +189,29 @@ class SqliteStore:
 
     def __raftify_store__(self) -> SqlNodeStore:
         """Returns the interface through which a node calls this store."""
+        set_up = partial(_set_up, self._extensions, self._on_connect) if self._extensions else self._on_connect
         settings = StoreSettings(
-            self._path, self._limits, self._on_connect, self._sqlite, self._versions, self._skip_schema_check
+            self._path, self._limits, set_up, self._sqlite, self._versions, self._skip_schema_check
         )
         return SqlNodeStore(settings, self.query, self._set_node)
 
     def _set_node(self, node: SqlNodeStore | None) -> None:
         self._node = node
+
+
+def _extension_paths(given: object) -> tuple[str, ...]:
+    """Returns absolute paths, because the node opens connections after the working directory may have changed."""
+    if not isinstance(given, (list, tuple)) or not all(isinstance(one, (str, os.PathLike)) and one for one in given):
+        raise InvalidConfig(
+            f'extensions={given!r}: it must be a list of paths, such as ["/usr/local/lib/vec0.so"]',
+            field="extensions",
+            value=given,
+        )
+    return tuple(dict.fromkeys(os.path.abspath(expand_path("extensions", one)) for one in given))
+
+
+def _set_up(extensions: Sequence[str], on_connect: Callable[[Any], object] | None, connection: Connection) -> None:
+    for path in extensions:
+        connection.load_extension(path)
+    if on_connect is not None:
+        on_connect(connection)

@@ -105,6 +105,13 @@ def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple
     help="With --sql: a function that defines SQL functions, aggregates and collations on each connection.",
 )
 @_option(
+    "--extension",
+    "extensions",
+    multiple=True,
+    metavar="PATH",
+    help="With --sql: a native SQLite extension to load. It runs as trusted code in the node. Repeat it for each one.",
+)
+@_option(
     "--drain-timeout",
     type=Seconds(min=0),
     help="With --sql: how long a leader waits for the open transaction before it stops or transfers leadership.  [default: 5]",
@@ -138,6 +145,7 @@ def _serve(
     sql: bool,
     sql_settings: dict[str, Any],
     on_connect: str | None,
+    extensions: tuple[str, ...],
     drain_timeout: float | None,
     http: str | None,
     log_level: str,
@@ -165,6 +173,8 @@ def _serve(
 
     if sql_settings and not sql:
         raise click.UsageError("--sql-setting needs --sql")
+    if extensions and not sql:
+        raise click.UsageError("--extension needs --sql")
     if on_connect is not None:
         if not sql:
             raise click.UsageError("--on-connect needs --sql")
@@ -201,7 +211,7 @@ def _serve(
             config.state_quota = state_quota
         elif config.state_quota is None:
             config.state_quota = (plan.disk(database) if sql else plan.memory).state_quota
-        store: Any = kit.SqliteStore(database, **sql_settings) if sql else kit.SharedState()
+        store: Any = kit.SqliteStore(database, extensions=extensions, **sql_settings) if sql else kit.SharedState()
         unmap_large_buffers()
         # Unless mapped memory is limited, SQL's threads are faster with heaps of their own.
         if plan.memory.is_small and (not sql or mapped_limits()):

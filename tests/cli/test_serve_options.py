@@ -84,6 +84,19 @@ def test_the_command_line_precedes_the_environment_which_precedes_the_file(
     assert (parsed("--id=1")["node_id"], parsed("--sql")["sql"]) == (1, True)
 
 
+def test_serve_loads_each_extension_and_does_not_start_without_one(
+    capsys: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_serve, "unmap_large_buffers", lambda: None)
+    monkeypatch.setattr(_serve, "use_small_threads", lambda: None)
+    vec = pytest.importorskip("sqlite_vec").loadable_path()
+    options = ["serve", "--peers", f"1=127.0.0.1:{free_ports(1)[0]}", "--extension", vec, "--extension", "missing.so"]
+    assert execute(options) == 2
+    assert "--extension needs --sql" in capsys.readouterr().err
+    with pytest.raises(SystemExit, match=r"did not start: cannot load the SQLite extension /\S+/missing.so: "):
+        execute([*options, "--sql"])
+
+
 @pytest.mark.parametrize(
     ("text", "variable", "message"),
     [

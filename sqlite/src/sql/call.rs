@@ -21,6 +21,9 @@ const QUICK_TIME_LIMIT: Duration = Duration::from_millis(5);
 pub const QUICK_MAX_BYTES: usize = 256 << 10;
 /// A call with larger buffers may become a cursor, so it must wait its turn before it fills its first batch.
 const SMALL_BUFFER_BYTES: usize = 1 << 20;
+/// How much the memory of a connection with extensions may grow after its call was stopped. sqlite-vec
+/// reads vectors in chunks of up to 32 MiB by default.
+const EXTENSION_GRACE_BYTES: i64 = 40 << 20;
 /// The allocator reads the clock after this many bytes.
 const POLL_INTERVAL_BYTES: i64 = 64 << 10;
 
@@ -57,6 +60,9 @@ pub struct Call<'a> {
     deadline: Cell<Option<(Instant, Stop)>>,
     /// How many more bytes SQLite may allocate.
     pub memory_left: Cell<i64>,
+    pub has_extensions: Cell<bool>,
+    /// The value of `memory_left` at which the grace for extensions ends, once it has begun.
+    grace_floor: Cell<Option<i64>>,
     until_poll: Cell<i64>,
     pub meter: &'a Meter<'a>,
     is_pooled: bool,
@@ -114,6 +120,8 @@ impl<'a> Call<'a> {
             started: Instant::now(),
             deadline: Cell::new(None),
             memory_left: Cell::new(i64::MAX / 2),
+            has_extensions: Cell::new(false),
+            grace_floor: Cell::new(None),
             until_poll: Cell::new(POLL_INTERVAL_BYTES),
             meter,
             is_pooled,
@@ -191,6 +199,19 @@ impl<'a> Call<'a> {
 
     /// Returns whether SQLite may allocate this many more bytes.
     pub fn may_allocate(&self, bytes: i64) -> bool {
+        self.is_within_limits(bytes) || self.is_within_grace(bytes)
+    }
+
+    /// Extensions such as sqlite-vec can crash if an allocation fails. So a stopped call that may be running one gets
+    /// some more memory, until the progress handler ends its statement.
+    fn is_within_grace(&self, bytes: i64) -> bool {
+        let left = self.memory_left.get();
+        let floor = self.grace_floor.get().unwrap_or(left - EXTENSION_GRACE_BYTES);
+        self.grace_floor.set(Some(floor));
+        self.has_extensions.get() && left - bytes >= floor
+    }
+
+    fn is_within_limits(&self, bytes: i64) -> bool {
         if !self.is_limited.get() {
             return true;
         }

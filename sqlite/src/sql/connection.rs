@@ -9,6 +9,7 @@ use rusqlite::ffi;
 
 use super::call::{on_progress, Call};
 use super::error::{Error, Result};
+use super::extensions;
 use super::functions::{self, Definition};
 use super::msgpack::Encode;
 use super::plan::Plan;
@@ -86,6 +87,7 @@ pub struct Connection {
     pub memory_left: i64,
     /// The names of users' functions that are not deterministic.
     pub volatile: BTreeSet<String>,
+    pub has_extensions: bool,
     /// Declared last, so that the connection is closed before the file.
     pub database: Database,
 }
@@ -94,10 +96,10 @@ impl Connection {
     pub fn new(db: Db, database: Database, access: Access, memory_bytes: u64, value_bytes: u64) -> Result<Self> {
         db.set_limit(ffi::SQLITE_LIMIT_LENGTH, value_bytes);
         db.set_foreign_keys(true)?;
-        // SAFETY: the handle is live, and the callbacks need no data.
+        // SAFETY: the handle is live, and the modules live as long as it does.
         db.check(unsafe {
             ffi::sqlite3_progress_handler(db.handle(), PROGRESS_STEPS, Some(on_progress), ptr::null_mut());
-            ffi::sqlite3_set_authorizer(db.handle(), Some(authorize), ptr::null_mut())
+            ffi::sqlite3_set_authorizer(db.handle(), Some(authorize), ptr::from_ref(db.modules()).cast_mut().cast())
         })?;
         functions::define_regexp(&db)?;
         Ok(Connection {
@@ -111,6 +113,7 @@ impl Connection {
             recent_bytes: 0,
             memory_left: memory_bytes.min(1 << 60) as i64 + CACHE_BYTES,
             volatile: BTreeSet::new(),
+            has_extensions: false,
         })
     }
 
@@ -120,6 +123,14 @@ impl Connection {
             self.volatile.insert(definition.name.to_ascii_lowercase());
         }
         definition.register(&self.db)
+    }
+
+    pub fn load_extension(&mut self, path: &[u8]) -> Result<()> {
+        self.invalidate();
+        self.has_extensions = true;
+        extensions::load(&self.db, path)?;
+        self.volatile.extend(extensions::volatile_functions(&self.db)?);
+        Ok(())
     }
 
     /// Frees what can be read or prepared again. A transaction and a cursor continue.
@@ -162,7 +173,7 @@ impl Connection {
         call.access.set(Some(self.access));
         let result = body();
         call.access.set(None);
-        result
+        result.map_err(|error| extensions::with_advice(&self.db, error))
     }
 
     /// Adds the cursor's next batch to `rows`, and passes its statement to `describe`. The cursor ends with an error or

@@ -105,7 +105,10 @@ impl Slot {
         body: impl FnOnce(&mut Exclusive, &Call<'_>) -> Reply,
     ) -> Reply {
         let (call, mut object) = (Call::new(&self.interrupted, options, callback, meter), self.lock()?);
-        let limit = object.connection().map(|connection| call.memory_left.set(connection.memory_left));
+        let limit = object.connection().map(|connection| {
+            call.memory_left.set(connection.memory_left);
+            call.has_extensions.set(connection.has_extensions);
+        });
         let reply = call.enter(|| body(&mut object, &call));
         if let Some(connection) = limit.and(object.connection()) {
             connection.memory_left = call.memory_left.get();

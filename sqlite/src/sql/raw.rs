@@ -10,6 +10,7 @@ use rusqlite::ffi;
 
 use super::error::{Error, Result};
 use super::msgpack::Value;
+use super::rules::Modules;
 use super::syntax::skip_blanks;
 
 /// A message can quote a value of any size, and is copied several times on its way to the client.
@@ -71,6 +72,8 @@ pub struct Db(Arc<Owner>);
 struct Owner {
     handle: *mut ffi::sqlite3,
     connection: rusqlite::Connection,
+    /// Declared last, because the connection's authorizer uses it.
+    modules: Modules,
 }
 
 // SAFETY: SQLite lets any thread use a connection and its statements, one thread at a time. All of them belong to one
@@ -92,7 +95,7 @@ macro_rules! getters {
 impl Db {
     pub fn new(connection: rusqlite::Connection) -> Self {
         // SAFETY: the handle is used only while the connection is open, and never to close it.
-        Db(Arc::new(Owner { handle: unsafe { connection.handle() }, connection }))
+        Db(Arc::new(Owner { handle: unsafe { connection.handle() }, connection, modules: Modules::default() }))
     }
 
     pub fn connection(&self) -> &rusqlite::Connection {
@@ -101,6 +104,10 @@ impl Db {
 
     pub fn handle(&self) -> *mut ffi::sqlite3 {
         self.0.handle
+    }
+
+    pub fn modules(&self) -> &Modules {
+        &self.0.modules
     }
 
     getters! {

@@ -251,6 +251,7 @@ fn on_reader(reader: &mut Reader, call: &Call<'_>, name: &str, request: &mut Dec
 fn on_connection(connection: &mut Connection, name: &str, request: &mut Decoder<'_>) -> Result<Vec<u8>> {
     match name {
         "in_transaction" => Ok(encoded(|out| out.boolean(connection.db.in_transaction()))),
+        "load_extension" => connection.load_extension(request.blob()?).map(|()| nothing()),
         "define" => {
             let definition = Definition {
                 kind: request.text()?,

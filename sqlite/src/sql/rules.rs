@@ -1,6 +1,7 @@
 //! The authorizer. SQLite calls it when it prepares a statement, for everything that the statement and its triggers
 //! would access. It rejects what could harm the node or the file, and what would outlast a call on a shared connection.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ffi::{c_char, c_int, c_void};
 
@@ -8,10 +9,14 @@ use rusqlite::ffi;
 
 use super::call::with_current;
 use super::error::Error;
+use super::extensions::LOAD_ADVICE;
 use super::raw::lossy;
 
-/// The modules of virtual tables that keep their state in the database.
-pub const MODULES: [&str; 6] = ["fts3", "fts4", "fts5", "fts5vocab", "rtree", "rtree_i32"];
+/// The modules of virtual tables that a connection's extensions have added, in lower case.
+pub type Modules = RefCell<BTreeSet<String>>;
+
+/// SQLite's own modules that keep their state in the database.
+const MODULES: [&str; 6] = ["fts3", "fts4", "fts5", "fts5vocab", "rtree", "rtree_i32"];
 /// The pragmas that last until the transaction ends.
 pub const SETTING_PRAGMAS: [&str; 3] = ["defer_foreign_keys", "legacy_alter_table", "recursive_triggers"];
 const STORED_PRAGMAS: [&str; 2] = ["application_id", "user_version"];
@@ -87,8 +92,20 @@ struct Action<'a> {
     is_temporary: bool,
 }
 
+/// Returns the reason to reject virtual tables with this module, whose name is in lower case.
+pub fn check_module(added: &Modules, module: &str) -> Result<(), String> {
+    let added = added.borrow();
+    let allowed: Vec<_> = MODULES.into_iter().chain(added.iter().map(String::as_str)).collect();
+    allowed.contains(&module).then_some(()).ok_or_else(|| {
+        format!(
+            "virtual tables that use {module} are not supported; use one of {}, or {LOAD_ADVICE}",
+            allowed.join(", ")
+        )
+    })
+}
+
 /// Returns `SQLITE_OK`, `SQLITE_IGNORE`, or the reason to reject the action.
-fn decide(access: Access, is_script: bool, action: &Action<'_>) -> Result<c_int, String> {
+fn decide(access: Access, is_script: bool, modules: &Modules, action: &Action<'_>) -> Result<c_int, String> {
     let (name, is_write) = (action.name, access == Access::Write);
     let detail_is = |wanted: &str| action.detail.is_some_and(|detail| detail.eq_ignore_ascii_case(wanted));
     Err(match action.code {
@@ -107,14 +124,15 @@ fn decide(access: Access, is_script: bool, action: &Action<'_>) -> Result<c_int,
         ffi::SQLITE_READ | ffi::SQLITE_INSERT | ffi::SQLITE_UPDATE | ffi::SQLITE_DELETE if name == "sqlite_dbpage" => {
             "sqlite_dbpage is not supported, because it bypasses the checks of the file format".into()
         }
-        ffi::SQLITE_CREATE_VTABLE if !MODULES.into_iter().any(detail_is) => format!(
-            "virtual tables that use {} are not supported; use one of {}",
-            action.detail.unwrap_or_default().to_ascii_lowercase(),
-            MODULES.join(", ")
-        ),
-        ffi::SQLITE_FUNCTION if detail_is("fts3_tokenizer") || detail_is("load_extension") => {
-            format!("{}() is not supported, because it runs native code on the node", action.detail.unwrap_or_default())
+        ffi::SQLITE_CREATE_VTABLE => {
+            let module = action.detail.unwrap_or_default().to_ascii_lowercase();
+            return check_module(modules, &module).map(|()| ffi::SQLITE_OK);
         }
+        ffi::SQLITE_FUNCTION if detail_is("fts3_tokenizer") || detail_is("load_extension") => format!(
+            "{}() is not supported, because it runs native code on the node; an operator can load extensions with \
+             `serve --sql --extension`",
+            action.detail.unwrap_or_default()
+        ),
         ffi::SQLITE_FUNCTION if !is_write && detail_is("optimize") => "optimize() is not allowed in a query".into(),
         _ => return Ok(ffi::SQLITE_OK),
     })
@@ -165,8 +183,10 @@ fn record(effects: &mut Effects, action: &Action<'_>) {
     }
 }
 
+/// # Safety
+/// `modules` points to the connection's [`Modules`], and the other arguments are SQLite's.
 pub unsafe extern "C" fn authorize(
-    _: *mut c_void,
+    modules: *mut c_void,
     code: c_int,
     first: *const c_char,
     second: *const c_char,
@@ -180,7 +200,9 @@ pub unsafe extern "C" fn authorize(
         let name = first.unwrap_or_default().to_ascii_lowercase();
         let is_temporary = database.is_some_and(|database| !database.eq_ignore_ascii_case("main"));
         let action = Action { code, name: &name, detail: second.as_deref(), is_temporary };
-        match decide(access, call.is_script.get(), &action) {
+        // SAFETY: guaranteed by the caller.
+        let modules = unsafe { &*modules.cast::<Modules>() };
+        match decide(access, call.is_script.get(), modules, &action) {
             Ok(verdict) => {
                 record(&mut call.effects.borrow_mut(), &action);
                 verdict

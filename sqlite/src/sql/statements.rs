@@ -8,7 +8,7 @@ use super::flags::PREVENTS_BATCHING;
 use super::msgpack::{Decoder, Encode, Value};
 use super::prepared::{Prepared, Rows};
 use super::raw::Db;
-use super::rules::{Effects, MODULES};
+use super::rules::{check_module, Effects};
 use super::syntax::{DumpStatement, Kind, CREATE_SEQUENCES};
 
 const MAX_RESULT_BYTES: usize = 16 << 20;
@@ -140,9 +140,7 @@ impl Statements<'_> {
             DumpStatement::Skipped => Ok(()),
             DumpStatement::Sequences => write_schema(db, self.call, CREATE_SEQUENCES, &[]),
             DumpStatement::VirtualTable { name, module, sql } => {
-                if !MODULES.contains(&module.as_str()) {
-                    return Err(Error::not_supported(format!("the module of virtual table {name} is not supported")));
-                }
+                check_module(db.modules(), &module).map_err(Error::not_supported)?;
                 // SQLite skips this check for a writable schema. The table could hide `sqlite_dbpage` on every node.
                 if name.to_ascii_lowercase().starts_with("sqlite_") {
                     return Err(Error::operational(format!("object name reserved for internal use: {name}")));

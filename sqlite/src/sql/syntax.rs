@@ -134,6 +134,12 @@ pub fn unquoted(name: &str) -> String {
     }
 }
 
+/// Returns the module of a `CREATE VIRTUAL TABLE` statement, in lower case.
+pub fn module_of(sql: &str) -> String {
+    let module = Tokens(sql).skip_while(|token| !token.eq_ignore_ascii_case("USING")).nth(1);
+    unquoted(module.unwrap_or_default()).to_ascii_lowercase()
+}
+
 /// A statement of a dump that cannot run as it is.
 pub enum DumpStatement {
     /// It concerns the table in which earlier releases kept their applied index, or samples for the query planner. Only
@@ -169,8 +175,6 @@ impl DumpStatement {
         (tokens.skip_over(",") && tokens.string()? == name && tokens.skip_over(",0,")).then_some(())?;
         let sql = tokens.string().filter(|sql| sql.starts_with("CREATE VIRTUAL TABLE "))?;
         (tokens.skip_over(")") && tokens.next().is_none()).then_some(())?;
-        let module = Tokens(&sql).skip_while(|token| !token.eq_ignore_ascii_case("USING")).nth(1);
-        let module = unquoted(module.unwrap_or_default()).to_ascii_lowercase();
-        Some(DumpStatement::VirtualTable { name, module, sql })
+        Some(DumpStatement::VirtualTable { name, module: module_of(&sql), sql })
     }
 }

@@ -25,6 +25,7 @@ pub fn initialize() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         crate::sql::install_allocator();
+        crate::sql::install_loader();
         system::install();
     });
 }

@@ -1,4 +1,4 @@
-"""User-defined functions, aggregates and collations, which the bundled SQLite calls back."""
+"""User-defined functions, aggregates and collations, which the bundled SQLite calls back, and native extensions."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import abc
 import contextlib
 import itertools
 import operator
+import os
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable, Iterator
@@ -14,7 +15,7 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from ...._errors import Refused
+from ...._errors import InvalidConfig, Refused
 from ...._ffi.library import ffi
 from ...format import Parameters, Rows
 from ...syntax import is_write
@@ -96,6 +97,18 @@ class UserFunctions(abc.ABC):
     def create_collation(self, name: str, callable: Callable[[str, str], int] | None) -> None:
         """Defines a collation, from a function that returns a negative number, zero or a positive number."""
         self._define("collation", name, 2, callable)
+
+    def load_extension(self, path: str | os.PathLike[str]) -> None:
+        """Loads a native extension from a shared library, whose suffix may be omitted."""
+        try:
+            self._run("load_extension", os.fsencode(os.path.abspath(path)))
+        except Refused as error:
+            raise InvalidConfig(
+                f"cannot load the SQLite extension {os.fspath(path)}: {error}; pass the path of an extension that was "
+                "built for this system",
+                field="extensions",
+                value=path,
+            ) from None
 
     def _define(
         self, kind: str, name: str, count: int, target: Callable[..., Any] | None, deterministic: bool = False
