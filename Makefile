@@ -138,6 +138,7 @@ lock: $(TOOLS) ## maintain: lock the dependencies of the tests and of the docume
 		--output-file tests/integrations/build-constraints.txt
 	$(COMPILE) tests/integrations/applications.in $(UPGRADE) --universal --generate-hashes \
 		--output-file tests/integrations/applications.txt
+	$(COMPILE) tests/integrations/wagtail.in $(UPGRADE) --universal --generate-hashes --output-file tests/integrations/wagtail.txt
 
 # $(call install_locked,BIN,FILE). pip is upgraded first: the one bundled with Python 3.10 or 3.11 takes three times as long.
 install_locked = sed -n '/^pip==/,/[^\\]$$/p' $(2) >$(1)/../pip.txt; \
@@ -290,6 +291,7 @@ test-integrations: $(INSTALLED) ## deep: run the integrated frameworks' own test
 	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations kombu
 	$(BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations celery
 	$(BIN)/python tests/integrations/web_suites.py $(CARGO_TARGET_DIR)/integrations
+	$(BIN)/python tests/integrations/wagtail_suite.py $(CARGO_TARGET_DIR)/integrations
 	$(BIN)/pytest -q tests/integrations/test_applications.py
 
 .PHONY: test-raftify-py
@@ -456,4 +458,4 @@ deep-languages: $(INSTALLED) ## deep: the examples in C, C++, Go, Java and JavaS
 deep-upgrades: $(INSTALLED) test-older test-upstream test-raftify-py ## deep: rolling upgrades from every release, the SQL engine of 0.2.0, and interoperation with raftify and raftify-py
 	$(PYTEST) -m statements
 
-deep-integrations: test-integrations ## deep: the test suites of SQLAlchemy, Celery, kombu, APScheduler, Django and limits
+deep-integrations: test-integrations ## deep: the test suites of SQLAlchemy, Celery, kombu, APScheduler, Django, Wagtail and limits
