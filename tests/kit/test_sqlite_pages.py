@@ -26,6 +26,7 @@ from raftify_ffi import (
     MembershipError,
     QuotaExceeded,
     Raft,
+    RaftConfig,
     RaftError,
     RaftServiceClient,
     Refused,
@@ -456,7 +457,9 @@ async def test_a_node_without_the_copy_of_the_switch_cannot_be_recovered(
                 return take(store)
 
             monkeypatch.setattr(SqlNodeStore, "snapshot", snapshot_after_replication)
-            await stuck.start()  # it is behind, so it does not become the leader, whose file is copied
+            # The leader's file is the one that is copied, so this node must never start an election.
+            monkeypatch.setitem(cluster._settings, "raft_config", RaftConfig(election_tick=10_000, heartbeat_tick=2))
+            await stuck.start()
             await until(lambda: has_switched(complete.raft))
             await SqliteStore.on(complete.raft).execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)
             index = complete.raft.status.applied_index
