@@ -20,8 +20,8 @@ class _Runner:
         self.requests: SimpleQueue = SimpleQueue()
         self.replies: SimpleQueue = SimpleQueue()
 
-    def run(self, what: str, work):
-        self.requests.put(work)
+    def run(self, what: str, work, *, must_finish: bool = False):
+        self.requests.put((lambda shared: asyncio.shield(work(shared))) if must_finish else work)
         result, error = self.replies.get()
         if error is not None:
             raise error
