@@ -80,6 +80,33 @@ async def test_a_full_cluster_names_its_nodes_and_still_deletes_and_backs_up(
         await files.set("again", os.urandom(VALUE_BYTES))
 
 
+async def test_a_follower_without_room_for_the_snapshot_catches_up_once_data_is_deleted(
+    tmp_path: Path, small_disks: Callable[[int], Path]
+) -> None:
+    class Sized(KeyValue):
+        def state_size(self) -> int:
+            return sum(map(len, self.data.values()))
+
+        def frees_space(self, command: bytes) -> bool:
+            return False
+
+    peers, disk = dict(enumerate(free_addrs(3), start=1)), small_disks(8)
+
+    def node(node_id: int) -> Raft[KeyValue]:
+        return node_on(disk if node_id == 3 else tmp_path, node_id, peers, Sized(), trailing_entries=0)
+
+    async with node(1) as one, node(2):
+        async with node(3) as three:
+            await one.transfer_leader(1, timeout=TIMEOUT_S)
+            await three.read(timeout=TIMEOUT_S)
+        await one.propose(b"key=" + b"x" * (10 << 20), timeout=TIMEOUT_S)
+        await one.snapshot()
+        async with node(3) as three:
+            await until(lambda: "the leader's snapshot needs" in str(three.status.error))
+            await one.propose(b"key=small", timeout=TIMEOUT_S)
+            await until(lambda: health(one), lambda result: result[0])
+
+
 @pytest.mark.parametrize("log_engine", ["segment", pytest.param("lmdb", marks=pytest.mark.deep)])
 async def test_a_follower_on_a_full_disk_pauses_restarts_and_catches_up(
     tmp_path: Path, small_disk: Path, log_engine: str, caplog: pytest.LogCaptureFixture

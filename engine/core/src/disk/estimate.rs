@@ -5,6 +5,9 @@ use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::types::disk::{DiskUsage, Reserve, Room};
 
+/// A state must shrink by a quarter, and by at least this much, before a member that waits is worth a new snapshot.
+const MIN_SHRINK_BYTES: u64 = 1 << 20;
+
 /// The state of this node's own snapshots.
 #[derive(Clone, Copy)]
 pub(crate) struct SnapshotWork {
@@ -91,13 +94,15 @@ pub(super) struct Excess {
     snapshot_index: u64,
     /// The reported size when the snapshot in progress began.
     size_at_begin: Option<u64>,
+    /// The larger of the reported sizes when the last snapshot began and ended. The first may lag behind the state.
+    size_at_snapshot: u64,
     /// Whether `bytes` is from a restored snapshot. Later commands may have changed the size before it was compared.
     is_rough: bool,
 }
 
 impl Excess {
     pub fn observe(&mut self, consensus: &Consensus, pipeline: &ApplyPipeline, is_snapshotting: bool) {
-        let Some(size) = pipeline.state_size.filter(|_| !pipeline.is_durable()) else { return };
+        let Some(size) = pipeline.state_size else { return };
         if is_snapshotting {
             self.size_at_begin.get_or_insert(size);
             return;
@@ -105,9 +110,16 @@ impl Excess {
         let own = self.size_at_begin.take();
         let is_new = |index| index != self.snapshot_index && index <= pipeline.applied_index() && !pipeline.restoring();
         if let Some(meta) = consensus.snapshot().filter(|meta| is_new(meta.index)) {
-            self.bytes = meta.state_size().saturating_sub(own.unwrap_or(size));
+            self.size_at_snapshot = size.max(own.unwrap_or(0));
+            self.bytes = if pipeline.is_durable() { 0 } else { meta.state_size().saturating_sub(own.unwrap_or(size)) };
             (self.snapshot_index, self.is_rough) = (meta.index, own.is_none() && self.bytes > 0);
         }
+    }
+
+    /// Whether a new snapshot may be much smaller than the last one.
+    pub fn may_have_shrunk(&self, pipeline: &ApplyPipeline) -> bool {
+        let lost = pipeline.state_size.map_or(0, |size| self.size_at_snapshot.saturating_sub(size));
+        self.is_rough || lost >= (self.size_at_snapshot / 4).max(MIN_SHRINK_BYTES)
     }
 }
 
@@ -137,7 +149,8 @@ fn next_snapshot(
 }
 
 impl Estimate {
-    /// `has_ended` means that a snapshot has ended since the measurement.
+    /// `has_ended` means that a snapshot has ended since the measurement, and `is_awaited` that a member has no room for
+    /// the last one.
     pub fn new(
         local: &Local,
         consensus: &Consensus,
@@ -145,7 +158,7 @@ impl Estimate {
         usage: &DiskUsage,
         unmeasured: Backlog,
         work: SnapshotWork,
-        (has_ended, excess): (bool, Excess),
+        (has_ended, is_awaited, excess): (bool, bool, Excess),
     ) -> Self {
         let reserve = Reserve::new(local.config.disk_reserve, usage.size);
         let (log, snapshot_index) = (consensus.log(), consensus.snapshot_index());
@@ -184,8 +197,9 @@ impl Estimate {
         let prevents_rewrite = work.log_bytes >= reserve.below_commands().max(1)
             && (now.for_growth..=now.for_growth.saturating_add(work.log_bytes)).contains(&rewrite);
         let is_in_doubt = is_low && excess.is_rough;
-        let is_due =
-            work.may_begin && !is_writing && !is_postponed && fits && (fills_room || prevents_rewrite || is_in_doubt);
+        let is_useful =
+            fills_room || prevents_rewrite || is_in_doubt || (is_awaited && excess.may_have_shrunk(pipeline));
+        let is_due = work.may_begin && !is_writing && !is_postponed && fits && is_useful;
 
         let replaced = consensus.snapshot().map_or(0, |meta| meta.size).saturating_add(work.log_bytes);
         let free = match is_writing || is_due {

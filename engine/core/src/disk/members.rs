@@ -61,6 +61,12 @@ impl Members {
         self.soon
     }
 
+    /// Whether a member that lacks room can only catch up from a snapshot.
+    pub fn awaits_snapshot(&self, consensus: &Consensus) -> bool {
+        let is_beyond_log = |report: &DiskReport| report.last_index.saturating_add(1) < consensus.log().first();
+        self.reports.values().any(|(report, _)| report.is_blocked && is_beyond_log(report))
+    }
+
     pub fn unfit_successors(&self) -> Option<&[NodeId]> {
         self.unfit_successors.as_deref()
     }

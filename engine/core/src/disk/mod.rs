@@ -208,7 +208,8 @@ impl Disk {
         let unmeasured = self.measured.backlog.plus(self.accepted_since(self.measured.accepted));
         let has_ended = self.measured.snapshots != self.snapshots_ended;
         self.excess.observe(consensus, pipeline, work.is_running);
-        self.own = Estimate::new(local, consensus, pipeline, &usage, unmeasured, work, (has_ended, self.excess));
+        let last_snapshot = (has_ended, self.members.awaits_snapshot(consensus), self.excess);
+        self.own = Estimate::new(local, consensus, pipeline, &usage, unmeasured, work, last_snapshot);
         self.unfit_since = self.own.advice.no_room.as_ref().map(|_| self.unfit_since.unwrap_or(local.now));
         self.own.advice.is_lasting = self.unfit_since.is_some_and(|at| local.now.saturating_sub(at) >= FREEING_US);
         if self.own.is_freeing {
