@@ -7,6 +7,7 @@ import inspect
 import shutil
 import sqlite3
 import subprocess
+import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
@@ -33,6 +34,7 @@ from raftify_ffi._sql.format import (
     write_request,
     write_session_query,
 )
+from raftify_ffi._sql.node.pages import database
 from raftify_ffi._sql.node.pages import leader as page_leader
 from raftify_ffi.cli._status import assess
 from raftify_ffi.kit import SqliteStore
@@ -188,6 +190,25 @@ async def test_applying_waits_for_a_snapshot_that_keeps_the_wal_full(tmp_path: P
         assert [chunk async for chunk in snapshot] and not writing.done() and wal_bytes(tmp_path) == size
         await snapshot.aclose()
         assert await writing == [[]] and wal_bytes(tmp_path) < MIB
+
+
+async def test_a_cancelled_open_releases_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    databases, may_return = [], threading.Event()
+
+    def open_slowly(*arguments: Any, open_database: Any = database.Database) -> Any:
+        databases.append(open_database(*arguments))
+        may_return.wait(TIMEOUT_S)
+        return databases[-1]
+
+    monkeypatch.setattr(database, "Database", open_slowly)
+    opening = asyncio.create_task(Alone(tmp_path / "data.db").methods.open())
+    await until(lambda: databases)
+    opening.cancel()
+    may_return.set()
+    with pytest.raises(asyncio.CancelledError):
+        await opening
+    async with opened(tmp_path / "data.db") as db:
+        assert await db.run(CREATE) == [[]]
 
 
 async def test_health_names_a_pinned_wal_while_the_follower_still_has_room(tmp_path: Path) -> None:

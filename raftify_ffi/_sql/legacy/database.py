@@ -9,6 +9,7 @@ from functools import partial
 from ..._model.digests import StateDigest
 from ..._model.store_interface import Apply, Batch, Host
 from ..._util.threads import in_thread, tell
+from ..node.files import open_in_thread
 from ..node.limits import WriteLimits
 from ..node.open_database import OpenDatabase, StoreSettings
 from ..node.queries import Queries
@@ -43,7 +44,7 @@ class StatementDatabase(OpenDatabase):
             remove_copies(settings.path)
             return file
 
-        return cls(await in_thread(open_file), settings.limits, watches, host)
+        return cls(await open_in_thread(open_file), settings.limits, watches, host)
 
     @property
     def applied_index(self) -> int:

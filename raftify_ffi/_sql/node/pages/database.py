@@ -21,7 +21,7 @@ from ...._model.store_requests import ENTRY
 from ...._replicated.formats import PREPARED_SQL_FORMAT
 from ...._util.threads import in_thread, tell
 from ...errors import NOT_PREPARED
-from ..files import closing_on_error
+from ..files import closing_on_error, open_in_thread
 from ..limits import Watchdog, WriteLimits
 from ..open_database import OpenDatabase, StoreSettings
 from ..queries import Queries
@@ -90,7 +90,7 @@ class PageDatabase(OpenDatabase):
         """`convert` turns a statement-based file into pages."""
         path, max_entry_bytes = settings.path, host.max_proposal_size
         fragment_bytes = min(_FRAGMENT_BYTES, max_entry_bytes // 2)
-        database = await in_thread(
+        database = await open_in_thread(
             partial(Database, path, settings.limits, fragment_bytes, max_entry_bytes, reserve_bytes)
         )
         with closing_on_error(database):
