@@ -276,9 +276,11 @@ class Applier:
                 raise
         else:
             try:
-                await self.snapshots.restore(request)
+                is_restored = await self.snapshots.restore(request)
             except BaseException as error:
                 self._machine_failed(request.request, request.at, "restore", error)
+            if not is_restored:
+                raise MachineStopped
             self._measure_state()
             self._replies.restore_done(request.request)
 

@@ -10,6 +10,7 @@ import time
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
 from typing import Any, Final
 
+from .._errors import Closed
 from .._ffi.library import call, ffi, lib
 from .._ffi.pointer import Pointer
 from .._model.store import contiguous_bytes
@@ -115,6 +116,8 @@ class Reader:
     def __init__(self, node: Pointer, request: int) -> None:
         self._node = node
         self._request = request
+        #: Whether a read has failed because the node is stopping.
+        self.is_closed = False
         self._offset = 0
         self._buffer = ffi.new("uint8_t[]", CHUNK_BYTES)
 
@@ -122,7 +125,11 @@ class Reader:
         return self
 
     def __next__(self) -> bytes:
-        count = _read_at(self._node, self._request, self._offset, self._buffer)
+        try:
+            count = _read_at(self._node, self._request, self._offset, self._buffer)
+        except Closed:
+            self.is_closed = True
+            raise
         if count == 0:
             raise StopIteration
         self._offset += count

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import traceback
 
-from .._errors import RaftError
+from .._errors import Closed, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.pointer import Pointer
 from .._model.store_interface import Store
@@ -77,18 +77,24 @@ class Snapshotter:
             self._log.error(text, request.at, reason, exc_info=error, extra={"index": request.at})
         self._replies.snapshot_done(request.request, error)
 
-    async def restore(self, request: RestoreRequest) -> None:
-        """Replaces the store's state. Exceptions from the store propagate."""
+    async def restore(self, request: RestoreRequest) -> bool:
+        """Replaces the store's state. Returns False if the node has stopped meanwhile. The store's own errors propagate."""
+        reader = snapshot_io.Reader(self._node, request.request)
         try:
             with self._notice.during_pause(), reserve():
-                await self._scheduler.call(self._store.restore_chunks, snapshot_io.Reader(self._node, request.request))
+                await self._scheduler.call(self._store.restore_chunks, reader)
                 self._store.reached(request.at)
         except MemoryError as error:
             traceback.clear_frames(error.__traceback__)  # they hold the partly restored state
             raise MemoryError(
                 "the snapshot does not fit in the memory of this process; raise its memory limit and restart the node"
             ) from error
+        except Closed:
+            if not reader.is_closed:
+                raise
+            return False
         release_free_memory()
+        return True
 
     def stop(self) -> None:
         """Cancels the snapshot writes in progress."""

@@ -148,8 +148,10 @@ class Reads(KeyValue):
 
 
 async def test_a_node_that_ends_while_its_store_restores_does_not_blame_the_store(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # A node that is stopping closes its files first, and still accepts replies for a moment.
+    monkeypatch.setattr("raftify_ffi._apply.replies.Replies.machine_failed", lambda *_: True)
     async with one_node(tmp_path, KeyValue()) as raft:
         await raft.propose(b"a=1")
         await raft.snapshot()
