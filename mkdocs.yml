@@ -8,74 +8,56 @@ nav:
   - Start:
       - index.md
       - tutorial.md
-  - Guides:
-      - Replicated classes:
-          - guides/objects.md
-          - guides/types.md
-          - guides/parts.md
-          - guides/alarms.md
-          - guides/tables.md
-          - guides/snapshots.md
-          - guides/versions.md
-          - guides/changing-commands.md
-      - Byte-level stores:
-          - guides/stores.md
-          - guides/store-examples.md
-          - guides/stores-on-disk.md
-          - guides/store-versions.md
-      - SQL:
-          - guides/sqlite.md
-          - guides/sql-transactions.md
-          - guides/sql-shell.md
-          - guides/sqlalchemy.md
-          - guides/sql-functions.md
-          - guides/sql-limits.md
-      - Clients, tests and migration:
-          - guides/clients.md
-          - guides/testing-your-store.md
-          - guides/coming-from.md
-          - guides/raftify-py.md
-  - Kit:
+      - guides/coming-from.md
+      - guides/raftify-py.md
+  - Replicate a class:
+      - guides/objects.md
+      - guides/types.md
+      - guides/parts.md
+      - guides/tables.md
+      - guides/versions.md
+      - guides/clients.md
+      - operations/web-servers.md
+      - guides/testing-your-store.md
+      - guides/stores.md
+  - Coordinate processes:
       - kit/kit.md
       - kit/locks.md
       - kit/queues.md
-      - kit/queue-options.md
-      - kit/queue-admin.md
       - kit/timers.md
       - kit/dicts.md
-      - kit/watches.md
-      - kit/caches.md
       - kit/rate-limits.md
       - kit/channels.md
-      - kit/embedding.md
-  - Integrations:
-      - integrations/celery.md
-      - integrations/celery-tasks.md
-      - integrations/celery-beat.md
-      - integrations/apscheduler.md
+  - Use SQL:
+      - guides/sqlite.md
+      - guides/sql-shell.md
+      - guides/sqlalchemy.md
+      - guides/sql-transactions.md
+      - guides/sql-functions.md
+      - guides/sql-limits.md
+  - Connect a framework:
       - integrations/django-database.md
       - integrations/django.md
+      - integrations/celery.md
+      - integrations/apscheduler.md
       - integrations/limits.md
-  - Operations:
+  - Run in production:
       - Deploy:
           - operations/deploy.md
-          - operations/web-servers.md
           - operations/containers.md
           - operations/custom-image.md
           - operations/tls.md
       - Monitor:
-          - operations/operating.md
           - operations/monitoring.md
           - operations/metrics.md
-          - operations/troubleshooting.md
       - Maintain:
           - operations/upgrading.md
           - operations/membership.md
           - operations/failover.md
           - operations/memory.md
           - operations/quota.md
-          - operations/prefix-quotas.md
-          - operations/headroom.md
+      - Recover:
+          - operations/troubleshooting.md
           - operations/recovery.md
           - operations/verify.md
   - Reference:

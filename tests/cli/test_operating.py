@@ -35,7 +35,8 @@ from raftify_ffi.cli._watch import History, look_later
 
 PAGE = {
     block.directive: block.text
-    for block in blocks_of("operations", "operating.md", "metrics.md", "membership.md", "upgrading.md")
+    for block in blocks_of("operations", "monitoring.md", "metrics.md", "membership.md", "upgrading.md")
+    if block.directive
 }
 PATIENCE = 60.0
 

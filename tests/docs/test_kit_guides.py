@@ -83,7 +83,7 @@ def inside(program: str, parts: list[Block]) -> str:
 
 
 def test_three_commands_start_what_the_overview_says(tmp_path: Path, failure: Failure) -> None:
-    guide = of("kit.md", "embedding.md")
+    guide = of("kit.md")
     assert guide.keys() == {"three nodes", "save"}
     ports = dict(zip(("7001", "7002", "7003"), map(str, free_ports(3))))
 
@@ -121,10 +121,10 @@ def test_the_guides_to_channels_and_rate_limits_do_what_they_say(service: Servic
 
 
 def test_the_guides_to_caches_and_prefix_quotas_do_what_they_say(service: Service) -> None:
-    (block,) = of("caches.md")["save"]
+    _, block = of("dicts.md")["save"]
     with service.start("pages.py", block.text) as program:
         program.wait_for_line("cached: /blog /contact", PATIENCE)
-    (block,) = blocks_of("operations", "prefix-quotas.md")
+    (block,) = (block for block in blocks_of("operations", "quota.md") if block.directive)
     *_, listing = map(service.type, block.text.splitlines())
     assert "shop" in listing
 
@@ -164,7 +164,7 @@ except Refused as error:
 
 
 def test_the_guide_to_queues_does_what_it_says(service: Service) -> None:
-    guide = of("queues.md", "queue-options.md", "queue-admin.md", "timers.md")
+    guide = of("queues.md", "timers.md")
     assert guide.keys() == {"save", "in a program", "beside totals.py", "run beside the service"}
     program, totals = guide["save"]
     with service.start("mail.py", program.text) as worker:
@@ -193,9 +193,9 @@ def test_the_guide_to_queues_does_what_it_says(service: Service) -> None:
 
 
 def test_the_guide_to_dicts_does_what_it_says(service: Service) -> None:
-    guide = of("dicts.md", "watches.md")
+    guide = of("dicts.md")
     assert guide.keys() == {"save", "in a program", "follow", "run beside the service"}
-    (program,) = guide["save"]
+    program, _ = guide["save"]
     with service.start("theme.py", program.text) as first:
         first.wait_for_line("blue {'colour': 'blue', 'offer': {'price': 5}}", PATIENCE)
         first.wait_for_line("1", PATIENCE)

@@ -1,4 +1,4 @@
-"""The state machines of docs/guides/store*.md, as written: each alone with a clock of the test, and in a
+"""The state machines of docs/guides/stores.md, as written: each alone with a clock of the test, and in a
 node that is killed and comes back."""
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftify_ffi.testing import RaftClusters
 # The guide's store keeps its connection for the life of the process, which Python 3.13 and later warn about.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 
-GUIDE = blocks_of("guides", "stores.md", "store-examples.md", "stores-on-disk.md", "store-versions.md")
+GUIDE = blocks_of("guides", "stores.md")
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def saved(tmp_path: Path) -> dict[str, ModuleType]:
         word, _, name = block.directive.partition(" ")
         if word == "save":
             modules[name] = module_of(tmp_path / name, block.text)
-    assert list(modules) == ["dictionary.py", "locks.py", "jobs.py", "disk_store.py", "stock.py"]
+    assert list(modules) == ["dictionary.py", "disk_store.py", "stock.py", "locks.py", "jobs.py"]
     return modules
 
 

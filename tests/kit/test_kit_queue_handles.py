@@ -1,4 +1,4 @@
-"""Batches, groups of queues, TTLs, listings and typed jobs, on a real node (docs/kit/queue-options.md)."""
+"""Batches, groups of queues, TTLs, listings and typed jobs, on a real node (docs/kit/queues.md)."""
 
 import asyncio
 import gc

@@ -1,4 +1,4 @@
-"""Alarms of state machines: they ring once, never early, on every node alike (docs/guides/alarms.md)."""
+"""Alarms of state machines: they ring once, never early, on every node alike (docs/guides/objects.md)."""
 
 import asyncio
 import time
