@@ -125,7 +125,7 @@ NEWEST_PYTHON := 3.14
 UV ?= $(BIN)/uv
 UPGRADE ?= --upgrade
 COMPILE = $(UV) pip compile --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock"
-RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits sqlalchemy testing tls toml,--extra $(extra)) pyproject.toml
+RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits s3 sqlalchemy testing tls toml,--extra $(extra)) pyproject.toml
 
 # The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
 lock: $(TOOLS) ## maintain: lock the dependencies of the tests and of the documentation site, with hashes (UPGRADE= keeps the current versions)
@@ -415,11 +415,11 @@ LANGUAGES := tests/examples/test_examples.py
 PACKAGING := tests/release
 UPGRADES := $(wildcard tests/compat/test_older_release*.py) tests/compat/test_raftify_py_clients.py
 
-# The tests of deploy/ use these programs. Without micromamba, put them on the PATH yourself.
+# The tests of deploy/ and of archives in S3 use these programs. Without micromamba, put them on the PATH yourself.
 DEPLOY_TOOLS := $(CARGO_TARGET_DIR)/deploy-tools
 $(DEPLOY_TOOLS):
 	! command -v micromamba >/dev/null || micromamba create --quiet --yes --prefix $@ --override-channels --channel conda-forge \
-		docker-compose kubernetes-client
+		docker-compose kubernetes-client minio-server
 
 deep-slow: export PATH := $(BIN):$(PATH):$(DEPLOY_TOOLS)/bin
 deep-slow: $(INSTALLED) $(DEPLOY_TOOLS) ## deep: the tests that take too long for `make test`

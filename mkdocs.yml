@@ -87,6 +87,7 @@ nav:
       - internals/disk-format.md
       - internals/objects-format.md
       - internals/sql-pages.md
+      - internals/archive.md
 
 # `mkdocs build --strict` fails on each of these warnings.
 validation:

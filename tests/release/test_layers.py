@@ -27,6 +27,7 @@ LAYERS = [
     ["_sql"],
     ["kit"],
     ["_monitor"],
+    ["_archive"],
     ["_run"],
     ["contrib", "dbapi", "testing"],
     ["cli", "compat", "demo"],

@@ -1,0 +1,113 @@
+"""The keys of an archive's objects. They are its only index, so each has the facts that a reader needs to choose it."""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+#: The top folder, which is named after the version of the layout.
+ROOT: Final = "v1"
+
+_PERIOD: Final = re.compile(rf"{ROOT}/([0-9a-z-]+)_([0-9a-z-]+)/(\d{{20}})-([a-z]+)", re.ASCII)
+_BASE: Final = re.compile(r".*/base/(\d{20})-(\d+)-([0-9a-f]{8})-(\d+)\.[0-9a-f]{8}", re.ASCII)
+_CHUNK: Final = re.compile(r".*/log/\d{12}/\d{4}/(\d{20})-(\d+)-(\d+)-(\d+)\.[0-9a-f]{8}", re.ASCII)
+_MARK: Final = re.compile(r".*/mark/(\d{20})-(\d+)\.[0-9a-f]{8}", re.ASCII)
+
+
+@dataclass(frozen=True, order=True)
+class Period:
+    """A folder with an unbroken part of one cluster's log, and the base backups that belong to it."""
+
+    #: The index after which its log began. Retention may have deleted the oldest part since.
+    start: int
+    #: The incarnation of the first cluster in the line of restores that led to this one.
+    origin: str
+    #: The cluster's incarnation. Periods with the same one form a history.
+    incarnation: str
+    #: Why it does not continue an earlier period: `start`, `gap` or `repair`.
+    reason: str
+
+    @property
+    def folder(self) -> str:
+        return f"{ROOT}/{self.origin}_{self.incarnation}/{self.start:020}-{self.reason}"
+
+    @classmethod
+    def parse(cls, folder: str) -> Period | None:
+        found = _PERIOD.fullmatch(folder)
+        return cls(int(found[3]), found[1], found[2], found[4]) if found else None
+
+    def base_stem(self, index: int, time_us: int, code: str, size: int) -> str:
+        return f"{self.folder}/base/{index:020}-{time_us}-{code_digest(code)}-{size}"
+
+    def chunk_stem(self, first: int, last: int, time_us: int, size: int) -> str:
+        return f"{self.log_position(last)}-{first}-{time_us}-{size}"
+
+    def mark_stem(self, index: int, time_us: int) -> str:
+        return f"{self.folder}/mark/{index:020}-{time_us}"
+
+    def log_position(self, last: int) -> str:
+        """Returns how the key of a chunk that ends at this index begins. No folder gets more than 10,000 indexes."""
+        digits = f"{last:020}"
+        return f"{self.folder}/log/{digits[:12]}/{digits[12:16]}/{digits}"
+
+
+@dataclass(frozen=True, order=True)
+class Base:
+    """A backup with everything up to `index`, which is the entry of `time_us`."""
+
+    index: int
+    time_us: int
+    #: The `code_digest` of the cluster's code.
+    code: str
+    size: int
+    key: str
+
+    @classmethod
+    def parse(cls, key: str) -> Base | None:
+        found = _BASE.fullmatch(key)
+        return cls(int(found[1]), int(found[2]), found[3], int(found[4]), key) if found else None
+
+
+@dataclass(frozen=True, order=True)
+class Chunk:
+    """The entries from `first` to `last`. `time_us` is the time of the last one."""
+
+    last: int
+    first: int
+    time_us: int
+    size: int
+    key: str
+
+    @classmethod
+    def parse(cls, key: str) -> Chunk | None:
+        found = _CHUNK.fullmatch(key)
+        return cls(int(found[1]), int(found[2]), int(found[3]), int(found[4]), key) if found else None
+
+
+@dataclass(frozen=True, order=True)
+class Mark:
+    """An empty object which states that nothing after `index` had been committed at `time_us`."""
+
+    index: int
+    time_us: int
+    key: str
+
+    @classmethod
+    def parse(cls, key: str) -> Mark | None:
+        found = _MARK.fullmatch(key)
+        return cls(int(found[1]), int(found[2]), key) if found else None
+
+
+def code_digest(code: str) -> str:
+    return f"{zlib.crc32(code.encode()):08x}"
+
+
+def key_of(stem: str, pieces: Iterable[bytes]) -> str:
+    """Returns the key of an object: its stem, and a checksum of both the stem and the content."""
+    checksum = zlib.crc32(stem.encode())
+    for piece in pieces:
+        checksum = zlib.crc32(piece, checksum)
+    return f"{stem}.{checksum:08x}"
