@@ -86,13 +86,16 @@ class Catalog:
             elif chunk.last > after and (beyond is None or chunk.first < beyond.first):
                 beyond = chunk  # a longer chunk of another archiver may still fill the hole
         if beyond is not None or after < through:
-            last = through if beyond is None else beyond.first - 1
-            raise CorruptData(
-                f"{self.destination.name}: the entries {after + 1} to {last} are missing, and so is the object "
-                f"{period.log_position(last)}-*; put it back, or restore to index {after} or earlier",
-                path=self.destination.name,
-                index=after + 1,
-            )
+            raise self.missing(period, after + 1, through if beyond is None else beyond.first - 1)
+
+    def missing(self, period: Period, first: int, last: int) -> CorruptData:
+        """Returns the error for a hole in a period's log."""
+        return CorruptData(
+            f"{self.destination.name}: the entries {first} to {last} are missing, and so is the object "
+            f"{period.log_position(last)}-*; put it back, or restore to index {first - 1} or earlier",
+            path=self.destination.name,
+            index=first,
+        )
 
     def extent(self, period: Period) -> Extent:
         """Lists only the chunks after the newest base. So it does not notice older objects that are missing."""
