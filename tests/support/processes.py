@@ -84,6 +84,9 @@ class Process:
     def interrupt(self, signal_number: int) -> None:
         self._process.send_signal(signal_number)
 
+    def is_running(self) -> bool:
+        return self._process.poll() is None
+
     def wait(self, timeout: float) -> int:
         return self._process.wait(timeout)
 
