@@ -104,11 +104,11 @@ class Catalog:
         last, until_us = (bases[-1].index, bases[-1].time_us) if bases else (period.start, 0)
         reached, log_bytes = last, 0
         for chunk in self.chunks(period, last):
-            last, until_us, log_bytes = chunk.last, chunk.time_us, log_bytes + chunk.size
+            last, until_us, log_bytes = chunk.last, max(until_us, chunk.time_us), log_bytes + chunk.size
             if chunk.first <= reached + 1:
                 reached = last
-        if marks and marks[-1].index >= last:
-            last, until_us = marks[-1].index, max(until_us, marks[-1].time_us)
+        if marks:
+            last, until_us = max(last, marks[-1].index), max(until_us, marks[-1].time_us)
         return Extent(period, bases, last, until_us, log_bytes, reached < last)
 
     def read_chunk(self, chunk: Chunk) -> bytes:

@@ -56,7 +56,7 @@ class Period:
 
 @dataclass(frozen=True, order=True)
 class Base:
-    """A backup with everything up to `index`, which is the entry of `time_us`."""
+    """A backup with everything up to `index`, which is the state at `time_us`."""
 
     index: int
     time_us: int
@@ -73,7 +73,7 @@ class Base:
 
 @dataclass(frozen=True, order=True)
 class Chunk:
-    """The entries from `first` to `last`. `time_us` is the time of the last one."""
+    """The entries from `first` to `last`. `time_us` is the newest time among them, or 0 if none has a time."""
 
     last: int
     first: int

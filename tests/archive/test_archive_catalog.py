@@ -49,7 +49,7 @@ def test_periods_are_ordered_across_histories_and_other_files_are_ignored(catalo
         catalog.periods()
 
 
-def test_a_mark_extends_a_period_only_until_a_later_entry_arrives(catalog):
+def test_a_period_ends_at_its_newest_mark_or_entry(catalog):
     fill(catalog, bases=[12], chunks=[(11, 20)], marks=[(20, 2500), (20, 99_000)])
     assert catalog.extent(PERIOD).until_us == 99_000
     fill(catalog, chunks=[(21, 10_001)])
