@@ -130,6 +130,8 @@ class Limits:
         self._state, self._size = state, size
         self.eviction = Eviction(self.of, state.evictable)
         self.make_room = self.eviction.make_room
+        #: Called with a prefix, its new quota, and the index of the latest change to any of them.
+        self.on_quota_change: Callable[[str, int | None, int], None] = lambda prefix, quota, index: None
         #: The prefixes whose quotas were read last, their `changed_at`, and those quotas by `Limit.start`.
         self._read_from: Prefixes | None = None
         self._changed_at = 0
@@ -152,7 +154,9 @@ class Limits:
         if prefixes is not self._read_from or changed_at != self._changed_at:
             self._read_from, self._changed_at, ledger = prefixes, changed_at, self._state.ledger
             limits = prefixes.quotas.limits if prefixes else {}
-            self._quotas = {f"{prefix}:": quota for prefix, quota in limits.items()}
+            before, self._quotas = self._quotas, {f"{prefix}:": quota for prefix, quota in limits.items()}
+            for start in sorted({start for start, _ in before.items() ^ self._quotas.items()}):
+                self.on_quota_change(start[:-1], self._quotas.get(start), changed_at)
             ledger.by_prefix = {start: size for start, size in ledger.by_prefix.items() if start in self._quotas}
             self._rooms, ledger.changed = {}, set(ledger.by_prefix)
         return self._quotas

@@ -15,7 +15,9 @@ from .._telemetry.metrics import Disk
 from .overview import MAX_NAMED_ROWS, Overview, shown_name
 
 
-def frame(status: Status, disk: Disk | None, overview: Overview | None, is_ready: bool, now: float) -> dict[str, Any]:
+def frame(
+    status: Status, disk: Disk | None, overview: Overview | None, is_ready: bool, now: float, *, is_sql: bool = False
+) -> dict[str, Any]:
     """Returns the page's data. `overview` is None if the state could not be read in time."""
     notices = _notices(status, overview, now)
     return {
@@ -34,6 +36,7 @@ def frame(status: Status, disk: Disk | None, overview: Overview | None, is_ready
         "warnings": [text for text, is_alarm in notices if text and not is_alarm],
         "members": _members(status),
         "kit": None if overview is None else _kit(overview),
+        "sql": {share.name: {"used": share.used, "limit": share.limit} for share in status.shares} if is_sql else None,
     }
 
 

@@ -1,4 +1,4 @@
-"""The metrics of queues, locks, timers and prefixes. The number of series is bounded, however many names there are."""
+"""The metrics of the kit. The number of series is bounded, however many names there are."""
 
 from __future__ import annotations
 
@@ -15,6 +15,9 @@ def kit_metrics(node_id: int, overview: Overview, now: float) -> str:
     if "locks" in overview:
         for who in ("holders", "waiters"):
             page.gauge(f"lock_{who}", f"Number of {who} of all leases.", overview["locks"].totals[who])
+    if "caches" in overview:
+        evicted = [("", label("reason", reason), overview["caches"].totals[reason]) for reason in ("max_size", "quota")]
+        page.add("cache_evicted_keys_total", "counter", "Number of keys evicted from caches, by reason.", evicted)
     if "prefixes" in overview:
         _add_prefixes(page, overview["prefixes"])
     return page.text()

@@ -1,10 +1,11 @@
-"""Reads the kit's queues, timers, locks and prefixes for the monitoring port."""
+"""Reads the kit's queues, timers, locks, caches and prefixes for the monitoring port."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final
 
+from ..kit._dicts.caches import Caches
 from ..kit._leases.state import Leases
 from ..kit._queues.state import Queues
 from ..kit._queues.timer_handles import schedule_of
@@ -50,6 +51,13 @@ def _read_leases(part: Leases, overview: Overview, prefix: str) -> Iterator[None
     return iter(())
 
 
+def _read_caches(part: Caches, overview: Overview, _: str) -> Iterator[None]:
+    if part.limits:
+        overview["caches"].count += len(part.limits)
+        overview["caches"].totals.update(part.evicted)
+    return iter(())
+
+
 def _read_prefixes(state: SharedState, overview: Overview, _: str) -> Iterator[None]:
     """Sorts the prefixes by the share of their quota that they use, and those without one by size."""
     rows = []
@@ -62,4 +70,9 @@ def _read_prefixes(state: SharedState, overview: Overview, _: str) -> Iterator[N
         overview["prefixes"].count, overview["prefixes"].rows = len(rows), rows
 
 
-READERS: Final[dict[type, Reader]] = {Queues: _read_queues, Leases: _read_leases, SharedState: _read_prefixes}
+READERS: Final[dict[type, Reader]] = {
+    Queues: _read_queues,
+    Leases: _read_leases,
+    Caches: _read_caches,
+    SharedState: _read_prefixes,
+}

@@ -42,7 +42,7 @@ class PrefixRow(NamedTuple):
 
 @dataclass
 class Section:
-    """The queues, the locks, the timers or the prefixes."""
+    """The queues, the locks, the timers, the caches or the prefixes."""
 
     #: How many there are, and sums over all of them.
     count: int = 0
@@ -51,7 +51,8 @@ class Section:
     rows: list[Any] = field(default_factory=list)
 
 
-#: The sections `queues`, `locks`, `timers` and `prefixes`. One is missing if the state has no such part, or no prefixes.
+#: The sections `queues`, `locks`, `timers`, `caches` and `prefixes`. One is missing if the state has no such part. The
+#: last two are also missing if they would be empty.
 Overview = dict[str, Section]
 #: Adds a part to an overview, with a prefix for its names. It works in short steps, whose cost does not depend on the
 #: size of the part.

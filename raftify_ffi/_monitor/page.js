@@ -32,7 +32,11 @@ function duration(seconds) {
 
 function showFacts(frame) {
   const facts = [["Term", number(frame.term)], ["Applied index", number(frame.applied)]];
-  if (frame.size !== null) facts.push(["State size", size(frame.size) + (frame.quota ? ` of ${size(frame.quota)}` : "")]);
+  const usage = (used, limit) => size(used) + (limit ? ` of ${size(limit)}` : "");
+  if (frame.size !== null) facts.push([frame.sql ? "Database size" : "State size", usage(frame.size, frame.quota)]);
+  for (const [name, share] of [["Write-ahead log", frame.sql?.wal], ["SQL memory", frame.sql?.sql_pool]]) {
+    if (share) facts.push([name, usage(share.used, share.limit)]);
+  }
   if (frame.diskFree !== null) facts.push(["Free disk", size(frame.diskFree)]);
   const left = frame.certificateExpires - frame.now;
   if (frame.certificateExpires !== null) facts.push(["Certificate", left > 0 ? `${duration(left)} left` : "expired"]);
@@ -100,7 +104,9 @@ function showVerdict(frame) {
   const down = frame.members.filter(member => isDown(frame, member)).map(member => member.id);
   const up = frame.voters.filter(id => !down.includes(id)).length;
   const healthy = frame.ready && !down.length && !frame.alarms.length;
-  write($("verdict"), `${healthy ? "Healthy" : "Unhealthy"}: ${up}/${frame.voters.length} voters up`);
+  const serves = !healthy && frame.ready && 2 * up > frame.voters.length && !frame.alarms.length;
+  const counted = `${up}/${frame.voters.length} voters up${serves ? "; the cluster still serves requests" : ""}`;
+  write($("verdict"), `${healthy ? "Healthy" : "Unhealthy"}: ${counted}`);
   $("verdict").className = healthy ? "" : "bad";
 }
 
@@ -110,8 +116,9 @@ function leadership(frame) {
 }
 
 function show(frame) {
-  document.title = `Node ${frame.node} · raftify_ffi`;
-  write($("title"), `Node ${frame.node}`);
+  const title = `${frame.sql ? "SQL node" : "Node"} ${frame.node}`;
+  document.title = `${title} · raftify_ffi`;
+  write($("title"), title);
   write($("state"), leadership(frame));
   $("state").className = frame.leader === null ? "bad" : "";
   showVerdict(frame);

@@ -26,6 +26,7 @@ from .frame import frame
 from .kit_metrics import kit_metrics
 from .kit_readers import READERS
 from .overview import Overview, read_overview
+from .sql_metrics import sql_metrics
 from .web import BASE_CSS, Handler, Server
 
 if TYPE_CHECKING:
@@ -134,13 +135,16 @@ class MonitoringPort(Server):
         return 503, f"{reason}; for details, run raftify_cli status"
 
     def metrics(self) -> str:
+        if self._caller.is_sql:
+            return self._raft.metrics() + sql_metrics(self._raft.node_id, self._raft.store)
         overview = self._current_overview()
         return self._raft.metrics() + kit_metrics(self._raft.node_id, overview or {}, time.time())
 
     def frame(self) -> dict[str, Any]:
         overview, node, status = self._current_overview(), self._caller.running, self._raft.status
         is_ready = node is not None and node.caught_up and status.leader_id is not None
-        return frame(status, None if node is None else node.disk(), overview, is_ready, time.time())
+        disk = None if node is None else node.disk()
+        return frame(status, disk, overview, is_ready, time.time(), is_sql=self._caller.is_sql)
 
     def _current_overview(self) -> Overview | None:
         """Returns None while the state is unavailable. A node that is replaying its log would report the past."""

@@ -158,9 +158,14 @@ class NodeCaller(Caller):
 
     # ---- typed calls -------------------------------------------------------------------------------------------------
 
+    @property
+    def is_sql(self) -> bool:
+        """Whether the store is an `SqliteStore`. Checking its name avoids importing the SQL layer."""
+        return any(kind.__name__ == SQL_STORE for kind in type(self._store).__mro__)
+
     def _class_machine(self) -> Machine:
         if self.machine is None:
-            if any(kind.__name__ == SQL_STORE for kind in type(self._store).__mro__):
+            if self.is_sql:
                 raise InvalidArgument(SQL_CLUSTER)
             raise InvalidArgument(
                 "call() requires a store that derives from Replicated, but this node's store is a "

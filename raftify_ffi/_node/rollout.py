@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from .._errors import RaftError
@@ -29,6 +30,7 @@ _RETRY_DELAY_S: Final = 1.0
 
 async def tend(raft: Member, caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
     """Runs the background work until the node stops."""
+    machine.limits.on_quota_change = partial(_audit_quota, raft.node_id, node.status().last_index)
     tasks = [spawn(f"the alarm clock of node {raft.node_id}", keep_time(raft, caller, machine))]
     tasks.append(spawn(f"the size monitor of node {raft.node_id}", monitor_size(node, machine.size)))
     tasks.append(spawn(f"the eviction of node {raft.node_id}", evict(raft, caller, machine)))
@@ -38,6 +40,13 @@ async def tend(raft: Member, caller: NodeCaller, node: RunningNode, machine: Mac
         await _tend_state(raft, caller, node, machine)
     finally:
         await cancel_all(tasks)
+
+
+def _audit_quota(node_id: int, replayed_until: int, prefix: str, quota: int | None, index: int) -> None:
+    """A prefix quota is changed by an ordinary command, so the engine's audit log does not see it."""
+    if index > replayed_until:
+        change = "removed" if quota is None else f"set to {quota:,} bytes"
+        NodeLog(node_id).info("audit: the quota of the prefix %r was %s at index %d", prefix, change, index)
 
 
 async def _tend_state(raft: Member, caller: NodeCaller, node: RunningNode, machine: Machine) -> None:

@@ -84,6 +84,8 @@ def metrics_of(
     page.gauge("is_leader", "Whether the node is the leader.", status.role is Role.LEADER)
     text = "Whether an error prevents the node from taking part in its cluster. Its status has the details."
     page.gauge("has_error", text, bool(status.error))
+    text = "Whether the store reports a problem, such as an SQL transaction that blocks other writers."
+    page.gauge("has_store_alarm", text, bool(status.store_alarm))
     page.gauge("term", "The node's current term.", status.term)
     page.gauge("voters", "Number of voters in the cluster.", len(status.voters))
     page.gauge("learners", "Number of learners in the cluster.", len(status.learners))

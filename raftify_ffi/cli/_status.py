@@ -268,7 +268,7 @@ class View:
             # they count as answering.
             answering = voters & {s["node_id"] for s in self.statuses if s["role"] != "stopped"}
             counted = f"{len(answering)}/{len(voters)} voters answer"
-            return Verdict(False, f"no leader in term {newest['term']}; {counted}", wrong)
+            return Verdict(False, f"no leader in term {newest['term']}, so calls wait or fail; {counted}", wrong)
         if len(up) < majority:
             return Verdict(False, f"{counted}: no majority, nothing can be committed", wrong)
         # A voter that is behind or reports an error cannot be relied on when another one fails.
@@ -283,6 +283,8 @@ class View:
         expired, expiring = self.certificates()
         wrong += expired
         if wrong or len(up) < len(voters):
+            if spare >= 0:  # a full state or an alarm of the store may stop writes
+                counted += f"; the cluster still serves {'reads' if self.is_full() or self._alarms() else 'requests'}"
             return Verdict(False, counted, [*wrong, *expiring])
         leads = f"leader {newest['leader_id']}, term {newest['term']}"
         changes = [f"node {one['node_id']}: {one['code_notice']}" for one in self.statuses if one.get("code_notice")]

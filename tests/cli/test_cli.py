@@ -304,9 +304,10 @@ SILENT = {
     ("answers", "healthy", "part"),
     [
         ([status_of(1), status_of(2), status_of(3)], True, "tolerates 1 failure"),
-        ([status_of(1), status_of(2), unreachable("n:3")], False, "n:3: connection refused"),
+        ([status_of(1), status_of(2), unreachable("n:3")], False, "still serves requests; n:3: connection refused"),
+        ([status_of(1, store_alarm="blocked"), status_of(2), status_of(3)], False, "still serves reads; blocked"),
         ([status_of(1, peers=ALONE), unreachable("n:2"), unreachable("n:3")], False, "no majority"),
-        ([status_of(1, role="candidate", leader_id=None), status_of(2, leader_id=None)], False, "no leader"),
+        ([status_of(1, role="candidate", leader_id=None), status_of(2, leader_id=None)], False, "calls wait or fail"),
         (
             [status_of(1, role="candidate", leader_id=None), unreachable("n:2"), unreachable("n:3")],
             False,

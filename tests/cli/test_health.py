@@ -17,6 +17,8 @@ from raftify_ffi.cli._status import assess
 
 TIMEOUT_S = 60.0
 
+TWO_HEALTHY = "3/3 voters up, 2 healthy, tolerates 0 failures; the cluster still serves requests"
+
 
 async def health(*addrs: str, catch_up: float = 0.2) -> tuple[bool, str]:
     return (await assess(addrs, TIMEOUT_S, catch_up)).judge()
@@ -44,7 +46,7 @@ async def test_a_node_stuck_in_apply_is_unhealthy_until_it_continues(tmp_path: P
         stuck.store.may_apply.clear()
         try:
             await leader.propose(b"a=1", timeout=TIMEOUT_S)
-            expected = f"3/3 voters up, 2 healthy, tolerates 0 failures; node {stuck.node_id} is slow or stuck in apply"
+            expected = f"{TWO_HEALTHY}; node {stuck.node_id} is slow or stuck in apply"
             assert not (await until_health_says(expected, leader.addr))[0]
         finally:
             stuck.store.may_apply.set()
@@ -71,7 +73,7 @@ async def test_a_voter_without_room_for_a_snapshot_does_not_count_until_space_is
         filler = small_disk / "filler"
         filler.write_bytes(bytes(shutil.disk_usage(small_disk).free - (4 << 20)))
         async with node(3):
-            expected = "3/3 voters up, 2 healthy, tolerates 0 failures; node 3: it cannot catch up"
+            expected = f"{TWO_HEALTHY}; node 3: it cannot catch up"
             healthy, why = await until_health_says(expected, one.addr)
             assert not healthy and "free space" in why
             filler.unlink()

@@ -177,7 +177,8 @@ def test_a_voter_that_stays_away_comes_with_the_commands_that_replace_and_remove
     useless = {
         f"n:{node}": status_of(node, role=role) for node, role in ((1, "leader"), (2, "follower"), (3, "waiting"))
     }
-    assert View(useless).judge() == (False, "2/3 voters up, tolerates 0 failures"), "although the leader hears from it"
+    summary = "2/3 voters up, tolerates 0 failures; the cluster still serves requests"
+    assert View(useless).judge() == (False, summary), "although the leader hears from it"
     (other,) = map(str, View(useless).advice())
     assert other.startswith("node 3 is running, but has no data from its cluster") and other.endswith(
         text.partition(": ")[2]

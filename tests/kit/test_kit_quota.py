@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -232,3 +233,21 @@ def test_long_names_from_library_format_1_stay_usable() -> None:
         dicts.write(name, dict.fromkeys(many, b""), {}, dict.fromkeys(many, 1.0))
     dicts.write(name, {key: None, "other": None}, {}, {})
     assert dicts.names() == []
+
+
+async def test_every_node_logs_each_change_of_a_prefix_quota_once(
+    raft_cluster: RaftClusters, caplog: pytest.LogCaptureFixture
+) -> None:
+    def audited(node_id: int) -> list[str]:
+        start = f"node {node_id}: audit: the quota of the prefix 'shop' was "
+        return [text.removeprefix(start).partition(" at index")[0] for text in caplog.messages if start in text]
+
+    caplog.set_level(logging.INFO, "raftify")
+    cluster = await raft_cluster(SharedState, nodes=2, shutdown_snapshot_timeout=0)
+    await kit.on(cluster[1].raft).within(None).set_prefix_quota("shop", "1MB")
+    await until(lambda: audited(1) == audited(2) == ["set to 1,000,000 bytes"])
+    await cluster[2].restart()
+    await cluster.settle()
+    await kit.on(cluster[1].raft).within(None).set_prefix_quota("shop", None)
+    await until(lambda: "removed" in audited(1) and "removed" in audited(2))
+    assert audited(1) == audited(2) == ["set to 1,000,000 bytes", "removed"]

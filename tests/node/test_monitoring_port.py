@@ -276,9 +276,43 @@ async def test_the_page_shows_members_queues_locks_and_timers_as_text(
                 await browser.wait_for(f"innerWidth === {width} && document.documentElement.scrollWidth <= {width}")
             await cluster[3].kill()
             await browser.wait_for("document.querySelector('article.down h2')?.textContent === 'Node 3 Unreachable'")
-            await browser.wait_for("document.querySelector('#verdict').textContent === 'Unhealthy: 2/3 voters up'")
+            verdict = "Unhealthy: 2/3 voters up; the cluster still serves requests"
+            await browser.wait_for(f"document.querySelector('#verdict').textContent === '{verdict}'")
             await browser.wait_for("document.querySelector('article.leads .badge')?.textContent === 'Leader'")
         await browser.wait_for("document.querySelector('#state').textContent.includes('does not answer')")
+
+
+async def test_an_sql_node_reports_its_queries_and_its_write_lock(raft_cluster: RaftClusters, tmp_path: Path) -> None:
+    raft = (await raft_cluster(lambda: kit.SqliteStore(tmp_path / "data.db", idle_timeout="1h"), nodes=1))[1].raft
+    db = kit.SqliteStore.on(raft)
+    await db.execute("CREATE TABLE t (x)", timeout=TIMEOUT)
+    async with open_browser(tmp_path) as browser, monitored(raft) as addr:
+        before = samples(await scrape(addr, "raftify_sql_"))
+        assert (before["sql_write_lock_held_seconds"], before["has_store_alarm"]) == (0, 0)
+        async with db.begin(timeout=TIMEOUT) as tx:
+            await tx.execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT)
+            held = samples(await scrape(addr, "raftify_sql_"))["sql_write_lock_held_seconds"]
+        await db.query("SELECT * FROM t", timeout=TIMEOUT)
+        after = samples(await scrape(addr, "raftify_sql_"))
+        assert after["sql_write_lock_seconds_total"] >= held > after["sql_write_lock_held_seconds"] == 0
+        assert after["sql_queries_total"] > before["sql_queries_total"]
+
+        await browser.call("Page.navigate", url=f"http://{addr}/")
+        await browser.wait_for("document.querySelector('#title')?.textContent === 'SQL node 1'")
+        await browser.wait_for("/Database size.*Write-ahead log/.test(document.querySelector('#facts').textContent)")
+
+
+async def test_evicted_keys_are_counted_by_their_reason(raft_cluster: RaftClusters) -> None:
+    raft = (await raft_cluster(kit.SharedState, nodes=1))[1].raft
+    shared = kit.on(raft).within(TIMEOUT)
+    pages = shared.dict("shop:pages")
+    await pages.set_max_size("25kB")
+    for key in "abc":
+        await pages.set(key, bytes(10_000))
+    await shared.set_prefix_quota("shop", 1000)
+    async with monitored(raft) as addr:
+        found = samples(await scrape(addr, 'reason="quota"} 2'))
+    assert (found["caches"], found['cache_evicted_keys_total reason="max_size"']) == (1, 1)
 
 
 async def test_the_page_highlights_dead_letters_alarms_and_hidden_rows(

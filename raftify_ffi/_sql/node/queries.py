@@ -158,6 +158,8 @@ class Queries:
         self._old_cursors: deque[bytes] = deque(maxlen=_MAX_READ_TRANSACTIONS)
         self._loop = asyncio.get_running_loop()
         self._closing = False
+        #: The number of queries so far, for the metrics.
+        self.started = 0
 
     def tables_of(self, sql: str) -> frozenset[str] | None:
         known = self._known.get(sql)
@@ -180,6 +182,7 @@ class Queries:
         if (fetch := read_fetch(data)) is not None:
             return self._fetch(fetch)
         query = read_query(data)
+        self.started += 1
         known = self._known.get(query.sql)
         if known is not None and known.is_quick and not query.in_transaction:
             self._loop_reader = self._loop_reader or self._connect()

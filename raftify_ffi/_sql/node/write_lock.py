@@ -21,7 +21,7 @@ from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -90,6 +90,14 @@ class OpenTransaction:
     transfer: Transfer | None = None
 
 
+class LockUsage(NamedTuple):
+    #: The time for which the transactions that have ended held the write lock.
+    total_seconds: float
+    #: How long the open transaction has held it, and how long it has blocked other writers.
+    held_seconds: float = 0.0
+    blocked_seconds: float = 0.0
+
+
 T = TypeVar("T", bound=OpenTransaction)
 
 
@@ -114,10 +122,17 @@ class WriteLock(ABC, Generic[T]):
         self._notice = self._alarm = ""
         #: What to log about a termination, once its batch is back on the loop.
         self._audit_lines: list[str] = []
+        self._total_held_seconds = 0.0
 
     @property
     def in_transaction(self) -> bool:
         return self._open is not None
+
+    def usage(self) -> LockUsage:
+        """May be called from any thread."""
+        if (tx := self._open) is None:
+            return LockUsage(self._total_held_seconds)
+        return LockUsage(self._total_held_seconds, time.monotonic() - tx.began, tx.blocked_seconds)
 
     @abstractmethod
     def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]: ...
@@ -329,6 +344,7 @@ class WriteLock(ABC, Generic[T]):
     def _end(self, reason: str, id: bytes | None = None) -> None:
         if id is None:
             assert self._open is not None
+            self._total_held_seconds += time.monotonic() - self._open.began
             id, self._open = self._open.id, None
         self._ended.setdefault(id, reason)
         if len(self._ended) > _MAX_ENDED_TRANSACTIONS:

@@ -7,6 +7,7 @@ dict that becomes a cache is indexed a page at a time, and evicts nothing until 
 from __future__ import annotations
 
 import heapq
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain, islice
@@ -63,18 +64,20 @@ class _Cache:
 class _Indexes(TableBacked, Account):
     """The caches by name, as one container that knows its size."""
 
-    __slots__ = ("caches",)
+    __slots__ = ("caches", "evicted")
 
     def __init__(self) -> None:
         super().__init__()
         self.caches: dict[str, _Cache] = {}
+        #: How many keys this node has evicted, by reason. It is only a metric, and not part of the state.
+        self.evicted = Counter[str]()
 
     def __getstate__(self) -> tuple[Any, ...]:
         return None, {"caches": self.caches}
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
         Account.__init__(self)
-        self.caches = state[1]["caches"]
+        self.caches, self.evicted = state[1]["caches"], Counter()
         self.size = self.usage("")
 
     def add(self, name: str, cache: _Cache) -> None:
@@ -117,6 +120,10 @@ class Caches(Replicated):
 
     def __init__(self) -> None:
         self.limits = Table()
+
+    @property
+    def evicted(self) -> Counter[str]:
+        return self._indexes.evicted
 
     def has(self, name: str) -> bool:
         return name in self._indexes.caches
@@ -201,6 +208,7 @@ class Caches(Replicated):
         if name in self._indexes.caches and self.has_work(name):
             if keys := self.excess(name, written):
                 write(name, dict.fromkeys(keys), {})
+                self.evicted["max_size"] += len(keys)
             if self.has_work(name) and (alarm := CACHE_ALARM_PREFIX + name) not in alarms.fresh:
                 alarms.set(alarm, 0.0)
 

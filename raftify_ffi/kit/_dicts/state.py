@@ -488,6 +488,7 @@ class Dicts(Timed):
         """Evicts about `size` bytes from the caches whose names start with `prefix`. Only the leader proposes this."""
         for name, keys in self._caches.oldest(prefix, size).items():
             self._write(name, dict.fromkeys(keys), {})
+            self._caches.evicted["quota"] += len(keys)
 
     @query
     def cache_info(self, name: str) -> CacheInfo | None:
