@@ -1,83 +1,179 @@
-"""Runs the commands in examples/django/README.md, and keeps buying while nodes are killed."""
+"""Runs the site in examples/django, with its sessions, cache and tasks in one SQL cluster, while nodes are killed."""
 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import shlex
 import signal
 import sys
-from http.cookiejar import CookieJar
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from urllib.parse import urlencode
-from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
+from typing import Any
 
 import pytest
 from celery_cluster import PATIENCE_S, kill_group
+from cli_runner import answer, raftify_cli
 from leader_failures import Failure
 from locations import ROOT
 from polling import eventually
 from processes import Process, free_ports, run_command
+from shop_browser import Browser
+
+from raftify_ffi import dbapi
+
+pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(900)]
 
 EXAMPLE = ROOT / "examples" / "django"
-PORTS = ["7001", "7002", "7003", "7011", "7012", "7013", "8001"]
+PORTS = ["7001", "7002", "7003", "8001"]
+STOCK = 100_000
+DIE_BEFORE_THE_COMMIT = """
+import os
+from django.db import transaction
+from shop.views import place_order
+with transaction.atomic():
+    place_order(1)
+    os._exit(0)
+"""
 
 
-class Browser:
-    def __init__(self, port: str) -> None:
-        self._site, self._cookies = f"http://127.0.0.1:{port}", CookieJar()
-        self._opener = build_opener(ProxyHandler({}), HTTPCookieProcessor(self._cookies))
+class Site(contextlib.ExitStack):
+    """A copy of the example with free ports, and the commands of its README."""
 
-    def get(self, path: str, data: bytes | None = None) -> str:
-        with self._opener.open(self._site + path, data, timeout=PATIENCE_S) as reply:
-            return reply.read().decode()
+    def __init__(self, directory: Path) -> None:
+        super().__init__()
+        self.directory = directory
+        ports = dict(zip(PORTS, map(str, free_ports(len(PORTS)))))
+        *self.nodes, self.web = (f"127.0.0.1:{port}" for port in ports.values())
+        self.url = "raftify://{}?node={}&node={}&timeout=60".format(*self.nodes)
+        for file in EXAMPLE.rglob("*.*"):
+            if not {"logs", "__pycache__"} & set((path := file.relative_to(EXAMPLE)).parts):
+                (directory / path).parent.mkdir(parents=True, exist_ok=True)
+                (directory / path).write_text(re.sub("|".join(ports), lambda port: ports[port[0]], file.read_text()))
+        scripts = re.findall(r"```sh\n(.*?)```", (directory / "README.md").read_text(), re.DOTALL)
+        self.set_up, self.servers, self._kill, self._restart = scripts
+        path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+        self.environment = {**os.environ, "PATH": path, "PYTHONPATH": os.pathsep.join(sys.path)}
+        self.environment["PYTHONUNBUFFERED"] = "1"
+        self.environment.pop("DATABASE_URL", None)
+        self.callback(self._kill_nodes)
 
-    def post(self, path: str, **fields: str) -> str:
-        (token,) = (cookie.value for cookie in self._cookies if cookie.name == "csrftoken")
-        return self.get(path, urlencode({**fields, "csrfmiddlewaretoken": token}).encode())
+    def _kill_nodes(self) -> None:
+        for file in self.directory.glob("logs/*.pid"):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(file.read_text()), signal.SIGKILL)
 
-
-def kill_nodes(directory: Path) -> None:
-    for file in directory.glob("logs/*.pid"):
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(int(file.read_text()), signal.SIGKILL)
-
-
-@pytest.mark.deep
-@pytest.mark.hangs_after(900)
-def test_the_site_keeps_serving_while_each_node_is_killed(tmp_path: Path, failure: Failure) -> None:
-    ports = dict(zip(PORTS, map(str, free_ports(len(PORTS)))))
-    for file in EXAMPLE.rglob("*.*"):
-        if not {"logs", "__pycache__"} & set((path := file.relative_to(EXAMPLE)).parts):
-            (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
-            (tmp_path / path).write_text(re.sub("|".join(ports), lambda port: ports[port[0]], file.read_text()))
-    set_up, servers, kill, restart = re.findall(r"```sh\n(.*?)```", (tmp_path / "README.md").read_text(), re.DOTALL)
-    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-    environment = {**os.environ, "PATH": path, "PYTHONPATH": os.pathsep.join(sys.path)}
-    environment |= {"C_FORCE_ROOT": "1", "PYTHONUNBUFFERED": "1"}
-
-    def run(script: str) -> None:
-        done = run_command(["sh", "-ec", script], tmp_path, environment, timeout=300)
+    def run(self, script: str) -> None:
+        done = run_command(["sh", "-ec", script], self.directory, self.environment, timeout=300)
         assert done.returncode == 0, done.stdout + done.stderr
 
-    with contextlib.ExitStack() as stack:
-        stack.callback(kill_nodes, tmp_path)
-        run(set_up)
-        for line in servers.splitlines():
-            process = stack.enter_context(Process(shlex.split(line), tmp_path, environment))
-            stack.callback(kill_group, process)
-        process.wait_for_line("Quit the server", PATIENCE_S)
-        browser = Browser(ports["8001"])
-        browser.get("/admin/")
-        browser.post("/admin/login/?next=/admin/", username="admin", password="admin")
-        for number in "123":  # one of them is the leader
-            kill_node = kill.replace("-1.", f"-{number}.")
-            run(kill_node.replace("kill -9", "kill -STOP") if failure.is_silent else kill_node)
-            assert f"<td>{number}</td>" in browser.post(f"/buy/{number}").partition("Your latest orders")[2]
+    def start(self, command: str, ready: str = "") -> Process:
+        process = self.enter_context(Process(shlex.split(command), self.directory, self.environment))
+        self.callback(kill_group, process)
+        process.wait_for_line(ready, PATIENCE_S)
+        return process
+
+    @contextlib.contextmanager
+    def without_node(self, node_id: int, failure: Failure) -> Iterator[None]:
+        kill = self._kill.replace("1.pid", f"{node_id}.pid")
+        self.run(kill.replace("kill -9", "kill -STOP") if failure.is_silent else kill)
+        yield
+        if failure.is_silent:
+            self.run(kill)
+        self.run(self._restart.replace(" 1\n", f" {node_id}\n"))
+
+    def leader(self) -> int:
+        def ask() -> Any:
+            return answer(raftify_cli(self.directory, "member", "list", ",".join(self.nodes), "--timeout=60"))
+
+        return eventually("there is a leader", lambda: ask()["leader_id"])
+
+    def sql(self, statement: str) -> list[Any]:
+        with contextlib.closing(dbapi.connect(self.url, isolation_level=None)) as connection:
+            return connection.execute(statement).fetchall()
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    pytest.importorskip("django_tasks_db", reason="make setup installs django-tasks-db")
+    with Site(tmp_path) as created:
+        created.run(created.set_up)
+        yield created
+
+
+def test_the_commands_of_the_readme_keep_the_site_serving(site: Site) -> None:
+    worker, server = site.servers.splitlines()
+    site.start(worker, "Starting worker")
+    site.start(server, "Quit the server")
+    browser = Browser(site.web)
+    browser.log_in()
+    for number in (1, 2, 3):  # one of them is the leader
+        with site.without_node(number, Failure(is_silent=False)):
+            assert browser.buy(number) == number
             assert f"{number} order" in browser.get("/admin/shop/order/")
-            if failure.is_silent:
-                run(kill_node)
-            run(restart.replace(" 1\n", f" {number}\n"))
-        eventually("all orders are packed", lambda: browser.get("/").count("<td>packed</td>") == 3, PATIENCE_S)
-        run("python manage.py makemigrations --check; python manage.py test")
+    eventually("all orders are packed", lambda: browser.get("/").count("<td>packed</td>") == 3, PATIENCE_S)
+    eventually("the cached count has expired", lambda: "3 sold" in browser.get("/"), PATIENCE_S)
+    site.run("python manage.py makemigrations --check; python manage.py test")
+
+
+@pytest.mark.parametrize("reads", ["remote"])
+def test_each_order_commits_with_its_tasks_while_nodes_fail(site: Site, failure: Failure, reads: str) -> None:
+    site.sql(f"UPDATE shop_product SET stock = {STOCK}")
+    site.environment["DATABASE_URL"] = site.url + (f"&local={site.nodes[0]}" if reads == "local" else "")
+    for _ in range(2):
+        site.start("python manage.py db_worker --no-reload --interval 0.1", "Starting worker")
+    site.start(f"gunicorn shop.wsgi --bind {site.web} --workers 2 --threads 2 --timeout 120", "Booting worker")
+    acknowledged: list[int] = []
+    done = threading.Event()
+
+    def keep_buying(product: int) -> None:
+        browser = Browser(site.web)
+        browser.log_in()
+        while not done.is_set():
+            acknowledged.append(browser.buy(product))
+        assert "Log out" in browser.get("/admin/")
+
+    with ThreadPoolExecutor() as pool:
+        customers = [pool.submit(keep_buying, product) for product in (1, 2, 3)]
+
+        def count_orders() -> int:
+            for customer in customers:
+                assert not customer.done(), customer.result()
+            return len(acknowledged)
+
+        def wait_for_more_orders() -> None:
+            goal = count_orders() + 10
+            eventually("more orders are placed", lambda: count_orders() >= goal, PATIENCE_S)
+
+        try:
+            wait_for_more_orders()
+            for choose in (site.leader, lambda: 1, site.leader):  # node 1 is the one for local reads
+                with site.without_node(choose(), failure):
+                    wait_for_more_orders()
+                wait_for_more_orders()
+            site.run(f"python manage.py shell -c '{DIE_BEFORE_THE_COMMIT}'")
+            wait_for_more_orders()
+        finally:
+            done.set()
+        for customer in customers:
+            customer.result()
+
+    table = "django_tasks_database_dbtaskresult"
+    unfinished = f"SELECT 1 FROM {table} WHERE status IN ('READY', 'RUNNING')"
+    eventually("all tasks have finished", lambda: not site.sql(unfinished), PATIENCE_S)
+    orders = site.sql("SELECT id, product_id, packed FROM shop_order ORDER BY id")
+    assert [(order, packed) for order, _, packed in orders] == [(order, 1) for order in sorted(acknowledged)]
+    tasks = site.sql(f"SELECT task_path, args_kwargs, status, json_array_length(worker_ids) FROM {table}")
+    assert {(status, claims) for _, _, status, claims in tasks} == {("SUCCESSFUL", 1)}
+    assert Counter((path, *json.loads(arguments)["args"]) for path, arguments, _, _ in tasks) == Counter(
+        task for order, product, _ in orders for task in (("shop.tasks.pack", order), ("shop.tasks.restock", product))
+    )
+    assert site.sql("SELECT DISTINCT stock FROM shop_product") == [(STOCK,)]  # each restock ran exactly once
+    browser = Browser(site.web)
+    eventually("the cached count has expired", lambda: f"{len(orders)} sold" in browser.get("/"), PATIENCE_S)
+    assert site.sql("SELECT cache_key FROM cache") == [(":1:sold",)]

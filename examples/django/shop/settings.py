@@ -1,25 +1,11 @@
-SQL_URL = "raftify://127.0.0.1:7001?node=127.0.0.1:7002&node=127.0.0.1:7003"
-KIT_URL = "raftify://127.0.0.1:7011/{}?node=127.0.0.1:7012&node=127.0.0.1:7013"
+import os
 
-DATABASES = {"default": {"ENGINE": "raftify_ffi.contrib.django.db", "NAME": SQL_URL}}
+DATABASE_URL = os.environ.get("DATABASE_URL", "raftify://127.0.0.1:7001?node=127.0.0.1:7002&node=127.0.0.1:7003")
+DATABASES = {"default": {"ENGINE": "raftify_ffi.contrib.django.db", "NAME": DATABASE_URL}}
 
-CACHES = {
-    "default": {
-        "BACKEND": "raftify_ffi.contrib.django.RaftifyCache",
-        "LOCATION": KIT_URL.format("cache"),
-        "OPTIONS": {"MAX_SIZE": "64MiB"},
-    },
-    "sessions": {"BACKEND": "raftify_ffi.contrib.django.RaftifyCache", "LOCATION": KIT_URL.format("sessions")},
-}
-SESSION_ENGINE = "raftify_ffi.contrib.django.sessions"
-SESSION_CACHE_ALIAS = "sessions"
-
-CELERY_BROKER_TRANSPORT = "raftify_ffi.contrib.celery:Transport"
-CELERY_BROKER_URL = KIT_URL.format("celery")
-CELERY_BEAT_SCHEDULER = "raftify"
-CELERY_BEAT_SCHEDULE = {"restock": {"task": "shop.tasks.restock", "schedule": 5.0}}
-# A task whose worker dies runs again on another one.
-CELERY_TASK_ACKS_LATE = CELERY_TASK_REJECT_ON_WORKER_LOST = True
+# The cache and the tasks are tables in that database. Sessions are stored there by default.
+CACHES = {"default": {"BACKEND": "django.core.cache.backends.db.DatabaseCache", "LOCATION": "cache"}}
+TASKS = {"default": {"BACKEND": "django_tasks_db.DatabaseBackend"}}
 
 # The rest is an ordinary development site.
 DEBUG = True
@@ -33,8 +19,9 @@ INSTALLED_APPS = [
     "django.contrib.auth",
     "django.contrib.contenttypes",
     "django.contrib.messages",
+    "django.contrib.sessions",
     "django.contrib.staticfiles",
-    "raftify_ffi.contrib.django",
+    "django_tasks_db",
     "shop",
 ]
 MIDDLEWARE = [

@@ -1,14 +1,18 @@
 from django.db.models import F
 
-from .celery import app
 from .models import Order, Product
 
+try:
+    from django.tasks import task
+except ImportError:  # Django 5.2
+    from django_tasks import task
 
-@app.task
+
+@task
 def pack(order_id):
     Order.objects.filter(pk=order_id).update(packed=True)
 
 
-@app.task
-def restock():
-    Product.objects.filter(stock__lt=10).update(stock=F("stock") + 1)
+@task
+def restock(product_id):
+    Product.objects.filter(pk=product_id).update(stock=F("stock") + 1)
