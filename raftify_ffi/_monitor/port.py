@@ -18,16 +18,14 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from .._errors import InvalidConfig
 from .._ffi.logs import NodeLog
-from .._model.address import checked_address
 from .._telemetry.metrics import CONTENT_TYPE
 from .frame import frame
 from .kit_metrics import kit_metrics
 from .kit_readers import READERS
 from .overview import Overview, read_overview
 from .sql_metrics import sql_metrics
-from .web import BASE_CSS, Handler, Server
+from .web import BASE_CSS, Handler, Server, listening_on
 
 if TYPE_CHECKING:
     from .._node.raft import Raft
@@ -84,17 +82,9 @@ class MonitoringPort(Server):
     """Listens from its creation until `close`. Create it on the node's event loop, before the node starts."""
 
     def __init__(self, raft: Raft[Any], addr: str) -> None:
-        host, _, port = checked_address(addr, "http").rpartition(":")
-        try:
-            super().__init__(host.strip("[]"), int(port), _Requests)
-        except (OSError, TypeError) as error:  # TypeError means a malformed host name
-            reason = getattr(error, "strerror", None) or error
-            raise InvalidConfig(
-                f"http: cannot listen on {addr}: {reason}; use a free port on an address of this machine",
-                field="http",
-                value=addr,
-            ) from None
-        self.url = f"http://{host}:{self.server_port}/"
+        with listening_on(addr) as (host, port):
+            super().__init__(host, port, _Requests)
+        self.url = f"http://{addr.rpartition(':')[0]}:{self.server_port}/"
         #: Restoring a large snapshot takes long, and a liveness probe must not interrupt it.
         self.is_starting = True
         self._raft = raft

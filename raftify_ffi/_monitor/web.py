@@ -1,4 +1,4 @@
-"""A small HTTP server on its own threads, for the monitoring port and the demo."""
+"""A small HTTP server on its own threads, for the monitoring ports and the demo."""
 
 from __future__ import annotations
 
@@ -11,10 +11,13 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any, Final, cast
+
+from .._errors import InvalidConfig
+from .._model.address import checked_address
 
 #: The colours and basic styles of both pages.
 BASE_CSS: Final = Path(__file__).with_name("base.css")
@@ -36,6 +39,21 @@ def _close_inherited_sockets() -> None:
 
 
 os.register_at_fork(after_in_child=_close_inherited_sockets)
+
+
+@contextlib.contextmanager
+def listening_on(addr: str) -> Iterator[tuple[str, int]]:
+    """Yields the host and port of the setting `http`, and raises `InvalidConfig` if the block cannot listen there."""
+    host, _, port = checked_address(addr, "http").rpartition(":")
+    try:
+        yield host.strip("[]"), int(port)
+    except (OSError, TypeError) as error:  # TypeError means a malformed host name
+        reason = getattr(error, "strerror", None) or error
+        raise InvalidConfig(
+            f"http: cannot listen on {addr}: {reason}; use a free port on an address of this machine",
+            field="http",
+            value=addr,
+        ) from None
 
 
 class Server(socketserver.ThreadingTCPServer):

@@ -35,18 +35,15 @@ def label(name: str, value: str) -> str:
 
 
 class Page:
-    """Builds the output line by line. Every sample has a `node_id` label."""
+    """Builds the output line by line. Every sample of a node has a `node_id` label."""
 
-    def __init__(self, node_id: int) -> None:
-        self._node = f'node_id="{node_id}"'
+    def __init__(self, node_id: int | None) -> None:
+        self._node = "" if node_id is None else f'node_id="{node_id}"'
         self.lines: list[str] = []
 
     def add(self, name: str, kind: str, text: str, values: Iterable[tuple[str, str, float]]) -> None:
         """Adds a metric, unless it has no samples. Each sample is (name suffix, extra labels, value)."""
-        lines = [
-            f"raftify_{name}{end}{{{self._node}{',' if more else ''}{more}}} {_number(value)}"
-            for end, more, value in values
-        ]
+        lines = [f"raftify_{name}{end}{_labels(self._node, more)} {_number(value)}" for end, more, value in values]
         if lines:
             self.lines += [f"# HELP raftify_{name} {text}", f"# TYPE raftify_{name} {kind}", *lines]
 
@@ -65,6 +62,10 @@ class Page:
 
     def text(self) -> str:
         return "".join(f"{line}\n" for line in self.lines)
+
+
+def _labels(*labels: str) -> str:
+    return f"{{{','.join(filter(None, labels))}}}" if any(labels) else ""
 
 
 def _number(value: float) -> str:
