@@ -8,6 +8,7 @@ nav:
   - Start:
       - index.md
       - tutorial.md
+      - choosing.md
       - guides/coming-from.md
       - guides/raftify-py.md
   - Replicate a class:
@@ -87,6 +88,7 @@ nav:
       - internals/disk-format.md
       - internals/objects-format.md
       - internals/sql-pages.md
+      - internals/older-releases.md
       - internals/archive.md
 
 # `mkdocs build --strict` fails on each of these warnings.

@@ -36,6 +36,7 @@ from raftify_ffi.cli._watch import History, look_later
 PAGE = {
     block.directive: block.text
     for block in blocks_of("operations", "monitoring.md", "metrics.md", "membership.md", "upgrading.md")
+    + blocks_of("reference", "cli.md")
     if block.directive
 }
 PATIENCE = 60.0
@@ -68,6 +69,7 @@ def test_every_block_of_the_page_is_run() -> None:
     running = {"while the three processes run", "the new process", "while the new process runs"}
     assert PAGE.keys() == shells | files | running | {
         "while the learner runs",
+        "while two of the nodes run",
         "one node has moved",
         "before an upgrade",
         "after each node",
@@ -272,18 +274,32 @@ def test_the_commands_of_the_page_run_while_the_cluster_does(workspace: Workspac
     run_lines(workspace, "while the three processes run")
 
 
-def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(
-    workspace: Workspace, three: list[Process]
-) -> None:
+def test_a_lost_node_is_removed_while_the_others_serve(workspace: Workspace, three: list[Process]) -> None:
     three[2].kill()
-    program = workspace.directory / "kv.py"
-    before = program.read_text()
-    old, new = workspace.adapt('3: "127.0.0.1:7003"'), workspace.adapt('4: "127.0.0.1:7004"')
-    program.write_text(before.replace(old, new))
-    with workspace.start(PAGE["the new process"].strip()) as node:
+    run_lines(workspace, "while two of the nodes run")
+
+
+def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(workspace: Workspace) -> None:
+    (workspace.directory / "node.toml").write_text("tick_interval = 0.2\nrequest_timeout = 60\n")
+    peers = "1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003"
+    with contextlib.ExitStack() as stack:
+
+        def start(command: str) -> Process:
+            return stack.enter_context(workspace.start(f"{command} --config node.toml"))
+
+        three = [start(f"raftify_cli serve --id {node_id} --peers {peers}") for node_id in (1, 2, 3)]
+        for node in three:
+            node.wait_for_line("serves at", START_TIMEOUT)
+        run_line(workspace, "raftify_cli set raftify://127.0.0.1:7001?timeout=60 theme colour blue")
+        three[2].kill()
+        node = start(PAGE["the new process"].strip())
         node.wait_for_line("raftify_cli member add", START_TIMEOUT)
         run_lines(workspace, "while the new process runs")
-        assert "'node-1': 'was here'" in node.wait_for_line("'node-4': 'was here'", START_TIMEOUT)
+        node.wait_for_line("serves at", START_TIMEOUT)
+        assert (
+            json.loads(workspace.run("raftify_cli get raftify://127.0.0.1:7004?timeout=60 theme colour").stdout)
+            == "blue"
+        )
         run_lines(workspace, "while the new process runs")  # a second time, nothing is left to do
         done = workspace.run("raftify_cli member list 127.0.0.1:7001")
         assert [member["id"] for member in json.loads(done.stdout)["members"]] == [1, 2, 4]
@@ -291,9 +307,8 @@ def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(
         assert (done.returncode, "node 9 is not a member; the members are 1 at" in done.stderr) == (4, True), (
             done.stderr
         )
-        program.write_text(before)
-        with workspace.start("python kv.py 3") as back:
-            back.wait_for_line("node 3 cannot serve: node 3 was removed from its cluster", START_TIMEOUT)
+        back = start(f"raftify_cli serve --id 3 --peers {peers}")
+        back.wait_for_line("node 3 cannot serve: node 3 was removed from its cluster", START_TIMEOUT)
 
 
 @pytest.mark.parametrize("same_address", [False, True], ids=["elsewhere", "at the same address"])

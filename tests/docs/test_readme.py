@@ -204,7 +204,7 @@ def local(text: str) -> str:
 @pytest.mark.parametrize("way", ["tls init", "openssl"])
 def test_the_guide_to_certificates_works_as_written(workspace: Workspace, way: str) -> None:
     found = blocks(ROOT / "docs" / "operations" / "tls.md")
-    *ways, program, shell, roles, watch = [
+    *ways, shell, program, roles, watch = [
         block for block in found if not block.text.startswith(("audit:", "[tls.roles]"))
     ]
     directives = [*["make certificates"] * 2, "in a node with certificates", *["while it runs"] * 3]

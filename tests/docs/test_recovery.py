@@ -47,7 +47,6 @@ def test_every_block_is_run() -> None:
     assert named == {
         "while the nodes run",
         "after all nodes have ended",
-        "while two of the nodes run",
         "after a majority was lost",
         "after the recovery",
     }
@@ -64,8 +63,8 @@ def test_a_backup_brings_back_the_data_of_its_moment(workspace: Workspace) -> No
             node.interrupt(signal.SIGINT)
         for node in nodes:
             assert node.wait(PATIENCE) == 0
-    (backup,) = workspace.directory.glob("kv-*.snapshot")
-    backup.rename(workspace.directory / "kv.snapshot")
+    (backup,) = workspace.directory.glob("cluster-*.snapshot")
+    backup.rename(workspace.directory / "cluster.snapshot")
     (restore,) = blocks("after all nodes have ended")
     run(workspace, restore)
     with three_in(workspace) as nodes:
@@ -90,10 +89,3 @@ def test_a_cluster_goes_on_after_two_of_three_killed_machines_are_lost_for_good(
     run(workspace, replace)
     with three_in(workspace) as nodes:
         assert "'colour': 'red'" in nodes[0].text()
-
-
-def test_a_lost_node_is_removed_while_the_others_serve(workspace: Workspace) -> None:
-    with three_in(workspace) as nodes:
-        nodes[2].kill()
-        (remove,) = blocks("while two of the nodes run")
-        run(workspace, remove)

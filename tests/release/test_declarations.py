@@ -58,14 +58,12 @@ def test_every_setting_is_listed_everywhere_with_the_engines_default() -> None:
     in_python = {*config._SETTINGS, *raft_config._OPTIONS}
     own = {*config._SETTINGS, *config._PYTHON_ONLY_SETTINGS}
     defaults = {name: parameter.default for name, parameter in inspect.signature(Config).parameters.items()}
-    toml = dict(re.findall(r"^(?:# )?(\w+) = (\S+)", section(SETTINGS_PAGE, "```toml", "```"), re.M))
     header = dict(re.findall(r"^ \*   (\w+)  +(\S+)  ", read("include/raftify.h"), re.M))
     # Each place, with the settings that it must have and those that it has.
     places = {
         f"settings! in {ENGINE_SETTINGS}": (in_python | documented.keys() - own, engine),
         "the table in capi/src/config.rs (then run `make header`)": (engine, header),
-        f"the tables in {SETTINGS_PAGE}": (engine, documented),
-        f"the TOML file in {SETTINGS_PAGE}": (in_python | own, toml),
+        f"the tables in {SETTINGS_PAGE}": (engine.keys() | own, documented),
         "the parameters of Config": (own, defaults),
         "the assignments in Config.__init__": (own, vars(Config())),
         "the docstring of Config": (own, dict.fromkeys(re.findall(r"^ +(\w+): ", Config.__doc__, re.M))),
