@@ -50,6 +50,18 @@ async def until_state(node: Raft[Any], *states: str) -> None:
     await until(lambda: node.status.disk, lambda disk: disk is not None and disk.state in states)
 
 
+async def until_it_accepts_writes(node: Raft[Any]) -> None:
+    """The snapshot comes first, because the room is zero while it replaces the log."""
+    await until(lambda: node.status.disk, lambda disk: disk is not None and disk.state != "paused")
+    await node.snapshot()
+    await until(lambda: node.status.disk, lambda disk: disk is not None and disk.room > 0)
+    await node.propose(b"key=after", timeout=TIMEOUT_S)
+
+
+def log_bytes(node: Raft[Any]) -> int | None:
+    return next(share.used for share in node.status.shares if share.name == "log")
+
+
 async def health(node: Raft[Any]) -> tuple[bool, str]:
     return (await assess([node.addr], TIMEOUT_S, 0.2)).judge()
 
@@ -151,8 +163,14 @@ async def test_a_write_that_meets_a_suddenly_full_disk_waits_for_room(small_disk
         filler.unlink()
         with suppress(QuotaExceeded):
             await write
-        await until_state(node, "ok", "low")
-        await node.propose(b"key=after", timeout=TIMEOUT_S)
+        await until_it_accepts_writes(node)
+
+
+async def test_a_short_disk_gets_back_the_log_segment_of_a_large_command(small_disk: Path) -> None:
+    async with one_node(small_disk, KeyValue()) as node:
+        await node.propose(b"key=" + b"x" * (3 << 20), timeout=TIMEOUT_S)
+        await until_it_accepts_writes(node)
+        await until(lambda: log_bytes(node), lambda size: size < 4 << 20)
 
 
 async def test_a_snapshot_that_does_not_fit_leaves_nothing_behind(small_disk: Path) -> None:

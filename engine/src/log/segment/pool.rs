@@ -54,6 +54,11 @@ const SMALL_FRAME: u64 = 64 << 10;
 /// cannot use the space in a segment, and compaction frees only whole ones.
 const FREE_PER_SEGMENT_BYTE: u64 = 32;
 
+/// Whether a segment of `size` bytes is too large to keep unused, given the disk's free and total bytes.
+fn is_oversized(size: u64, space: Option<(u64, u64)>) -> bool {
+    space.is_some_and(|(free, _)| size > FIRST_SIZE.max(free / (FREE_PER_SEGMENT_BYTE / 2)))
+}
+
 /// Returns the segment size limit: the requested size (64 KiB to 1 GiB), reduced so that at least eight segments
 /// fit in the quota.
 pub(crate) fn size_limit(segment_size: u64, quota: Option<u64>) -> u64 {
@@ -130,7 +135,12 @@ impl Pool {
             })?,
         };
         self.taken = self.taken.saturating_add(1);
-        self.let_go(disk_space(&self.log_dir));
+        let space = disk_space(&self.log_dir);
+        if is_oversized(needed, space) {
+            // A short disk gets no spare segment for another frame like this one.
+            self.needed = 0;
+        }
+        self.let_go(space);
         self.prepare();
         Ok(file)
     }
@@ -220,7 +230,9 @@ impl Pool {
             let read = |file: &Arc<SegmentFile>| small(file) && Arc::strong_count(file) > 1;
             let too_small = self.ready.iter().rposition(read).or_else(|| self.ready.iter().rposition(small));
             let too_small = too_small.filter(|_| self.too_small() > 1);
-            let Some(file) = too_small.or(too_many).and_then(|n| self.ready.remove(n)) else { return };
+            let oversized = self.ready.iter().position(|file| is_oversized(file.len(), space));
+            let unwanted = oversized.filter(|_| self.ready.len() > 1).or(too_small).or(too_many);
+            let Some(file) = unwanted.and_then(|n| self.ready.remove(n)) else { return };
             self.give_up(file);
         }
     }
@@ -345,6 +357,9 @@ impl Pool {
             self.ready.push_back(file);
         } else {
             self.give_up(file);
+        }
+        if self.ready.iter().any(|file| is_oversized(file.len(), space)) {
+            self.let_go(space);
         }
     }
 

@@ -130,7 +130,9 @@ impl Store for SegmentWriter {
         let contradicts = |fault| format!("{fault:?}");
         self.encode(writes, &steps, &pending, false).map_err(|fault| self.contradiction(contradicts(fault)))?;
         let appends = steps.iter().flatten().any(|step| *step == Step::Append);
-        let fits = self.tail.offset.saturating_add(self.frame.len()) <= self.tail.file.len();
+        // A segment that was made for one large frame has less than a block left. A small frame in that block would keep
+        // the whole segment from being freed.
+        let fits = self.tail.offset.saturating_add(self.frame.len().max(4096)) <= self.tail.file.len();
         let mut tail = if fits {
             self.tail.clone()
         } else {
