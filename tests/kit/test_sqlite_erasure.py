@@ -52,6 +52,22 @@ async def test_erasing_does_not_count_against_max_write_bytes_and_adds_little_to
         assert not await has_secret(follower)
 
 
+@pytest.mark.parametrize("sql", ["DROP TABLE t", "DELETE FROM t"])
+async def test_erasing_again_after_a_rollback_does_not_count_either(tmp_path: Path, sql: str) -> None:
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", max_write_bytes=6 << 20)) as raft:
+        db = SqliteStore.on(raft)
+        await db.execute(CREATE, timeout=TIMEOUT_S)
+        for _ in range(4):
+            await db.transaction([FILL] * 20, timeout=TIMEOUT_S)
+        async with db.begin(timeout=TIMEOUT_S) as tx:
+            for _ in range(3):
+                for step in ("SAVEPOINT attempt", sql, "ROLLBACK TO attempt", "RELEASE attempt"):
+                    await tx.execute(step)
+            assert await tx.query("SELECT count(*) FROM t WHERE instr(note, ?)", [SECRET]) == [(800,)]
+            await tx.execute(sql)
+        assert await db.query("PRAGMA integrity_check") == [("ok",)]
+
+
 async def test_a_short_disk_skips_the_erasure_with_a_warning_and_a_vacuum_completes_it(tmp_path: Path) -> None:
     db, warnings = Alone(tmp_path / "data.db"), list[str]()
     db.methods.host = Host(warn=warnings.append)

@@ -1,4 +1,4 @@
-//! The rollback journal of the write connection.
+//! The rollback journals of the write connection: one for the transaction, and one for its savepoints.
 //!
 //! SQLite saves every page before it changes it, including each page that it erases. The overlay still has those pages,
 //! so a large journal keeps only their numbers. Otherwise `DROP TABLE` would need disk space for a copy of the table.
@@ -28,6 +28,10 @@ impl Journal {
 
     pub(super) fn len(&self) -> u64 {
         self.stored.len() + self.omitted.len() as u64 * PAGE
+    }
+
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.stored.len()
     }
 
     /// Returns how many omitted pages end at or before this offset.

@@ -78,6 +78,8 @@ enum Content {
     Overlay(&'static Slot),
     /// It has no limit of its own, because it holds at most one old page for each changed one.
     Journal(Journal),
+    /// The journal for savepoints and single statements. It counts as a temporary file.
+    Savepoints(Journal),
     Temporary(Scratch),
 }
 
@@ -96,6 +98,8 @@ impl File {
             (!was_connected).then_some(Content::Overlay(slot))?
         } else if flags & ffi::SQLITE_OPEN_MAIN_JOURNAL != 0 {
             Content::Journal(Journal::new(scratch))
+        } else if flags & ffi::SQLITE_OPEN_SUBJOURNAL != 0 {
+            Content::Savepoints(Journal::new(scratch))
         } else {
             (flags & ffi::SQLITE_OPEN_WAL == 0).then_some(Content::Temporary(scratch))?
         };
@@ -107,7 +111,7 @@ impl File {
             Content::Overlay(_) => {
                 self.database.use_layers(|_, layers| Ok(u64::from(layers.page_count()) * PAGE_BYTES as u64))
             }
-            Content::Journal(journal) => Ok(journal.len()),
+            Content::Journal(journal) | Content::Savepoints(journal) => Ok(journal.len()),
             Content::Temporary(scratch) => Ok(scratch.len()),
         }
     }
@@ -125,7 +129,7 @@ impl File {
                 buffer.copy_from_slice(page.get(start..start + buffer.len()).ok_or_else(not_a_page)?);
                 Ok(buffer.len())
             }),
-            Content::Journal(journal) => {
+            Content::Journal(journal) | Content::Savepoints(journal) => {
                 let part = before_end(buffer, offset, journal.len());
                 journal.read(&self.database, offset, part).map(|()| part.len())
             }
@@ -137,6 +141,25 @@ impl File {
         }
     }
 
+    /// Returns the bytes that count against the command's limit on temporary files.
+    fn temporary_bytes(&self) -> u64 {
+        match &self.content {
+            Content::Overlay(_) | Content::Journal(_) => 0,
+            Content::Savepoints(journal) => journal.stored_bytes(),
+            Content::Temporary(scratch) => scratch.len(),
+        }
+    }
+
+    /// Changes the file, and counts its new size.
+    fn change(&mut self, change: impl FnOnce(&mut File) -> Result<()>) -> Result<c_int> {
+        let old_bytes = self.temporary_bytes();
+        let changed = change(self);
+        if self.temporary_bytes() != old_bytes {
+            self.database.state().layers.resize_temporary(old_bytes, self.temporary_bytes())?;
+        }
+        changed.map(|()| ffi::SQLITE_OK)
+    }
+
     fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
         match &mut self.content {
             Content::Overlay(_) => {
@@ -146,7 +169,12 @@ impl File {
                 self.database.use_layers(|file, layers| layers.write(file, number, page))
             }
             Content::Journal(journal) => journal.write(&self.database, offset, bytes),
-            Content::Temporary(scratch) => change_temporary(&self.database, scratch, |it| it.write(offset, bytes)),
+            Content::Savepoints(journal) => {
+                // SQLite writes this journal in order, and goes back only over the records of released savepoints.
+                journal.truncate(offset)?;
+                journal.write(&self.database, offset, bytes)
+            }
+            Content::Temporary(scratch) => Ok(scratch.write(offset, bytes)?),
         }
     }
 
@@ -156,10 +184,8 @@ impl File {
                 let (next, 0) = locate(len)? else { return Err(not_a_page()) };
                 self.database.use_layers(|_, layers| layers.resize(next - 1))
             }
-            Content::Journal(journal) => journal.truncate(len),
-            Content::Temporary(scratch) => {
-                change_temporary(&self.database, scratch, |it| it.set_len(len.min(it.len())))
-            }
+            Content::Journal(journal) | Content::Savepoints(journal) => journal.truncate(len),
+            Content::Temporary(scratch) => Ok(scratch.set_len(len.min(scratch.len()))?),
         }
     }
 
@@ -179,8 +205,7 @@ impl Drop for File {
                 self.database.state().layers.is_connected = false;
                 *lock(&slot.database) = None;
             }
-            Content::Journal(_) => {}
-            Content::Temporary(scratch) => drop(self.database.state().layers.resize_temporary(scratch.len(), 0)),
+            _ => drop(self.database.state().layers.resize_temporary(self.temporary_bytes(), 0)),
         }
     }
 }
@@ -189,18 +214,6 @@ impl Drop for File {
 fn before_end(buffer: &mut [u8], offset: u64, len: u64) -> &mut [u8] {
     let length = len.saturating_sub(offset).min(buffer.len() as u64) as usize;
     buffer.get_mut(..length).unwrap_or_default()
-}
-
-/// Changes a temporary file, and counts its new size against the command's limit.
-fn change_temporary(
-    database: &Database,
-    scratch: &mut Scratch,
-    change: impl FnOnce(&mut Scratch) -> std::io::Result<()>,
-) -> Result<()> {
-    let old_len = scratch.len();
-    let changed = change(scratch);
-    database.state().layers.resize_temporary(old_len, scratch.len())?;
-    Ok(changed?)
 }
 
 /// Returns the page that has this byte, and the byte's offset in it.
@@ -300,15 +313,15 @@ unsafe extern "C" fn read(handle: *mut ffi::sqlite3_file, buffer: *mut c_void, l
 unsafe extern "C" fn write(handle: *mut ffi::sqlite3_file, bytes: *const c_void, length: c_int, offset: i64) -> c_int {
     // SAFETY: SQLite passes an open file, and this many bytes.
     let (file, bytes) = unsafe { (file(handle), slice::from_raw_parts(bytes.cast::<u8>(), length as usize)) };
-    let written = file.write(offset as u64, bytes);
-    file.code(written.map(|()| ffi::SQLITE_OK))
+    let written = file.change(|file| file.write(offset as u64, bytes));
+    file.code(written)
 }
 
 unsafe extern "C" fn truncate(handle: *mut ffi::sqlite3_file, len: i64) -> c_int {
     // SAFETY: SQLite passes an open file.
     let file = unsafe { file(handle) };
-    let truncated = file.truncate(len as u64);
-    file.code(truncated.map(|()| ffi::SQLITE_OK))
+    let truncated = file.change(|file| file.truncate(len as u64));
+    file.code(truncated)
 }
 
 unsafe extern "C" fn file_size(handle: *mut ffi::sqlite3_file, size: *mut i64) -> c_int {
