@@ -29,6 +29,7 @@ from .._model.store_kind import SQL_PAGES_NAME, SQL_PAGES_VERSION, SQL_STORE, sq
 from .._replicated.formats import NEWEST_FORMAT, PREPARED_SQL_FORMAT, SQL_FORMAT
 from .._util.threads import in_thread
 from .format import read_entry
+from .node.files import finish_in_thread
 from .node.open_database import OpenDatabase, StoreSettings
 from .node.pages import native
 from .node.pages.database import PageDatabase, failing_apply, try_on_connect
@@ -113,7 +114,8 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         self._disk_plan = await in_thread(partial(self._plan.disk, self._path))
         limits = self._settings.limits.planned(self._plan.memory, self._disk_plan)
         self._settings = self._settings._replace(limits=limits)
-        has_pages = bool(self.switch_version) and await in_thread(lambda: native.file_mode(self._path)) != "statements"
+        read_mode = partial(native.file_mode, self._path)
+        has_pages = bool(self.switch_version) and await finish_in_thread(read_mode) != "statements"
         if self._settings.on_connect is not None and not has_pages:
             await in_thread(partial(try_on_connect, self._settings.on_connect, self._settings.limits))
         await (self._open_pages() if has_pages else self._open_statements())
@@ -154,7 +156,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         from .legacy.copies import save_and_reset
 
         await self.close()
-        await in_thread(lambda: save_and_reset(self._path, backup))
+        await finish_in_thread(lambda: save_and_reset(self._path, backup))
         return True
 
     # ---- changing the mode -------------------------------------------------------------------------------------------
@@ -181,11 +183,13 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
             raise self._other_mode()
         try:
             if not is_empty:
-                await in_thread(partial(mark_switch, self._path, index))
+                await finish_in_thread(partial(mark_switch, self._path, index))
             with self._holding_queries():
                 await self._leave_mode(clear=is_empty)
                 if version == SQL_PAGES_VERSION:
-                    await self._open_pages(None if is_empty else lambda file: in_thread(partial(file.adopt, index)))
+                    await self._open_pages(
+                        None if is_empty else lambda file: finish_in_thread(partial(file.adopt, index))
+                    )
                 else:
                     await self._open_statements()
             await self._reindex_if_at_switch()
@@ -241,7 +245,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         await self._stop_switch_checks()
         await closing.close()
         if clear:
-            await in_thread(lambda: clear_file(self._path))
+            await finish_in_thread(lambda: clear_file(self._path))
 
     def _other_mode(self) -> LocalFault:
         return LocalFault(f"{self._path} does not belong to this node's log; move it away, and the node rebuilds it")

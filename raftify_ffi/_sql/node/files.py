@@ -18,6 +18,7 @@ class Closable(Protocol):
 
 
 C = TypeVar("C", bound=Closable)
+T = TypeVar("T")
 
 
 @contextlib.contextmanager
@@ -29,15 +30,22 @@ def closing_on_error(resource: C) -> Iterator[C]:
         raise
 
 
-async def open_in_thread(open_resource: Callable[[], C]) -> C:
-    """Opens a resource on a thread. A cancelled caller waits for that and closes it, so that its file is free again."""
-    opening = asyncio.create_task(in_thread(open_resource))
+async def finish_in_thread(work: Callable[[], T], discard: Callable[[T], None] = lambda _: None) -> T:
+    """Runs work that uses the node's file on a thread.
+
+    A cancelled caller waits for it and passes its result to `discard`, so that the next node finds the file unused.
+    """
+    running = asyncio.create_task(in_thread(work))
     try:
-        return await shielded(opening)
+        return await shielded(running)
     except asyncio.CancelledError:
         with contextlib.suppress(Exception):
-            (await opening).close()
+            discard(await running)
         raise
+
+
+async def open_in_thread(open_resource: Callable[[], C]) -> C:
+    return await finish_in_thread(open_resource, lambda resource: resource.close())
 
 
 def sync_directory(path: Path) -> None:
