@@ -134,7 +134,7 @@ def _refuse_other_holder(db: dbapi.Connection) -> None:
     if holder := _read(db, "process"):
         raise CommandError(
             f"{escape(str(holder[0]))} holds the migration lock, and migrate cannot wait for it inside a transaction; "
-            "run it again, or outside the transaction"
+            "run migrate outside the transaction, where it waits, or takes over if that process has died"
         )
 
 
