@@ -23,7 +23,7 @@ from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi._monitor.frame import frame
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.format import Action, write_request
-from raftify_ffi._sql.node import write_lock
+from raftify_ffi._sql.node import lock_holder
 from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi.cli import _status
 from raftify_ffi.kit import SqliteStore
@@ -198,7 +198,7 @@ async def test_a_waiting_writer_takes_the_lock_of_an_idle_transaction_whose_next
 async def test_a_transaction_that_holds_the_lock_for_long_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(write_lock, "_NOTICE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(lock_holder, "_NOTICE_INTERVAL_S", 0.01)
     caplog.set_level(logging.INFO, "raftify")
     store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
     async with one_node(tmp_path, store) as raft:

@@ -22,7 +22,8 @@ from ..controls import check_command, check_in_transaction, frees_space
 from ..errors import refusal_of, stale_snapshot
 from ..format import NO_RESULTS, Action, Begin, Call, Entry, Request, read_command, write_command, write_entry
 from ..node.limits import LimitExceeded, WriteLimits
-from ..node.write_lock import BATCH_TIME_LIMIT_S, OpenTransaction, WriteLock
+from ..node.lock_holder import OpenTransaction
+from ..node.write_lock import BATCH_TIME_LIMIT_S, WriteLock
 from ..syntax import Kind, classify, is_leader_only
 from .budget import Budget, stopping_functions
 from .file import is_local_damage, says_damaged, used_bytes

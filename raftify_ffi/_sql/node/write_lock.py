@@ -13,14 +13,11 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import math
-import os
 import time
 from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Awaitable, Sequence
-from dataclasses import dataclass, field
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -28,11 +25,10 @@ from msgspec.structs import replace
 from ..._errors import Refused
 from ..._model.prepare import WAIT, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
 from ..._model.store_interface import Host
-from ..._util.escape import escape
-from ..errors import ROLLED_BACK, database_locked, sql_error
-from ..format import NO_RESULTS, TOKEN_BYTES, TOKEN_PREFIX, Action, Begin, Request, Termination, read_request
+from ..errors import ROLLED_BACK, database_locked
+from ..format import TOKEN_PREFIX, Action, Begin, Request, read_request
 from .limits import LimitExceeded, WriteLimits
-from .transfers import Transfer
+from .lock_holder import DONE, LockMonitor, OpenTransaction
 
 #: A batch takes no more writes after this long, so that the earlier ones are not delayed.
 BATCH_TIME_LIMIT_S: Final = 0.05
@@ -40,55 +36,8 @@ BATCH_TIME_LIMIT_S: Final = 0.05
 _LOCK_TIMEOUT_MARGIN_S: Final = 0.05
 #: How long a new leader lets writers wait for the replay of the interrupted transaction.
 _RESERVATION_S: Final = 0.2
-#: The node's status names a transaction that has held the lock for this long, and is updated at this interval.
-_NOTICE_AFTER_S: Final = 2.0
-_NOTICE_INTERVAL_S: Final = 1.0
-_MAX_CLIENT_CHARS: Final = 100
 _MAX_ENDED_TRANSACTIONS: Final = 1024
 _LEADER_CHANGED: Final = "the leader changed"
-#: Clients neither replay nor retry a transaction after this error.
-_TERMINATED: Final = (
-    f"{ROLLED_BACK} an operator ended it with raftify_cli sql --end-transaction; "
-    "check that the application commits its transactions promptly"
-)
-
-_DONE: Final = Reply(NO_RESULTS)
-
-
-def _name_of(id: bytes) -> str:
-    """Returns what operators call a transaction. The id itself stays secret, because any role can cancel SQL with it."""
-    return hashlib.sha256(id).hexdigest()[:8]
-
-
-def _shown(client: str) -> str:
-    return escape(client[:_MAX_CLIENT_CHARS]) or "an older client"
-
-
-@dataclass
-class OpenTransaction:
-    """The interactive transaction that holds the write lock."""
-
-    id: bytes
-    options: Begin
-    #: When another writer may take the lock: unless it runs a statement or reads a large result, and unless its client
-    #: sends anything. Both are infinite until the batch with its latest request ends.
-    idle_deadline: float = math.inf
-    heartbeat_deadline: float = math.inf
-    #: The number of its last request, and the verdict for a retry of it.
-    number: int = 1
-    verdict: Verdict = _DONE
-    #: Distinguishes it from a transaction that another copy of its `BEGIN` has opened.
-    token: bytes = field(default_factory=lambda: os.urandom(TOKEN_BYTES))
-    began: float = field(default_factory=time.monotonic)
-    #: When another writer first waited for it, and how much later one last did. Each waiter gives up at its own deadline.
-    blocks_since: float = math.inf
-    blocked_seconds: float = 0.0
-    #: Whether the node has logged that it blocks other writers.
-    is_reported: bool = False
-    #: The SQL of its latest command, and the transfer of that command's result.
-    latest_sql: Sequence[Sequence[str]] = ()
-    transfer: Transfer | None = None
-
 
 class LockUsage(NamedTuple):
     #: The time for which the transactions that have ended held the write lock.
@@ -113,15 +62,10 @@ class WriteLock(ABC, Generic[T]):
         self._reserved_until: float | None = None
         #: Why recent transactions were rolled back, by id.
         self._ended: OrderedDict[bytes, str] = OrderedDict()
-        #: The clients of the transactions that operators have ended, by name. A busy leader soon drops them from `_ended`.
-        self._terminated: OrderedDict[str, str] = OrderedDict()
         #: When the waiting writers must be offered again.
         self._timer: asyncio.TimerHandle | None = None
         self._wake_at = math.inf
-        self._notice_timer: asyncio.TimerHandle | None = None
-        self._notice = self._alarm = ""
-        #: What to log about a termination, once its batch is back on the loop.
-        self._audit_lines: list[str] = []
+        self._monitor = LockMonitor(limits, host, lambda: self._open, lambda: self._timer is not None)
         self._total_held_seconds = 0.0
 
     @property
@@ -173,40 +117,7 @@ class WriteLock(ABC, Generic[T]):
 
     def close(self) -> None:
         self.stop_timer()
-        if self._notice_timer is not None:
-            self._notice_timer.cancel()
-        self._report("", "")
-
-    def _update_notice(self) -> None:
-        """Reports a transaction that has held the lock for a long time. It repeats until the lock can be taken."""
-        tx, now, notice, alarm = self._open, time.monotonic(), "", ""
-        self._notice_timer = None
-        if tx is not None and now < min(tx.idle_deadline, tx.heartbeat_deadline):
-            self._notice_timer = asyncio.get_running_loop().call_later(_NOTICE_INTERVAL_S, self._update_notice)
-            holder, seconds = f"a transaction of {_shown(tx.options.client)}", now - tx.began
-            command = f"raftify_cli sql --end-transaction {_name_of(tx.id)} {self._host.addr}"
-            if tx.blocked_seconds > self._limits.write_timeout:
-                notice = alarm = (
-                    f"{holder} has blocked other writers for {tx.blocked_seconds:.0f} s, which exceeds "
-                    f"write_timeout={self._limits.write_timeout:g}; commit it, or roll it back with: {command}"
-                )
-            elif seconds >= _NOTICE_AFTER_S:
-                notice = (
-                    f"{holder} has held the write lock for {seconds:.0f} s; if it blocks other writers, commit it, or "
-                    f"roll it back with: {command}"
-                )
-            if notice and self._timer is not None and seconds >= self._limits.idle_timeout and not tx.is_reported:
-                tx.is_reported = True
-                self._host.warn(notice)
-        self._report(notice, alarm)
-
-    def _report(self, notice: str, alarm: str) -> None:
-        if alarm != self._alarm:
-            self._alarm = alarm
-            self._host.set_alarm(alarm)
-        if notice != self._notice:
-            self._notice = notice
-            self._host.set_notice(notice)
+        self._monitor.close()
 
     # ---- batches -----------------------------------------------------------------------------------------------------
 
@@ -289,11 +200,7 @@ class WriteLock(ABC, Generic[T]):
     def _schedule_waiting(self, batch: PrepareBatch, verdicts: list[Verdict]) -> list[Verdict]:
         """Asks the engine to offer the waiting writers again once the lock may be free. Returns `verdicts`."""
         waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
-        while self._audit_lines:
-            self._host.warn(self._audit_lines.pop(0))
-            self._report("", "")
-        if self._open is not None and self._notice_timer is None:
-            self._update_notice()
+        self._monitor.batch_ended()
         tx = self._open
         free_at = self._reserved_until if tx is None else min(tx.idle_deadline, tx.heartbeat_deadline)
         if not (waiting or batch.waiting):
@@ -354,36 +261,20 @@ class WriteLock(ABC, Generic[T]):
         self._end(reason)
         self._roll_back()
 
-    def _terminate(self, termination: Termination) -> Verdict:
-        """Ends the open transaction for an operator, unless it is another one than the operator has seen."""
-        tx, name = self._open, termination.name
-        if tx is not None and _name_of(tx.id) == name:
-            client = self._terminated[name] = _shown(tx.options.client)
-            if len(self._terminated) > _MAX_ENDED_TRANSACTIONS:
-                self._terminated.popitem(last=False)
-            self._abort("an operator ended it")
-            self._audit_lines.append(f"audit: {_shown(termination.operator)} ended transaction {name} of {client}")
-        if name in self._terminated:
-            return Reply(self._terminated[name].encode())
-        return sql_error(
-            f"transaction {escape(name[:_MAX_CLIENT_CHARS])} does not hold the write lock, so nothing was ended; run "
-            "raftify_cli health to see whether another one blocks writers"
-        )
-
     def _continue(self, request: Request, proposal: Proposal, batch: PrepareBatch) -> Verdict:
         tx = self._open
         if request.action is Action.ROLLBACK:
             if request.header is not None and request.header.termination is not None:
-                return self._terminate(request.header.termination)
+                return self._monitor.terminate(request.header.termination, self._abort)
             if tx is not None and tx.id == request.id:
                 self._abort("its caller asked for it")
             self._end("its caller asked for it", request.id)  # its BEGIN may still be waiting
-            return _DONE
+            return DONE
         if tx is not None and tx.id == request.id:
             if request.token and request.token != tx.token:
                 self._abort(_LEADER_CHANGED)
             elif request.action is Action.HEARTBEAT:
-                return _DONE
+                return DONE
             elif request.number <= tx.number:
                 return tx.verdict
             elif request.number > tx.number + 1:  # a delayed copy of an older client's BEGIN has reopened it
@@ -393,7 +284,7 @@ class WriteLock(ABC, Generic[T]):
                 verdict = tx.verdict = self._step(tx, request, proposal, batch)
                 is_confirmed = request.token and request.action is Action.RUN and self._open is tx
                 return Immediate(verdict) if is_confirmed and isinstance(verdict, (Reply, Refused)) else verdict
-        if _name_of(request.id) in self._terminated:
-            return sql_error(_TERMINATED)
+        if error := self._monitor.termination_error(request.id):
+            return error
         reason = self._ended.get(request.id, _LEADER_CHANGED)
         return LimitExceeded(f"{ROLLED_BACK} {reason}; run it again from the start")

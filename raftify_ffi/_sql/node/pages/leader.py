@@ -19,8 +19,9 @@ from ...errors import stale_snapshot
 from ...format import NO_RESULTS, Action, Begin, Request, count_statements, read_request, read_texts, with_counters
 from ...syntax import Kind, classify, is_write
 from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
+from ..lock_holder import OpenTransaction
 from ..transfers import Transfer, batch_bytes, cursor_lost
-from ..write_lock import BATCH_TIME_LIMIT_S, OpenTransaction, WriteLock
+from ..write_lock import BATCH_TIME_LIMIT_S, WriteLock
 from .disk import rounded_room
 from .file import PageFile
 from .library import WRITE_FAILURES, NeedsThread, Stopped
