@@ -34,7 +34,7 @@ from raftify_ffi._sql.format import (
     write_request,
     write_session_query,
 )
-from raftify_ffi._sql.node.pages import database
+from raftify_ffi._sql.node.pages import database, native
 from raftify_ffi._sql.node.pages import leader as page_leader
 from raftify_ffi.cli._status import assess
 from raftify_ffi.kit import SqliteStore
@@ -209,6 +209,23 @@ async def test_a_cancelled_open_releases_the_file(tmp_path: Path, monkeypatch: p
         await opening
     async with opened(tmp_path / "data.db") as db:
         assert await db.run(CREATE) == [[]]
+
+
+async def test_a_cancelled_open_waits_for_the_thread_that_inspects_the_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    has_begun, may_return = threading.Event(), threading.Event()
+    monkeypatch.setattr(native, "file_mode", lambda _: (has_begun.set(), may_return.wait(TIMEOUT_S)))
+    opening = asyncio.create_task(Alone(tmp_path / "data.db").methods.open())
+    await until(has_begun.is_set)
+    opening.cancel()
+    for _ in range(10):
+        await asyncio.sleep(0)
+    has_ended_early = opening.done()
+    may_return.set()
+    with pytest.raises(asyncio.CancelledError):
+        await opening
+    assert not has_ended_early
 
 
 async def test_health_names_a_pinned_wal_while_the_follower_still_has_room(tmp_path: Path) -> None:

@@ -62,10 +62,11 @@ async def test_erasing_again_after_a_rollback_does_not_count_either(tmp_path: Pa
         async with db.begin(timeout=TIMEOUT_S) as tx:
             for _ in range(3):
                 for step in ("SAVEPOINT attempt", sql, "ROLLBACK TO attempt", "RELEASE attempt"):
-                    await tx.execute(step)
-            assert await tx.query("SELECT count(*) FROM t WHERE instr(note, ?)", [SECRET]) == [(800,)]
-            await tx.execute(sql)
-        assert await db.query("PRAGMA integrity_check") == [("ok",)]
+                    await tx.execute(step, timeout=TIMEOUT_S)
+            count = "SELECT count(*) FROM t WHERE instr(note, ?)"
+            assert await tx.query(count, [SECRET], timeout=TIMEOUT_S) == [(800,)]
+            await tx.execute(sql, timeout=TIMEOUT_S)
+        assert await db.query("PRAGMA integrity_check", timeout=TIMEOUT_S) == [("ok",)]
 
 
 async def test_a_short_disk_skips_the_erasure_with_a_warning_and_a_vacuum_completes_it(tmp_path: Path) -> None:
