@@ -39,6 +39,7 @@ _RESERVATION_S: Final = 0.2
 _MAX_ENDED_TRANSACTIONS: Final = 1024
 _LEADER_CHANGED: Final = "the leader changed"
 
+
 class LockUsage(NamedTuple):
     #: The time for which the transactions that have ended held the write lock.
     total_seconds: float
