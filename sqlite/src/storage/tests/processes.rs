@@ -95,6 +95,8 @@ fn a_full_disk_fails_a_command_or_stops_the_node_without_damage() {
     let source = Node::open(&with_suffix(&path, ".source"));
     let log = [source.run(&fill(1, 1)), source.run(&fill(100, 3000))];
     let snapshot = snapshot_bytes(source.database.snapshot().unwrap()).unwrap();
+    let expected = pages(&source.database);
+    drop(source); // its checkpoints would exceed the limit too
     Node::open(&path).apply(&log[0]).unwrap();
     // With little memory staging fails, and otherwise the write-ahead log does.
     for spill_bytes in [0, 4 << 20] {
@@ -120,7 +122,7 @@ fn a_full_disk_fails_a_command_or_stops_the_node_without_damage() {
     let node = Node::open(&path);
     assert_eq!((node.database.status().applied, node.database.backup()), (1, None));
     node.apply(&log[1]).unwrap();
-    assert!(pages(&node.database) == pages(&source.database));
+    assert!(pages(&node.database) == expected);
 }
 
 #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
