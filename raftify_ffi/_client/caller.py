@@ -28,6 +28,7 @@ from .._model.wrong_cluster import check_cluster_kind, unreadable_result
 from .._replicated.calls import Path
 from .._replicated.methods import Method, Query
 from .abandoned_batches import AbandonedBatches
+from .call_marks import LATEST
 from .routes import Route, Routes
 
 T = TypeVar("T")
@@ -97,11 +98,20 @@ class Caller(ABC):
         """Returns the deadline of a call in seconds, or None for no limit."""
         return seconds(timeout, self.default_timeout)
 
-    async def propose(self, data: bytes, timeout: Timeout, once: bool = True, *, after_abandoned: bool = True) -> bytes:
+    async def propose(
+        self,
+        data: bytes,
+        timeout: Timeout,
+        once: bool = True,
+        *,
+        after_abandoned: bool = True,
+        is_heartbeat: bool = False,
+    ) -> bytes:
         """Replicates a command, and returns its result.
 
         With `once`, the command goes through the session: it is retried until its outcome is known, and is applied at
-        most once. It then also waits for the abandoned batches, unless `after_abandoned` is False.
+        most once. It then also waits for the abandoned batches, unless `after_abandoned` is False. A heartbeat
+        does not count as a call (`call_marks.py`).
         """
         if inside_store():
             refuse_inside_store("call()" if once else "propose()")
@@ -118,6 +128,9 @@ class Caller(ABC):
         except Refused as refusal:
             check_cluster_kind(data, refusal)
             raise
+        finally:
+            if not is_heartbeat:
+                LATEST.ended()
 
     async def ask_stale(self, query: bytes, timeout: Timeout) -> bytes:
         """Runs a query whose result may be out of date. Nodes and clients override this, so that it needs no leader."""
@@ -154,7 +167,10 @@ class Caller(ABC):
             route = None  # unhashable, such as the result of calling the method by mistake
         if route is None:
             if isinstance(method, Query):
-                result: T = await self._query(method, arguments, named, timeout, path)
+                try:
+                    result: T = await self._query(method, arguments, named, timeout, path)
+                finally:
+                    LATEST.ended()  # a node runs it without a request
                 return result
             route, timeout = await self._first_route(method, path, timeout)
         begun, left = time.monotonic(), timeout
@@ -169,7 +185,8 @@ class Caller(ABC):
             if full is not None:
                 data = headroom_prefix(headroom) + data
             try:
-                return route.result(await self.propose(data, left, once))  # type: ignore[no-any-return]
+                reply = await self.propose(data, left, once, is_heartbeat=method.is_heartbeat)
+                return route.result(reply)  # type: ignore[no-any-return]
             except msgspec.DecodeError as error:
                 raise unreadable_result(error) from None
             except QuotaExceeded as error:

@@ -16,6 +16,7 @@ from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, span
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import Status
 from .._model.url import ClusterUrl
+from .call_marks import LATEST
 from .connection import Connection
 from .remote_caller import RemoteCaller
 from .repeat import NativeRepeat, Repeat, Schedule
@@ -26,6 +27,9 @@ _DEFAULT_TIMEOUT_S: Final = 5.0
 
 class ClientCaller(RemoteCaller):
     """Calls a cluster through the engine's client. It connects on demand, and disconnects when it is dropped."""
+
+    #: Whether its requests count as calls (`call_marks.py`).
+    marks_calls = True
 
     def __init__(self, url: ClusterUrl, session: bool) -> None:
         super().__init__(url.tls)
@@ -106,7 +110,11 @@ class ClientCaller(RemoteCaller):
             with contextlib.suppress(RaftError):  # the client was closed, which also ends the call
                 pointer.call(lib.raftify_client_withdraw, token)
 
-        return await connection.bridge.request(submit, span(arguments[-1], self._timeout), withdraw)
+        try:
+            return await connection.bridge.request(submit, span(arguments[-1], self._timeout), withdraw)
+        finally:
+            if self.marks_calls:
+                LATEST.ended()
 
     def repeat(self, command: bytes, schedule: Schedule) -> Repeat:
         pointer = self.open().pointer

@@ -45,6 +45,12 @@ def is_prefix(text: str) -> bool:
     return _PREFIX.fullmatch(text) is not None
 
 
+def is_node(text: str) -> bool:
+    """Returns whether the text is the `host:port` of one node."""
+    node = _NODE.fullmatch(text)
+    return node is not None and text.isascii() and text.isprintable() and 0 < int(node[1]) < 65536
+
+
 def is_url(text: object) -> bool:
     """Returns whether the text has the shape of a URL, rather than that of a `host:port`."""
     return isinstance(text, str) and "://" in text
@@ -72,8 +78,7 @@ def parse_url(url: str, extra_options: Sequence[str] = ()) -> ClusterUrl:
         else:
             options[name] = value
     for addr in addrs:
-        node = _NODE.fullmatch(addr)
-        if node is None or not addr.isascii() or not addr.isprintable() or not 0 < int(node[1]) < 65536:
+        if not is_node(addr):
             raise _invalid(f"{addr!r} is not the address of one node; {_FORM}")
     prefix = unquote(parts.path).strip("/")
     if not _PREFIX.fullmatch(prefix):

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from .._apply.query_threads import SLOW_QUERY_ADVICE, Work
 from .._bridge.proposals import Outbox
+from .._client.call_marks import LATEST
 from .._client.caller import Caller
 from .._client.routes import Route, Routes, suffix_of
 from .._errors import Closed, FormatTooNew, InvalidArgument, RaftTimeout, Refused, plain_copy
@@ -118,7 +119,10 @@ class NodeCaller(Caller):
         default = self.default_timeout if default is None else default
         seconds(timeout, None)  # reject an invalid timeout before anything is awaited
         node, left = await self.opened(timeout, default)
-        return await node.request(function, *arguments, timeout=left, default=default)
+        try:
+            return await node.request(function, *arguments, timeout=left, default=default)
+        finally:
+            LATEST.ended()
 
     async def snapshot(self, timeout: Timeout) -> SnapshotInfo:
         return SnapshotInfo.from_json(await self.request(lib.raftify_snapshot, timeout=timeout, default=600.0))

@@ -41,6 +41,12 @@ def costs(
     return mark
 
 
+def heartbeat(command: C) -> C:
+    """Marks a command that only keeps something alive. It costs read scopes no barrier (`_client/call_marks.py`)."""
+    command.is_heartbeat = True
+    return command
+
+
 def reserve_result(what: str, items: int, size: int) -> None:
     """Waits until the running query may build a result of that many items and bytes. Raises `Refused` if this node
     cannot afford it. In a command it does nothing, because the outcome must be the same on every node.

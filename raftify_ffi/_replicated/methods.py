@@ -39,6 +39,8 @@ class Method(Generic[S_contra, P, R_co]):
 
     #: The kind of the method, for messages.
     what = "method"
+    #: Whether it only keeps something alive (`costs.py`).
+    is_heartbeat = False
 
     def __init__(self, function: Callable[Concatenate[S_contra, P], R_co], name: str | None = None) -> None:
         if not inspect.isfunction(function):

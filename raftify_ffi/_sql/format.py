@@ -21,6 +21,8 @@ the header. Headers are maps, and readers skip the fields that they do not know.
 
 If a transaction's `Begin` has `total_changes`, the leader puts `Counters` before the last batch of each result, and in the
 `data` of each error of a statement.
+
+A barrier is a trivial `SessionQuery` whose header asks for a `BarrierReply` in place of the rows.
 """
 
 from __future__ import annotations
@@ -43,6 +45,8 @@ T = TypeVar("T")
 #: The types that SQLite supports.
 Value = None | int | float | str | bytes
 Parameters = Sequence[Value] | Mapping[str, Value]
+#: The kind, the name and the number of arguments of a function or a collation.
+Definition = tuple[str, str, int]
 
 VALUE_TYPES: Final = frozenset((type(None), int, float, str, bytes))
 _MIN_INTEGER: Final = -(1 << 63)
@@ -58,6 +62,7 @@ _FETCH_PREFIX: Final = b"\xc1F"
 _BATCH_PREFIX: Final = b"\xc1B"
 #: Likewise for `Counters`.
 _COUNTERS_PREFIX: Final = b"\xc1C"
+_BARRIER_REPLY_PREFIX: Final = b"\xc1L"
 #: The size of a batch of rows. A larger row is a batch of its own.
 BATCH_BYTES: Final = 1 << 20
 #: Followed by the id of a transaction or a `SessionQuery`.
@@ -179,6 +184,40 @@ class RequestHeader(msgspec.Struct, omit_defaults=True):
     is_replay: bool = False
     #: In `ROLLBACK`, names another client's transaction to end.
     termination: Termination | None = None
+    #: In a query, asks for a `BarrierReply`. A node that replicates statements ignores it.
+    is_barrier: bool = False
+
+
+class FileDescription(msgspec.Struct):
+    """What an application needs to read a node's file as the node would."""
+
+    #: The node's address in its cluster, and the kernel that it runs on.
+    addr: str
+    host: str
+    path: bytes
+    device: int
+    inode: int
+    #: Changes whenever the node opens the file. Its write-ahead log may have been replaced in between.
+    opening: bytes
+    #: What `on_connect` and extensions may have defined.
+    definitions: list[Definition]
+    max_write_memory: int
+    max_write_bytes: int
+    max_value_bytes: int
+    max_result_bytes: int
+    max_wal_bytes: int
+    #: The disk space that temporary files leave free.
+    reserve_bytes: int
+
+
+class BarrierReply(msgspec.Struct):
+    """The state of a node's file, once that includes all writes that were acknowledged before the barrier."""
+
+    #: The index in the file's stamp. It does not follow the entries that change no page.
+    applied: int
+    schema_cookie: int
+    #: A `FileDescription`. It stays encoded, because it rarely changes.
+    description: bytes
 
 
 class Request(msgspec.Struct, array_like=True):
@@ -238,6 +277,7 @@ _SESSION_QUERY: Final = msgpack.Decoder(SessionQuery)
 _FETCH: Final = msgpack.Decoder(Fetch)
 _BATCH_HEADER: Final = msgpack.Decoder(BatchHeader)
 _COUNTERS: Final = msgpack.Decoder(Counters)
+_BARRIER_REPLY: Final = msgpack.Decoder(BarrierReply)
 
 
 class Rows(list[tuple[Any, ...]]):
@@ -333,6 +373,11 @@ def _encoded(value: object) -> bytes:
         raise InvalidArgument(f"a string cannot be encoded as UTF-8: {error}") from None
 
 
+def checked_statement(sql: Any, parameters: Any) -> tuple[str, Parameters]:
+    """Returns a statement in types that can be encoded."""
+    return _sql(sql), _parameters(parameters)
+
+
 def write_statement(sql: Any, parameters: Any) -> bytes:
     """Encodes a command with one statement that runs once."""
     return _encoded([[_sql(sql), _parameters(parameters)]])
@@ -399,6 +444,14 @@ def write_session_query(
     return _SESSION_QUERY_PREFIX + _encoded(
         (id, _sql(sql), _parameters(parameters), seconds, in_transaction, read_index, known_index, header)
     )
+
+
+BARRIER_QUERY: Final = write_session_query(b"", "SELECT 1", (), None, header=RequestHeader(1 << 10, is_barrier=True))
+
+
+def read_barrier_reply(reply: bytes) -> BarrierReply | None:
+    """Returns None if the node has run the barrier as an ordinary query."""
+    return _BARRIER_REPLY.decode(memoryview(reply)[2:]) if reply.startswith(_BARRIER_REPLY_PREFIX) else None
 
 
 def write_fetch(fetch: Fetch) -> bytes:
@@ -472,6 +525,10 @@ def write_batch(header: BatchHeader, answer: bytes) -> bytes:
 
 def with_counters(counters: Counters, answer: bytes) -> bytes:
     return _with_header(_COUNTERS_PREFIX, counters, answer)
+
+
+def write_barrier_reply(reply: BarrierReply) -> bytes:
+    return _BARRIER_REPLY_PREFIX + msgpack.encode(reply)
 
 
 def read_fetch(data: bytes) -> Fetch | None:

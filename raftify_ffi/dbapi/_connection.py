@@ -8,11 +8,13 @@ import sqlite3
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from .._client.call_marks import LATEST
 from .._errors import ClusterMismatch, InvalidArgument, InvalidConfig, RaftError, Refused
 from .._ffi.durations import Duration
 from .._sql.client.blocking_sessions import BlockingSession
+from .._sql.client.read_scopes import ReadScope, scope_began
 from .._sql.client.results import Result
 from .._sql.client.scripts import statements_of
 from .._sql.client.sessions import Session
@@ -22,6 +24,9 @@ from .._sql.tokens import quoted, tokens_of
 from ._converters import converted, requesting_types
 from ._unsupported import rejecting_unsupported
 from ._url import parse_url
+
+if TYPE_CHECKING:
+    from .._sql.local.queries import LocalQueries
 
 T = TypeVar("T")
 RowFactory = Callable[[Any, tuple[Any, ...]], Any]
@@ -81,7 +86,8 @@ def connect(
     """Connects to a cluster of `SqliteStore`s.
 
     Args:
-        url: The nodes and options, as in `raftify://ann:7001?node=bob:7001&foreign_keys=on`.
+        url: The nodes and options, as in `raftify://ann:7001?node=bob:7001&foreign_keys=on`. With
+            `local=HOST:PORT`, queries outside transactions run on the file of that node, which must be on this host.
         timeout: How many seconds to wait for the connection, and for the write lock. Overrides the URL's `timeout`,
             which defaults to 5.
         isolation_level: None for autocommit. Otherwise `INSERT`, `UPDATE`, `DELETE` and `REPLACE` begin a transaction.
@@ -138,6 +144,11 @@ class Connection:
         #: The flags that `connect` was given for converting values.
         self.detect_types = detect_types
         self._runner = runner
+        self._local: LocalQueries | None = None
+        if runner.settings.local is not None:
+            from .._sql.local import queries
+
+            self._local = queries.LocalQueries(runner.settings.local, runner)
         self._closed = False
         self._registered: set[str] = set()
         self._autocommit: bool | int = LEGACY_TRANSACTION_CONTROL
@@ -215,10 +226,42 @@ class Connection:
 
     def _execute(self, sql: str, rows: list[Parameters]) -> tuple[Result, int]:
         """Runs a cursor's statement. Returns its result, and the rowid of the connection's latest insert."""
-        begins = self._is_legacy and self.isolation_level is not None
-        immediate = self.isolation_level in ("IMMEDIATE", "EXCLUSIVE")
-        result = self._call(lambda session: session.execute_spooled(sql, rows, begins=begins, immediate=immediate))
+        result = None
+        if self._local is not None and len(rows) == 1:
+            result = self._local.run(sql, rows[0], self._scope_began(), self._call)
+        if result is None:
+            begins = self._is_legacy and self.isolation_level is not None
+            immediate = self.isolation_level in ("IMMEDIATE", "EXCLUSIVE")
+            result = self._call(lambda session: session.execute_spooled(sql, rows, begins=begins, immediate=immediate))
         return result, self._runner.session.last_row_id
+
+    def _scope_began(self) -> float:
+        return scope_began(self)
+
+    def read_scope(self) -> contextlib.AbstractContextManager[None]:
+        """Returns a context manager in which this connection's local queries share one barrier, for up to a second.
+
+        They see every write that was acknowledged before the block began, or before the latest remote statement or kit
+        call of this process ended. They may miss a later one that you have learned of in another way, so call `refresh`
+        then. The scope belongs to the current thread or task. Without `local=` in the URL, it has no effect.
+        """
+        self._check_open()
+        return ReadScope(self)
+
+    def refresh(self) -> None:
+        """Makes the next query of a read scope see every write that has been acknowledged by now."""
+        self._check_open()
+        LATEST.ended()
+
+    def check_local(self) -> None:
+        """Checks that queries can run on the file of the node that `local=` names, if the URL has that option.
+
+        Raises:
+            ProgrammingError: The node is on another host or in another cluster, or this process may not read its file.
+            OperationalError: The node cannot be used at the moment.
+        """
+        if self._local is not None:
+            self._call(self._local.check)
 
     @property
     def isolation_level(self) -> str | None:

@@ -11,7 +11,7 @@ from .._model import url as cluster_url
 from .._sql.client.database import refuse_prefix
 from .._sql.client.sessions import Settings
 
-SQL_OPTIONS: Final = ("statement_timeout", "foreign_keys")
+SQL_OPTIONS: Final = ("statement_timeout", "foreign_keys", "local")
 _BOOLEANS: Final = {"on": True, "true": True, "1": True, "off": False, "false": False, "0": False}
 
 
@@ -27,6 +27,10 @@ def parse_url(url: str, timeout: Duration | None = None) -> Settings:
             settings.lock_timeout = cluster.timeout
         if "statement_timeout" in options:
             settings.statement_timeout = cluster_url.duration_option("statement_timeout", options["statement_timeout"])
+        if (local := options.get("local")) is not None:
+            if not cluster_url.is_node(local):
+                raise ProgrammingError(f"local={local!r}: it must be the HOST:PORT of the node on this host")
+            settings.local = local
     except InvalidConfig as error:
         raise ProgrammingError(str(error)) from None
     enforced = _BOOLEANS.get(options.get("foreign_keys", "off").lower())

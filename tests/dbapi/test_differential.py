@@ -21,12 +21,14 @@ from typing import Any
 
 import pytest
 import sqlalchemy as sa
+from polling import eventually
 from sql_nodes import drop_all, set_isolation_level
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftify_ffi import dbapi
 from raftify_ffi._sql.client import attempts, results
 from raftify_ffi._sql.client.like import CaseSensitiveLike
+from raftify_ffi._sql.node.pages import native
 
 pytestmark = pytest.mark.xdist_group("dbapi_differential")
 MISUSE = (sqlite3.InterfaceError, sqlite3.Warning, sqlite3.ProgrammingError, TypeError, ValueError)
@@ -265,22 +267,27 @@ def batches(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """With an odd seed, results arrive in tiny batches, and are spooled to a file."""
     if seed % 2:
         monkeypatch.setattr(attempts, "BATCH_BYTES", 8)
+        monkeypatch.setattr(native, "BATCH_BYTES", 8)
         monkeypatch.setattr(results, "_MEMORY_BYTES", 30)
 
 
 @pytest.mark.usefixtures("batches")
+@pytest.mark.parametrize("is_local", [False, True], ids=["remote", "local"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_generated_calls_have_the_outcomes_of_sqlite3(addr: str, tmp_path: Path, seed: int) -> None:
+def test_generated_calls_have_the_outcomes_of_sqlite3(addr: str, tmp_path: Path, seed: int, is_local: bool) -> None:
     drop_all(addr)
     choices = random.Random(seed)
     options = {"timeout": 60, "isolation_level": choices.choice(["", None]), "check_same_thread": False}
     options |= {"detect_types": 0, "cached_statements": 0, "uri": False}
     with (
-        closing(dbapi.connect(f"raftify://{addr}", **options)) as db,
+        closing(dbapi.connect(f"raftify://{addr}" + f"?local={addr}" * is_local, **options)) as db,
         closing(sqlite3.connect(tmp_path / "model.db", **options)) as model,
+        db.read_scope(),
     ):
         model.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF")
         ours, theirs = Subject(dbapi, db), Subject(sqlite3, model)
+        if is_local:
+            eventually("a query runs on the file", lambda: db.execute("SELECT 1") and db._local.queries)
         calls = []
         for _ in range(300):
             calls.append(generate(choices))

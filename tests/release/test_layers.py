@@ -49,7 +49,7 @@ SQL_LAYERS = [
     ["syntax"],
     ["controls", "dumps"],
     ["client", "node"],
-    ["legacy"],
+    ["legacy", "local"],
     ["node_store"],
     ["store"],
 ]

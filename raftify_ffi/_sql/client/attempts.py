@@ -359,7 +359,7 @@ class Attempt:
             await asyncio.sleep(_SLOW_HEARTBEAT_S)
             await self._caller.ask(write_query("SELECT 1", (), None), None, DEFAULT)
 
-        reply = asyncio.create_task(self._caller.propose(request, DEFAULT, once=False))
+        reply = asyncio.create_task(self._caller.propose(request, DEFAULT, once=False, is_heartbeat=True))
         tasks = [reply, asyncio.create_task(query_later())]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

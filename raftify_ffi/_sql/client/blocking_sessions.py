@@ -12,7 +12,7 @@ import os
 import weakref
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from ..._client.caller import caller_of
 from ..._client.client import RaftServiceClient
@@ -34,6 +34,8 @@ class _SharedClient:
         self.client = RaftServiceClient(*settings.addrs, tls=settings.tls)
         caller_of(self.client).is_stale = settings.is_stale
         self.sessions: set[Session] = set()
+        #: Each `LocalNode` that those use, by address.
+        self.local_nodes: dict[str, Any] = {}
         self._closing: set[asyncio.Task[None]] = set()
 
     async def close_session(self, session: Session) -> None:
@@ -49,6 +51,8 @@ class _SharedClient:
         if self._closing:
             await asyncio.wait(self._closing)
         await finish_cleanups()
+        for node in list(self.local_nodes.values()):
+            await node.close()
         await self.client.close()
 
 
@@ -86,36 +90,36 @@ class BlockingSession:
     """
 
     def __init__(self, settings: Settings) -> None:
-        self._settings = settings
+        self.settings = settings
         self._threads: ProcessThreads[_SharedClient] | None = _CLIENTS.setdefault(_key(settings), self._new_client())
         self._by_pid: dict[int, _ProcessSession] = {}
         self._finalizer = weakref.finalize(self, _start_closing, self._by_pid)
         self._finalizer.atexit = False
 
     def _new_client(self) -> ProcessThreads[_SharedClient]:
-        return ProcessThreads(partial(_SharedClient, self._settings))
+        return ProcessThreads(partial(_SharedClient, self.settings))
 
-    def _in_this_process(self) -> _ProcessSession:
+    def in_this_process(self) -> _ProcessSession:
         if (running := self._by_pid.get(os.getpid())) is None:
             if self._threads is None:
                 raise closed(False)
-            running = self._by_pid.setdefault(os.getpid(), _ProcessSession(self._threads.here(), self._settings))
+            running = self._by_pid.setdefault(os.getpid(), _ProcessSession(self._threads.here(), self.settings))
         return running
 
     @property
     def session(self) -> Session:
-        return self._in_this_process().session
+        return self.in_this_process().session
 
     def replace_client(self) -> None:
         """Gives this session and later ones a new client, because the shared one belongs to a former cluster."""
         _start_closing(self._by_pid)
         self._by_pid.pop(os.getpid(), None)
-        self._threads = _CLIENTS[_key(self._settings)] = self._new_client()
+        self._threads = _CLIENTS[_key(self.settings)] = self._new_client()
 
     def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Runs `work` with the session. If the caller is interrupted, the open transaction is aborted first."""
         refuse_inside_store("an SQL connection")
-        running = self._in_this_process()
+        running = self.in_this_process()
         if running.thread.is_current():
             raise InvalidArgument(
                 "a finalizer cannot use an SQL connection on its client's own thread; close it instead"
@@ -131,7 +135,7 @@ class BlockingSession:
 
     async def call_async(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Like `call`, for any event loop. A pooled connection may outlive the loop that opened it."""
-        running = self._in_this_process()
+        running = self.in_this_process()
 
         async def run() -> T:
             if (task := asyncio.current_task()) is not None:  # asyncio would log an error that follows a cancellation

@@ -16,7 +16,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -75,6 +75,8 @@ class Settings:
     starts_in_transaction: bool = False
     #: Whether the session is read-only, and its queries are stale reads.
     is_stale: bool = False
+    #: The address of the node on this host, on whose file queries run (`local/`).
+    local: str | None = None
 
 
 def _read_only() -> Refused:
@@ -177,6 +179,26 @@ class Session:
                 return await self._rewritten(sql, rows, kind, begins)
             return await self._statement(sql, rows, kind, begins)
 
+    def is_plain_query(self, sql: str) -> bool:
+        """Returns whether a statement is a query that depends only on the committed data. Any thread may ask."""
+        if self.in_transaction or classify(sql).verb not in ("SELECT", "VALUES"):
+            return False
+        lowered = sql.lower()
+        if "pragma_" in lowered or (self.settings.pragmas.get("case_sensitive_like") and "like" in lowered):
+            return False
+        return self._counters.pin(sql, is_query=True) == sql
+
+    async def query_until(
+        self, deadline: float, sql: str, parameters: Parameters, attempt: Callable[[], Awaitable[Result | None]] | None
+    ) -> Result:
+        """Runs a plain query that has used some of its time already, unless `attempt` returns its result."""
+        async with self._exclusive_call():
+            if self.in_transaction:  # another thread has begun one meanwhile
+                return await self._statement(sql, [parameters], Kind.READ, False)
+            if attempt is not None and (result := await attempt()) is not None:
+                return result
+            return await self._query(sql, parameters, max(0.0, deadline - time.monotonic()))
+
     async def _control(self, sql: str, verb: str) -> None:
         """Runs a transaction control statement."""
         kind, savepoint, is_immediate = parse_control(sql)
@@ -212,7 +234,7 @@ class Session:
 
     async def _statement(self, sql: str, rows: Sequence[Parameters], kind: Kind, begins: bool) -> Result:
         if kind is Kind.READ and self._tx is None:
-            return await self._query(sql, rows[0])
+            return await self._query(sql, rows[0], self.settings.statement_timeout)
         if self.in_transaction:
             return await self._run(sql, rows)
         if begins and kind is Kind.WRITE:
@@ -302,8 +324,7 @@ class Session:
         async with self._one_at_a_time:
             await self._rollback()
 
-    async def _query(self, sql: str, parameters: Parameters) -> Result:
-        timeout = self.settings.statement_timeout
+    async def _query(self, sql: str, parameters: Parameters, timeout: float) -> Result:
         id, read_index = self._snapshot or (os.urandom(ID_BYTES), None)
         known_index = 0
         if self.in_transaction and read_index is None:

@@ -133,6 +133,7 @@ class Queries:
         limits: WriteLimits,
         watchdog: Watchdog,
         workers: Workers,
+        answer_barrier: Callable[[], bytes] | None = None,
     ) -> None:
         """`changed_at` returns an index since which the data has not changed."""
         self._connect = connect
@@ -140,6 +141,7 @@ class Queries:
         self._limits = limits
         self._watchdog = watchdog
         self._workers = workers
+        self._answer_barrier = answer_barrier
         self._threads = asyncio.Semaphore(_MAX_THREADS)
         self._slow_threads = asyncio.Semaphore(_MAX_THREADS)
         self._backlog = Backlog(self._longest_pause)
@@ -182,6 +184,8 @@ class Queries:
         if (fetch := read_fetch(data)) is not None:
             return self._fetch(fetch)
         query = read_query(data)
+        if query.header is not None and query.header.is_barrier and self._answer_barrier is not None:
+            return self._answer_barrier()
         self.started += 1
         known = self._known.get(query.sql)
         if known is not None and known.is_quick and not query.in_transaction:

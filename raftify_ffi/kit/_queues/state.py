@@ -18,7 +18,7 @@ from ... import Refused, command, query
 from ..._capacity.ledger import text_size
 from ..._capacity.plan import result_for_quota
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.costs import collect_result, costs, reserve_result
+from ..._replicated.costs import collect_result, costs, heartbeat, reserve_result
 from ..._replicated.formats import (
     BOUNDED_STEP_FORMAT,
     BUSY_WORKER_COUNT_FORMAT,
@@ -363,6 +363,7 @@ class Queues(Dispatcher):
         if (queue := self._busy_slots.get(slot)) is not None:
             self.leave(queue, slot)
 
+    @heartbeat
     @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def renew(self, queue: str, number: int, token: int, lease: Seconds) -> bool:
@@ -373,6 +374,7 @@ class Queues(Dispatcher):
         return True
 
     @added_in(2)
+    @heartbeat
     @costs(step_bytes=_JOB_STEP_BYTES)
     @command(frees_space=True)
     def renew_jobs(self, queue: str, jobs: list[tuple[Held, Seconds]]) -> list[bool]:

@@ -31,7 +31,7 @@ const CACHE_BYTES: i64 = 8 << 20;
 const RESET_SCHEMA: &str = "PRAGMA writable_schema = RESET";
 
 /// The settings of an `SqliteStore`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct Limits {
     pub write_seconds: f64,
     pub memory_bytes: u64,
@@ -64,6 +64,10 @@ impl Database {
     pub fn schema_changed(&self) {
         self.schema_changes.fetch_add(1, Ordering::Release);
     }
+
+    pub fn schema_version(&self) -> u64 {
+        self.schema_changes.load(Ordering::Acquire)
+    }
 }
 
 /// A statement whose result is being sent in batches. It keeps its snapshot until its last row has been read.
@@ -77,7 +81,7 @@ pub struct Connection {
     pub db: Db,
     pub cursor: Option<Cursor>,
     access: Access,
-    /// The value of `schema_changes` for which the caches are valid, if any.
+    /// The version of the schema for which the caches are valid, if any.
     valid_for: Option<u64>,
     /// Statements move to `recent` when they run. Once that is full, it replaces `older`.
     recent: HashMap<String, (Prepared, usize)>,
@@ -88,12 +92,11 @@ pub struct Connection {
     /// The names of users' functions that are not deterministic.
     pub volatile: BTreeSet<String>,
     pub has_extensions: bool,
-    /// Declared last, so that the connection is closed before the file.
-    pub database: Database,
+    pub limits: Limits,
 }
 
 impl Connection {
-    pub fn new(db: Db, database: Database, access: Access, memory_bytes: u64, value_bytes: u64) -> Result<Self> {
+    pub fn new(db: Db, limits: Limits, access: Access, memory_bytes: u64, value_bytes: u64) -> Result<Self> {
         db.set_limit(ffi::SQLITE_LIMIT_LENGTH, value_bytes);
         db.set_foreign_keys(true)?;
         // SAFETY: the handle is live, and the modules live as long as it does.
@@ -105,7 +108,7 @@ impl Connection {
         Ok(Connection {
             db,
             cursor: None,
-            database,
+            limits,
             access,
             valid_for: None,
             recent: HashMap::new(),
@@ -151,9 +154,9 @@ impl Connection {
         self.older.clear();
     }
 
-    /// Drops the cached schema if it may be outdated, and returns whether it did. No transaction may be open.
-    pub fn refresh(&mut self) -> Result<bool> {
-        let current = Some(self.database.schema_changes.load(Ordering::Acquire));
+    /// Drops the cached schema unless it has this version, and returns whether it did. No transaction may be open.
+    pub fn refresh(&mut self, schema_version: u64) -> Result<bool> {
+        let current = Some(schema_version);
         if self.valid_for == current {
             return Ok(false);
         }

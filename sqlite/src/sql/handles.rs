@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError, Weak};
 use super::call::{Call, Callback, Options};
 use super::connection::{Connection, Database};
 use super::error::{catch, Error, Reply, Result};
-use super::pool::{Account, Kept, Meter, Owner, Reclaim};
+use super::pool::{Account, Kept, Meter, Owner, Pool, Reclaim};
 use super::reader::Reader;
 use super::writer::Writer;
 use crate::storage::{Export, Restore, Snapshot};
@@ -69,18 +69,15 @@ impl Slot {
         })
     }
 
-    /// Opens a connection with an account in the database's pool. The event loop does that too, so it never waits.
-    pub fn connect(database: &Database, is_writer: bool) -> Result<Object> {
+    /// Opens a connection with an account in the pool. The event loop does that too, so it never waits.
+    pub fn connect(pool: &Arc<Pool>, is_writer: bool, open: impl FnOnce() -> Result<Exclusive>) -> Result<Object> {
         let slot = Arc::new_cyclic(|slot: &Weak<Slot>| Slot {
             interrupted: AtomicU64::new(0),
             object: Mutex::new(Exclusive::Evicted),
-            account: Some(database.pool.account(slot.clone(), is_writer)),
+            account: Some(pool.account(slot.clone(), is_writer)),
         });
         let opened = slot.call(Options::UNPOOLED, &|_| Vec::new(), |object, _| {
-            *object = match is_writer {
-                true => Exclusive::Writer(Box::new(Writer::open(database.clone())?)),
-                false => Exclusive::Reader(Box::new(Reader::open(database.clone())?)),
-            };
+            *object = open()?;
             Ok(Vec::new())
         });
         opened.map(|_| Object::Exclusive(slot)).map_err(|failure| failure.error)

@@ -1,10 +1,12 @@
 //! A connection that answers queries from the committed file.
 
+use std::path::Path;
+
 use rusqlite::ffi;
 
 use super::call::{Call, QUICK_MAX_BYTES};
 use super::command::skip_parameters;
-use super::connection::{Connection, Database};
+use super::connection::{Connection, Database, Limits};
 use super::error::{Error, Result};
 use super::msgpack::{encoded, Decoder, Encode};
 use super::plan::Plan;
@@ -12,13 +14,21 @@ use super::prepared::Rows;
 use super::raw::Db;
 use super::rules::Access;
 use super::syntax::Kind;
-use crate::storage;
+use crate::storage::{LocalFile, Position};
 
 /// The most that a node can send.
 const MAX_RESULT_BYTES: u64 = (64 << 20) - 4096;
 
+enum Source {
+    Node(Database),
+    /// An application reads the file of the node on its host.
+    Local(LocalFile),
+}
+
 pub struct Reader {
     connection: Connection,
+    /// Declared last, so that the connection is closed before the file.
+    source: Source,
 }
 
 impl AsMut<Connection> for Reader {
@@ -54,21 +64,37 @@ fn checks_integrity(sql: &str) -> bool {
 
 impl Reader {
     pub fn open(database: Database) -> Result<Self> {
-        let (db, limits) = (Db::new(database.storage.open_reader()?), database.limits);
+        Self::new(Db::new(database.storage.open_reader()?), database.limits, Source::Node(database))
+    }
+
+    /// Opens the file with this device and inode, for [`Self::query_local`].
+    pub fn open_local(path: &Path, id: (u64, u64), limits: Limits, reserve_bytes: u64) -> Result<Self> {
+        let (file, connection) = LocalFile::open(path, id, reserve_bytes)?;
+        Self::new(Db::new(connection), limits, Source::Local(file))
+    }
+
+    fn new(db: Db, limits: Limits, source: Source) -> Result<Self> {
         db.execute("PRAGMA query_only = ON", &[])?;
         let memory = limits.memory_bytes.saturating_add(MAX_RESULT_BYTES);
         Ok(Reader {
-            connection: Connection::new(db, database, Access::Read, memory, limits.value_bytes.max(MAX_RESULT_BYTES))?,
+            connection: Connection::new(db, limits, Access::Read, memory, limits.value_bytes.max(MAX_RESULT_BYTES))?,
+            source,
         })
     }
 
     fn guarded<T>(&mut self, call: &Call<'_>, body: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
         let connection = &mut self.connection;
-        connection.database.storage.check()?;
-        call.disk.replace(Some(connection.database.storage.disk().clone()));
-        call.bytes_left.set(connection.database.limits.write_bytes);
+        call.bytes_left.set(connection.limits.write_bytes);
         let keeps_snapshot = connection.db.in_transaction() || connection.cursor.is_some();
-        let refreshed = if keeps_snapshot { Ok(false) } else { connection.refresh() };
+        let (disk, refreshed) = match &self.source {
+            Source::Node(database) => {
+                database.storage.check()?;
+                let refreshed = if keeps_snapshot { Ok(false) } else { connection.refresh(database.schema_version()) };
+                (database.storage.disk(), refreshed)
+            }
+            Source::Local(file) => (file.disk(), Ok(false)),
+        };
+        call.disk.replace(Some(disk.clone()));
         let result = refreshed.and_then(|_| body(connection)).and_then(|result| call.check().map(|()| result));
         connection.cursor.take_if(|_| result.is_err());
         result.map_err(|error| match call.explain(error) {
@@ -104,6 +130,34 @@ impl Reader {
         Ok(answer(rows, read_index))
     }
 
+    /// Like [`Self::query`], on a state that includes the one with which the node has answered a barrier (S40, local
+    /// reads). Afterwards, only a cursor keeps the snapshot.
+    pub fn query_local(
+        &mut self,
+        call: &Call<'_>,
+        barrier: Position,
+        sql: &str,
+        parameters: Decoder<'_>,
+        batch_bytes: u64,
+    ) -> Result<Vec<u8>> {
+        let begun = self.guarded(call, |connection| {
+            connection.refresh(barrier.schema_cookie.into())?;
+            connection.db.execute("BEGIN", &[])?;
+            let found = Position::of(connection.db.connection())?;
+            if found.schema_cookie != barrier.schema_cookie || found.applied < barrier.applied {
+                connection.invalidate();
+                return Err(Error::Refused("raftify.sql_old_barrier", "the file has changed since the barrier".into()));
+            }
+            Ok(())
+        });
+        let answer = begun.and_then(|()| self.query(call, sql, parameters, None, Some(batch_bytes)));
+        call.lift_limits();
+        if self.connection.db.in_transaction() {
+            self.connection.db.execute("COMMIT", &[])?;
+        }
+        answer
+    }
+
     /// Returns an answer with the next batch of rows.
     pub fn fetch(&mut self, call: &Call<'_>, read_index: Option<u64>, batch_bytes: u64) -> Result<Vec<u8>> {
         let mut rows = Rows::new(MAX_RESULT_BYTES as usize, Some(batch_bytes));
@@ -132,7 +186,7 @@ impl Reader {
         self.roll_back()?;
         let result = self.guarded(call, |connection| {
             connection.db.execute("BEGIN", &[])?;
-            Ok(storage::applied_index(connection.db.connection())?)
+            Ok(Position::of(connection.db.connection())?.applied)
         });
         call.lift_limits();
         result.inspect_err(|_| drop(self.roll_back()))

@@ -13,10 +13,11 @@ use super::error::{catch, Error, Reply, Result, Stop};
 use super::functions::Definition;
 use super::handles::{self, Exclusive, Object, Slot};
 use super::msgpack::{encoded, nothing, Decoder, Encode, Value};
+use super::pool::Pool;
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{allocator, temporary};
-use crate::storage::{self, Mode};
+use crate::storage::{self, Mode, Position};
 
 /// Runs a request, and returns its encoded result or failure. It never panics.
 pub fn serve(request: &[u8], callback: Callback<'_>) -> std::result::Result<Vec<u8>, Vec<u8>> {
@@ -53,6 +54,7 @@ fn dispatch(mut request: Decoder<'_>, callback: Callback<'_>) -> Reply {
     request.array()?;
     Ok(match request.text()? {
         "open" => open(&mut request)?,
+        "local_reader" => open_local_reader(&mut request)?,
         "file_mode" => mode(storage::file_mode(path(&mut request)?)?),
         "snapshot_mode" => mode(storage::snapshot_mode(request.blob()?)?),
         "export" => created(Exclusive::Export(Some(Box::new(storage::Export::create(path(&mut request)?)?)))),
@@ -67,10 +69,29 @@ fn dispatch(mut request: Decoder<'_>, callback: Callback<'_>) -> Reply {
     })
 }
 
-fn open(request: &mut Decoder<'_>) -> Result<Vec<u8>> {
+fn initialize() -> Result<()> {
     storage::initialize();
     allocator::check_allocator()?;
-    temporary::install()?;
+    temporary::install()
+}
+
+fn open_local_reader(request: &mut Decoder<'_>) -> Result<Vec<u8>> {
+    initialize()?;
+    let (path, id) = (path(request)?, (request.unsigned()?, request.unsigned()?));
+    let limits = Limits {
+        memory_bytes: request.unsigned()?,
+        write_bytes: request.unsigned()?,
+        value_bytes: request.unsigned()?,
+        ..Default::default()
+    };
+    let reserve_bytes = request.unsigned()?;
+    let open = || Ok(Exclusive::Reader(Box::new(Reader::open_local(path, id, limits, reserve_bytes)?)));
+    // The node's pool protects the node's memory, so only the limits of one query apply here.
+    Slot::connect(&Pool::new(1 << 60), false, open).map(created)
+}
+
+fn open(request: &mut Decoder<'_>) -> Result<Vec<u8>> {
+    initialize()?;
     let path = path(request)?;
     let limits = Limits {
         write_seconds: request.real()?,
@@ -104,6 +125,10 @@ fn on_database(database: &Database, name: &str, request: &mut Decoder<'_>) -> Re
             let numbers = [status.applied, status.checksum, status.page_count.into(), status.used_bytes];
             return Ok(encoded(|out| numbers.into_iter().fold(out.array(numbers.len()), Encode::unsigned)));
         }
+        "position" => {
+            let Position { applied, schema_cookie } = storage.position()?;
+            return Ok(encoded(|out| out.array(2).unsigned(applied).unsigned(schema_cookie.into())));
+        }
         "is_checkpoint_overdue" => return Ok(encoded(|out| out.boolean(storage.is_checkpoint_overdue()))),
         "is_wal_full" => return Ok(encoded(|out| out.boolean(storage.is_wal_full()))),
         "disk_usage" => {
@@ -113,7 +138,13 @@ fn on_database(database: &Database, name: &str, request: &mut Decoder<'_>) -> Re
                 out.boolean(usage.is_wal_too_large).boolean(usage.is_wal_pinned).boolean(usage.is_waiting)
             }));
         }
-        "writer" | "reader" => return Slot::connect(database, name == "writer").map(created),
+        "writer" | "reader" => {
+            let open = || match name {
+                "writer" => Ok(Exclusive::Writer(Box::new(Writer::open(database.clone())?))),
+                _ => Ok(Exclusive::Reader(Box::new(Reader::open(database.clone())?))),
+            };
+            return Slot::connect(&database.pool, name == "writer", open).map(created);
+        }
         "pool_usage" => {
             let (used, waiting) = database.pool.usage();
             return Ok(encoded(|out| out.array(2).unsigned(used).unsigned(waiting as u64)));
@@ -232,6 +263,12 @@ fn on_reader(reader: &mut Reader, call: &Call<'_>, name: &str, request: &mut Dec
             let (read_index, batch_bytes) =
                 (request.optional(Decoder::unsigned)?, request.optional(Decoder::unsigned)?);
             let answer = reader.query(call, request.text()?, *request, read_index, batch_bytes)?;
+            return Ok(reader.as_mut().batch(&answer));
+        }
+        "query_local" => {
+            let barrier = Position { applied: request.unsigned()?, schema_cookie: request.unsigned()? as u32 };
+            let batch_bytes = request.unsigned()?;
+            let answer = reader.query_local(call, barrier, request.text()?, *request, batch_bytes)?;
             return Ok(reader.as_mut().batch(&answer));
         }
         "fetch" => {

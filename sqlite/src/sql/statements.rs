@@ -87,7 +87,7 @@ impl Statements<'_> {
                 self.connection.invalidate();
             }
             answer?.append_to(&mut out, has_row_ids);
-            if out.len() as u64 > self.connection.database.limits.memory_bytes {
+            if out.len() as u64 > self.connection.limits.memory_bytes {
                 return Err(Error::Stopped(Stop::Memory));
             }
             self.call.check()?;

@@ -61,6 +61,8 @@ pub struct Writer {
     lacks_journal: bool,
     /// The disk space that the members have for the next writes, and whether those free space.
     pub disk_limit: (u64, bool),
+    /// Declared last, so that the connection is closed before the file.
+    database: Database,
 }
 
 impl AsMut<Connection> for Writer {
@@ -78,7 +80,7 @@ impl Writer {
         unsafe { ffi::sqlite3_commit_hook(db.handle(), Some(on_commit), ptr::null_mut()) };
         Ok(Writer {
             controls: None,
-            connection: Connection::new(db, database, Access::Write, limits.memory_bytes, limits.value_bytes)?,
+            connection: Connection::new(db, limits, Access::Write, limits.memory_bytes, limits.value_bytes)?,
             overlay,
             transaction: Transaction::default(),
             committed: None,
@@ -87,6 +89,7 @@ impl Writer {
             has_own_settings: false,
             lacks_journal: false,
             disk_limit: (u64::MAX, false),
+            database,
         })
     }
 
@@ -164,7 +167,7 @@ impl Writer {
     /// Returns `[entry, is_fragment, changed_pages, unerased_pages]`.
     pub fn next_entry(&mut self) -> Result<Vec<u8>> {
         let Some(committed) = self.committed.take() else { return Err(Error::Discarded) };
-        let (db, size) = (self.connection.db.connection(), self.connection.database.limits.fragment_bytes);
+        let (db, size) = (self.connection.db.connection(), self.connection.limits.fragment_bytes);
         let piece = self.overlay.next_entry(db, &committed.result, &committed.note, size);
         let (entry, is_fragment) = match piece.inspect_err(|_| self.overlay.undo())? {
             Piece::Fragment(entry) => (entry, true),
@@ -231,7 +234,7 @@ impl Writer {
         is_interactive: bool,
         body: impl FnOnce(&mut Self) -> Result<Vec<u8>>,
     ) -> Reply {
-        let seconds = self.connection.database.limits.write_seconds - self.transaction.spent.as_secs_f64();
+        let seconds = self.connection.limits.write_seconds - self.transaction.spent.as_secs_f64();
         call.limit_time(seconds, Stop::WriteTimeout);
         call.earlier_changes.set(self.transaction.earlier_changes);
         let result = body(self);
@@ -258,10 +261,10 @@ impl Writer {
     /// Removes all traces of earlier callers.
     fn start(&mut self, call: &Call<'_>, foreign_keys: bool, total_changes: i64) -> Result<()> {
         let db = self.connection.db.clone();
-        if self.connection.refresh()? {
+        if self.connection.refresh(self.database.schema_version())? {
             self.may_batch = None;
         }
-        self.overlay.begin(db.connection(), self.connection.database.limits.write_bytes)?;
+        self.overlay.begin(db.connection(), self.connection.limits.write_bytes)?;
         if self.lacks_journal {
             db.execute("PRAGMA main.journal_mode = DELETE", &[])?;
             self.lacks_journal = false;
@@ -358,7 +361,7 @@ impl Writer {
     fn first_entry(&mut self, result: Vec<u8>) -> Result<Vec<u8>> {
         let (pages, unerased_pages) = self.overlay.finish_writing()?;
         let note = write_note(pages, &self.transaction.effects);
-        let room = self.connection.database.limits.entry_bytes.saturating_sub(note.len() + ENTRY_OVERHEAD_BYTES);
+        let room = self.connection.limits.entry_bytes.saturating_sub(note.len() + ENTRY_OVERHEAD_BYTES);
         if result.len() > room {
             return Err(Error::Refused(
                 "sqlite3.DataError",

@@ -19,7 +19,7 @@ use super::file::{inspect, CommittedFile, Mode};
 use super::locks::Claim;
 use super::overlay::{Layers, Overlay};
 use super::page::PAGE_BYTES;
-use super::pager::{connect, BUSY_TIMEOUT};
+use super::pager::{connect, Position, BUSY_TIMEOUT};
 use super::restore::{snapshot_mode, Restore};
 use super::scratch::Spill;
 use super::snapshot::Snapshot;
@@ -121,7 +121,7 @@ struct Shared {
     state: Mutex<State>,
     _claim: Claim,
     /// A copy that can be read while a long batch holds `state`.
-    status: Mutex<Status>,
+    status: Mutex<(Status, Position)>,
     failure: Arc<Failure>,
     path: PathBuf,
     spill: Spill,
@@ -162,7 +162,7 @@ impl Database {
         Ok(Database(Arc::new(Shared {
             checkpoints: Checkpoints::start(&path, &file.pager, options.max_wal_bytes, disk, failure.clone())?,
             _claim: claim.renewed(&path)?,
-            status: Mutex::new(Status::of(&file, &staged)),
+            status: Mutex::new((Status::of(&file, &staged), file.position())),
             state: Mutex::new(State { file: Some(file), staged, layers: Layers::new(spill.clone()) }),
             failure,
             path,
@@ -182,7 +182,12 @@ impl Database {
 
     /// Never waits for the disk.
     pub fn status(&self) -> Status {
-        *lock(&self.0.status)
+        lock(&self.0.status).0
+    }
+
+    /// Returns what a new reader sees at least. It fails like [`Self::check`], and never waits for the disk.
+    pub fn position(&self) -> Result<Position> {
+        self.check().map(|()| lock(&self.0.status).1)
     }
 
     pub fn disk(&self) -> &Arc<Disk> {
@@ -371,7 +376,7 @@ impl Database {
     }
 
     pub(super) fn changed(&self, file: &CommittedFile, staged: &Staged) {
-        *lock(&self.0.status) = Status::of(file, staged);
+        *lock(&self.0.status) = (Status::of(file, staged), file.position());
         self.disk().database_bytes.store(u64::from(file.page_count()) * PAGE_BYTES as u64, Relaxed);
         self.0.checkpoints.written();
     }
@@ -414,9 +419,12 @@ fn create(path: &Path) -> io::Result<PathBuf> {
     }
     fs::create_dir_all(path.parent().unwrap_or(&path))?;
     match damage::create_private(&path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        _ => fs::canonicalize(path),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+        Err(_) => {}
+        // SQLite would trust the index of a former file's log for as long as any process has that open.
+        Ok(_) => ["-wal", "-shm"].iter().try_for_each(|suffix| damage::remove(&damage::with_suffix(&path, suffix)))?,
     }
+    fs::canonicalize(path)
 }
 
 /// Returns `None` if the file is damaged.

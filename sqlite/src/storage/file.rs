@@ -12,7 +12,7 @@ use rusqlite::OptionalExtension;
 
 use super::error::{Error, ErrorKind, Result};
 use super::page::{self, Counters, Journal, Page, Stamp, LOCK_PAGE, ZEROS};
-use super::pager::{Pager, BUSY_TIMEOUT};
+use super::pager::{Pager, Position, BUSY_TIMEOUT};
 
 /// - A power loss may lose the last transactions, but they are replayed from the Raft log.
 /// - `checkpoints.rs` runs checkpoints off the write path.
@@ -177,6 +177,10 @@ impl CommittedFile {
 
     pub(super) fn applied(&self) -> u64 {
         self.applied
+    }
+
+    pub(super) fn position(&self) -> Position {
+        Position { applied: self.applied, schema_cookie: self.schema_cookie }
     }
 
     pub(super) fn checksum(&self) -> u64 {

@@ -6,7 +6,8 @@
 //!
 //! - `fcntl` takes open file description (OFD) locks. They conflict with this process's POSIX locks, and only their own
 //!   descriptor releases them.
-//! - `close` waits until nobody else has a lock on the file, since it would release the other copy's locks.
+//! - `close` waits until nobody else has a lock on the file, since it would release the other copy's locks. Until
+//!   then `open` reuses the descriptor, so that a process that reads another's file does not run out of them.
 //! - `open` and `mmap` keep descriptors and mappings from a forked child. Either would keep an OFD lock alive after
 //!   this process has died.
 //! - `pwrite` can wait for disk space (`disk.rs`).
@@ -35,32 +36,52 @@ pub(super) fn close(file: fs::File) {
     system::close_file(file);
 }
 
-/// The device and inode of each claimed file. A forked child keeps the list, and so never opens a file for which it has
-/// inherited SQLite's state.
-static CLAIMED: Mutex<Vec<(u64, u64)>> = Mutex::new(Vec::new());
+/// A forked child keeps this list, and so never opens a file for which it has inherited SQLite's state.
+static CLAIMED: Mutex<Vec<User>> = Mutex::new(Vec::new());
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct User {
+    /// The file's device and inode.
+    id: (u64, u64),
+    process: u32,
+    is_node: bool,
+}
 
 /// The right to use a file in this process.
 pub(super) struct Claim {
-    id: (u64, u64),
+    user: User,
     /// Keeps the inode number from being reused for another file, also in a forked child.
     _inode: Option<fs::File>,
 }
 
 impl Claim {
+    /// Returns the claim of a node.
     pub(super) fn new(path: &Path) -> Result<Self> {
-        let (id, _inode) = (Self::id(path)?, system::hold_inode(path));
+        Self::take(path, true, "another node of this process, or of the process that forked it, uses this file")
+    }
+
+    /// Returns the claim of a reader, which shares the file with the node and with other readers.
+    pub(super) fn shared(path: &Path) -> Result<Self> {
+        let reason = "the process that forked this one had the file open; fork before that process starts a node or \
+                      runs a query";
+        Self::take(path, false, reason)
+    }
+
+    fn take(path: &Path, is_node: bool, refusal: &str) -> Result<Self> {
+        let user = User { id: Self::id(path)?, process: std::process::id(), is_node };
+        let _inode = system::hold_inode(path);
+        let conflicts = |other: &User| other.process != user.process || (other.is_node && is_node);
         let mut claimed = lock(&CLAIMED);
-        if claimed.contains(&id) {
-            let reason = "another node of this process, or of the process that forked it, uses this file";
-            return Err(Error::new(ErrorKind::InUse, reason));
+        if claimed.iter().any(|other| other.id == user.id && conflicts(other)) {
+            return Err(Error::new(ErrorKind::InUse, refusal));
         }
-        claimed.push(id);
-        Ok(Claim { id, _inode })
+        claimed.push(user);
+        Ok(Claim { user, _inode })
     }
 
     /// Returns the claim for the file that the path names now.
     pub(super) fn renewed(self, path: &Path) -> Result<Self> {
-        if Self::id(path)? == self.id {
+        if Self::id(path)? == self.user.id {
             return Ok(self);
         }
         Claim::new(path)
@@ -73,7 +94,10 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        lock(&CLAIMED).retain(|id| *id != self.id);
+        let mut claimed = lock(&CLAIMED);
+        if let Some(position) = claimed.iter().position(|user| *user == self.user) {
+            claimed.swap_remove(position);
+        }
     }
 }
 
@@ -93,9 +117,9 @@ mod system {
 
 #[cfg(all(target_os = "linux", target_pointer_width = "64"))]
 mod system {
-    use std::ffi::{c_char, c_int, c_void};
+    use std::ffi::{c_char, c_int, c_void, CStr};
     use std::fs::File;
-    use std::os::fd::IntoRawFd;
+    use std::os::fd::{BorrowedFd, IntoRawFd};
     use std::os::unix::fs::OpenOptionsExt;
     use std::path::Path;
     use std::sync::atomic::{AtomicI32, Ordering};
@@ -162,9 +186,28 @@ mod system {
         }
     }
 
+    /// Takes a descriptor that waits to be closed, if it is for this file and has the same access.
+    fn reuse(path: &CStr, flags: c_int) -> Option<c_int> {
+        let mut closing = lock(&CLOSING);
+        if closing.is_empty() || flags & (libc::O_EXCL | libc::O_TRUNC) != 0 {
+            return None;
+        }
+        let wanted = rustix::fs::lstat(path).ok()?;
+        let position = closing.iter().position(|&(owner, descriptor)| {
+            // SAFETY: this process's descriptors stay open while they are in the list.
+            owner == process::id()
+                && unsafe { libc::fcntl(descriptor, libc::F_GETFL) } & libc::O_ACCMODE == flags & libc::O_ACCMODE
+                && rustix::fs::fstat(unsafe { BorrowedFd::borrow_raw(descriptor) })
+                    .is_ok_and(|file| (file.st_dev, file.st_ino) == (wanted.st_dev, wanted.st_ino))
+        })?;
+        let (_, descriptor) = closing.swap_remove(position);
+        replace_in_open(descriptor, NONE);
+        Some(descriptor)
+    }
+
     unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: c_int) -> c_int {
         // SAFETY: these are SQLite's arguments for this call.
-        let descriptor = unsafe { libc::open(path, flags, mode) };
+        let descriptor = unsafe { reuse(CStr::from_ptr(path), flags).unwrap_or_else(|| libc::open(path, flags, mode)) };
         if descriptor > libc::STDERR_FILENO {
             replace_in_open(NONE, descriptor);
         }

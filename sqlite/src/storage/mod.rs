@@ -16,6 +16,7 @@ mod file;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod journal;
+mod local;
 mod locks;
 mod overlay;
 mod page;
@@ -34,10 +35,11 @@ pub use disk::{Disk, Purpose, TemporaryFile};
 pub use entry::{outcome, Outcome, ENTRY_OVERHEAD_BYTES};
 pub use error::{Error, ErrorKind, Result};
 pub use file::Mode;
+pub use local::LocalFile;
 pub use locks::initialize;
 pub use overlay::{Overlay, Piece};
 pub use page::PAGE_BYTES;
-pub use pager::applied_index;
+pub use pager::Position;
 pub use restore::{snapshot_mode, Export, Restore};
 pub use snapshot::Snapshot;
 

@@ -10,7 +10,7 @@ use rusqlite::{ffi, Connection, OpenFlags, OptionalExtension};
 
 use super::error::{Error, ErrorKind, Result};
 use super::locks;
-use super::page::{Page, Stamp, LOCK_PAGE, ZEROS};
+use super::page::{Counters, Page, Stamp, LOCK_PAGE, ZEROS};
 use super::write_lock::WriteLock;
 
 /// How long a connection waits for a lock that another process holds briefly.
@@ -28,11 +28,22 @@ pub(super) fn connect(path: &Path, access: OpenFlags, timeout: Duration) -> Resu
     Ok(db)
 }
 
-/// Returns the applied index of the state that a reader sees. Call it within the reader's transaction.
-pub fn applied_index(reader: &Connection) -> Result<u64> {
-    let mut first = ZEROS;
-    read(reader, 1, &mut first)?;
-    Ok(Stamp::read(&first)?.applied)
+/// Identifies a state of one node's file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Position {
+    /// It never falls while the cookie stays the same.
+    pub applied: u64,
+    /// It changes with the schema, and whenever the contents are replaced.
+    pub schema_cookie: u32,
+}
+
+impl Position {
+    /// Returns the state that a reader sees. Call it within the reader's transaction.
+    pub fn of(reader: &Connection) -> Result<Self> {
+        let mut first = ZEROS;
+        read(reader, 1, &mut first)?;
+        Ok(Position { applied: Stamp::read(&first)?.applied, schema_cookie: Counters::read(&first).schema })
+    }
 }
 
 fn read(db: &Connection, number: u32, page: &mut Page) -> Result<bool> {

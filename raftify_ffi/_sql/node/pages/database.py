@@ -26,11 +26,12 @@ from ..limits import Watchdog, WriteLimits
 from ..open_database import OpenDatabase, StoreSettings
 from ..queries import Queries
 from ..watches import Watches
+from .barriers import Barriers
 from .disk import DiskKeeper
 from .file import PageFile
 from .leader import PageLeader
 from .library import Damaged, NeedsThread
-from .native import Applied, Connection, Database, Snapshot
+from .native import Applied, Connection, Database, Reader, Snapshot
 from .reader import PageReader
 from .reindex import rebuild_computed_indexes
 
@@ -60,10 +61,15 @@ class PageDatabase(OpenDatabase):
         self._writer = self._with_user_functions(file.database.writer())
         self.leader = PageLeader(file, self._writer, limits, self.watchdog, self._host_for("leader", host))
 
-        def connect() -> PageReader:
-            return PageReader(self._with_user_functions(file.database.reader()), limits, self.watchdog, self._on_damage)
+        def open_reader() -> Reader:
+            return self._with_user_functions(file.database.reader())
 
-        super().__init__(Queries(connect, lambda: file.changed_at, limits, self.watchdog, file.workers), watches)
+        def connect() -> PageReader:
+            return PageReader(open_reader(), limits, self.watchdog, self._on_damage)
+
+        barriers = Barriers(file.database, settings, host.addr, open_reader)
+        queries = Queries(connect, lambda: file.changed_at, limits, self.watchdog, file.workers, barriers.answer)
+        super().__init__(queries, watches)
         self._disk = DiskKeeper(file, settings.path, self._host_for("disk", host), self.queries.end_old_reads)
 
     def _host_for(self, part: str, host: Host) -> Host:

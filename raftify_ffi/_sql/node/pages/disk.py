@@ -119,7 +119,8 @@ class DiskKeeper:
         if usage.is_wal_pinned:
             reason = notice = (
                 f"another process keeps a read transaction open on {escape(str(self._path))}, so its write-ahead log "
-                "cannot be truncated and is filling the disk; end that transaction, or stop that process"
+                "cannot be truncated and is filling the disk; end that transaction or that process, which may be a worker "
+                "that was stopped during a local query"
             )
         if self._is_paused or usage.is_waiting:
             room = DiskRoom(0, 0, reason)

@@ -17,7 +17,7 @@ from msgspec import msgpack
 
 from ...._errors import InvalidConfig, Refused
 from ...._ffi.library import ffi
-from ...format import Parameters, Rows
+from ...format import Definition, Parameters, Rows
 from ...syntax import is_write
 from .library import call
 
@@ -55,6 +55,8 @@ class UserFunctions(abc.ABC):
         self._numbers: list[int] = []
         self._calls = 0
         self._is_pooled = True
+        self._defined: list[Definition] = []
+        self._has_extensions = False
 
     @contextlib.contextmanager
     def ignoring_pool(self) -> Iterator[None]:
@@ -100,6 +102,7 @@ class UserFunctions(abc.ABC):
 
     def load_extension(self, path: str | os.PathLike[str]) -> None:
         """Loads a native extension from a shared library, whose suffix may be omitted."""
+        self._has_extensions = True
         try:
             self._run("load_extension", os.fsencode(os.path.abspath(path)))
         except Refused as error:
@@ -124,6 +127,25 @@ class UserFunctions(abc.ABC):
             self._run("define", kind, name, operator.index(count), bool(deterministic), number)
         except Refused as error:
             raise sqlite3.OperationalError(f"cannot create the {kind} {name}: {error}") from None
+        self._defined.append((kind, name, operator.index(count)))
+
+    def own_definitions(self) -> list[Definition]:
+        """Returns the functions and collations that may differ from those of a new connection. An extension can replace
+        one without a trace, so all that it could have replaced count."""
+        if not self._has_extensions:
+            return self._defined
+        sql = "SELECT iif(type = 's', 'function', 'aggregate'), name, narg FROM pragma_function_list WHERE NOT builtin"
+        return [*self._defined, *self._select(sql, ()), ("collation", "NOCASE", 2), ("collation", "RTRIM", 2)]
+
+    def withhold(self, kind: str, name: str, count: int) -> None:
+        """Makes the statements that need another connection's definition fail, even if SQLite has one of that name.
+
+        It is defined without a callback rather than removed, because the schema may need it to exist. An aggregate of
+        no rows would not be called, but it cannot be part of a table or an index.
+        """
+        self._run("define", kind, name, count, True, 0)
+        if kind in ("aggregate", "window"):
+            self._run("define", kind, name, count, True, None)
 
     def _forget_functions(self) -> None:
         while self._numbers:

@@ -21,7 +21,7 @@ import msgspec
 
 from ...._errors import Closed
 from ...._util.threads import start_daemon
-from ...format import Counters, Parameters, Rows, read_answers, read_rows, write_statement
+from ...format import BATCH_BYTES, Counters, FileDescription, Parameters, Rows, read_answers, read_rows, write_statement
 from ..limits import WriteLimits
 from .functions import UserFunctions
 from .library import call
@@ -96,6 +96,13 @@ def export(chunks: Iterable[bytes], path: Path) -> None:
     _copy(chunks, call("export", os.fsencode(path)))
 
 
+def open_local_reader(file: FileDescription) -> int:
+    """Opens a node's file from any process, and returns the id for a `Reader`. It belongs to no memory pool."""
+    limits = file.max_write_memory, file.max_write_bytes, file.max_value_bytes, file.reserve_bytes
+    id: int = call("local_reader", file.path, file.device, file.inode, *limits)
+    return id
+
+
 def _copy(chunks: Iterable[bytes], target: int) -> None:
     try:
         for chunk in chunks:
@@ -136,6 +143,11 @@ class Database:
     def status(self) -> Status:
         """Returns the committed state. Never blocks."""
         return Status(*call("status", self._id))
+
+    def position(self) -> tuple[int, int]:
+        """Returns the applied index and the schema cookie in the file's header. It raises like `check`."""
+        applied, schema_cookie = call("position", self._id)
+        return applied, schema_cookie
 
     def pool_usage(self) -> tuple[int, int]:
         """Returns the bytes of the memory pool that are in use, and the number of waiting calls. Never blocks."""
@@ -384,6 +396,13 @@ class Reader(Connection):
         """Returns the answer to a query, with `read_index` as its third item unless that is None. A statement that
         writes is refused with the code `raftify.sql_changes`."""
         return self._batch("query", read_index, batch_bytes, sql, parameters, seconds=seconds, quick=quick)
+
+    def query_local(
+        self, applied: int, schema_cookie: int, sql: str, parameters: Parameters, seconds: float | None
+    ) -> bytes:
+        """Like `query` with batches, for a connection of `open_local_reader`. It raises `Refused` unless its snapshot
+        has this schema cookie, and at least this applied index."""
+        return self._batch("query_local", applied, schema_cookie, BATCH_BYTES, sql, parameters, seconds=seconds)
 
     def fetch(self, batch_bytes: int, read_index: int | None = None) -> bytes:
         """Returns an answer with the next batch of rows."""

@@ -94,7 +94,7 @@ impl Member {
             }
             self.given = end;
         }
-        assert_eq!(applied_index(&self.node().reader).unwrap(), self.node().database.status().applied);
+        assert_eq!(Position::of(&self.node().reader).unwrap().applied, self.node().database.status().applied);
     }
 }
 

@@ -178,9 +178,9 @@ fn a_reader_knows_the_index_of_its_own_state() {
     node.run(&fill(1, 1));
     node.reader.execute_batch("BEGIN; SELECT * FROM t WHERE 0").unwrap();
     node.run(&fill(1, 1));
-    assert_eq!((applied_index(&node.reader).unwrap(), number(&node.reader, "SELECT count(*) FROM t")), (1, 1));
+    assert_eq!((Position::of(&node.reader).unwrap().applied, number(&node.reader, "SELECT count(*) FROM t")), (1, 1));
     node.reader.execute_batch("COMMIT").unwrap();
-    assert_eq!(applied_index(&node.reader).unwrap(), 2);
+    assert_eq!(Position::of(&node.reader).unwrap().applied, 2);
 }
 
 #[test]
