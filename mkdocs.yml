@@ -34,6 +34,7 @@ nav:
       - guides/sql-shell.md
       - guides/sqlalchemy.md
       - guides/sql-transactions.md
+      - guides/sql-local-reads.md
       - guides/sql-functions.md
       - guides/sql-limits.md
   - Connect a framework:
