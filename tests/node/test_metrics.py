@@ -208,6 +208,7 @@ async def main(raft):
             if raft.status.leader_id != 1:
                 await raft.transfer_leader(1)
             await kit.on(raft).set_prefix_quota("shop", "1MB")
+            await kit.on(raft).dict("pages").set_max_size("1MB")
         await asyncio.sleep(0.1)
 
 nodes = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
@@ -242,7 +243,10 @@ def test_a_real_prometheus_answers_the_dashboard_and_the_alerts(tmp_path: Path) 
             return bool(found) and not any(map(math.isnan, found))
 
         for query in queries():
-            eventually(query, lambda: answers(query))  # noqa: B023
+            if "raftify_sql_" in query:  # these nodes run the kit, so Prometheus can only check the syntax
+                assert prometheus.ask(query) == []
+            else:
+                eventually(query, lambda: answers(query))  # noqa: B023
         eventually(
             "its rules are in order",
             lambda: (

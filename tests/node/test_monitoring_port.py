@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 from browser import open_browser
+from locations import ROOT
 from monitoring import request, wait_for_status
 from polling import TIMEOUT, until
 from processes import Process, free_ports
@@ -296,6 +297,8 @@ async def test_an_sql_node_reports_its_queries_and_its_write_lock(raft_cluster: 
         after = samples(await scrape(addr, "raftify_sql_"))
         assert after["sql_write_lock_seconds_total"] >= held > after["sql_write_lock_held_seconds"] == 0
         assert after["sql_queries_total"] > before["sql_queries_total"]
+        dashboard = (ROOT / "docs" / "operations" / "grafana.json").read_text()
+        assert set() < set(re.findall(r"raftify_(sql_\w+)", dashboard)) <= after.keys()
 
         await browser.call("Page.navigate", url=f"http://{addr}/")
         await browser.wait_for("document.querySelector('#title')?.textContent === 'SQL node 1'")
