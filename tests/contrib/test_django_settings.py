@@ -26,6 +26,8 @@ URLS = [
     "raftify://ann:7001?timeout=30&statement_timeout=2m&foreign_keys=true&level=stale",
     "raftify://ann:7001?timeout=0.5&statement_timeout=90&foreign_keys=0",
     "raftify://ann:7001?timeout=0",
+    "raftify://ann:7001?node=bob:7001&local=127.0.0.1:7001",
+    "raftify://ann:7001?local=[::1]:7001",
 ]
 
 
@@ -90,6 +92,7 @@ def test_django_environ_keeps_its_own_options_and_other_schemes():
             },
             "raftify://ann:1?tls_ca=a&tls_cert=c&tls_key=k",
         ),
+        ({"HOST": "ann:1", "OPTIONS": {"local": "[::1]:1"}}, "raftify://ann:1?local=[::1]:1"),
         ({"NAME": "raftify://ann:1?timeout=1", "OPTIONS": {"timeout": 9}}, "raftify://ann:1?timeout=9"),
     ],
 )

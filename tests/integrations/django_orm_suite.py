@@ -1,7 +1,7 @@
 """Django's own ORM tests on our database backend, which starts its own temporary nodes. See web_suites.py.
 
-This module is also their settings. With SUITE_BASELINE=1, they run on Django's SQLite backend instead. SUITE_TESTS
-selects other tests, as in SUITE_TESTS="-v2 basic.tests.ModelTest".
+This module is also their settings. With SUITE_BASELINE=1, they run on Django's SQLite backend instead. With
+SUITE_LOCAL=1, they read the files of those nodes. SUITE_TESTS selects other tests, as in SUITE_TESTS="-v2 basic.tests.ModelTest".
 """
 
 import os
@@ -21,7 +21,10 @@ SUITES = (
 IS_BASELINE = bool(os.environ.get("SUITE_BASELINE"))
 ENGINE = "django.db.backends.sqlite3" if IS_BASELINE else "raftify_ffi.contrib.django.db"
 
-DATABASES = {"default": {"ENGINE": ENGINE}, "other": {"ENGINE": ENGINE}}
+#: Each test database replaces this address with its own.
+OPTIONS = {"local": "replaced.invalid:1"} if os.environ.get("SUITE_LOCAL") else {}
+
+DATABASES = {alias: {"ENGINE": ENGINE, "OPTIONS": dict(OPTIONS)} for alias in ("default", "other")}
 TEST_RUNNER = f"{__name__}.Runner"
 
 

@@ -1,4 +1,4 @@
-"""The system checks: settings that would block the site, and nodes without Django's SQL functions."""
+"""The system checks: settings that would block the site, nodes without Django's SQL functions, and the local node."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from .... import RaftError, Refused, TlsConfig, connect_blocking
+from .... import RaftError, Refused, TlsConfig, connect_blocking, dbapi
 from ...._util.escape import escape
 from ....dbapi._url import parse_url
 from ....kit import SqliteStore
@@ -58,7 +58,7 @@ def _check(connection: Any) -> Iterator[checks.CheckMessage]:
     """Asks every member, because any of them can become the leader or answer a query."""
     name = setting_name(connection)
     try:
-        cluster = parse_url(checked_url(connection))
+        cluster = parse_url(url := checked_url(connection))
         with closing(connect_blocking(*cluster.addrs, tls=cluster.tls, allow_in_event_loop=True)) as client:
             status = client.status(timeout=_TIMEOUT_S)
     except ImproperlyConfigured as error:
@@ -85,6 +85,19 @@ def _check(connection: Any) -> Iterator[checks.CheckMessage]:
         elif missing := ", ".join(sorted(needed - found)):
             hint = f"Give it Django {django.__version__} and this version of Python, and restart it."
             yield checks.Warning(f"{node} lacks the SQL functions {missing}.", hint, id="raftify.W002")
+    if cluster.local is not None:
+        yield from _check_local_node(name, url)
+
+
+def _check_local_node(name: str, url: str) -> Iterator[checks.CheckMessage]:
+    try:
+        with closing(dbapi.connect(url, _TIMEOUT_S)) as db:
+            db.check_local()
+    except sqlite3.ProgrammingError as error:  # its text names the cure
+        yield checks.Error(f"{name} cannot read locally: {error}", id="raftify.E004")
+    except sqlite3.OperationalError as error:
+        hint = "Queries go over the network meanwhile. Run `raftify_cli health` to see the state of the cluster."
+        yield checks.Warning(f"{name} cannot read locally for now: {error}", hint, id="raftify.W004")
 
 
 def _functions_of(tls: TlsConfig | None, addr: str) -> set[str] | RaftError:

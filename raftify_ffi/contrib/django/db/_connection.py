@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, TypeVar
@@ -16,6 +17,7 @@ from ...._sql.format import Parameters
 from ....dbapi._connection import sqlite_errors
 from ....dbapi._url import parse_url
 from ..._outages import is_unavailable
+from ._request_scope import REQUEST
 from ._settings import keep_client, release_client
 
 T = TypeVar("T")
@@ -44,6 +46,10 @@ class Connection(dbapi.Connection):
 
     def _wait_for_cluster(self) -> tuple[int, ...]:
         return self._version
+
+    def _scope_began(self) -> float:
+        """A `read_scope` block inside a request is the later of the two."""
+        return max({super()._scope_began(), REQUEST.began} - {math.inf}, default=math.inf)
 
     def _call(self, work: Callable[[Session], Awaitable[T]]) -> T:
         self.has_lost_cluster = False

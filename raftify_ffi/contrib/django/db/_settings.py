@@ -93,11 +93,16 @@ def url_of(settings: Mapping[str, Any]) -> str:
     return url
 
 
-def timeouts_of(settings: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """Returns the timeouts that the URL has, even if the settings name no cluster."""
+def temporary_url(settings: Mapping[str, Any], addr: str) -> TemporaryUrl:
+    """Returns the URL of a test node. It has the real URL's timeouts, and is the local node if the real URL has one."""
     query = parse_qsl(str(settings["NAME"]).partition("?")[2])
-    query += [("statement_timeout", value) for value in _values(settings["OPTIONS"].get("statement_timeout"))]
-    return [(name, value) for name, value in query if name.endswith("timeout")]
+    query += [
+        (name, value) for name in ("statement_timeout", "local") for value in _values(settings["OPTIONS"].get(name))
+    ]
+    kept = {name: addr if name == "local" else value for name, value in query if name.endswith(("timeout", "local"))}
+    url = TemporaryUrl(f"raftify://{addr}?{urlencode(kept, safe=':')}".removesuffix("?"))
+    url.clones = {}
+    return url
 
 
 def _check_options(options: Mapping[str, Any]) -> None:

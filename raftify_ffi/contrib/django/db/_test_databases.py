@@ -8,7 +8,7 @@ import tempfile
 from functools import cached_property
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import urlsplit
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
@@ -17,7 +17,7 @@ from django.db.backends.base.creation import BaseDatabaseCreation
 from .._temporary_node import TemporaryNode, free_address
 from .._test_cluster import is_test_environment
 from ._functions import ON_CONNECT
-from ._settings import TemporaryUrl, release_client, setting_name, timeouts_of
+from ._settings import TemporaryUrl, release_client, setting_name, temporary_url
 
 
 def is_real_database_in_tests(connection: Any) -> bool:
@@ -58,11 +58,7 @@ class DatabaseCreation(BaseDatabaseCreation):  # type: ignore[misc]
         return Path(f"{stem}.raftify").absolute()
 
     def _new_url(self) -> TemporaryUrl:
-        """Returns a URL with a free port, and the timeouts of the real one."""
-        query = urlencode(timeouts_of(self.connection.settings_dict))
-        url = TemporaryUrl(f"raftify://{free_address()}?{query}".removesuffix("?"))
-        url.clones = {}
-        return url
+        return temporary_url(self.connection.settings_dict, free_address())
 
     def _start(self, url: str, backup: Path | None) -> None:
         on_connect = self.connection.settings_dict["TEST"].get("ON_CONNECT")

@@ -6,7 +6,7 @@ import signal
 import sqlite3
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import closing
+from contextlib import AbstractContextManager, closing
 from typing import Any
 
 import django
@@ -18,9 +18,11 @@ from django.db.backends.sqlite3 import base, features, operations, schema
 from django.utils.asyncio import async_unsafe
 
 from .... import dbapi
+from ...._client.call_marks import LATEST
+from ...._sql.client.read_scopes import ReadScope
 from ...._sql.client.sessions import Session
 from ...._util.frameworks import version_problem
-from . import _migration_lock
+from . import _migration_lock, _request_scope
 from ._batches import rows_that_fit
 from ._checks import check_databases
 from ._connection import Connection, Cursor
@@ -125,6 +127,14 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
     def create_cursor(self, name: str | None = None) -> dbapi.Cursor:
         return self.connection.cursor(Cursor)  # type: ignore[no-any-return]
 
+    def read_scope(self) -> AbstractContextManager[None]:
+        """Returns a block in which local queries share one barrier, as those of a request do. It covers every alias."""
+        return ReadScope()
+
+    def refresh(self) -> None:
+        """Makes the next query see every write that has been acknowledged by now."""
+        LATEST.ended()
+
     def _start_transaction_under_autocommit(self) -> None:
         """A deferred transaction fails if anyone writes after its first read, so it is not the default."""
         mode = None if self.migration_lock else self.transaction_mode
@@ -211,3 +221,4 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
 # Django imports this module for ENGINE, so no entry in INSTALLED_APPS is needed.
 checks.register(check_databases)
 _migration_lock.install()
+_request_scope.install()
