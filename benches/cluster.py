@@ -132,6 +132,16 @@ def syncs_per_second(directory: Path, seconds: float) -> float:
         path.unlink()
 
 
+def cpu_seconds(pid: int) -> float:
+    """Returns a process's user and system time so far, to the nanosecond, or 0 where the system does not say."""
+    try:
+        # This is the clock that clock_getcpuclockid(3) returns. It counts all threads of the process, including
+        # threads that have exited.
+        return time.clock_gettime((~pid << 3) | 2)
+    except OSError:
+        return 0.0
+
+
 class Node:
     """One process. If its directory exists already, the node starts again in it."""
 
@@ -208,14 +218,7 @@ class Node:
         return answer
 
     def cpu_seconds(self) -> float:
-        """Returns the node's user and system time so far, to the nanosecond, or 0 where the system
-        does not say."""
-        try:
-            # This is the clock that clock_getcpuclockid(3) returns. It counts all threads of the process, including
-            # threads that have exited.
-            return time.clock_gettime((~self._process.pid << 3) | 2)
-        except OSError:
-            return 0.0
+        return cpu_seconds(self._process.pid)
 
     def resident_mb(self) -> float:
         """Returns the resident memory in megabytes, or 0 where there is no /proc."""
@@ -261,6 +264,14 @@ class Node:
             self._process.kill()
             self._process.wait()
         self._log.close()
+
+
+class Server(Node):
+    """A server that knows nothing of the bench protocol. A signal ends it."""
+
+    def stop(self) -> None:
+        self._process.terminate()
+        super().stop()
 
 
 class Cluster:

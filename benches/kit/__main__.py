@@ -4,7 +4,7 @@ each, in alternating windows.
     make bench-kit BENCH="[--only lock,get] [--inflight 1,64,256] [--windows 4] [--secs 1] [--items 1000000] [--rtt 20]
                           [SERVICE...]"
 
-A service is raftify, etcd or redis. Ours and etcd have three nodes, Redis has one. Each syncs a write
+A service is raftify, etcd, redis or postgres. Ours and etcd have three nodes, the others one. Each syncs a write
 before it answers. The figures are those of `make bench`, for each use of the service.
 
 If BENCH_OLDER_PYTHON names a Python that has another release of raftify_ffi, the workloads with a rate also run on that release.
@@ -21,10 +21,10 @@ import subprocess
 import sys
 from functools import partial
 
-from cluster import DATA, HERE, START_TIMEOUT, Node, make, syncs_per_second
+from cluster import DATA, HERE, START_TIMEOUT, Node, Server, make, syncs_per_second
 from turns import OLDER, OLDER_PYTHON, Row, Side, free_pairs, positive, python_of, table, take_turns
 
-from . import memory, round_trips
+from . import django_page, memory, round_trips
 
 #: The bytes of a command: a key and the value.
 PAYLOAD = 128
@@ -39,6 +39,7 @@ WORKS = {
     "memory": "the memory that an item takes",
     "round-trips": "the round trips of each call, on delayed links",
     "celery": "Celery runs empty tasks",
+    "django": "a Django page with 20 small queries",
 }
 #: The rows of the `blocking` table: their names, clusters and workloads.
 BLOCKING_ROWS = [
@@ -52,14 +53,7 @@ OWN = {"insert": "sql", "propose": "store"}
 NODES = {"raftify": 3, "sql": 3, "store": 3, "etcd": 3, "redis": 1}
 #: The program of each other service. Where there is none, the service is left out.
 PROGRAMS = {"etcd": "etcd", "redis": "redis-server"}
-
-
-class Server(Node):
-    """A server that knows nothing of the bench protocol. A signal ends it."""
-
-    def stop(self) -> None:
-        self._process.terminate()
-        super().stop()
+SERVICES = ["raftify", *PROGRAMS, "postgres"]
 
 
 def start(name: str) -> Side:
@@ -131,17 +125,19 @@ def main() -> int:
     parser.add_argument("--secs", type=positive, default=1, help="of a window")
     parser.add_argument("--items", type=positive, default=1_000_000, help="of each kind, for the memory table")
     parser.add_argument("--rtt", type=positive, default=20, help="the milliseconds of a round trip on a delayed link")
-    parser.add_argument("services", nargs="*", metavar="SERVICE", help="by default: raftify etcd redis")
+    parser.add_argument("services", nargs="*", metavar="SERVICE", help="by default: all")
     args = parser.parse_args()
-    if unknown := set(args.services) - {"raftify", *PROGRAMS}:
-        parser.error(f"{', '.join(sorted(unknown))}: a service is raftify, {' or '.join(PROGRAMS)}")
+    if unknown := set(args.services) - set(SERVICES):
+        parser.error(f"{', '.join(sorted(unknown))}: a service is one of {', '.join(SERVICES)}")
+    named, has_django = args.services or SERVICES, "django" in args.only
+    postgres = django_page.postgres_programs() if has_django and "postgres" in named else None
     has_memory, has_round_trips = "memory" in args.only, "round-trips" in args.only
-    args.only = [work for work in args.only if work not in ("memory", "round-trips")]
-    services = [one for one in args.services or ["raftify", *PROGRAMS] if args.only and is_there(one)]
+    args.only = [work for work in args.only if work not in ("memory", "round-trips", "django")]
+    services = [one for one in named if args.only and one != "postgres" and is_there(one)]
     brokers = [one for one in ("raftify", "redis") if one in services and "celery" in args.only]
     args.only = [work for work in args.only if work != "celery"]
     services = services if args.only else []
-    if not os.environ.get("BENCH_BUILT") and set(services) & set(PROGRAMS):
+    if not os.environ.get("BENCH_BUILT") and (postgres or set(services) & set(PROGRAMS)):
         subprocess.run(make("peers", "clients"), check=True)
     if "raftify" in services:
         ours = [OWN.get(work, "raftify") for work in args.only] + (["store"] if "blocking" in args.only else [])
@@ -159,6 +155,8 @@ def main() -> int:
             memory.measure(args.items)
         if has_round_trips:
             asyncio.run(round_trips.measure(args.rtt / 1000, args.windows, args.windows * args.secs))
+        if has_django and ("raftify" in named or postgres):
+            django_page.measure("raftify" in named, postgres, args.windows, args.secs, args.rtt / 1000)
         if args.only:
             print(f"this disk: {syncs_per_second(DATA, 2.0):.0f} appends of 4 KiB made durable a second", flush=True)
         for service in services:

@@ -146,6 +146,14 @@ def test_round_trips_are_measured_on_delayed_links(tmp_path: Path) -> None:
     assert not any(tmp_path.iterdir())
 
 
+def test_a_django_page_is_measured(tmp_path: Path) -> None:
+    done = run(["-m", "kit", "--only", "django", "--windows", "1", "--rtt", "5", "raftify"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    rows = [line.split("|") for line in done.stdout.splitlines() if line.startswith(("| SQLite", "| raftify_ffi"))]
+    assert len(rows) == 8 and all(has_figures(row[2:]) for row in rows[:4]), done.stdout
+    assert not any(tmp_path.iterdir())
+
+
 def test_a_window_that_is_shorter_than_its_driver_reports_is_doubted(tmp_path: Path) -> None:
     program = """
 import types, turns
