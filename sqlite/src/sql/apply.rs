@@ -13,10 +13,16 @@ const QUICK_MAX_PAGES: u64 = 512;
 /// A transaction on the file ends at the entry that exceeds this, so the pages of its earlier entries stay in memory.
 const MAX_BUFFERED_PAGES: u64 = 1024;
 
-/// Encodes the note of an entry: `[pages, tables]`. The tables are nil if the schema has changed. Notes are stored in
-/// logs, so later releases may only append items.
+/// Encodes the note of an entry: `[pages, tables]`, or `[pages, nil, tables]` if the schema has changed. Only
+/// `archive log` reads the third item. Notes are stored in logs, so later releases may only append items.
 pub fn write_note(pages: usize, effects: &Effects) -> Vec<u8> {
-    encoded(|out| out.array(2).unsigned(pages as u64).names((!effects.changes_schema).then(|| effects.tables.iter())))
+    encoded(|out| {
+        match effects.changes_schema {
+            true => out.array(3).unsigned(pages as u64).null(),
+            false => out.array(2).unsigned(pages as u64),
+        }
+        .names(Some(effects.tables.iter()))
+    })
 }
 
 fn read_note(note: &[u8]) -> Result<(u64, Vec<&str>)> {
