@@ -2404,6 +2404,26 @@ raftify_status raftify_client_backup(struct raftify_client *client,
                                      struct raftify_error **error);
 
 /**
+ * Reads committed log entries for continuous backup. It needs the same role as a backup. The client keeps
+ * a stream open to one member, and tries the others if that fails. Make one call at a time.
+ *
+ * COMPLETION: `data` is one chunk (see raftify_inspect_chunk) with about 4 MiB of commands at most. The call
+ * does not wait for new entries. If there are none, the chunk is empty and comes after a linearizable read.
+ * HISTORY_LOST means that no reachable member still has the first entry, and INVALID_ARGUMENT that it is
+ * beyond the end of the log.
+ *
+ * first_index: the index of the first entry, or 0 to begin after all entries that are committed now.
+ * token, timeout_ms, error: as for raftify_client_backup.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, CLOSED, FORKED.
+ *   Since: ABI 1.
+ */
+raftify_status raftify_client_read_log(struct raftify_client *client,
+                                       uint64_t token,
+                                       uint64_t first_index,
+                                       int64_t timeout_ms,
+                                       struct raftify_error **error);
+
+/**
  * Requests the status of the first member that responds. COMPLETION: `data` is the same JSON as from
  * raftify_node_status, without "held_index" and "durations". A node that has not joined a cluster is chosen
  * only if no member responds. Its role is "waiting", and its status does not describe the cluster.
@@ -2785,6 +2805,71 @@ raftify_status raftify_rebuild(const char *from,
                                char **out,
                                size_t *out_len,
                                struct raftify_error **error);
+
+/**
+ * Verifies and describes the first chunk in `data`, which holds one or more chunks from
+ * raftify_client_read_log.
+ *
+ * The JSON has {"size" (the offset of the next chunk), "first_index", "last_index", "first_time_us",
+ * "last_time_us", "covered_us", "repair_index", "commit_index", "term", "incarnation", "cluster_id",
+ * "store_kind", "code", "entries"}. Every command that was acknowledged before "covered_us" is at or below
+ * "last_index". If "repair_index" is not 0, restoring that entry or a later one needs a newer backup.
+ *
+ * data: len bytes, borrowed for the call.
+ * with_entries: if 0, "entries" is empty. Otherwise it lists them like raftify_inspect, with "offset", the
+ *   position of the entry's data in `data`, instead of "data" and "context".
+ * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
+ * out_len: optional; receives its length without the NUL.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CORRUPT_DATA, FORMAT_TOO_NEW. Since: ABI 1.
+ */
+raftify_status raftify_inspect_chunk(const uint8_t *data,
+                                     size_t len,
+                                     uint32_t with_entries,
+                                     char **out,
+                                     size_t *out_len,
+                                     struct raftify_error **error);
+
+/**
+ * Like raftify_rebuild, but restores a backup and the entries that follow it, up to an index or a time. If
+ * that point is inside a command that spans entries, the restore ends before that command. The new nodes
+ * replay the entries at their first start, and replace the state of a durable state machine. The old
+ * cluster is not affected.
+ *
+ * base: the path of a backup; UTF-8.
+ * log: the path of a file with chunks from raftify_client_read_log, in order; UTF-8. They may overlap each
+ *   other and the backup.
+ * into, peers, node_id, token: as for raftify_rebuild.
+ * to_index, to_time_us: the last index and the latest time to restore; UINT64_MAX sets no limit.
+ * newest_index, newest_term: the highest that are known to have been used. The new cluster exceeds them.
+ * cancel: optional; a byte that is 0, and that another thread may set to 1 to end the call with CLOSED.
+ * out: as for raftify_rebuild. The JSON adds "time_us", the time of the last entry, and "code", a list of
+ *   [the `code` setting of the member that sent the entries, their last index].
+ * out_len: optional; receives its length without the NUL.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: on disk I/O. Errors: as for raftify_rebuild, and CLUSTER_MISMATCH and CLOSED.
+ *   CORRUPT_DATA names missing entries. INVALID_CONFIG reports a target before the backup, after the last
+ *   index or after a repair. Since: ABI 1.
+ */
+raftify_status raftify_restore_log(const char *base,
+                                   size_t base_len,
+                                   const char *log,
+                                   size_t log_len,
+                                   const char *into,
+                                   size_t into_len,
+                                   const struct raftify_peer *peers,
+                                   size_t peer_count,
+                                   uint64_t node_id,
+                                   const char *token,
+                                   size_t token_len,
+                                   uint64_t to_index,
+                                   uint64_t to_time_us,
+                                   uint64_t newest_index,
+                                   uint64_t newest_term,
+                                   const uint8_t *cancel,
+                                   char **out,
+                                   size_t *out_len,
+                                   struct raftify_error **error);
 
 /**
  * Creates the data directory `<log_dir>/node-<node_id>` from a directory written by the raftify 0.1.x

@@ -436,6 +436,31 @@ pub unsafe extern "C" fn raftify_client_backup(
     unsafe { call(client, error, begin) }
 }
 
+/// Reads committed log entries for continuous backup. It needs the same role as a backup. The client keeps
+/// a stream open to one member, and tries the others if that fails. Make one call at a time.
+///
+/// COMPLETION: `data` is one chunk (see raftify_inspect_chunk) with about 4 MiB of commands at most. The call
+/// does not wait for new entries. If there are none, the chunk is empty and comes after a linearizable read.
+/// HISTORY_LOST means that no reachable member still has the first entry, and INVALID_ARGUMENT that it is
+/// beyond the end of the log.
+///
+/// first_index: the index of the first entry, or 0 to begin after all entries that are committed now.
+/// token, timeout_ms, error: as for raftify_client_backup.
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, CLOSED, FORKED.
+///   Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_client_read_log(
+    client: *mut ClientHandle,
+    token: u64,
+    first_index: u64,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    let begin = |client: &OpenClient| client.client.read_log(self::token(token)?, first_index, timeout(timeout_ms)?);
+    // SAFETY: each is NULL or as the preface of the header demands.
+    unsafe { call(client, error, begin) }
+}
+
 /// Requests the status of the first member that responds. COMPLETION: `data` is the same JSON as from
 /// raftify_node_status, without "held_index" and "durations". A node that has not joined a cluster is chosen
 /// only if no member responds. Its role is "waiting", and its status does not describe the cluster.

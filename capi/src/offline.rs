@@ -2,15 +2,17 @@
 
 use std::ffi::c_char;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 
-use raftify_engine::offline::{check, extract_state, rebuild, RebuildOptions};
+use raftify_engine::log::chunk::Chunk;
+use raftify_engine::offline::{check, extract_state, rebuild, restore_log, Cancel, RebuildOptions, Target};
 use raftify_engine::Result;
 use serde_json::Value;
 
 use crate::error::{raftify_status, ErrorObject};
 use crate::node::{peers, Peer};
 use crate::panic::catch;
-use crate::pointer::{finish, hand_out_json, text};
+use crate::pointer::{finish, hand_out_json, invalid, slice, text};
 
 /// Reads an entire data directory or backup, and reports whether it is intact. This function is
 /// read-only and takes no lock, so you can call it while the node is running.
@@ -126,6 +128,102 @@ pub unsafe extern "C" fn raftify_rebuild(
             skip: (skip != 0).then_some(skip),
         };
         rebuild(Path::new(from), Path::new(into), &options)
+    };
+    // SAFETY: NULL or writable (preface of the header).
+    unsafe { finish(catch(|| hand_out_json(out, out_len, work)), error) }
+}
+
+/// Verifies and describes the first chunk in `data`, which holds one or more chunks from
+/// raftify_client_read_log.
+///
+/// The JSON has {"size" (the offset of the next chunk), "first_index", "last_index", "first_time_us",
+/// "last_time_us", "covered_us", "repair_index", "commit_index", "term", "incarnation", "cluster_id",
+/// "store_kind", "code", "entries"}. Every command that was acknowledged before "covered_us" is at or below
+/// "last_index". If "repair_index" is not 0, restoring that entry or a later one needs a newer backup.
+///
+/// data: len bytes, borrowed for the call.
+/// with_entries: if 0, "entries" is empty. Otherwise it lists them like raftify_inspect, with "offset", the
+///   position of the entry's data in `data`, instead of "data" and "context".
+/// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
+/// out_len: optional; receives its length without the NUL.
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CORRUPT_DATA, FORMAT_TOO_NEW. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_inspect_chunk(
+    data: *const u8,
+    len: usize,
+    with_entries: u32,
+    out: *mut *mut c_char,
+    out_len: *mut usize,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    let work = || {
+        // SAFETY: NULL or `len` bytes (preface of the header).
+        let mut data = unsafe { slice(data, len, "data") }?;
+        Chunk::read(&mut data)?.ok_or_else(|| invalid("data is empty"))?.to_json(with_entries != 0)
+    };
+    // SAFETY: NULL or writable (preface of the header).
+    unsafe { finish(catch(|| hand_out_json(out, out_len, work)), error) }
+}
+
+/// Like raftify_rebuild, but restores a backup and the entries that follow it, up to an index or a time. If
+/// that point is inside a command that spans entries, the restore ends before that command. The new nodes
+/// replay the entries at their first start, and replace the state of a durable state machine. The old
+/// cluster is not affected.
+///
+/// base: the path of a backup; UTF-8.
+/// log: the path of a file with chunks from raftify_client_read_log, in order; UTF-8. They may overlap each
+///   other and the backup.
+/// into, peers, node_id, token: as for raftify_rebuild.
+/// to_index, to_time_us: the last index and the latest time to restore; UINT64_MAX sets no limit.
+/// newest_index, newest_term: the highest that are known to have been used. The new cluster exceeds them.
+/// cancel: optional; a byte that is 0, and that another thread may set to 1 to end the call with CLOSED.
+/// out: as for raftify_rebuild. The JSON adds "time_us", the time of the last entry, and "code", a list of
+///   [the `code` setting of the member that sent the entries, their last index].
+/// out_len: optional; receives its length without the NUL.
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: on disk I/O. Errors: as for raftify_rebuild, and CLUSTER_MISMATCH and CLOSED.
+///   CORRUPT_DATA names missing entries. INVALID_CONFIG reports a target before the backup, after the last
+///   index or after a repair. Since: ABI 1.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_restore_log(
+    base: *const c_char,
+    base_len: usize,
+    log: *const c_char,
+    log_len: usize,
+    into: *const c_char,
+    into_len: usize,
+    peers: *const Peer,
+    peer_count: usize,
+    node_id: u64,
+    token: *const c_char,
+    token_len: usize,
+    to_index: u64,
+    to_time_us: u64,
+    newest_index: u64,
+    newest_term: u64,
+    cancel: *const u8,
+    out: *mut *mut c_char,
+    out_len: *mut usize,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    let work = || -> Result<Value> {
+        // SAFETY: NULL, or as many bytes or elements as named (preface of the header). `cancel` is NULL or a byte that
+        // is 0 or 1, which is the layout of an `AtomicBool`.
+        let (base, log, into, members, token, cancel) = unsafe {
+            (
+                Path::new(text(base, base_len, "base")?),
+                Path::new(text(log, log_len, "log")?),
+                Path::new(text(into, into_len, "into")?),
+                self::peers(peers, peer_count)?,
+                text(token, token_len, "token")?.to_owned(),
+                Cancel(cancel.cast::<AtomicBool>().as_ref()),
+            )
+        };
+        let options = RebuildOptions { members, only: (node_id != 0).then_some(node_id), token, skip: None };
+        let limit = |value| (value != u64::MAX).then_some(value);
+        let target = Target { index: limit(to_index), time_us: limit(to_time_us) };
+        restore_log(base, log, into, &options, target, (newest_index, newest_term), cancel)
     };
     // SAFETY: NULL or writable (preface of the header).
     unsafe { finish(catch(|| hand_out_json(out, out_len, work)), error) }

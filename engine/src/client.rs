@@ -17,6 +17,7 @@ mod attempts;
 mod backup;
 mod cluster;
 mod fast_path;
+mod log_stream;
 mod main_task;
 mod pacer;
 mod paused_nodes;
@@ -39,6 +40,7 @@ use tokio::sync::{mpsc, oneshot, watch, Notify};
 use tokio::time::{sleep, Instant};
 
 use attempts::{attempts, ClientCall, Progress, BACKOFF_MAX, BACKOFF_MIN};
+use backup::Transfer;
 use cluster::Cluster;
 use fast_path::{FirstSending, Unfinished};
 use main_task::MainTask;
@@ -108,8 +110,7 @@ enum Input {
     },
     /// Cancels a request whose caller has stopped waiting.
     Withdraw(Token),
-    /// Writes a backup to this file.
-    Backup(Token, PathBuf, Timeout),
+    Transfer(Token, Transfer, Timeout),
     Repeat(Repeater),
 }
 
@@ -225,8 +226,20 @@ impl Client {
     /// The completion can fail with `WrongDirectory` (the path already exists), `DiskFull`, `Storage`, or an error
     /// from a node. A failed backup leaves no partial file.
     pub fn backup(&self, token: Token, path: PathBuf, timeout: Timeout) -> Result<()> {
+        self.transfer(token, Transfer::Backup(path), timeout)
+    }
+
+    /// Reads the committed entries from `first_index` on, or with 0, from the end of the log. The data of
+    /// `Reply::Applied` is one [chunk](crate::log::chunk), which is empty if nothing is new. Timeouts are as for a backup.
+    ///
+    /// The completion fails with `HistoryLost` if no reachable member still has that entry.
+    pub fn read_log(&self, token: Token, first_index: u64, timeout: Timeout) -> Result<()> {
+        self.transfer(token, Transfer::Log { first_index }, timeout)
+    }
+
+    fn transfer(&self, token: Token, transfer: Transfer, timeout: Timeout) -> Result<()> {
         self.pending.count.fetch_add(1, Ordering::Relaxed);
-        self.inputs.send(Input::Backup(token, path, timeout)).map_err(|_| {
+        self.inputs.send(Input::Transfer(token, transfer, timeout)).map_err(|_| {
             self.pending.release(1, 0);
             Error::not_done(ErrorCode::Closed, "the client is closed")
         })

@@ -10,6 +10,7 @@
 pub use crate::core::fuzzing::{entry_contexts, nodes, session_tables};
 pub use crate::core::types::counting_allocator::bounded;
 pub(crate) use crate::core::types::counting_allocator::{PER_BYTE, ROOM};
+pub use crate::log::chunk::fuzzing::log_chunks;
 pub use crate::log::fuzzing::{lmdb_logs, log_records, segment_logs};
 pub use crate::snapshots::fuzzing::snapshot_files;
 pub use crate::transport::fuzzing::{call_streams, calls, frames, greetings, raft_messages};
@@ -86,6 +87,7 @@ mod tests {
         frames: 256,
         greetings: 256,
         lmdb_logs: 48,
+        log_chunks: 256,
         log_records: 256,
         nodes: 128,
         raft_messages: 256,

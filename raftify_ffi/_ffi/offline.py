@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sized
-from typing import Any
+from typing import Any, Final
 
 from .library import call, call_for_json, lib
 from .peer_table import peer_table
+
+_NO_LIMIT: Final = 2**64 - 1
 
 
 def _sized(data: Sized) -> tuple[Sized, int]:
@@ -51,6 +53,28 @@ def rebuild(
     paths = *_sized(os.fsencode(source)), *_sized(os.fsencode(into))
     with peer_table(peers) as table:
         return call_for_json(lib.raftify_rebuild, *paths, *_sized(table), node_id, *_sized(token.encode()), skip)
+
+
+def rebuild_with_log(
+    base: str | os.PathLike[str],
+    log: str | os.PathLike[str],
+    into: str | os.PathLike[str],
+    peers: Mapping[int, str],
+    *,
+    node_id: int,
+    token: str,
+    target: tuple[int | None, int | None],
+    newest: tuple[int, int],
+    cancel: Any,
+) -> dict[str, Any]:
+    """Like `rebuild`, from a backup and a file of chunks. `target` is the last index and time, and `cancel` points to a
+    byte that ends the call once it is 1. See `raftify_restore_log` in the C header.
+    """
+    paths = [argument for path in (base, log, into) for argument in _sized(os.fsencode(path))]
+    limits = [_NO_LIMIT if limit is None else max(0, min(limit, _NO_LIMIT - 1)) for limit in target]
+    with peer_table(peers) as table:
+        members = *_sized(table), node_id, *_sized(token.encode())
+        return call_for_json(lib.raftify_restore_log, *paths, *members, *limits, *newest, cancel)
 
 
 def import_directory(

@@ -10,6 +10,7 @@ import asyncio
 import json
 import logging
 import os
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -43,6 +44,27 @@ class _History(msgspec.Struct):
     runs: list[_Run] = []
     #: The last index that other code than that of the last run may have applied.
     changed_at: int = 0
+    #: Whether earlier runs are those of an archived cluster. The node then restores a snapshot of its own replay.
+    is_restored: bool = False
+
+
+def record_archived_code(directory: str, runs: Iterable[tuple[str, int]]) -> None:
+    """Tells the node of a restored directory which code applied its log, as fingerprints with their last indexes."""
+    history = _History(is_restored=True)
+    for text, until in runs:
+        with suppress(msgspec.MsgspecError):  # it is empty, or from an application in another language
+            history.runs.append(_Run(msgspec.json.decode(text, type=Fingerprint), until))
+    if history.runs:
+        _write(Path(directory, _FILE_NAME), msgspec.json.encode(history))
+
+
+def _write(path: Path, data: bytes) -> None:
+    temporary = path.with_suffix(".new")
+    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.replace(path)
 
 
 class CodeWatch:
@@ -107,6 +129,7 @@ class CodeWatch:
             if last.code != self._code:  # such as by a new command, or by losing its source
                 history.runs.append(last)
         history.runs = [run for run in history.runs if (run.until or 0) > snapshot_index]
+        history.is_restored &= bool(history.runs)
         self._machine.watch_replay(max((run.until or 0 for run in history.runs), default=0), self._on_replay)
         history.runs.append(_Run(self._code))
         self._save()
@@ -120,13 +143,9 @@ class CodeWatch:
     def _save(self) -> None:
         if (data := msgspec.json.encode(self._history)) == self._saved:
             return
-        self._saved, temporary = data, self._file.with_suffix(".new")
+        self._saved = data
         try:
-            with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-                file.write(data)
-                file.flush()
-                os.fsync(file.fileno())
-            temporary.replace(self._file)
+            _write(self._file, data)
         except OSError as error:
             self._log(logging.WARNING, f"cannot write {self._file}, so a change of the code may go unnoticed: {error}")
 
@@ -135,7 +154,8 @@ class CodeWatch:
     def _on_replay(self, name: str | None, index: int) -> None:
         """Checks a command that earlier code may have applied. None means that a snapshot has replaced the state."""
         if name is None:
-            self._replayed.clear()
+            if not self._history.is_restored:
+                self._replayed.clear()
             return
         version = self._machine.interface.version
         number, run = next((n, run) for n, run in enumerate(self._history.runs) if index <= (run.until or 0))
@@ -175,9 +195,10 @@ class CodeWatch:
         )
         if expected:
             return f"{text}; this is safe if the change only concerns what the new version adds"
+        undo = "restore the archive again, " * self._history.is_restored + "start the previous code"
         return (
-            f"{text}. The state may differ from what was acknowledged. To undo this, start the previous code and stop it "
-            "gracefully before you deploy. To keep the new state, take a snapshot and restart the node"
+            f"{text}. The state may differ from what was acknowledged. To undo this, {undo} and stop it gracefully before "
+            "you deploy. To keep the new state, take a snapshot and restart the node"
         )
 
     def _members_text(self, others: dict[str, str], expected: bool) -> str:

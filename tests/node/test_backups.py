@@ -459,7 +459,7 @@ async def test_the_newest_log_of_several_is_used_with_every_entry(tmp_path: Path
     assert not (tmp_path / "recovered").exists()
     report = answer(raftify_cli(tmp_path, *command, "--yes"))
     assert (report["from"], report["directories"]) == ("old/node-2", ["recovered/node-5"])
-    assert "last written at an unknown time" in raftify_cli(tmp_path, "check", "recovered/node-5", "-o", "table").stdout
+    assert "; last written 20" in raftify_cli(tmp_path, "check", "recovered/node-5", "-o", "table").stdout
     async with running(tmp_path / "recovered", {5: addr}) as recovered:
         await recovered[5].wait_for(leader=True, timeout=60)
         assert await recovered[5].read(Pairs.contents) == {"a": 1, "b": 2}

@@ -98,6 +98,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_client_snapshot(c, 1, -2, e);
         raftify_client_set_machine_version(c, 1, 2, -2, e);
         raftify_client_backup(c, 1, a, 1, -2, e);
+        raftify_client_read_log(c, 1, 1, -2, e);
         raftify_client_status(c, 1, -2, e);
         raftify_client_withdraw(c, 1, e);
         raftify_repeat_new(c, d, 1, 0, 1, 1, null_mut(), e);
@@ -117,6 +118,9 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_rebuild(a, 1, a, 1, null(), 1, 0, a, 0, 0, &mut text, &mut size, e);
         raftify_rebuild(null(), 1, a, 1, null(), 0, 0, a, 0, 0, &mut text, &mut size, e);
         raftify_rebuild(a, 1, a, 1, null(), 0, 0, a, 0, 0, null_mut(), &mut size, e);
+        raftify_inspect_chunk(null(), 1, 0, &mut text, &mut size, e);
+        raftify_inspect_chunk(d, 0, 0, &mut text, &mut size, e);
+        raftify_restore_log(a, 1, null(), 1, a, 1, null(), 0, 0, a, 0, 0, 0, 0, 0, null(), &mut text, &mut size, e);
         raftify_import(a, 1, a, 1, 1, a, 1, a, 1, null(), 0, null_mut(), &mut size, e);
         raftify_import(null(), 1, a, 1, 1, a, 1, a, 1, null(), 0, &mut text, &mut size, e);
         raftify_import(a, 1, a, 1, 1, a, 1, a, 1, null(), 1, &mut text, &mut size, e);

@@ -9,17 +9,26 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
+use super::log_stream::read_log;
 use super::timed_out;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, SnapshotInfo, Timeout};
 use crate::snapshots::BackupFile;
 use crate::transport::rpc::backup::{fetch, NoBackup};
 
-/// Writes a backup of the cluster to a new file, from the first configured address that provides one. Without a
-/// timeout, it continues as long as the node keeps responding.
-pub(super) async fn backup(
+/// A request that has a connection of its own.
+pub(super) enum Transfer {
+    /// Writes a backup to this file.
+    Backup(PathBuf),
+    Log {
+        first_index: u64,
+    },
+}
+
+/// Runs a transfer. Without a timeout, it continues as long as the node keeps responding.
+pub(super) async fn run_transfer(
     cluster: &Arc<Cluster>,
-    path: PathBuf,
+    transfer: Transfer,
     timeout: Timeout,
     mut closing: watch::Receiver<bool>,
     withdrawn: oneshot::Receiver<()>,
@@ -31,9 +40,15 @@ pub(super) async fn backup(
             None => std::future::pending().await,
         }
     };
+    let work = async {
+        match transfer {
+            Transfer::Backup(path) => from_any(cluster, &path, limit).await,
+            Transfer::Log { first_index } => read_log(cluster, first_index).await,
+        }
+    };
     let ended_by = tokio::select! {
         biased;
-        result = from_any(cluster, &path, limit) => return result,
+        result = work => return result,
         () = over => return Err(timed_out(limit.unwrap_or_default(), Committed::No)),
         _ = closing.wait_for(|closing| *closing) => "the client was closed",
         Ok(()) = withdrawn => "the request was withdrawn",
@@ -41,6 +56,7 @@ pub(super) async fn backup(
     Err(Error::not_done(ErrorCode::Closed, format!("{ended_by} before the backup was complete")))
 }
 
+/// Writes a backup of the cluster to a new file, from the first configured address that provides one.
 async fn from_any(cluster: &Arc<Cluster>, path: &Path, limit: Option<Duration>) -> Result<Reply> {
     let mut reasons: Vec<Error> = Vec::new();
     let mut addrs: VecDeque<(&String, bool)> = cluster.addrs.iter().map(|addr| (addr, false)).collect();

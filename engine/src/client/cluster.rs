@@ -21,6 +21,7 @@ use crate::transport::connect::{connect, DialTimeouts};
 use crate::transport::host_names::HostNames;
 use crate::transport::rpc::client_connection::ClientConnection;
 use crate::transport::rpc::home_cluster::ClientLink;
+use crate::transport::rpc::log_stream::LogStream;
 use crate::transport::sanitized_channel::SanitizedChannel;
 use crate::transport::tls::Tls;
 use crate::transport::Unreachable;
@@ -106,6 +107,8 @@ pub(super) struct Cluster {
     pub(super) pacer: Pacer,
     pub(super) paused_nodes: Mutex<PausedNodes>,
     pub(super) monitors: Monitors,
+    /// The open log stream, while no request uses it.
+    pub(super) log_stream: Mutex<Option<LogStream>>,
     /// The channel on which connections report to the client, and the identity of the client's cluster.
     pub(super) client: ClientLink,
     tls: Option<Arc<Tls>>,
@@ -132,6 +135,7 @@ impl Cluster {
             pacer: Pacer::default(),
             paused_nodes: Mutex::default(),
             monitors: Monitors::default(),
+            log_stream: Mutex::default(),
             client,
             tls,
             names: HostNames::default(),

@@ -1,14 +1,13 @@
 //! The client's main task, which receives requests from callers and delivers their completions.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch, Notify};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::backup::backup;
+use super::backup::{run_transfer, Transfer};
 use super::fast_path::{FastPath, Unfinished};
 use super::shortcut::Guide;
 use super::{command_once, see_through, timeout_of, ClientSink, Input, Pending, RequestContext};
@@ -110,7 +109,7 @@ impl MainTask {
                         self.refuse(token, &Request::Propose(data));
                     }
                 }
-                Input::Backup(token, ..) => self.refuse(token, &Request::Snapshot),
+                Input::Transfer(token, ..) => self.refuse(token, &Request::Snapshot),
                 Input::Withdraw(_) | Input::Repeat(_) => {}
             }
         }
@@ -159,7 +158,7 @@ impl MainTask {
                     }
                 }
                 Input::Withdraw(token) => self.withdraw(token),
-                Input::Backup(token, path, timeout) => self.begin_backup(token, path, timeout),
+                Input::Transfer(token, transfer, timeout) => self.begin_transfer(token, transfer, timeout),
                 Input::Repeat(repeater) => {
                     tokio::spawn(repeater.run(Arc::clone(&self.context.cluster), self.close.subscribe()));
                 }
@@ -210,13 +209,13 @@ impl MainTask {
         self.begin_tasks(unfinished);
     }
 
-    fn begin_backup(&mut self, token: Token, path: PathBuf, timeout: Timeout) {
+    fn begin_transfer(&mut self, token: Token, transfer: Transfer, timeout: Timeout) {
         let (withdraw, withdrawn) = oneshot::channel();
         self.under_way.insert(token, withdraw);
         let (cluster, pending) = (Arc::clone(&self.context.cluster), Arc::clone(&self.pending));
         let (done, closing) = (self.done.clone(), self.close.subscribe());
         self.tasks.spawn(async move {
-            let result = backup(&cluster, path, timeout, closing, withdrawn).await;
+            let result = run_transfer(&cluster, transfer, timeout, closing, withdrawn).await;
             pending.release(1, 0);
             let _ = done.send(Completion { token, result });
             token

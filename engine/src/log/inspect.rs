@@ -141,11 +141,17 @@ fn membership_json(index: u64, cluster: &ClusterState) -> Json {
     json!({"index": index, "voters": cluster.voters, "learners": cluster.learners, "members": members})
 }
 
-/// Renders one entry as JSON. `type` is the raft-rs entry type, and `kind` is this library's. Only a `command`
+fn entry_json(entry: &Entry) -> Json {
+    entry_json_with(entry, [("data", json!(hex(&entry.data))), ("context", json!(hex(&entry.context)))])
+}
+
+/// Renders an entry's metadata and `more` fields as JSON.
+///
+/// `type` is the raft-rs entry type, and `kind` is this library's. Only a `command`
 /// contains application data, so no other kind is passed to a decoder. `time_us` (Unix time on the leader's clock)
 /// and `proposer` are null for entries that raft-rs appended itself. `session {number, sequence, first_open}` is
 /// set for commands that a client sent in a session.
-fn entry_json(entry: &Entry) -> Json {
+pub(super) fn entry_json_with(entry: &Entry, more: impl IntoIterator<Item = (&'static str, Json)>) -> Json {
     let entry_type = EntryType::from_i32(entry.entry_type);
     let ours = if entry_type == Some(EntryType::EntryNormal) { Context::of(entry) } else { None };
     let place = ours
@@ -157,7 +163,7 @@ fn entry_json(entry: &Entry) -> Json {
         (Some(EntryType::EntryNormal), None) if entry.data.is_empty() && entry.context.is_empty() => "empty",
         (_, None) => "unknown",
     };
-    json!({
+    let mut json = json!({
         "index": entry.index,
         "term": entry.term,
         "type": entry_type_name(entry.entry_type),
@@ -175,9 +181,11 @@ fn entry_json(entry: &Entry) -> Json {
             "first_open": place.first_open,
         })),
         "size": entry.data.len(),
-        "data": hex(&entry.data),
-        "context": hex(&entry.context),
-    })
+    });
+    if let Some(fields) = json.as_object_mut() {
+        fields.extend(more.into_iter().map(|(name, value)| (name.to_owned(), value)));
+    }
+    json
 }
 
 /// Returns the name of a raft-rs entry type, or its number if it is unknown.

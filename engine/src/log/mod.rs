@@ -8,6 +8,7 @@
 //! same transaction. A batch of writes is one transaction with one sync. Nothing is written after the first error
 //! (S10, stop after a failed write).
 
+pub mod chunk;
 #[cfg(test)]
 mod crash_tests;
 mod fail_stop;

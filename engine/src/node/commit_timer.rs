@@ -41,7 +41,7 @@ mod tests {
         let start = Instant::now();
         let mut timer = CommitTimer::default();
         let mut look = |millis: u64, leader: NodeId, term: u64, commit: u64, last: u64| {
-            let at = Positions { term, leader, snapshot: 0, applied: 0, core_applied: 0, commit, last };
+            let at = Positions { term, leader, snapshot: 0, applied: 0, core_applied: 0, commit, persisted: 0, last };
             timer.look(&at, 1, start + Duration::from_millis(millis)).map(|took| took.as_millis())
         };
         assert_eq!(look(0, 1, 2, 4, 5), None);

@@ -210,7 +210,7 @@ impl Driver {
             entries: opened.entries,
             sessions: opened.sessions,
             session_notes: opened.session_notes,
-            machine_applied: options.machine_applied,
+            machine_applied: opened.machine_applied,
             diverged_at: opened.diverged_at,
             suspect: opened.suspect,
             digest_notes: opened.digest_notes,
@@ -457,6 +457,7 @@ impl Driver {
         self.watch_program();
         self.watch_members();
         self.log_disk_state();
+        self.keep_log_for_archivers();
         let waiters = &self.waiters;
         self.core.refuse_calls_without_leader(|token| waiters.contains_key(&token));
         self.core.expire();
@@ -467,6 +468,12 @@ impl Driver {
             // no election.
             self.next_tick = now + self.options.config.tick_interval;
         }
+    }
+
+    /// Tells the core how far the log streams have read. A node that is low on space keeps nothing for them.
+    fn keep_log_for_archivers(&mut self) {
+        let next_index = self.transport.lowest_log_cursor().filter(|_| self.core.disk.state() == DiskState::Ok);
+        self.core.archived_index = next_index.map(|index| index.saturating_sub(1));
     }
 
     /// Lets a closing node transfer leadership, once its open transaction has ended or has had its time (S36,

@@ -20,6 +20,7 @@
 //! - A panic in the core stops only this node (rule P7, a node survives its input).
 //! - `closed` is the last call that a sink receives.
 
+mod chunks;
 mod commit_timer;
 mod disk_usage;
 mod driver;

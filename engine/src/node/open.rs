@@ -40,6 +40,8 @@ pub(super) struct Opened {
     pub entries: Vec<Entry>,
     /// The client session table from the log's current snapshot.
     pub sessions: Vec<u8>,
+    /// The index from which a durable state machine continues. It is 0 if its state must be replaced.
+    pub machine_applied: Option<u64>,
     /// Notes on the entries of sessions that the state machine has applied.
     pub session_notes: Option<SessionNotes>,
     pub created: bool,
@@ -251,8 +253,14 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
     let log_dir = dir.join(LOG_DIR);
     outcome_files::prepare(&log_dir);
     let snapshots = SnapshotDir::open(&dir)?.with_reserve(options.config.disk_reserve);
+    // S23, rebuilt clusters: a leftover state may hold what the restore is meant to undo.
+    let cluster = &state.cluster.cluster;
+    let (machine_applied, session_notes) = match cluster.replaces_state && cluster.resume_index > state.last_index {
+        true => (options.machine_applied.map(|_| 0), None),
+        false => (options.machine_applied, opened.session_notes),
+    };
     let unchecked = match state.snapshot.clone() {
-        Some(named) if is_in_machine(&snapshots, &named, options.machine_applied)? => Some(named),
+        Some(named) if is_in_machine(&snapshots, &named, machine_applied)? => Some(named),
         _ => None,
     };
     let spare_used = if unchecked.is_some() { None } else { check_snapshot(&snapshots, &mut state)? };
@@ -276,7 +284,8 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         initial,
         entries,
         sessions,
-        session_notes: opened.session_notes,
+        machine_applied,
+        session_notes,
         created: opened.created,
         tls,
         spare_used,

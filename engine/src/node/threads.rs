@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
+use super::chunks::ChunkJob;
 use super::disk_usage::measure;
 use super::durations::Histograms;
 use super::inbox::Input;
@@ -24,6 +25,7 @@ use crate::sys::threads;
 /// A task for the worker thread.
 pub(super) enum Work {
     Fetch(Fetch),
+    Chunk(Box<ChunkJob>),
     /// Removes the snapshots before `keep`; the log begins at `first_index`.
     Prune {
         keep: Arc<SnapshotMeta>,
@@ -100,6 +102,7 @@ fn do_work(
                     return;
                 }
             }
+            Work::Chunk(job) => job.run(&*reader),
             // Files that could not be removed only cost space. The next snapshot tries again.
             Work::Prune { keep, first_index } => files.prune(&keep, first_index),
             Work::Measure(directory) => drop(tell.send(Input::DiskMeasured(measure(&directory)))),

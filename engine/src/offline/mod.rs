@@ -6,6 +6,8 @@
 //! - Existing data is only read. New files are written under a separate name.
 //! - New directories appear atomically: they are either complete or absent.
 
+mod archived_log;
+mod cancel;
 mod check;
 mod extract;
 mod numbering;
@@ -13,6 +15,8 @@ mod rebuild;
 mod source;
 mod token;
 
+pub use archived_log::Target;
+pub use cancel::Cancel;
 pub use check::check;
 pub use extract::extract_state;
-pub use rebuild::{rebuild, RebuildOptions};
+pub use rebuild::{rebuild, restore_log, RebuildOptions};

@@ -1,5 +1,5 @@
-//! Builds the directories of a new cluster from a backup, or from a surviving directory of a lost cluster (S23,
-//! rebuilt clusters).
+//! Builds the directories of a new cluster from a backup, from an archive, or from a surviving directory of a lost
+//! cluster (S23, rebuilt clusters).
 //!
 //! All directories get the same state, log and members. The cluster is already bootstrapped: its incarnation and
 //! each directory's id are derived from a random token, the data and the members. So a node that was not built
@@ -15,9 +15,11 @@ use serde_json::{json, Value as Json};
 
 use super::source::Source;
 use super::token::Token;
+use super::{Cancel, Target};
 use crate::address;
 use crate::cluster::{too_high, ClusterState, NodeId, Uid};
-use crate::core::{founding_digest, FOUNDING_INDEX, FOUNDING_TERM};
+use crate::core::{founding_digest, Context, EntryKind, FOUNDING_INDEX, FOUNDING_TERM};
+use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::{make_directory, sync_directory, sync_parent, SNAPSHOTS_DIR};
 use crate::log::{self, ClusterRecord, DirectoryLock, Identity, LogOptions, LogWrite, NewLog, OpenedLog, SnapshotMeta};
@@ -55,19 +57,51 @@ pub struct RebuildOptions {
 /// directories are removed.
 pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Json> {
     check_members(options)?;
-    let Token { text: token, created_us } = Token::new(&options.token)?;
+    let token = Token::new(&options.token, (0, 0))?;
     refuse_taken(into)?;
-    let mut source = Source::open(from, created_us)?;
+    let mut source = Source::open(from, &token)?;
     options.skip.map_or(Ok(()), |index| source.leave_out(index))?;
+    create(source, into, options, &token.text, Cancel::default())
+}
+
+/// Like [`rebuild`], but from the backup `base` and the file `log`, which holds the [chunks](crate::log::chunk) that
+/// follow it. `newest` is the highest index and term in the archive, which the new cluster's exceed.
+///
+/// `last_index` and `last_term` in the result are those of the last restored entry. The result also has its `time_us`,
+/// and `code`, a list of `[fingerprint, last index]`.
+///
+/// Also fails with `ClusterMismatch` if a chunk is from another cluster, and with `Closed` if it is cancelled.
+pub fn restore_log(
+    base: &Path,
+    log: &Path,
+    into: &Path,
+    options: &RebuildOptions,
+    target: Target,
+    newest: (u64, u64),
+    cancel: Cancel<'_>,
+) -> Result<Json> {
+    check_members(options)?;
+    let token = Token::new(&options.token, newest)?;
+    refuse_taken(into)?;
+    let (source, end) = Source::archive(base, log, target, &token, cancel)?;
+    let mut report = create(source, into, options, &token.text, cancel)?;
+    let more = json!({"last_index": end.index, "last_term": end.term, "time_us": end.time_us, "code": end.code});
+    if let (Some(report), Json::Object(more)) = (report.as_object_mut(), more) {
+        report.extend(more);
+    }
+    Ok(report)
+}
+
+fn create(mut source: Source, into: &Path, options: &RebuildOptions, token: &str, cancel: Cancel<'_>) -> Result<Json> {
     if let Some(id) = options.members.keys().find(|id| source.known.is_removed(**id)) {
         let why =
             format!("node {id} was removed from the cluster, and ids cannot be reused; give that member another id");
         return Err(Error::config("peers", why));
     }
-    let number = number(&token, &source, &options.members);
+    let number = number(token, &source, &options.members);
     let mut cluster = source.snapshot.cluster.rebuilt(&source.known, &options.members, number);
-    // A backup's snapshot is renumbered here. A recovered log has to be replayed first.
-    cluster.resume_index = if source.lost.is_some() { source.start.index } else { 0 };
+    // A backup's snapshot is already renumbered. A log has to be replayed first.
+    cluster.resume_index = if source.has_log() { source.start.index } else { 0 };
     if let Some(lost) = source.lost {
         cluster.note_lost_cluster(lost);
     }
@@ -83,8 +117,9 @@ pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Jso
     let mut made: Option<(SnapshotDir, SnapshotMeta)> = None;
     for id in &ids {
         let directory = building.path.join(format!("node-{id}"));
-        made = Some(build(&directory, *id, &mut source, &cluster, number, made)?);
+        made = Some(build(&directory, *id, &mut source, &cluster, number, made, cancel)?);
     }
+    cancel.check()?;
     building.finish(into)?;
     let directories: Vec<String> = ids.iter().map(|id| into.join(format!("node-{id}")).display().to_string()).collect();
     Ok(json!({
@@ -121,7 +156,8 @@ fn check_members(options: &RebuildOptions) -> Result<()> {
     }
 }
 
-/// Derives the incarnation of the new cluster.
+/// Derives the incarnation of the new cluster. It keeps the lower half of the old one, by which an archive recognises
+/// the clusters that descend from its own.
 fn number(token: &str, source: &Source, members: &BTreeMap<NodeId, String>) -> Uid {
     let SnapshotMeta { index, term, size, crc, cluster, .. } = &source.snapshot;
     let data = [*index, *term, *size, u64::from(*crc), source.last, source.last_term].map(u64::to_le_bytes);
@@ -129,7 +165,8 @@ fn number(token: &str, source: &Source, members: &BTreeMap<NodeId, String>) -> U
     let left_out = source.left_out.map(u64::to_le_bytes);
     let data = data.iter().chain(&ids).chain(&left_out).map(<[u8; 8]>::as_slice);
     let texts = [token.as_bytes(), &cluster.incarnation].into_iter().chain(members.values().map(String::as_bytes));
-    Uid::of_parts(data.chain(texts))
+    let (Uid(new), lower_half) = (Uid::of_parts(data.chain(texts)), u128::from(u64::MAX));
+    Uid(source.known.incarnation().map_or(new, |Uid(old)| (new & !lower_half) | (old & lower_half)))
 }
 
 /// The staging directory in which the node directories are built. Dropping it before [`finish`](Self::finish)
@@ -211,6 +248,7 @@ fn build(
     cluster: &ClusterState,
     number: Uid,
     first: Option<(SnapshotDir, SnapshotMeta)>,
+    cancel: Cancel<'_>,
 ) -> Result<(SnapshotDir, SnapshotMeta)> {
     let OpenedLog { mut writer, reader, .. } = log::open_or_create(directory, &LogOptions::of(id), || {
         let identity = Identity {
@@ -237,7 +275,7 @@ fn build(
             meta
         }
         Some((_, meta)) => meta,
-        None => copy_state(&snapshots, source, cluster)?,
+        None => copy_state(&snapshots, source, cluster, cancel)?,
     };
     let hard_state = |commit| Some(HardState { term: source.start.term, vote: 0, commit });
     let named = meta.has_file || meta.index != FOUNDING_INDEX;
@@ -250,14 +288,19 @@ fn build(
         ..LogWrite::default()
     }])?;
     let (mut next, mut number) = (meta.index.saturating_add(1), 1u64);
+    let mut record = ClusterRecord { index: meta.index, cluster: cluster.clone() };
+    record.cluster.replaces_state = source.lost.is_none();
     loop {
+        cancel.check()?;
         let entries = source.entries(next)?;
         let Some(last) = entries.last().map(|entry| entry.index) else { break };
         number = number.saturating_add(1);
+        advance(&mut record, &entries);
         writer.write(&[LogWrite {
             number,
             hard_state: Some(HardState { term: source.start.term, vote: 0, commit: last }),
             entries: Some(Arc::new(entries)),
+            cluster: Some(Arc::new(record.clone())),
             ..LogWrite::default()
         }])?;
         next = last.saturating_add(1);
@@ -273,8 +316,29 @@ fn build(
     Ok((snapshots, meta))
 }
 
+/// Moves the cluster record up to the first entry that the node's core has to apply, such as a version. A starting node
+/// loads all entries after this record into memory.
+fn advance(record: &mut ClusterRecord, entries: &[Entry]) {
+    for entry in entries {
+        let context = Context::of(entry);
+        if entry.index != record.index.saturating_add(1) || context.is_some_and(|c| !c.kind.is_of_machine()) {
+            return;
+        }
+        record.index = entry.index;
+        if let Some(Context { kind, time_us, .. }) = context {
+            record.cluster.sessions |= kind == EntryKind::OpenSession;
+            record.cluster.time_us = record.cluster.time_us.max(time_us);
+        }
+    }
+}
+
 /// Writes the snapshot of the new log: the old state and sessions, with the new members.
-fn copy_state(snapshots: &SnapshotDir, source: &mut Source, cluster: &ClusterState) -> Result<SnapshotMeta> {
+fn copy_state(
+    snapshots: &SnapshotDir,
+    source: &mut Source,
+    cluster: &ClusterState,
+    cancel: Cancel<'_>,
+) -> Result<SnapshotMeta> {
     let old = &source.snapshot;
     let Some(state) = &mut source.state else {
         return Ok(SnapshotMeta::without_file(old.index, old.term, cluster.clone()));
@@ -283,6 +347,7 @@ fn copy_state(snapshots: &SnapshotDir, source: &mut Source, cluster: &ClusterSta
     let mut piece = vec![0; PIECE];
     let mut offset = 0u64;
     loop {
+        cancel.check()?;
         let count = state.read_state_at(offset, &mut piece)?;
         if count == 0 {
             break;

@@ -1,9 +1,13 @@
-//! The source data for a new cluster: a backup, or the directory of a node whose cluster is lost.
+//! The source data for a new cluster: a backup, with or without the entries after it, or the directory of a node whose
+//! cluster is lost.
 
 use std::path::Path;
 
+use super::archived_log::{ArchivedLog, End, Target};
 use super::check::{damage, last_term, must_be_backup, spare};
 use super::numbering::Numbering;
+use super::token::Token;
+use super::Cancel;
 use crate::cluster::{ClusterState, Uid};
 use crate::core::{confirmed_copy, is_too_new, noted_applied, Context, EntryKind};
 use crate::entry::Entry;
@@ -14,6 +18,12 @@ use crate::snapshots::{open_backup, SnapshotDir, SnapshotReader};
 
 /// The number of entries read per batch.
 const PART: u64 = 64;
+
+/// The entries that the new cluster replays.
+enum OldLog {
+    Directory(Box<dyn View>),
+    Archive(ArchivedLog),
+}
 
 pub(super) struct Source {
     /// The snapshot that the new log starts after, with the index and term that it has in the new log.
@@ -35,30 +45,47 @@ pub(super) struct Source {
     pub left_out: Option<u64>,
     /// The index and term at which the new cluster starts.
     pub start: Numbering,
-    log: Option<Box<dyn View>>,
+    log: Option<OldLog>,
     /// Prevents the node from starting while its directory is read.
     _lock: Option<DirectoryLock>,
 }
 
 impl Source {
-    /// Opens the source of a cluster that is created at the time `now_us`.
-    pub fn open(path: &Path, now_us: u64) -> Result<Self> {
+    pub fn open(path: &Path, token: &Token) -> Result<Self> {
         let about = std::fs::metadata(path).map_err(|e| Error::io(path, "stat the path", &e))?;
         match about.is_dir() {
-            true => Self::directory(path, now_us).map_err(without_remedy),
-            false => Self::backup(path, now_us),
+            true => Self::directory(path, token).map_err(without_remedy),
+            false => Ok(Self::backup(path, token)?.renumbered()),
         }
     }
 
-    fn backup(path: &Path, now_us: u64) -> Result<Self> {
+    /// Opens a backup and the file with the chunks that follow it, up to `target`.
+    pub fn archive(base: &Path, log: &Path, target: Target, token: &Token, cancel: Cancel<'_>) -> Result<(Self, End)> {
+        let backup = Self::backup(base, token)?;
+        let mut log = ArchivedLog::open(log, &backup.snapshot)?;
+        let end = log.find_end(&backup.snapshot, target, cancel)?;
+        if end.index == backup.last {
+            return Ok((backup.renumbered(), end));
+        }
+        let (start, log) = (token.numbering(end.index, end.term)?, Some(OldLog::Archive(log)));
+        Ok((Source { last: end.index, last_term: end.term, commit: end.index, start, log, ..backup }, end))
+    }
+
+    /// Moves a backup without entries to the new cluster's first index. Any durable state machine lags behind that
+    /// index, so the backup replaces its state.
+    fn renumbered(self) -> Self {
+        let Numbering { index, term, .. } = self.start;
+        let snapshot = SnapshotMeta { index, term, ..self.snapshot };
+        Source { last: index, last_term: term, commit: index, applied: index, snapshot, ..self }
+    }
+
+    fn backup(path: &Path, token: &Token) -> Result<Self> {
         must_be_backup(path)?;
         let (meta, state) = open_backup(path)?;
         if meta.cluster.members().is_empty() {
             return Err(Error::storage(ErrorCode::CorruptData, path, "the backup lists no members"));
         }
-        // Any durable state machine lags behind this index, so the backup replaces its state.
-        let start = Numbering::new(now_us, meta.index, meta.term)?;
-        let Numbering { index, term, .. } = start;
+        let (index, term) = (meta.index, meta.term);
         Ok(Source {
             known: meta.cluster.clone(),
             cluster_id: meta.cluster.cluster_id.clone(),
@@ -68,15 +95,15 @@ impl Source {
             commit: index,
             applied: index,
             left_out: None,
-            start,
-            snapshot: SnapshotMeta { index, term, ..meta },
+            start: token.numbering(index, term)?,
+            snapshot: meta,
             state: Some(state),
             log: None,
             _lock: None,
         })
     }
 
-    fn directory(path: &Path, now_us: u64) -> Result<Self> {
+    fn directory(path: &Path, token: &Token) -> Result<Self> {
         let log_dir = find(path)?;
         let node = log_dir.parent().unwrap_or(path);
         let lock = DirectoryLock::acquire(node)?;
@@ -105,7 +132,7 @@ impl Source {
         }
         let noted = noted_applied(&outcome_files::Page::outcomes(&log_dir).read());
         let applied = named.index.max(noted);
-        let start = Numbering::new(now_us, small.last.max(known.resume_index), small.hard_state.term)?;
+        let start = token.numbering(small.last.max(known.resume_index), small.hard_state.term)?;
         let state = if snapshot.has_file { Some(SnapshotDir::beside(node).open_reader(&snapshot)?) } else { None };
         Ok(Source {
             last_term: last_term(&mut *log, &small)?,
@@ -119,7 +146,7 @@ impl Source {
             start,
             snapshot,
             state,
-            log: Some(log),
+            log: Some(OldLog::Directory(log)),
             _lock: Some(lock),
         })
     }
@@ -145,9 +172,14 @@ impl Source {
         Ok(())
     }
 
+    /// Whether the new cluster replays entries, and then jumps to its first index.
+    pub fn has_log(&self) -> bool {
+        self.log.is_some()
+    }
+
     /// The index of the new log's last entry. A recovered log ends with an empty entry of the new term.
     pub fn new_last(&self) -> u64 {
-        self.last.saturating_add(u64::from(self.log.is_some()))
+        self.last.saturating_add(u64::from(self.has_log()))
     }
 
     /// Returns the next batch of the new log's entries, starting at `from`. Returns an empty batch at the end.
@@ -157,7 +189,10 @@ impl Source {
         if from == new_last {
             return Ok(vec![Entry { index: from, term: self.start.term, ..Entry::default() }]);
         }
-        let entries = log.entries(from, self.last.saturating_add(1).min(from.saturating_add(PART)))?;
+        let entries = match log {
+            OldLog::Directory(log) => log.entries(from, self.last.saturating_add(1).min(from.saturating_add(PART)))?,
+            OldLog::Archive(log) => log.entries(from, self.last)?,
+        };
         if entries.first().is_none_or(|entry| entry.index != from) {
             let what = format!("entry {from} of the old log cannot be read; recover from another directory");
             return Err(Error::not_done(ErrorCode::CorruptData, what).with_index(from));
@@ -177,10 +212,8 @@ impl Source {
 /// omitted command, and the old cluster's records about its members, are replaced by empty entries.
 fn kept(entry: Entry, left_out: Option<u64>) -> Result<Entry> {
     if is_too_new(&entry) {
-        let what = format!(
-            "the entry at index {} was written by a newer version of raftify; recover with that version",
-            entry.index
-        );
+        let what =
+            format!("the entry at index {} was written by a newer version of raftify; use that version", entry.index);
         return Err(Error::not_done(ErrorCode::FormatTooNew, what).with_index(entry.index));
     }
     let counts = Context::of(&entry).is_some_and(|context| context.kind.survives_recovery());

@@ -25,6 +25,7 @@ pub struct Caller {
 pub enum Action<'a> {
     Request(&'a Request),
     Backup,
+    ReadLog,
     /// Opening a stream of Raft messages, or sending a snapshot.
     Replicate,
 }
@@ -36,6 +37,7 @@ impl Action<'_> {
         let request = match self {
             Action::Request(request) => request,
             Action::Backup => return (Role::Admin, "take a backup"),
+            Action::ReadLog => return (Role::Admin, "follow the log"),
             Action::Replicate => return (Role::Node, "send Raft messages"),
         };
         match request {

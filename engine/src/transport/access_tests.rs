@@ -11,7 +11,7 @@ use prost::Message;
 use rcgen::{DnType, SanType};
 use tokio::sync::mpsc;
 
-use super::config::{BACKUP, PEER, SNAPSHOT};
+use super::config::{BACKUP, LOG, PEER, SNAPSHOT};
 use super::connect::{connect, DialTimeouts};
 use super::host_names::HostNames;
 use super::rpc::backup::{BackupAsk, BackupPart, BackupPartBody};
@@ -35,7 +35,7 @@ const RIGHTS: [(&str, &str); 4] = [
     (
         "admin",
         "ReserveId Join ChangeMembers Leave TransferLeader StepDown SetVersion SetQuota Verify Repair Snapshot \
-         AcknowledgeReplacedStates backup py:ChangeConfig py:LeaveJoint py:CreateSnapshot",
+         AcknowledgeReplacedStates backup log py:ChangeConfig py:LeaveJoint py:CreateSnapshot",
     ),
     ("node", "Message peer-stream snapshot-stream"),
 ];
@@ -114,9 +114,12 @@ async fn try_everything(channel: SanitizedChannel) -> Vec<(String, bool)> {
     for (name, path) in [("peer-stream", PEER), ("snapshot-stream", SNAPSHOT)] {
         tried.push((name.into(), has_denial(first_reply(&channel, path, Envelope::default(), Bytes::new()).await)));
     }
-    let part = first_reply(&channel, BACKUP, Envelope::default(), BackupAsk::default().encode_to_vec().into()).await;
-    let Some(BackupPartBody::Refused(error)) = BackupPart::decode(part.unwrap()).unwrap().body else { panic!() };
-    tried.push(("backup".into(), is_denial(error_from_wire(error))));
+    for (name, path) in [("backup", BACKUP), ("log", LOG)] {
+        // This is the default request of both methods.
+        let part = first_reply(&channel, path, Envelope::default(), BackupAsk::default().encode_to_vec().into()).await;
+        let Some(BackupPartBody::Refused(error)) = BackupPart::decode(part.unwrap()).unwrap().body else { panic!() };
+        tried.push((name.into(), is_denial(error_from_wire(error))));
+    }
     tried
 }
 

@@ -114,6 +114,7 @@ pub(super) const SNAPSHOT: &str = "/raftify.v1.Raft/Snapshot";
 pub(super) const CALL: &str = "/raftify.v1.Raft/Call";
 pub(super) const CALLS: &str = "/raftify.v1.Raft/Calls";
 pub(super) const BACKUP: &str = "/raftify.v1.Raft/Backup";
+pub(super) const LOG: &str = "/raftify.v1.Raft/Log";
 
 /// Metadata key on a failed call. Its value is the [`ErrorCode`] of a request that was rejected before it reached
 /// the driver.

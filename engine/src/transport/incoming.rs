@@ -34,6 +34,22 @@ impl Permit {
     }
 }
 
+/// A client's request for a chunk of committed entries.
+#[derive(Debug)]
+pub struct ChunkRequest {
+    pub first_index: u64,
+    pub confirmed: Option<Confirmed>,
+    /// Receives the encoded chunk. Without `confirmed`, it receives `None` instead of an empty chunk.
+    pub answer: oneshot::Sender<Result<Option<Vec<u8>>>>,
+}
+
+/// The commit index from a linearizable read, and this node's clock before that read.
+#[derive(Clone, Copy, Debug)]
+pub struct Confirmed {
+    pub index: u64,
+    pub time_us: u64,
+}
+
 /// An event for the driver.
 #[derive(Debug)]
 pub enum Incoming {
@@ -123,6 +139,7 @@ pub enum Incoming {
         index: u64,
         result: Result<(), String>,
     },
+    ReadLog(ChunkRequest),
     /// A request from a client or a joining node. `answer.is_closed()` means that the caller has stopped waiting.
     Call {
         request: Request,

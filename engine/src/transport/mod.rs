@@ -77,7 +77,7 @@ use crate::error::Result;
 use crate::sys::locks::lock;
 use crate::wire::{Hello, SnapshotHeader};
 pub use config::{Lane, TransportConfig, SERVICE};
-pub use incoming::{Incoming, Permit};
+pub use incoming::{ChunkRequest, Confirmed, Incoming, Permit};
 pub use rpc::answer_slot::AnswerSlot;
 
 pub use crate::config::TlsFiles;
@@ -230,6 +230,11 @@ impl Transport {
     pub fn longest_queue_bytes(&self) -> usize {
         let queued = |Peer { lanes: [_, bulk], .. }: &Peer| lock(bulk).as_ref().map_or(0, |queue| queue.bytes());
         self.peers.values().map(queued).max().unwrap_or(0)
+    }
+
+    /// The lowest index that an open log stream has last asked for.
+    pub fn lowest_log_cursor(&self) -> Option<u64> {
+        self.local.shared.log_cursors.lowest()
     }
 
     /// Streams a snapshot to a peer. [`Incoming::SnapshotSent`] reports how it ended, always and

@@ -1,5 +1,5 @@
-//! The server side of the gRPC methods: `Peer` and `Snapshot` for other nodes, `Call` and `Backup` for clients, and
-//! routing to `Calls` ([`super::rpc::calls_service`]). It is handwritten, with no generated code.
+//! The server side of the gRPC methods: `Peer` and `Snapshot` for other nodes, `Call`, `Backup` and `Log` for
+//! clients, and routing to `Calls` ([`super::rpc::calls_service`]). It is handwritten, with no generated code.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -25,7 +25,7 @@ use tower::Service;
 
 use super::access::{Action, Caller};
 use super::config::{
-    refuse, Lane, TransportConfig, BACKUP, CALL, CALLS, CONTROL_BYTES, PEER, SERVICE, SMALL, SNAPSHOT,
+    refuse, Lane, TransportConfig, BACKUP, CALL, CALLS, CONTROL_BYTES, LOG, PEER, SERVICE, SMALL, SNAPSHOT,
 };
 use super::connection_limiter::SpareSlot;
 use super::envelope::{Open, OVERHEAD};
@@ -44,6 +44,7 @@ use super::rpc::encoded_answer::EncodedAnswer;
 use super::rpc::gate::Gate;
 use super::rpc::home_cluster::{NodeCluster, CLUSTER};
 use super::rpc::limited_body::LimitedBody;
+use super::rpc::log_stream::{self, LogCursors};
 use super::rpc::raftify_py;
 use super::rpc::reply_body::{respond, Framing};
 use super::tls::{DialConfig, News};
@@ -74,6 +75,7 @@ pub struct TransportShared {
     /// The member list for clients.
     pub(super) members: watch::Sender<MembersWire>,
     pub backups: Arc<Semaphore>,
+    pub log_cursors: LogCursors,
     /// The accepted stream of each peer and kind; dropping the sender ends that stream.
     accepted: Mutex<HashMap<Key, (u64, oneshot::Sender<()>)>>,
     numbers: AtomicU64,
@@ -104,6 +106,7 @@ impl TransportShared {
             call_streams: Arc::new(Semaphore::new(config.max_connections.min(Semaphore::MAX_PERMITS))),
             members: watch::Sender::default(),
             backups: Arc::new(Semaphore::new(backup::MOST)),
+            log_cursors: LogCursors::default(),
             accepted: Mutex::default(),
             numbers: AtomicU64::new(0),
             rejections: RejectionLog::default(),
@@ -254,10 +257,8 @@ impl Service<http::Request<Body>> for RaftService {
                 SNAPSHOT => stream(shared, from, request, Method::Snapshot).await,
                 CALL => call(shared, from, request).await,
                 CALLS => calls(shared, from, request).await,
-                BACKUP => match refuse_spare(&shared, &from) {
-                    Some(refusal) => refusal,
-                    None => stream(shared, from, request, Method::Backup).await,
-                },
+                BACKUP => stream(shared, from, request, Method::Backup).await,
+                LOG => stream(shared, from, request, Method::Log).await,
                 path => match path.strip_prefix(raftify_py::METHODS).map(str::to_owned) {
                     Some(method) => {
                         let answer = |gate: Gate, message| async move {
@@ -283,6 +284,7 @@ enum Method {
     Peer,
     Snapshot,
     Backup,
+    Log,
 }
 
 async fn stream(
@@ -291,11 +293,13 @@ async fn stream(
     request: http::Request<Body>,
     method: Method,
 ) -> HttpAnswer {
-    // A backup is authorized on its stream, where older clients understand an error too.
-    if method != Method::Backup {
-        if let Err(denied) = from.caller.authorize(&shared, Action::Replicate) {
-            return Status::permission_denied(denied.message).into_http();
+    // A client is authorized on its stream, where older clients understand an error too.
+    if matches!(method, Method::Backup | Method::Log) {
+        if let Some(refusal) = refuse_spare(&shared, &from) {
+            return refusal;
         }
+    } else if let Err(denied) = from.caller.authorize(&shared, Action::Replicate) {
+        return Status::permission_denied(denied.message).into_http();
     }
     let Ok(slot) = Arc::clone(&shared.streams).try_acquire_owned() else {
         return Status::resource_exhausted("this node has reached its limit of streams").into_http();
@@ -303,7 +307,7 @@ async fn stream(
     let open = Arc::new(AtomicBool::new(false));
     let limit = match method {
         Method::Peer => shared.config.max_frame,
-        Method::Snapshot | Method::Backup => SMALL,
+        _ => SMALL,
     };
     let stream = MessageReader::new(LimitedBody::greeting(request.into_body(), Arc::clone(&open)), limit);
     let (answers, replies) = mpsc::channel(4);
@@ -321,7 +325,8 @@ pub struct Inbound {
     pub shared: Arc<TransportShared>,
     pub stream: MessageReader<LimitedBody>,
     pub answers: mpsc::Sender<Result<Bytes, Status>>,
-    open: Arc<AtomicBool>,
+    /// Lifts the limit on the bytes that the other side may send.
+    pub open: Arc<AtomicBool>,
     standing: SpareSlot,
     pub caller: Arc<Caller>,
 }
@@ -333,6 +338,7 @@ impl Inbound {
             end = async {
                 match method {
                     Method::Backup => backup::serve(&mut self).await,
+                    Method::Log => log_stream::serve(&mut self).await,
                     Method::Peer | Method::Snapshot => self.serve(method).await,
                 }
             } => end,
@@ -352,7 +358,7 @@ impl Inbound {
         };
         let hello = match method {
             Method::Peer => limits::decode::<Hello>(&hello)?,
-            Method::Snapshot | Method::Backup => snapshot::hello(&hello)?,
+            _ => snapshot::hello(&hello)?,
         };
         let kind = StreamKind::try_from(hello.kind).map_err(|_| Status::invalid_argument("unknown kind of stream"))?;
         if hello.node_id == 0 || (kind == StreamKind::Snapshot) != (method == Method::Snapshot) {
@@ -370,7 +376,7 @@ impl Inbound {
         let registration = accepted.then(|| Registration::new(&self.shared, (peer, kind)));
         self.say(match method {
             Method::Peer => welcome.encode_to_vec(),
-            Method::Snapshot | Method::Backup => snapshot::welcome(welcome),
+            _ => snapshot::welcome(welcome),
         })?;
         let Some(registration) = registration else { return Ok(()) };
         self.open.store(true, Ordering::Relaxed);

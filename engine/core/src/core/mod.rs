@@ -106,6 +106,9 @@ pub struct Core {
     pub budget: Option<Budget>,
     /// Set by the driver while it passes on a frame that the budget had no room for.
     pub is_over_budget: bool,
+    /// Set by the driver while clients follow the log: the index up to which all of them have read it. Compaction spares
+    /// later entries, up to the limit on the bytes of trailing log.
+    pub archived_index: Option<u64>,
     /// The driver passes it measurements and reports.
     pub disk: Disk,
     pub(crate) out: Actions,

@@ -24,6 +24,7 @@ impl Core {
     /// request.
     pub(crate) fn consider_snapshot(&mut self) {
         self.snapshots.end_turn();
+        self.snapshots.archived_index = self.archived_index;
         if !self.snapshots.is_idle() || self.local.removed.is_some() {
             return;
         }

@@ -242,6 +242,7 @@ impl Core {
             certificate_renewal_due: None,
             budget: None,
             is_over_budget: false,
+            archived_index: None,
             disk: Default::default(),
             out: Actions::default(),
         };

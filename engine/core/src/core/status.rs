@@ -36,6 +36,8 @@ pub struct Positions {
     /// changes.
     pub core_applied: u64,
     pub commit: u64,
+    /// The index up to which this node's log is on disk.
+    pub persisted: u64,
     pub last: u64,
 }
 
@@ -64,6 +66,7 @@ impl Core {
             applied: self.applied(),
             core_applied: self.local.core_applied,
             commit: self.consensus.commit_index(),
+            persisted: self.consensus.persisted_index(),
             last: self.consensus.last_index(),
         }
     }

@@ -105,6 +105,8 @@ pub(crate) struct Snapshots {
     /// The snapshots that are being sent: peer → index.
     sending: BTreeMap<NodeId, u64>,
     retries: SendRetries,
+    /// See [`crate::Core::archived_index`].
+    pub archived_index: Option<u64>,
     /// A fully received snapshot that is being passed to raft, with its client session table.
     received: Option<(Arc<SnapshotMeta>, Sessions)>,
     /// The received snapshot that the log is about to reference, as (index, client session table).
@@ -289,7 +291,7 @@ impl Snapshots {
             return;
         };
         cluster.time_us = local.time_us;
-        cluster.resume_index = 0;
+        (cluster.resume_index, cluster.replaces_state) = (0, false);
         if known_bugs::on(Bug::SnapshotForgetsIds) {
             cluster.next_id = cluster.member_ids().max().unwrap_or(0).saturating_add(1);
             cluster.removed.clear();
@@ -354,13 +356,16 @@ impl Snapshots {
         asked: Vec<u64>,
     ) {
         self.bytes_since = self.bytes_since.saturating_sub(self.bytes_at_making);
-        let trailing = if std::mem::take(&mut self.out_of_room) { 0 } else { local.config.trailing_entries };
+        let (trailing, archived) = match std::mem::take(&mut self.out_of_room) {
+            true => (0, None),
+            false => (local.config.trailing_entries, self.archived_index),
+        };
         let bytes = trailing_bytes(local).min(self.disk.trailing_bytes.unwrap_or(u64::MAX));
         let by_bytes = consensus.log().index_before_bytes(bytes);
         let mut compact_to = meta.index.saturating_sub(trailing).max(by_bytes).min(meta.index);
-        if let Some(oldest) = self.sending.values().min() {
-            // While a snapshot is being sent, the log after its index is kept, up to a limit (S19
-            // snapshot pace).
+        if let Some(oldest) = self.sending.values().chain(&archived).min() {
+            // The log after a snapshot that is being sent is kept, up to a limit (S19 snapshot pace). So is the log
+            // that an archiver has yet to read.
             compact_to = compact_to.min((*oldest).max(by_bytes));
         }
         let compact_to = compact_to.max(meta.cluster.obsolete_index()).max(consensus.log().first().saturating_sub(1));

@@ -155,6 +155,10 @@ pub struct ClusterState {
     /// the cluster has had no switch (S35, switch).
     #[prost(uint64, optional, tag = "37")]
     pub copy_index: Option<u64>,
+    /// Whether a durable state machine must restore the snapshot at each start before the jump to `resume_index`. No
+    /// snapshot has it set (S23, rebuilt clusters).
+    #[prost(bool, tag = "38")]
+    pub replaces_state: bool,
 }
 
 impl ClusterState {
@@ -380,7 +384,8 @@ impl ClusterState {
     /// The cluster state for a backup at an earlier index, with the version and format of that index. The members
     /// stay as they are, because a restored cluster gets new ones.
     pub fn for_backup_at(&self, index: u64) -> Self {
-        let mut cluster = ClusterState { repair: None, copy_index: None, resume_index: 0, ..self.clone() };
+        let mut cluster =
+            ClusterState { repair: None, copy_index: None, resume_index: 0, replaces_state: false, ..self.clone() };
         cluster.machine.retain(|version| version.since <= index);
         cluster.formats.retain(|format| format.since <= index);
         cluster

@@ -14,7 +14,9 @@ use crate::cluster::{ClusterState, NodeId};
 use crate::core::{Append, EntrySlice, Outbound, PeerMessage, SnapshotSend};
 use crate::error::{Error, ErrorCode};
 use crate::log::SnapshotMeta;
+use crate::node::chunks::ChunkJob;
 use crate::node::inbox::Input;
+use crate::node::threads::Work;
 use crate::request::{Token, FIRST_INTERNAL_TOKEN};
 use crate::snapshots::wire_header;
 use crate::transport::{decode_message, encode_entries, Encoded, Incoming, Lane, Outgoing, OutgoingKind, Permit};
@@ -143,6 +145,12 @@ impl Driver {
                     });
                 }
                 self.core.snapshot_sent(to, result.is_ok());
+            }
+            Incoming::ReadLog(request) => {
+                self.keep_log_for_archivers();
+                if let Some(job) = ChunkJob::new(&self.core, &self.options.config, request) {
+                    let _ = self.threads.work.send(Work::Chunk(Box::new(job)));
+                }
             }
             Incoming::Call { request, timeout, answer } => {
                 if request.is_reserved(&self.options.config.reserved_prefix) {

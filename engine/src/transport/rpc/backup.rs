@@ -21,8 +21,9 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use prost::Message;
 use tokio::time::timeout;
+use tokio_stream::Stream;
 use tonic::client::Grpc;
-use tonic::Status;
+use tonic::{Status, Streaming};
 
 use super::client::failure;
 use super::codec::{error_from_wire, error_to_wire, ErrorWire};
@@ -84,7 +85,7 @@ pub enum BackupPartBody {
     Refused(ErrorWire),
 }
 
-fn part(body: BackupPartBody) -> Bytes {
+pub(super) fn part(body: BackupPartBody) -> Bytes {
     BackupPart { body: Some(body) }.encode_to_vec().into()
 }
 
@@ -94,7 +95,7 @@ fn part(body: BackupPartBody) -> Bytes {
 pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
     // Check this first: while it waits for the request, the stream holds a slot that members need too.
     if let Err(denied) = stream.caller.authorize(&stream.shared, Action::Backup) {
-        return say(stream, part(BackupPartBody::Refused(error_to_wire(&denied)))).await;
+        return refuse(stream, &denied).await;
     }
     let asked = match timeout(stream.shared.config.hello_timeout, stream.stream.message()).await {
         Ok(Ok(Some(message))) => limits::decode::<BackupAsk>(&message)?,
@@ -103,7 +104,7 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
         Err(_) => return Err(Status::deadline_exceeded("timed out waiting for the request")),
     };
     if let Err(error) = send(stream, &asked).await? {
-        say(stream, part(BackupPartBody::Refused(error_to_wire(&error)))).await?;
+        refuse(stream, &error).await?;
     }
     Ok(())
 }
@@ -145,7 +146,7 @@ async fn send(stream: &mut Inbound, asked: &BackupAsk) -> Result<Result<()>, Sta
 }
 
 /// Sends a message to the client, waiting while the send buffer is full.
-async fn say(stream: &mut Inbound, message: Bytes) -> Result<(), Status> {
+pub(super) async fn say(stream: &mut Inbound, message: Bytes) -> Result<(), Status> {
     match timeout(stream.shared.config.snapshot_stall, stream.answers.send(Ok(message))).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(Status::aborted("the client disconnected")),
@@ -153,8 +154,12 @@ async fn say(stream: &mut Inbound, message: Bytes) -> Result<(), Status> {
     }
 }
 
+pub(super) async fn refuse(stream: &mut Inbound, error: &Error) -> Result<(), Status> {
+    say(stream, part(BackupPartBody::Refused(error_to_wire(error)))).await
+}
+
 /// Waits for `work`, sending periodic keepalives to the client.
-async fn at_work<T>(stream: &mut Inbound, work: impl Future<Output = T>) -> Result<T, Status> {
+pub(super) async fn at_work<T>(stream: &mut Inbound, work: impl Future<Output = T>) -> Result<T, Status> {
     let mut work = std::pin::pin!(work);
     loop {
         tokio::select! {
@@ -196,7 +201,7 @@ async fn newest(gate: &Gate, limit: Timeout) -> Result<(Arc<dyn SnapshotSource>,
     Err(Error::not_done(ErrorCode::SnapshotFailed, text))
 }
 
-fn strange() -> Error {
+pub(super) fn strange() -> Error {
     Error::not_done(ErrorCode::Internal, "unexpected internal reply; please report this")
 }
 
@@ -211,16 +216,72 @@ pub enum NoBackup {
 }
 
 /// Waits for the next message of the node at `addr`, unless `gone` ends first.
-async fn receive<T>(
-    addr: &str,
-    message: impl Future<Output = T>,
-    gone: impl Future<Output = Error>,
-) -> Result<T, NoBackup> {
+async fn receive<T>(addr: &str, message: impl Future<Output = T>, gone: impl Future<Output = Error>) -> Result<T> {
     let silent = |_| Error::not_done(ErrorCode::Timeout, format!("{addr}: nothing received for {SILENCE:?}"));
     tokio::select! {
         biased;
-        received = timeout(SILENCE, message) => received.map_err(silent).map_err(NoBackup::There),
-        error = gone => Err(NoBackup::There(error)),
+        received = timeout(SILENCE, message) => received.map_err(silent),
+        error = gone => Err(error),
+    }
+}
+
+/// The next bytes of a download, or the checksum of all of them.
+pub(super) enum Piece {
+    Data(Bytes),
+    End(u32),
+}
+
+/// The receiving end of a stream of [`BackupPart`]s.
+pub(super) struct Download {
+    addr: String,
+    parts: Streaming<Bytes>,
+}
+
+impl Download {
+    /// Calls the method at `path`, which errors call `feature`. `channel` is connected to the node at `addr`.
+    pub async fn open(
+        client: &ClientLink,
+        addr: &str,
+        channel: SanitizedChannel,
+        (path, feature): (&'static str, &str),
+        requests: impl Stream<Item = Bytes> + Send + 'static,
+        gone: impl Future<Output = Error>,
+    ) -> Result<Self> {
+        let broken = |status: Status| match status.code() {
+            tonic::Code::Unimplemented => Error::not_done(
+                ErrorCode::ConnectionFailed,
+                format!(
+                    "the server at {addr} does not support {feature}: it runs an older version, or is not a raftify \
+                     node; upgrade it, or use another member"
+                ),
+            ),
+            _ => failure(addr, &status, false),
+        };
+        let mut grpc = Grpc::new(channel).max_decoding_message_size(SMALL.saturating_add(OVERHEAD));
+        let opened = async {
+            grpc.ready().await.map_err(|e| Status::unavailable(chain(&e)))?;
+            grpc.streaming(tonic::Request::new(requests), PathAndQuery::from_static(path), Envelope::default()).await
+        };
+        let answers = receive(addr, opened, gone).await?.map_err(broken)?;
+        let admitted = client.admit(addr, NodeCluster::told_in(answers.metadata()));
+        admitted.map_err(|why| Error::not_done(why.code, why.reason))?;
+        Ok(Download { addr: addr.to_owned(), parts: answers.into_inner() })
+    }
+
+    pub async fn next<F: Future<Output = Error>>(&mut self, gone: impl Fn() -> F) -> Result<Piece> {
+        let Download { addr, parts } = self;
+        let failed = |what| Error::not_done(ErrorCode::ConnectionFailed, format!("{addr}: {what}"));
+        loop {
+            let message = receive(addr, parts.message(), gone()).await?.map_err(|e| failure(addr, &e, false))?;
+            let message = message.ok_or_else(|| failed("the node stopped before the backup was complete"))?;
+            return match BackupPart::decode(message).ok().and_then(|part| part.body) {
+                Some(BackupPartBody::Working(())) => continue,
+                Some(BackupPartBody::Data(data)) => Ok(Piece::Data(data)),
+                Some(BackupPartBody::Whole(crc)) => Ok(Piece::End(crc)),
+                Some(BackupPartBody::Refused(error)) => Err(error_from_wire(error)),
+                None => Err(failed("the node's reply is not recognised; it may run a newer version")),
+            };
+        }
     }
 }
 
@@ -234,52 +295,22 @@ pub async fn fetch<F: Future<Output = Error>>(
     mut file: BackupFile,
     gone: impl Fn() -> F,
 ) -> Result<SnapshotMeta, NoBackup> {
-    let there = |code, text: String| NoBackup::There(Error::not_done(code, text));
-    let broken = |status: Status| match status.code() {
-        tonic::Code::Unimplemented => there(
-            ErrorCode::ConnectionFailed,
-            format!(
-                "the server at {addr} does not support backups: it runs an older version, or is not a raftify \
-                 node; upgrade it, or use another member"
-            ),
-        ),
-        _ => NoBackup::There(failure(addr, &status, false)),
-    };
     let timeout_ms = limit.map(|limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1));
-    let message = Bytes::from(BackupAsk { timeout_ms }.encode_to_vec());
-    let mut grpc = Grpc::new(channel).max_decoding_message_size(SMALL.saturating_add(OVERHEAD));
-    let opened = async {
-        grpc.ready().await.map_err(|e| Status::unavailable(chain(&e)))?;
-        let body = tonic::Request::new(tokio_stream::once(message));
-        grpc.streaming(body, PathAndQuery::from_static(BACKUP), Envelope::default()).await
-    };
-    let answers = receive(addr, opened, gone()).await?.map_err(broken)?;
-    client.admit(addr, NodeCluster::told_in(answers.metadata())).map_err(|why| there(why.code, why.reason))?;
-    let mut answers = answers.into_inner();
+    let request = tokio_stream::once(Bytes::from(BackupAsk { timeout_ms }.encode_to_vec()));
+    let opened = Download::open(client, addr, channel, (BACKUP, "backups"), request, gone()).await;
+    let mut download = opened.map_err(NoBackup::There)?;
     loop {
-        let Some(message) = receive(addr, answers.message(), gone()).await?.map_err(broken)? else {
-            return Err(there(
-                ErrorCode::ConnectionFailed,
-                format!("{addr}: the node stopped before the backup was complete"),
-            ));
-        };
-        match BackupPart::decode(message).ok().and_then(|part| part.body) {
-            Some(BackupPartBody::Working(())) => {}
-            Some(BackupPartBody::Data(data)) => {
+        match download.next(&gone).await.map_err(NoBackup::There)? {
+            Piece::Data(data) => {
                 let written = blocking(move || file.write(&data).map(|()| file)).await;
                 file = written.map_err(NoBackup::Here)?;
             }
-            Some(BackupPartBody::Whole(crc)) => {
+            Piece::End(crc) => {
                 return blocking(move || file.finish(crc)).await.map_err(|error| match error.code {
                     // Another node may have an intact file.
                     ErrorCode::CorruptData | ErrorCode::SnapshotFailed => NoBackup::There(error),
                     _ => NoBackup::Here(error),
                 });
-            }
-            Some(BackupPartBody::Refused(error)) => return Err(NoBackup::There(error_from_wire(error))),
-            None => {
-                let text = format!("{addr}: the node's reply is not recognised; it may run a newer version");
-                return Err(there(ErrorCode::ConnectionFailed, text));
             }
         }
     }

@@ -15,5 +15,6 @@ pub(super) mod encoded_answer;
 pub(super) mod gate;
 pub(crate) mod home_cluster;
 pub(super) mod limited_body;
+pub(crate) mod log_stream;
 pub(super) mod raftify_py;
 pub(super) mod reply_body;
