@@ -40,6 +40,11 @@ with transaction.atomic():
     place_order(1)
     os._exit(0)
 """
+READ_LOCALLY = """
+from django.db import connection
+while Order.objects.exists() and not connection.connection._local.queries:
+    pass
+"""
 
 
 class Site(contextlib.ExitStack):
@@ -121,13 +126,14 @@ def test_the_commands_of_the_readme_keep_the_site_serving(site: Site) -> None:
     site.run("python manage.py makemigrations --check; python manage.py test")
 
 
-@pytest.mark.parametrize("reads", ["remote"])
+@pytest.mark.parametrize("reads", ["remote", "local"])
 def test_each_order_commits_with_its_tasks_while_nodes_fail(site: Site, failure: Failure, reads: str) -> None:
     site.sql(f"UPDATE shop_product SET stock = {STOCK}")
     site.environment["DATABASE_URL"] = site.url + (f"&local={site.nodes[0]}" if reads == "local" else "")
     for _ in range(2):
         site.start("python manage.py db_worker --no-reload --interval 0.1", "Starting worker")
-    site.start(f"gunicorn shop.wsgi --bind {site.web} --workers 2 --threads 2 --timeout 120", "Booting worker")
+    gunicorn = f"gunicorn shop.wsgi --bind {site.web} --workers 2 --threads 2 --timeout 120"
+    web = site.start(gunicorn, "Booting worker")
     acknowledged: list[int] = []
     done = threading.Event()
 
@@ -163,6 +169,9 @@ def test_each_order_commits_with_its_tasks_while_nodes_fail(site: Site, failure:
         for customer in customers:
             customer.result()
 
+    if reads == "local":
+        web.wait_for_line("queries go over the network, because the local node", PATIENCE_S)
+        site.run(f"python manage.py shell -c '{READ_LOCALLY}'")
     table = "django_tasks_database_dbtaskresult"
     unfinished = f"SELECT 1 FROM {table} WHERE status IN ('READY', 'RUNNING')"
     eventually("all tasks have finished", lambda: not site.sql(unfinished), PATIENCE_S)
