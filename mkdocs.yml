@@ -61,6 +61,7 @@ nav:
       - Recover:
           - operations/troubleshooting.md
           - operations/recovery.md
+          - operations/continuous-backup.md
           - operations/verify.md
   - Reference:
       - Python API:

@@ -2,6 +2,7 @@
 alternating windows.
 
     make bench BENCH="[--only 128x1,128x256] [--windows 5] [--secs 1] [--warm 0] [--nodes 3] [--reads] [DRIVER...]"
+    make bench BENCH="--archive [--windows 5]"
 
 A driver is one of ours, one for another library, or a folder with a program `node` (README.md). Figures are medians
 over the windows. The parentheses show ratios to the first driver in the same rounds: their median and interquartile
@@ -15,9 +16,10 @@ import argparse
 import shutil
 import statistics
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
-from cluster import DATA, HERE, drivers, syncs_per_second
+from cluster import DATA, HERE, Node, build, drivers, syncs_per_second
 from turns import OLDER, OLDER_PYTHON, Cell, Row, Side, positive, table, take_turns
 
 WORK = [Cell(128, 1), Cell(128, 16), Cell(128, 64), Cell(128, 256), Cell(128, 1024), Cell(16384, 64)]
@@ -26,6 +28,9 @@ WORK = [Cell(128, 1), Cell(128, 16), Cell(128, 64), Cell(128, 256), Cell(128, 10
 DEFAULT = ["hraft-wal", "python-call", "python", "c", "pysyncobj"]
 #: The folder with the client's program, for the drivers that have one.
 CLIENTS = {"python": HERE / "variants" / "python-client", "python-call": HERE / "variants" / "python-call-client"}
+#: The workload, and the seconds of a window and of its warm-up, for the cost of archiving. The archiver reads once a
+#: second, so shorter windows would miss a part of its work.
+ARCHIVED_WORK, ARCHIVED_SECONDS, ARCHIVED_WARMUP = Cell(128, 256), 5, 2
 
 
 def rows_of(side: Side, cell: Cell, reads: bool) -> list[Row]:
@@ -79,6 +84,23 @@ def measure(sides: list[Side], cells: list[Cell], args: argparse.Namespace) -> N
             print("\n" + "\n".join(doubts), flush=True)
 
 
+def measure_archiving(size: int, windows: int) -> None:
+    """Compares two busy clusters, of which one is archived to a directory."""
+    with ExitStack() as running:
+        rows = []
+        for name in ("python", "python, archived"):
+            side = Side.start(name, build("python"), size, DATA / name)
+            running.callback(side.stop)
+            rows += rows_of(side, ARCHIVED_WORK, reads=False)
+        side.archiver = Node(HERE / "archiver", 0, side.peers, archive := DATA / "archive", label="archiver")
+        take_turns(rows, windows, ARCHIVED_SECONDS, ARCHIVED_WARMUP)
+    if not any(archive.glob("*/*/*/base/*")) or any(archive.glob("*/*/*-gap")):
+        raise SystemExit("bench: the archiver did not keep up, so its cost is unknown; see out/archiver-0.err")
+    cost = statistics.median(rows[1].ratios(rows[0], "CPU us")) - 1
+    print(f"\narchiving, {ARCHIVED_WORK.payload} B, {ARCHIVED_WORK.inflight} in flight\n\n{table(rows)}")
+    print(f"\narchiving adds {cost:.0%} to the CPU time of a proposal; the goal is at most 10%", flush=True)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
@@ -95,6 +117,9 @@ def main() -> int:
     parser.add_argument(
         "--reads", action="store_true", help="linearizable reads as well, on leader and follower (driver c)"
     )
+    parser.add_argument(
+        "--archive", action="store_true", help="only the cost of archiving, which a run without drivers includes"
+    )
     parser.add_argument("drivers", nargs="*", metavar="DRIVER", help=f"by default: {' '.join(DEFAULT)}")
     args = parser.parse_args()
     if args.reads and "c" not in (args.drivers or DEFAULT):
@@ -103,6 +128,9 @@ def main() -> int:
     DATA.mkdir(parents=True)
     try:
         print(f"this disk: {syncs_per_second(DATA, 2.0):.0f} appends of 4 KiB made durable a second", flush=True)
+        if args.archive:
+            measure_archiving(args.nodes, args.windows)
+            return 0
         sides = standing(drivers(args.drivers, DEFAULT), args.nodes)
         try:
             measure(sides, args.only, args)
@@ -111,6 +139,8 @@ def main() -> int:
         finally:
             for side in sides:
                 side.stop()
+        if not args.drivers:
+            measure_archiving(args.nodes, args.windows)
     finally:
         shutil.rmtree(DATA, ignore_errors=True)
     if behind:

@@ -124,6 +124,8 @@ class Side:
     peers: str
     #: A program that is no member and proposes as well.
     client: Node | None = None
+    #: A `raftify_cli archive run`, whose CPU time counts towards the cluster's.
+    archiver: Node | None = None
 
     @classmethod
     def start(cls, name: str, folder: Path, size: int, directory: Path) -> Side:
@@ -149,7 +151,7 @@ class Side:
         self.client.hear_word("READY", START_TIMEOUT)
 
     def stop(self) -> None:
-        for node in [*([self.client] if self.client else []), *self.nodes]:
+        for node in filter(None, [self.client, self.archiver, *self.nodes]):
             node.stop()
 
     def ask(self, command: str, seconds: float, at: int | None = None, client: Node | None = None) -> dict[str, Any]:
@@ -160,7 +162,7 @@ class Side:
         marks: dict[str, Mark] = {}
         for _ in range(10):
             asked = client or self.nodes[(self.leader if at is None else at) - 1]
-            processes = [*self.nodes, *([client] if client else [])]
+            processes = [*self.nodes, *filter(None, [client, self.archiver])]
 
             def heard(line: str, processes: list[Node] = processes, asked: Node = asked) -> None:
                 if line in ("MEASURE", "END"):

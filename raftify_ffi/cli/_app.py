@@ -42,6 +42,7 @@ _COMMAND_MODULES: dict[str, dict[str, tuple[str, ...]]] = {
     "Manage the cluster": {"_members": ("member",), "_leader": ("leader",), "_quota": ("quota",)},
     "Back up and recover": {
         "_backups": ("snapshot", "check", "recover"),
+        "_archive": ("archive",),
         "_verify": ("verify", "repair", "acknowledge"),
     },
     "Upgrade and migrate": {"_versions": ("version",), "_rehearse": ("rehearse",), "_import": ("import",)},

@@ -66,7 +66,7 @@ def _looks_like_address(word: str) -> bool:
     """Also accepts near misses, such as a port above 65535 or an empty shell variable, so that they are reported."""
     parts = [part.strip() for part in word.split(",") if part.strip()]
     if not parts or _URL.match(parts[0]):
-        return True
+        return not word.strip().lower().startswith("s3://")  # the destination of `archive run`
     return all(len(part.split()) == 1 for part in parts) and any(map(_HOST_AND_PORT.fullmatch, parts))
 
 

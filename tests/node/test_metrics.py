@@ -12,6 +12,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -131,8 +132,13 @@ def test_a_healthy_cluster_does_not_hide_the_alerts_of_another(tmp_path: Path) -
         'raftify_certificate_renewal_timestamp_seconds{job="good",node_id="3"}': "2700x20",
         'raftify_certificate_expiry_timestamp_seconds{job="good",node_id="4"}': "900x20",
         'raftify_certificate_renewal_timestamp_seconds{job="good",node_id="4"}': "0x20",
+        'raftify_archive_lag_seconds{job="good",instance="a"}': "1x20",
+        'raftify_archive_lag_seconds{job="good",instance="b"}': "0+60x20",
+        'raftify_archive_lag_seconds{job="leaderless"}': "0+60x20",
+        'raftify_archive_lag_seconds{job="down"}': "1 1 stale",
     }
     firing = {
+        "ArchiveLags": [{"job": "down"}, {"job": "leaderless"}],
         "CertificateExpiresSoon": [{"job": "good", "node_id": "2"}, {"job": "good", "node_id": "4"}],
         "NoLeader": [{"job": "down"}, {"job": "leaderless"}],
         "MemberMissing": [{"job": "leaderless", "peer": "2"}],
@@ -226,15 +232,19 @@ def test_a_real_prometheus_answers_the_dashboard_and_the_alerts(tmp_path: Path) 
     workspace = workspace_in(tmp_path)
     (tmp_path / "node.py").write_text(workspace.adapt(BUSY_NODE))
     Authority(tmp_path).issue("node")
-    (tmp_path / "prometheus.yml").write_text(workspace.adapt(PAGE["save prometheus.yml"]).replace("15s", "1s"))
+    port, archiver_port = free_ports(2)
+    scraping = PAGE["save prometheus.yml"].replace("15s", "1s")
+    scraping = workspace.adapt(scraping).replace('"]', f'", "127.0.0.1:{archiver_port}"]')
+    (tmp_path / "prometheus.yml").write_text(scraping)
     (tmp_path / "alerts.yml").write_text(PAGE["save alerts.yml"])
-    (port,) = free_ports(1)
+    archive = "raftify_cli --tls-cert node-cert.pem --tls-key node-key.pem --tls-ca node-ca.pem archive run"
     options = [f"--web.listen-address=127.0.0.1:{port}", "--config.file=prometheus.yml", "--storage.tsdb.path=series"]
     with (
         workspace.start("python node.py 1"),
         workspace.start("python node.py 2"),
         workspace.start("python node.py 3") as third,
         Process([program, *options], tmp_path),
+        ExitStack() as later,
     ):
         prometheus = Prometheus(f"http://127.0.0.1:{port}")
 
@@ -242,6 +252,9 @@ def test_a_real_prometheus_answers_the_dashboard_and_the_alerts(tmp_path: Path) 
             found = prometheus.ask(query)
             return bool(found) and not any(map(math.isnan, found))
 
+        eventually("a node runs", lambda: answers("raftify_running == 1"))
+        archiver = later.enter_context(workspace.start(f"{archive} 127.0.0.1:7001 a --http 127.0.0.1:{archiver_port}"))
+        archiver.wait_for_line("uploaded a base backup", 120)
         for query in queries():
             if "raftify_sql_" in query:  # these nodes run the kit, so Prometheus can only check the syntax
                 assert prometheus.ask(query) == []

@@ -1,0 +1,63 @@
+"""Decides when a period needs a base backup, and takes it."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from typing import BinaryIO, Final, NamedTuple
+
+from .._client.client import RaftServiceClient
+from .._ffi.offline import check
+from .._util.threads import in_thread
+from .destination import PIECE_BYTES, Destination
+from .layout import Base, Period, code_digest, key_of
+from .open_period import OpenPeriod
+
+_MIN_LOG_BYTES: Final = 64 << 20
+#: Retention can only delete the log before a base, and a restore fetches every chunk after one.
+_MAX_AGE_US: Final = 86_400e6
+
+
+def reason_for_base(target: OpenPeriod, keep_us: float) -> str | None:
+    """Returns why the period needs a new base, or None if it does not."""
+    if not target.covered_us:
+        return None  # the base's time is not known yet
+    if (base := target.base) is None:
+        return "a restore needs one"
+    if base.code != code_digest(target.code):
+        return "the code of the class has changed"
+    if target.log_bytes > max(base.size, _MIN_LOG_BYTES):
+        return "the log has outgrown the last one"
+    if target.last_index > base.index and target.time_us - base.time_us > min(keep_us, _MAX_AGE_US):
+        return "the last one is old"
+    return None
+
+
+class Backup(NamedTuple):
+    """A verified backup in a temporary file. The file has no name, so a killed archiver does not leave it behind."""
+
+    file: BinaryIO
+    incarnation: str
+    last_index: int
+    time_us: int
+
+    @classmethod
+    async def take(cls, client: RaftServiceClient, covered_us: int) -> Backup:
+        """Takes a backup. It counts as the state at `covered_us`, unless it has a later entry."""
+        with tempfile.TemporaryDirectory(prefix="raftify-", ignore_cleanup_errors=True) as directory:
+            path = os.path.join(directory, "base")
+            await client.backup(path)
+            found = await in_thread(lambda: check(path))
+            time_us = max(found["time_us"], covered_us)
+            return cls(open(path, "rb"), found["incarnation"], found["index"], time_us)  # noqa: ASYNC230
+
+    def upload(self, destination: Destination, period: Period, code: str) -> Base:
+        size = self.file.seek(0, os.SEEK_END)
+        key = key_of(period.base_stem(self.last_index, self.time_us, code, size), self._pieces())
+        destination.put(key, self._pieces(), size)
+        return Base(self.last_index, self.time_us, code_digest(code), size, key)
+
+    def _pieces(self) -> Iterator[bytes]:
+        self.file.seek(0)
+        yield from iter(lambda: self.file.read(PIECE_BYTES), b"")

@@ -1,0 +1,75 @@
+"""The `archive` group, and `archive run`, which backs up a cluster continuously."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from contextlib import ExitStack, closing
+
+import click
+
+from .._archive.catalog import open_destination
+from .._model.address import checked_address
+from .._util.threads import tell
+from . import _arguments, _cluster, _options
+from ._serve_logs import logging_to_stderr
+
+#: The seconds within which a node has to accept the first connection.
+_CONNECT_TIMEOUT_S = 5.0
+
+
+@click.group(short_help="Back up continuously, and restore to any second.")
+def archive() -> None:
+    """Back up a cluster continuously, and restore it to any second."""
+
+
+def _retention_period(context: click.Context, parameter: click.Parameter, value: str | None) -> float:
+    if value is None:
+        return math.inf
+    if not value.strip()[-1:].isalpha():  # `--keep 30` is more likely to mean days than seconds
+        raise click.BadParameter(f"{value!r} has no unit; write a period such as 12h or 30d")
+    return float(_options.Seconds(min=0, min_open=True).convert(value, parameter, context))
+
+
+@archive.command("run", short_help="Archive a running cluster until stopped.")
+@_options.any_node
+@click.argument("destination", callback=_arguments.not_a_stream)
+@click.option(
+    "--keep",
+    metavar="TIME",
+    callback=_retention_period,
+    help="Delete what no restore within this period needs, such as 30d.  [default: keep everything]",
+)
+@click.option(
+    "--http",
+    metavar="HOST:PORT",
+    help="Serve /metrics, /healthz and /readyz here, without authentication or TLS.  [default: off]",
+)
+def _run(addr: str, destination: str, keep: float, http: str | None) -> None:
+    """Take a base backup, and then copy every committed write to DESTINATION, a second or two later.
+
+    DESTINATION is a directory, or s3://BUCKET/PREFIX. S3 needs the extra `s3`, and reads AWS_ACCESS_KEY_ID,
+    AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. TMPDIR needs room for one backup.
+
+    It runs until Ctrl-C or SIGTERM, and continues where it left off when you start it again.
+    """
+    from .._archive.archiver import Archiver
+    from .._archive.port import ArchiverPort
+    from .._node.signals import EndSignals
+
+    addrs = _cluster.split_addrs([addr])
+    archiver = Archiver(addrs, open_destination(destination), tls=_cluster.chosen_tls(), keep=keep)
+
+    async def work(signals: EndSignals) -> None:
+        loop = asyncio.get_running_loop()
+        await _cluster.first_alive(addrs, _CONNECT_TIMEOUT_S)
+        signals.call_on_first(lambda: tell(loop, archiver.stop))
+        await archiver.run()
+
+    with logging_to_stderr("info", as_json=False), EndSignals() as signals, ExitStack() as stack:
+        if http is not None:
+            stack.enter_context(closing(ArchiverPort(archiver, checked_address(http, "--http"))))
+        asyncio.run(work(signals))
+
+
+COMMANDS = (archive,)
