@@ -18,7 +18,7 @@ from .._sql.client.read_scopes import ReadScope, scope_began
 from .._sql.client.results import Result
 from .._sql.client.scripts import statements_of
 from .._sql.client.sessions import Session
-from .._sql.format import VALUE_TYPES, Parameters, Rows
+from .._sql.format import VALUE_TYPES, Parameters
 from .._sql.syntax import Kind, classify
 from .._sql.tokens import quoted, tokens_of
 from ._converters import converted, requesting_types
@@ -389,15 +389,13 @@ class Cursor:
     def _run(self, sql: str, rows: Iterable[Any]) -> int:
         """Runs a statement, and returns the rowid of the connection's latest insert."""
         self._check_open()
-        self._set_result(Rows(), -1)
+        self._rows, self.rowcount, self.description = iter(()), -1, None
         adapted = _adapted(sql, rows)
         result, row_id = self.connection._execute(requesting_types(sql, self.connection.detect_types), adapted)
-        self._set_result(result, result.rowcount if _kind(sql) is Kind.WRITE else -1)
+        self._columns, self._rows = converted(result, self.connection.detect_types)
+        self.description = tuple([(name, None, None, None, None, None, None) for name in self._columns]) or None
+        self.rowcount = result.rowcount if _kind(sql) is Kind.WRITE else -1
         return row_id
-
-    def _set_result(self, rows: Result, rowcount: int) -> None:
-        (self._columns, self._rows), self.rowcount = converted(rows, self.connection.detect_types), rowcount
-        self.description = tuple((name, None, None, None, None, None, None) for name in self._columns) or None
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         """Runs one statement, with a sequence or a mapping of parameters."""
