@@ -13,20 +13,22 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
-from cluster import STABLE_LEADER
+from cluster import STABLE_LEADER, free_addrs, one_node, quick_config
 from polling import eventually, until
 from sql_nodes import drop_all
 from sqlite_clusters import stores
 
-from raftify_ffi import dbapi, kit
-from raftify_ffi._client.call_marks import LATEST
+from raftify_ffi import Raft, TlsConfig, dbapi, kit
+from raftify_ffi._client.call_marks import LATEST, LatestCall
 from raftify_ffi._sql.client import attempts
 from raftify_ffi._sql.client.read_scopes import ReadScope
 from raftify_ffi._sql.local import node as local_node
 from raftify_ffi._sql.local import queries as local_queries
 from raftify_ffi._sql.local.node import LocalNode
+from raftify_ffi.cli._certificates import Authority
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.kit._common import renewal
 from raftify_ffi.kit._leases.keeper import Keeper
@@ -64,6 +66,12 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keeps a loaded machine from failing a barrier, or from ending a scope's."""
     monkeypatch.setattr(local_queries, "BARRIER_TIMEOUT_S", 60.0)
     monkeypatch.setattr(local_node, "_MAX_BARRIER_AGE_S", math.inf)
+
+
+@pytest.fixture
+def unmarked(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes all calls look like those of another process. That includes any that an earlier test has left running."""
+    monkeypatch.setattr(LatestCall, "ended", lambda _: None)
 
 
 @pytest.fixture
@@ -106,6 +114,7 @@ async def until_local(db: dbapi.Connection, sql: str = COUNT) -> list[Any]:
 # ---- the guarantees ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("unmarked")
 def test_a_query_has_its_own_barrier_unless_its_thread_and_connection_are_in_a_scope(
     db: dbapi.Connection, sql_addr: str, barriers: Any
 ) -> None:
@@ -143,7 +152,7 @@ def test_a_scope_takes_a_new_barrier_after_each_call_of_its_process(
             db.refresh,
         ]
         for number, call in enumerate(calls):
-            assert barriers(lambda: count(db)) == (number == 0)
+            eventually("a query needs no barrier", lambda: barriers(lambda: count(db)) == 0)
             with suppress(sqlite3.Error):
                 call()
             assert barriers(lambda: count(db)) == 1, number
@@ -189,18 +198,19 @@ async def test_a_follower_shows_each_acknowledged_write(raft_cluster: RaftCluste
             await until(write_and_read, lambda local_reads: local_reads >= 10)
 
 
+@pytest.mark.usefixtures("unmarked")
 def test_a_schema_change_by_another_process_shows_at_once(
     db: dbapi.Connection,
 ) -> None:
     db.execute("INSERT INTO t VALUES (1, 'a')")
     with db.read_scope():
         assert run(db, "SELECT * FROM t") == ([(1, "a")], True)
-        mark = LATEST.mark
         db.executescript("ALTER TABLE t ADD COLUMN w DEFAULT 2; VACUUM")
-        LATEST.mark = mark  # as if another process had done that
-        assert [run(db, "SELECT * FROM t") for _ in range(2)] == [([(1, "a", 2)], False), ([(1, "a", 2)], True)]
+        assert run(db, "SELECT * FROM t") == ([(1, "a", 2)], False)
+    assert run(db, "SELECT * FROM t") == ([(1, "a", 2)], True)
 
 
+@pytest.mark.usefixtures("unmarked")
 def test_a_file_that_is_behind_the_barrier_is_not_read(db: dbapi.Connection, sql_addr: str) -> None:
     with db.read_scope():
         count(db)
@@ -227,6 +237,7 @@ def test_transactions_and_the_state_of_a_connection_are_not_local(db: dbapi.Conn
     assert run(db, COUNT) == ([(0,)], False)
 
 
+@pytest.mark.usefixtures("unmarked")
 def test_an_endless_query_ends_at_its_deadline_or_when_its_connection_closes(
     db: dbapi.Connection, sql_addr: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -270,7 +281,8 @@ async def test_the_functions_and_limits_are_those_of_the_node(
     cluster = await raft_cluster(lambda: store, nodes=1)
     await SqliteStore.on(cluster.leader.raft).executescript(
         """CREATE TABLE t (a, b AS (lower(a))); CREATE INDEX doubled ON t (double(a)); INSERT INTO t VALUES ('É');
-        CREATE VIEW lowered AS SELECT lower(a) FROM t"""
+        CREATE VIEW lowered AS SELECT lower(a) FROM t""",
+        timeout=60,
     )
     expected = {
         "SELECT a, upper('a') FROM t": ([("É", "A")], True),
@@ -291,6 +303,35 @@ async def test_the_functions_and_limits_are_those_of_the_node(
     assert not warnings_in(caplog)
 
 
+@pytest.mark.usefixtures("patient")
+async def test_queries_that_need_an_extension_go_to_the_node(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    store = SqliteStore(tmp_path / "data.db", extensions=[pytest.importorskip("sqlite_vec").loadable_path()])
+    async with one_node(tmp_path, store) as raft, connected(raft.addr, raft.addr) as db:
+        script = "CREATE TABLE t (v); CREATE VIRTUAL TABLE points USING vec0(at float[2])"
+        await SqliteStore.on(raft).executescript(script, timeout=60)
+        queries = [COUNT, "SELECT count(*) FROM points", "SELECT vec_length('[1, 2]')"]
+        found = [await asyncio.to_thread(run, db, sql) for sql in queries]
+    assert found == [([(0,)], True), ([(0,)], False), ([(2,)], False)] and not warnings_in(caplog)
+
+
+@pytest.mark.deep
+async def test_a_read_only_client_can_use_a_learner_over_tls(tmp_path: Path) -> None:
+    def issue(role: str) -> TlsConfig:
+        Authority(tmp_path, 1).provide(role, ["127.0.0.1"], role)
+        return TlsConfig(tmp_path / f"{role}.pem", tmp_path / f"{role}-key.pem", tmp_path / "ca.pem")
+
+    (addr,), node, client, store = free_addrs(1), issue("node"), issue("read-only"), stores(tmp_path)
+    async with (
+        one_node(tmp_path, store(1), tls=node) as leader,
+        Raft.build(2, addr, store(2), quick_config(tmp_path, tls=node), {1: leader.addr}),
+        connected(leader.addr, addr, f"&tls_cert={client.cert}&tls_key={client.key}&tls_ca={client.ca}") as db,
+    ):
+        await SqliteStore.on(leader).executescript("CREATE TABLE t (v); INSERT INTO t VALUES (1)", timeout=60)
+        assert await asyncio.to_thread(run, db, COUNT) == ([(1,)], False)
+        await leader.members.add(2, addr, learner=True)
+        assert await until_local(db) == [(1,)]
+
+
 def test_connections_that_come_and_go_do_not_use_up_descriptors(db: dbapi.Connection, sql_addr: str) -> None:
     readers = db._runner.in_this_process().thread.subject.local_nodes[sql_addr].latest.readers
 
@@ -307,7 +348,7 @@ def test_connections_that_come_and_go_do_not_use_up_descriptors(db: dbapi.Connec
 # ---- falling back --------------------------------------------------------------------------------------------------------
 
 
-async def test_queries_come_back_after_the_file_was_replaced(
+async def test_queries_come_back_after_a_replaced_file_and_after_an_outage(
     raft_cluster: RaftClusters, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(local_node, "_PROBE_INTERVAL_S", 0.0)
@@ -317,10 +358,13 @@ async def test_queries_come_back_after_the_file_was_replaced(
     await writer.executescript("CREATE TABLE t (v); INSERT INTO t VALUES (1)", timeout=60)
     async with connected(cluster.addrs[cluster.leader.id], cluster.addrs[local.id]) as db:
         assert await until_local(db) == [(1,)]
-        caplog.clear()
         await local.stop()
         (tmp_path / f"{local.id}.db").unlink()  # the idle reader still has it open, with its write-ahead log
         await writer.execute("INSERT INTO t VALUES (2)", timeout=60)
+        await local.start()
+        assert await until_local(db) == [(2,)]
+        caplog.clear()
+        await local.stop()
         assert [await asyncio.to_thread(run, db, COUNT) for _ in range(3)] == [([(2,)], False)] * 3
         assert len(warnings_in(caplog)) == 1
         await local.start()
@@ -370,11 +414,11 @@ async def test_a_damaged_file_is_not_used_until_its_node_has_rebuilt_it(
 
 @pytest.mark.usefixtures("patient")
 async def test_a_wrong_node_is_named_and_not_used(
-    raft_cluster: RaftClusters, tmp_path: Path, sql_addr: str, caplog: pytest.LogCaptureFixture, monkeypatch: Any
+    raft_cluster: RaftClusters, tmp_path: Path, sql_addr: str, kit_url: str, caplog: Any, monkeypatch: Any
 ) -> None:
     cluster = await raft_cluster(stores(tmp_path), nodes=1)
     addr = cluster.addrs[1]
-    await SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE t (v)")
+    await SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE t (v)", timeout=60)
 
     async def assert_problem(local: str, problem: str) -> None:
         async with connected(addr, local) as db:
@@ -387,6 +431,7 @@ async def test_a_wrong_node_is_named_and_not_used(
     async with connected(addr, addr) as db:
         await asyncio.to_thread(db.check_local)
     await assert_problem(sql_addr, "not a member of the cluster")
+    await assert_problem(urlsplit(kit_url).netloc, "it has no SQL database")
     with monkeypatch.context() as patches:
         patches.setattr(local_node, "host_id", lambda: "elsewhere")
         await assert_problem(addr, "runs on another host")

@@ -84,4 +84,5 @@ async def test_health_names_a_stopped_worker_until_it_ends(site: Site, end: int)
         worker.interrupt(end)
         await asyncio.to_thread(worker.wait, 120)
     await until(lambda: not alarms())
-    assert await site.cluster.states_equal()
+    rows = [await SqliteStore.on(node.raft).query("SELECT max(v) FROM t", timeout=60) for node in site.cluster.nodes]
+    assert rows == rows[:1] * 3

@@ -10,6 +10,7 @@ import os
 import time
 from typing import Final, NamedTuple
 
+from ..._apply.faults import LocalFault
 from ..._client.call_marks import LATEST
 from ..._client.caller import Caller
 from ..._client.client_caller import ClientCaller
@@ -106,7 +107,7 @@ class LocalNode:
     async def try_barrier(self, limit: float) -> Barrier | None:
         try:
             return await self.take_barrier(limit)
-        except RaftError as error:
+        except (RaftError, LocalFault) as error:
             self.stop_using(error)
             return None
 
