@@ -17,6 +17,8 @@ from urllib.parse import urlsplit
 
 import pytest
 from cluster import STABLE_LEADER, free_addrs, one_node, quick_config
+from doc_examples import blocks
+from locations import ROOT
 from polling import eventually, until
 from sql_nodes import drop_all
 from sqlite_clusters import stores
@@ -217,6 +219,12 @@ def test_a_file_that_is_behind_the_barrier_is_not_read(db: dbapi.Connection, sql
         node = db._runner.in_this_process().thread.subject.local_nodes[sql_addr]
         node.latest = node.latest._replace(applied=node.latest.applied + 1_000)
         assert run(db, COUNT) == ([(0,)], False)
+
+
+@pytest.mark.usefixtures("patient", "unmarked")
+def test_the_example_of_the_guide_needs_one_barrier(sql_addr: str, barriers: Any) -> None:
+    example = blocks(ROOT / "docs" / "guides" / "sql-local-reads.md")[0].text.replace("127.0.0.1:7001", sql_addr)
+    assert barriers(lambda: exec(example, {})) == 1
 
 
 # ---- results and errors --------------------------------------------------------------------------------------------------
