@@ -93,6 +93,9 @@ def measure_archiving(size: int, windows: int) -> None:
             running.callback(side.stop)
             rows += rows_of(side, ARCHIVED_WORK, reads=False)
         side.archiver = Node(HERE / "archiver", 0, side.peers, archive := DATA / "archive", label="archiver")
+        take_turns(rows, 1, ARCHIVED_SECONDS, 0)  # the archiver starts, and takes its first base
+        for row in rows:
+            row.clear()
         take_turns(rows, windows, ARCHIVED_SECONDS, ARCHIVED_WARMUP)
     if not any(archive.glob("*/*/*/base/*")) or any(archive.glob("*/*/*-gap")):
         raise SystemExit("bench: the archiver did not keep up, so its cost is unknown; see out/archiver-0.err")

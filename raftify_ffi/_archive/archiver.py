@@ -113,8 +113,10 @@ class Archiver:
             self.uploads.add_mark(self._current)
         with suppress(asyncio.TimeoutError):
             await within_seconds(_LAST_UPLOADS_S, self.uploads.wait_until_empty())
-        if not self.has_base:
-            raft_log.warning("stopped before a base backup was uploaded, so the latest writes cannot be restored")
+        if not (self.has_base and self.uploads.is_empty):
+            raft_log.warning(
+                "stopped before all uploads were done; start the archiver again to archive the last writes"
+            )
         else:
             raft_log.info("stopped; the archive has everything up to index %d", self.archived_index)
 

@@ -19,10 +19,13 @@ from .layout import ROOT, Base, Chunk, Mark, Period, key_of
 def open_destination(location: str | os.PathLike[str]) -> Destination:
     """Returns the destination for a path or an `s3://` URL, without contacting it."""
     text = unquoted(os.fspath(location))
-    if (scheme := re.match(r"(\w[\w+.-]*)://", text)) is None:
+    if not text:
+        raise InvalidConfig("the archive's location is empty; name a directory or s3://bucket/prefix")
+    # A mistyped S3 URL must not become a local directory.
+    if (scheme := re.match(r"(?i)(s3(?=:)|\w[\w+.-]*(?=://))", text)) is None:
         return Directory(expand_path("archive", location, holding=ROOT))
     if scheme[1].lower() != "s3":  # the rest of the URL may have credentials
-        raise InvalidConfig(f"an archive cannot be at a {scheme[0]} URL; use a directory or s3://bucket/prefix")
+        raise InvalidConfig(f"an archive cannot be at a {scheme[1]}:// URL; use a directory or s3://bucket/prefix")
     if find_spec("obstore") is None:
         raise InvalidConfig("an archive in S3 needs obstore; install it with: pip install 'raftify_ffi[s3]'")
     from .s3 import S3

@@ -35,8 +35,8 @@ _VARIABLES: Final = {
 _PART_BYTES: Final = 8 << 20
 _MAX_PARTS: Final = 10_000
 _MAX_KEYS_PER_REQUEST: Final = 1000
-#: A download may take any time, as long as data arrives.
-_TIMEOUTS: Final = {"timeout": timedelta(days=1), "read_timeout": timedelta(seconds=60)}
+#: A download may take any time, as long as data arrives. The second limit also applies to uploading each part.
+_TIMEOUTS: Final = {"timeout": timedelta(days=1), "read_timeout": timedelta(minutes=2)}
 _REASONS: Final = (
     r"<Code>([A-Za-z]{1,40})</Code>",
     r"status code: (\d{3}[A-Za-z ]{0,40})",
@@ -66,7 +66,7 @@ class S3:
                 obstore.put(self._store, key, b"".join(pieces), use_multipart=False)
             else:
                 part_bytes = max(_PART_BYTES, size // _MAX_PARTS + 1)
-                obstore.put(self._store, key, iter(pieces), chunk_size=part_bytes, max_concurrency=4)
+                obstore.put(self._store, key, iter(pieces), chunk_size=part_bytes, max_concurrency=2)
 
     def get(self, key: str) -> Iterator[bytes]:
         with self._failing_to(f"read {key}"), suppress(FileNotFoundError):

@@ -310,12 +310,15 @@ async def test_old_bases_expire_and_a_lost_archive_is_started_again(raft_cluster
         (["a", "--keep", "0s"], ExitCode.USAGE, "--keep"),
         (["a", "--http", "8004"], ExitCode.USAGE, "--http"),
         (["s3://me:hunter2@bucket"], ExitCode.USAGE, "s3"),
+        (["s3:/bucket"], ExitCode.USAGE, "s3"),
+        (["ADDR", ""], ExitCode.USAGE, "is empty"),
         (["file/a"], ExitCode.FAILURE, "Not a directory"),
     ],
 )
 async def test_the_command_rejects_wrong_settings(raft_cluster, tmp_path, words, code, expected):
     addr = (await raft_cluster(KeyValue, nodes=1)).addrs[1] if code is ExitCode.FAILURE else free_addrs(1)[0]
     (tmp_path / "file").touch()
+    words = [word.replace("ADDR", addr) for word in words]
     done = await asyncio.to_thread(raftify_cli, tmp_path, "--endpoints", addr, "archive", "run", *words)
     assert expected in failure(done, code) and "hunter2" not in done.stderr
 
