@@ -190,7 +190,7 @@ def _commands(group: click.Group, names: tuple[str, ...] = ()) -> Iterator[tuple
 
 
 def test_every_command_that_says_something_takes_the_option_for_json() -> None:
-    silent = {"serve", "lock", "elect", "demo", "queue work", "channel publish"}
+    silent = {"serve", "archive run", "lock", "elect", "demo", "queue work", "channel publish"}
     missing = set()
     for names, command in _commands(app):
         options = [option for option in command.params if "-o" in option.opts and "--output" in option.opts]
