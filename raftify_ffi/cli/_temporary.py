@@ -14,14 +14,28 @@ from .._node.signals import end_by
 
 @contextmanager
 def temporary_directory() -> Iterator[str]:
-    """Yields a new directory, and deletes it afterwards, even if SIGTERM or SIGHUP ends the process."""
+    """Yields a new directory, and deletes it afterwards.
 
-    def delete_and_exit(number: int, _: object) -> None:
-        shutil.rmtree(directory, ignore_errors=True)
-        end_by(number)
+    SIGTERM and SIGHUP interrupt the block as Ctrl-C does, so that it stops writing and deletes its other unfinished
+    files. They then end the process.
+    """
+    received: list[int] = []
 
-    with ExitStack() as handlers, tempfile.TemporaryDirectory(prefix="raftify-") as directory:
-        for number in (signal.SIGTERM, signal.SIGHUP):
-            if threading.current_thread() is threading.main_thread() and signal.getsignal(number) is signal.SIG_DFL:
-                handlers.callback(signal.signal, number, signal.signal(number, delete_and_exit))
-        yield directory
+    def interrupt(number: int, _: object) -> None:
+        if not received:
+            received.append(number)
+            raise SystemExit(128 + number)
+
+    directory = tempfile.TemporaryDirectory(prefix="raftify-")
+    with ExitStack() as handlers:
+        try:
+            with directory:
+                for number in (signal.SIGTERM, signal.SIGHUP):
+                    is_main = threading.current_thread() is threading.main_thread()
+                    if is_main and signal.getsignal(number) is signal.SIG_DFL:
+                        handlers.callback(signal.signal, number, signal.signal(number, interrupt))
+                yield directory.name
+        finally:
+            shutil.rmtree(directory.name, ignore_errors=True)  # a signal may have interrupted the first attempt
+            if received:
+                end_by(received[0])
