@@ -11,7 +11,7 @@ import click
 from .._archive.catalog import open_destination
 from .._model.address import checked_address
 from .._util.threads import tell
-from . import _arguments, _cluster, _options
+from . import _archive_check, _archive_log, _archive_restore, _arguments, _cluster, _options
 from ._serve_logs import logging_to_stderr
 
 #: The seconds within which a node has to accept the first connection.
@@ -71,5 +71,11 @@ def _run(addr: str, destination: str, keep: float, http: str | None) -> None:
             stack.enter_context(closing(ArchiverPort(archiver, checked_address(http, "--http"))))
         asyncio.run(work(signals))
 
+
+archive.add_command(_archive_check.list_periods)
+archive.add_command(_archive_check.verify)
+archive.add_command(_archive_log.log)
+archive.add_command(_archive_restore.restore)
+archive.add_command(_archive_restore.export)
 
 COMMANDS = (archive,)

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime, timezone
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +48,24 @@ def _into(default: str) -> Callable[[Any], Any]:
     return click.option(
         "--into", default=default, show_default=True, metavar="DIR", callback=_arguments.path, help=text
     )
+
+
+#: The options of the commands that restore a cluster.
+restore_options = _options.combined(
+    _peers,
+    _into("restored"),
+    click.option(
+        "--id", "node_id", type=click.IntRange(min=1, max=2**64 - 1), help="Create only this node's directory."
+    ),
+    click.option(
+        "--token",
+        default="",
+        metavar="TEXT",
+        help="With --id: the token that was printed when the first node was restored.",
+    ),
+    _progress.option,
+    _options.text_output_option,
+)
 
 
 @click.group(short_help="Take snapshots, and save or restore backups.")
@@ -150,21 +169,34 @@ def _export(file: str, database: str, output: str | None) -> None:
 
     It needs room for a temporary copy of the database in TMPDIR. If FILE is -, the backup is read from stdin.
     """
-    from .._ffi.offline import extract_state
-    from .._sql.node.pages import native
-
-    if os.path.lexists(database):
-        raise InvalidUsage(f"{database} exists already; name a new file")
+    check_new_database(database)
     with _backup_streams.as_file(file) as path, temporary_directory() as directory:
-        extract_state(path, state := Path(directory, "state"))
-        with state.open("rb") as stream:
-            if not stream.peek().startswith(b"SQLite format 3\0"):
-                raise InvalidUsage(f"{file} is not the backup of an SQL cluster; name one that is")
-            native.export(iter(lambda: stream.read(_EXPORT_CHUNK_BYTES), b""), Path(database))
+        export_database(path, file, database, directory)
     if _render.wants_json(output):
         _render.print_json({"path": database, "size": os.path.getsize(database)})
     else:
         _render.paragraph(f"{database}: the database of {file}")
+
+
+def check_new_database(database: str) -> None:
+    """SQLite would apply the journal of an earlier database of that name to the new one."""
+    for path in (database, f"{database}-wal", f"{database}-journal"):
+        if os.path.lexists(path):
+            raise InvalidUsage(f"{path} exists already; name a new file")
+    if not Path(database).parent.is_dir():
+        raise InvalidUsage(f"{Path(database).parent}: no such directory; create it, or name another file")
+
+
+def export_database(backup: str, name: str, database: str, scratch: str) -> None:
+    """Writes the database of a backup, which errors call `name`, to a new file. `scratch` is a temporary directory."""
+    from .._ffi.offline import extract_state
+    from .._sql.node.pages import native
+
+    extract_state(backup, state := Path(scratch, "state"))
+    with state.open("rb") as stream:
+        if not stream.peek().startswith(b"SQLite format 3\0"):
+            raise InvalidUsage(f"{name} is not the backup of an SQL cluster; name one that is")
+        native.export(iter(lambda: stream.read(_EXPORT_CHUNK_BYTES), b""), Path(database))
 
 
 def _damaged(found: Mapping[str, Any]) -> str:
@@ -173,17 +205,7 @@ def _damaged(found: Mapping[str, Any]) -> str:
 
 @snapshot.command("restore", short_help="Create the directories of a new cluster from a backup.")
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
-@_peers
-@_into("restored")
-@click.option("--id", "node_id", type=click.IntRange(min=1, max=2**64 - 1), help="Create only this node's directory.")
-@click.option(
-    "--token",
-    default="",
-    metavar="TEXT",
-    help="With --id: the token that was printed when the first node was restored.",
-)
-@_progress.option
-@_options.text_output_option
+@restore_options
 def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, token: str, output: str | None) -> None:
     """Create the directories of a new cluster from the backup FILE, one for each of the --peers.
 
@@ -204,14 +226,21 @@ def _restore(file: str, peers: tuple[str, ...], into: str, node_id: int | None, 
         _render.print_json(report)
         return
     _render.paragraph(f"created from {file}: {', '.join(report['directories'])}")
+    print_next_steps(["snapshot", "restore", file], "a copy of the same file", members, node_id, report["token"])
+
+
+def print_next_steps(
+    command: Sequence[str], needs: str, members: Mapping[int, str], node_id: int | None, token: str
+) -> None:
+    """Prints how to install restored directories. With --id, it adds the `command` for each other machine."""
     others = [other for other in members if node_id is not None and other != node_id]
     _render.paragraph(_INSTALL_ADVICE)
     if not others:
         return
-    _render.paragraph("within a day, run these on the other machines, with a copy of the same file:")
+    _render.paragraph(f"within a day, run these on the other machines, with {needs}:")
     named = ",".join(f"{member}={addr}" for member, addr in members.items())
     for other in others:
-        words = ["snapshot", "restore", file, "--id", str(other), "--peers", named, "--token", report["token"]]
+        words = [*command, "--id", str(other), "--peers", named, "--token", token]
         _render.line(f"  raftify_cli {shlex.join(words)}")
 
 
@@ -292,7 +321,7 @@ def _recover(
                 err=True,
             )
         _render.confirm("Create the new cluster?", "add --yes to confirm")
-    report = rebuilt(newest, into, members, None, "", skip or 0)
+    report = rebuilt(newest, into, members, None, "", skip=skip or 0)
     if _render.wants_json(output):
         _render.print_json({"from": newest, **report})
         return
@@ -366,18 +395,22 @@ def look(path: str) -> dict[str, Any]:
 
 
 def rebuilt(
-    source: str, into: str, members: Mapping[int, str], node_id: int | None, token: str, skip: int = 0
+    source: str, into: str, members: Mapping[int, str], node_id: int | None, token: str, log: str = "", **options: Any
 ) -> dict[str, Any]:
+    """Creates a new cluster from a directory, from a backup, or from a backup and the archived `log` after it."""
     if not Path(source).exists():
         raise InvalidUsage(f"{source}: no such file or directory; check the path")
     if token and node_id is None:
         raise InvalidUsage("--token requires --id, because it applies to one node's directory")
     from .._ffi.offline import rebuild
+    from .._node.log_restore import restore_log
+
+    build = partial(restore_log, source, log) if log else partial(rebuild, source)
 
     def written() -> str:
         size = _progress.bytes_in(f"{Path(into)}{_UNFINISHED}") or _progress.bytes_in(into)
-        if Path(source).is_dir():  # each new node gets a copy of the log, so the total is unknown
-            return f"recovering: {_render.size_text(size)} written"
+        if log or Path(source).is_dir():  # each new node gets a copy of the log, so the total is unknown
+            return f"{'restoring' if log else 'recovering'}: {_render.size_text(size)} written"
         total = _progress.bytes_in(source)
         if size >= total:
             return f"restoring: verifying {_render.size_text(total)}"
@@ -385,12 +418,13 @@ def rebuilt(
 
     try:
         with _progress.polled(written):
-            report = rebuild(source, into, members, node_id=node_id or 0, token=token, skip=skip)
+            report = build(into, members, node_id=node_id or 0, token=token, **options)
     except InvalidConfig as error:
         known = look(source).get("members") if error.message.startswith("peers:") else None
         if not known:
             raise
-        raise InvalidUsage(f"--{one_line(error)}; the members in {source} are {members_text(known)}") from error
+        where = "the archive" if log else source
+        raise InvalidUsage(f"--{one_line(error)}; the members in {where} are {members_text(known)}") from error
     if report["clock_behind"]:
         _render.paragraph(
             "warning: the source was restored or recovered with a clock that was ahead of this machine's. New fencing tokens "

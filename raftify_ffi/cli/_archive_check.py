@@ -1,0 +1,180 @@
+"""The commands `archive list` and `archive verify`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import islice
+from typing import Any, Final
+
+import click
+
+from .._archive.catalog import Catalog, Extent
+from .._archive.layout import Base, Chunk, key_of
+from .._errors import CorruptData
+from . import _archive_source as archives
+from . import _backups, _options, _progress, _render
+from ._exit import CliError, ExitCode, one_line
+from ._temporary import temporary_directory
+from ._times import utc_text
+
+_REASONS: Final = {"gap": "after a gap", "repair": "after a repair"}
+
+
+def _period_view(extent: Extent) -> dict[str, Any]:
+    first = extent.bases[0] if extent.bases else None
+    return {
+        "history": archives.history_of(extent.period),
+        "from": first and utc_text(first.time_us),
+        "until": first and utc_text(extent.until_us),
+        "first_index": first and first.index,
+        "last_index": first and extent.last_index,
+        "bases": len(extent.bases),
+        "reason": extent.period.reason,
+        "is_broken": extent.is_broken,
+    }
+
+
+@click.command("list", short_help="Show the periods that can be restored.")
+@archives.source_argument
+@_progress.option
+@_options.text_output_option
+def list_periods(source: str, output: str | None) -> None:
+    """Show the periods that the archive SOURCE can restore, oldest first. The times between them cannot be restored.
+
+    Each cluster has its own history, so a restored cluster adds one. This command only lists the objects; `archive
+    verify` reads them.
+    """
+    periods = [_period_view(extent) for extent in archives.open_archive(source)[1]]
+    if _render.wants_json(output):
+        _render.print_json(periods)
+        return
+    for history in dict.fromkeys(period["history"] for period in periods):
+        _render.line(f"history {history}")
+        for period in (period for period in periods if period["history"] == history):
+            if not period["bases"]:
+                _render.line("  a period without a base backup, which cannot be restored")
+                continue
+            notes = [
+                f"index {period['first_index']} to {period['last_index']}",
+                f"{period['bases']} base backup{'s' * (period['bases'] > 1)}",
+                _REASONS.get(period["reason"]),
+                "DAMAGED: run `archive verify`" if period["is_broken"] else None,
+            ]
+            _render.line(f"  {period['from']} to {period['until']}")
+            _render.line(f"    {', '.join(filter(None, notes))}")
+
+
+class Verifier:
+    """Reads every object of an archive, and collects the problems."""
+
+    def __init__(self, catalog: Catalog, scratch: str) -> None:
+        self._catalog, self._scratch = catalog, scratch
+        self.objects = self.size = 0
+        self.problems: list[str] = []
+        #: The problems of the current period, each with its position in the log.
+        self._found: list[tuple[int, str]] = []
+
+    def verify(self, extent: Extent) -> None:
+        for base in extent.bases:
+            with self._reading(base.index + 1, base.size):
+                self._verify_base(extent, base)
+        with _progress.polled(lambda: f"verifying: {self.objects} objects, {_render.size_text(self.size)}"):
+            self._verify_log(extent)
+        for mark in self._catalog.marks(extent.period):
+            with self._reading(mark.index + 1, 0):
+                if key_of(mark.key.rpartition(".")[0], ()) != mark.key:
+                    raise self._unlike_its_name(mark.key)
+        # Retention may have deleted the oldest objects meanwhile.
+        oldest = [base.index + 1 for base in self._catalog.bases(extent.period)[:1]]
+        oldest += (chunk.last for chunk in islice(self._catalog.chunks(extent.period), 1))
+        self.problems += (text for index, text in self._found if oldest and index >= min(oldest))
+        self._found.clear()
+
+    @contextmanager
+    def _reading(self, index: int, size: int) -> Iterator[None]:
+        try:
+            yield
+        except (CorruptData, CliError) as error:
+            if isinstance(error, CliError) and error.code is not ExitCode.CORRUPT:
+                raise
+            self._found.append((index, one_line(error)))
+        self.objects, self.size = self.objects + 1, self.size + size
+
+    def _unlike_its_name(self, key: str) -> CorruptData:
+        return CorruptData(f"{self._catalog.destination.name}: the object {key} does not hold what its name says")
+
+    def _verify_base(self, extent: Extent, base: Base) -> None:
+        archives.download_base(self._catalog, base, self._scratch)
+        with archives.decoding(self._catalog, base.key):
+            if not (found := _backups.look(self._scratch))["whole"]:
+                raise CorruptData("; ".join(found["problems"]))
+        if (found["incarnation"], found["index"]) != (extent.period.incarnation, base.index):
+            raise self._unlike_its_name(base.key)
+
+    def _verify_log(self, extent: Extent) -> None:
+        # No restore needs the entries before the first base, so they may be missing.
+        reached = extent.bases[0].index if extent.bases else extent.last_index
+        holes: list[tuple[int, int]] = []
+        for chunk, download in archives.read_ahead(self._catalog, self._catalog.chunks(extent.period)):
+            with self._reading(chunk.last, chunk.size):
+                self._verify_chunk(extent, chunk, download.result())
+            # A longer chunk of another archiver may fill earlier holes.
+            while holes and holes[-1][1] >= chunk.first:
+                if (first := holes.pop()[0]) < chunk.first:
+                    holes.append((first, chunk.first - 1))
+            if chunk.first > reached + 1:
+                holes.append((reached + 1, chunk.first - 1))
+            reached = max(reached, chunk.last)
+        if reached < extent.last_index:
+            holes.append((reached + 1, extent.last_index))
+        for first, last in holes:
+            self._found.append((last, one_line(self._catalog.missing(extent.period, first, last))))
+
+    def _verify_chunk(self, extent: Extent, chunk: Chunk, data: bytes) -> None:
+        from .._ffi.chunks import read_chunks
+
+        following = chunk.first
+        with archives.decoding(self._catalog, chunk.key):
+            for part in read_chunks(data):
+                if (part.incarnation, part.first_index) != (extent.period.incarnation, following):
+                    break
+                # A repair is stored with the entries before it, but it is not part of their period.
+                following += sum(entry.index != part.repair_index for entry in part.entries())
+        if following != chunk.last + 1:
+            raise self._unlike_its_name(chunk.key)
+
+
+@click.command("verify", short_help="Read an archive, and name every missing or damaged object.")
+@archives.source_argument
+@_progress.option
+@_options.text_output_option
+def verify(source: str, output: str | None) -> None:
+    """Read and check every object in the archive SOURCE, and check that none is missing.
+
+    The exit code is 0 if the archive is intact, and 6 if it is damaged. The archiver may be running. TMPDIR needs room
+    for one base backup.
+    """
+    catalog, extents = archives.open_archive(source)
+    with temporary_directory() as directory:
+        verifier = Verifier(catalog, os.path.join(directory, "base"))
+        for extent in extents:
+            verifier.verify(extent)
+    name, problems = catalog.destination.name, verifier.problems
+    notes = [
+        f"{extent.period.folder} has no base backup, so it cannot be restored; the archiver has not finished one"
+        for extent in extents
+        if not extent.bases
+    ]
+    if _render.wants_json(output):
+        counts = {"objects": verifier.objects, "size": verifier.size}
+        _render.print_json({"whole": not problems, **counts, "problems": problems, "notes": notes})
+    else:
+        intact = f"{name} is intact: {verifier.objects} objects, {_render.size_text(verifier.size)}"
+        for line in (*(problems or [intact]), *notes):
+            _render.paragraph(line)
+    if problems:
+        more = f" (the first of {len(problems)} problems)" * (len(problems) > 1)
+        raise CliError(f"{problems[0]}{more}", ExitCode.CORRUPT)
+    archives.restorable(extents, "")

@@ -1,0 +1,307 @@
+"""The commands `archive restore` and `archive export`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from .._archive.catalog import Catalog, Extent
+from .._archive.layout import Base, Chunk
+from .._errors import CorruptData
+from .._model.store_kind import SQL_STORE
+from .._util.cancel_scope import cancel_all
+from . import _archive_source as archives
+from . import _arguments, _backups, _options, _progress, _render
+from ._exit import CliError, InvalidUsage
+from ._import import parse_peers
+from ._temporary import temporary_directory
+from ._times import Time, utc_text
+
+#: The address of the node that an export restores. It has no peers, so nothing connects to it.
+_TEMPORARY_ADDR: Final = "127.0.0.1:1"
+#: That node accepts no writes, so it needs less than a share of the disk.
+_DISK_RESERVE_BYTES: Final = 16 << 20
+_POLL_INTERVAL_S: Final = 0.1
+
+_target_options = _options.combined(
+    archives.source_and_history,
+    click.option(
+        "--to",
+        "time_us",
+        type=Time(),
+        metavar="TIME",
+        help="Include the writes up to this time, such as '2026-12-29 14:05' (local time), '14:05:30 UTC' or '10m ago'.",
+    ),
+    click.option(
+        "--to-index",
+        "index",
+        type=click.IntRange(min=1, max=2**64 - 1),
+        metavar="INDEX",
+        help="Include the writes up to this log index.",
+    ),
+)
+
+
+@dataclass(frozen=True)
+class Target:
+    """A state that an archive can restore. It is named by a time, or else by an index."""
+
+    catalog: Catalog
+    #: All periods of the archive, and the one that holds the state.
+    extents: Sequence[Extent]
+    extent: Extent
+    time_us: int | None
+    index: int | None
+
+    @classmethod
+    def find(cls, source: str, history: str, time_us: int | None, index: int | None) -> Target:
+        if time_us is not None and index is not None:
+            raise InvalidUsage("--to and --to-index both name the state to restore; pass only one")
+        catalog, extents = archives.open_archive(source)
+        usable = archives.restorable(extents, history)
+        if (point := index if time_us is None else time_us) is None:
+            extent = _latest(usable)
+            _warn_of_later_periods(extents, extent)
+            return cls(catalog, extents, extent, None, extent.last_index)
+        return cls(catalog, extents, _containing(usable, point, by_index=time_us is None), time_us, index)
+
+    def _includes(self, index: int, time_us: int) -> bool:
+        return index <= (self.index or 0) if self.time_us is None else time_us <= self.time_us
+
+    @property
+    def base(self) -> Base:
+        return max(base for base in self.extent.bases if self._includes(base.index, base.time_us))
+
+    def chunks(self) -> Iterator[Chunk]:
+        """Yields the chunks from the base to the target. It looks no further, so later damage does not matter."""
+        if self.base.index == self.index:
+            return
+        for chunk in self.catalog.chain(self.extent.period, self.base.index, self.extent.last_index):
+            yield chunk
+            if not self._includes(chunk.last + 1, chunk.time_us):
+                return
+
+    def restore(
+        self, base: str, into: str, members: Mapping[int, str], node_id: int | None = None, token: str = ""
+    ) -> dict[str, Any]:
+        """Creates a new cluster's directories. `base` is the downloaded base, in a temporary directory."""
+        log = f"{base}.log"
+        self._download_log(log)
+        newest = _newest_numbers(self.catalog, self.extents, f"{base}.newest")
+        report = _backups.rebuilt(
+            base, into, members, node_id, token, log, to_index=self.index, to_time_us=self.time_us, newest=newest
+        )
+        os.unlink(log)
+        return {
+            **report,
+            "history": archives.history_of(self.extent.period),
+            "time": utc_text(report["time_us"]),
+            "to": None if self.time_us is None else utc_text(self.time_us),
+        }
+
+    def _download_log(self, path: str) -> None:
+        from .._ffi.chunks import read_chunks
+
+        reached_us = self.base.time_us
+
+        def progress() -> str:
+            return f"downloading the log: {_render.size_text(_progress.bytes_in(path))}, up to {utc_text(reached_us)}"
+
+        with _progress.polled(progress), archives.writing_temporary_file(), open(path, "wb") as file:
+            for chunk, download in archives.read_ahead(self.catalog, self.chunks()):
+                data, reached_us = download.result(), chunk.time_us
+                with archives.decoding(self.catalog, chunk.key):
+                    file.writelines(part.data for part in read_chunks(data))
+
+
+def _containing(extents: Sequence[Extent], point: int, *, by_index: bool) -> Extent:
+    """Returns the period that can restore a time or an index."""
+    spans = [archives.span_of(extent, by_index) for extent in extents]
+    found = [extent for extent, (first, last) in zip(extents, spans) if first <= point <= last]
+    named = f"index {point}" if by_index else utc_text(point)
+    if len({extent.period.incarnation for extent in found}) > 1:
+        choices = archives.periods_text(found, point, by_index=by_index)
+        raise InvalidUsage(f"several histories include {named}; choose one with --history: {choices}")
+    if found:
+        return found[-1]
+    if all(point < first for first, _ in spans):
+        reason = "is before the oldest base backup"
+    elif all(point > last for _, last in spans):
+        reason = "is after the end of the archive (for the latest state, omit --to and --to-index)"
+    else:
+        reason = "is in a gap of the archive"
+    raise InvalidUsage(f"{named} {reason}; you can restore {archives.periods_text(extents, point, by_index=by_index)}")
+
+
+def _latest(extents: Sequence[Extent]) -> Extent:
+    """Returns the period with the latest state. Clusters that ran at the same time each have one, so that is an error."""
+    by_history = {extent.period.incarnation: extent for extent in sorted(extents, key=lambda one: one.last_index)}
+    latest = max(by_history.values(), key=lambda extent: extent.until_us)
+    began_us = min(one.bases[0].time_us for one in extents if one.period.incarnation == latest.period.incarnation)
+    if len(rivals := [extent for extent in by_history.values() if extent.until_us >= began_us]) > 1:
+        choices = archives.periods_text(rivals, latest.until_us)
+        raise InvalidUsage(f"several clusters were archived at the same time; choose one with --history: {choices}")
+    return latest
+
+
+def _warn_of_later_periods(extents: Sequence[Extent], latest: Extent) -> None:
+    for extent in extents:
+        if not extent.bases and extent.last_index > latest.last_index:
+            _render.paragraph(
+                f"warning: the writes up to index {extent.last_index} cannot be restored, because "
+                f"{extent.period.folder} has no base backup. If the archiver is running, wait until it has uploaded one.",
+                err=True,
+            )
+
+
+def _newest_numbers(catalog: Catalog, extents: Sequence[Extent], scratch: str) -> tuple[int, int]:
+    """Returns the highest index and term in the archive, which the new fencing tokens must exceed.
+
+    They only matter if this machine's clock is behind, so damage after the target does not prevent a restore.
+    """
+    from .._ffi.chunks import read_chunks
+
+    newest, term = max(extents, key=lambda extent: extent.last_index), 0
+    try:
+        if chunk := next(catalog.chunks(newest.period, newest.last_index - 1), None):
+            term = max(part.term for part in read_chunks(catalog.read_chunk(chunk)))
+        elif newest.bases and len(extents) > 1:
+            archives.download_base(catalog, newest.bases[-1], scratch)
+            term = _backups.look(scratch).get("term", 0)
+    except CorruptData as error:
+        _render.paragraph(f"warning: this restore does not need it, but {error.message}", err=True)
+    with suppress(FileNotFoundError):
+        os.unlink(scratch)
+    return newest.last_index, term
+
+
+def _state_text(report: Mapping[str, Any]) -> str:
+    state = "the state" if report["to"] is None else f"the state at {report['to']}"
+    return (
+        f"{state} of history {report['history']}, with everything up to index {report['last_index']}, which was "
+        f"written at {report['time']}"
+    )
+
+
+@click.command("restore", short_help="Create the directories of a new cluster, with the state at any time.")
+@_target_options
+@_backups.restore_options
+def restore(peers: tuple[str, ...], into: str, node_id: int | None, token: str, output: str | None, **at: Any) -> None:
+    """Create the directories of a new cluster from the archive SOURCE, one for each of the --peers. Without --to or
+    --to-index, it has the latest state. A transaction is restored completely, or not at all.
+
+    Install the directories as for `snapshot restore`. At their first start, the nodes replay the writes since the
+    base backup, so start them with the code that made those writes.
+
+    With --id, only that node's directory is created, and the commands for the other machines are printed. TMPDIR needs
+    room for a base backup and the log after it.
+    """
+    members = parse_peers(peers)
+    # The library checks this too, but only after the download.
+    if os.path.lexists(into) and (not os.path.isdir(into) or os.listdir(into)):
+        raise InvalidUsage(f"{into} exists already; name a new directory with --into")
+    target = Target.find(**at)
+    with temporary_directory() as directory:
+        archives.download_base(target.catalog, target.base, base := os.path.join(directory, "base"))
+        report = target.restore(base, into, members, node_id, token)
+    if _render.wants_json(output):
+        _render.print_json(report)
+        return
+    _render.paragraph(f"restored {_state_text(report)}: {', '.join(report['directories'])}")
+    same_state = ["--history", report["history"], "--to-index", str(report["last_index"])]
+    command = ["archive", "restore", target.catalog.destination.name, *same_state]
+    _backups.print_next_steps(command, "access to the same archive", members, node_id, report["token"])
+
+
+@click.command("export", short_help="Write an SQL cluster's database at any time to an SQLite file.")
+@_target_options
+@click.argument("file", type=click.Path(), callback=_arguments.path)
+@_progress.option
+@_options.text_output_option
+def export(file: str, output: str | None, **at: Any) -> None:
+    """Write the database in the archive SOURCE to FILE, a new file that sqlite3 can open. Without --to or --to-index,
+    it has the latest state. The cluster is not contacted.
+
+    This restores a temporary node, which listens on 127.0.0.1 without TLS while it runs. TMPDIR needs room for three
+    copies of the database, and two of the log since the base backup.
+    """
+    from .._bridge.stored_kind import other_kind
+
+    _backups.check_new_database(file)
+    target = Target.find(**at)
+    name = target.catalog.destination.name
+    with temporary_directory() as directory:
+        archives.download_base(target.catalog, target.base, base := os.path.join(directory, "base"))
+        report = target.restore(base, os.path.join(directory, "logs"), {1: _TEMPORARY_ADDR})
+        os.unlink(base)
+        if other_kind(node := Path(report["directories"][0]), SQL_STORE):
+            raise InvalidUsage(f"{name} is not the archive of an SQL cluster; use `raftify_cli archive restore`")
+        (data := Path(directory, "sql")).mkdir()
+        snapshot = asyncio.run(_replay(node, data / "data.db", report))
+        shutil.rmtree(data)
+        with _progress.polled(lambda: f"writing {file}"):
+            _backups.export_database(snapshot, name, file, directory)
+    if _render.wants_json(output):
+        state = {key: report[key] for key in ("history", "to", "last_index", "time", "time_us")}
+        _render.print_json({"path": file, "size": os.path.getsize(file), **state})
+    else:
+        _render.paragraph(f"{file}: {_state_text(report)}")
+
+
+async def _replay(node: Path, database: Path, report: Mapping[str, Any]) -> str:
+    """Runs a restored node until it has applied its log, and returns the path of its snapshot."""
+    from .._ffi.log_inspection import inspect
+    from .._model.config import Config
+    from .._node.raft import Raft
+    from .._sql.store import SqliteStore
+
+    config = Config(
+        log_dir=node.parent,
+        cluster_id=inspect(node, limit=0)["identity"]["cluster_id"] or "default",
+        listen_addr="127.0.0.1:0",
+        snapshot_bytes=0,
+        snapshot_entries=0,
+        disk_reserve=_DISK_RESERVE_BYTES,
+        # No other node could take over from a slow one.
+        hung_write="1h",
+        hung_program="1h",
+    )
+    raft = Raft.build(1, _TEMPORARY_ADDR, SqliteStore(database), config)
+
+    async def run() -> str:
+        async with raft:
+            await raft.wait_for(ready=True, timeout=None)
+            return (await raft.snapshot(timeout=None)).path
+
+    def progress() -> str:
+        left = report["last_index"] - max(raft.status.applied_index, report["snapshot_index"])
+        return f"replaying: {left} entries left" if left > 0 else "replaying: saving the result"
+
+    # The node's warnings would read as if they were about the user's cluster.
+    logger = logging.getLogger("raftify")
+    level = logger.level
+    logger.setLevel(logging.CRITICAL)
+    running = asyncio.ensure_future(run())
+    try:
+        with _progress.polled(progress):
+            while not running.done():
+                # A node waits for an operator if its disk is full.
+                if error := raft.status.error:
+                    raise CliError(
+                        f"the export's temporary node is stuck; if its disk is full, set TMPDIR to a larger one. "
+                        f"It reported: {error}"
+                    )
+                await asyncio.wait([running], timeout=_POLL_INTERVAL_S)
+        return running.result()
+    finally:
+        await cancel_all([running])
+        logger.setLevel(level)
