@@ -1,8 +1,8 @@
-# Three nodes on one machine, without TLS. See docs/operations/containers.md.
+# Three nodes and the archiver on one machine, without TLS. See docs/operations/containers.md.
 name: raftify
 
 x-node: &node
-  image: localhost/raftify:local
+  image: localhost/raftify:${IMAGE_VARIANT:-local}
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 60s
@@ -15,6 +15,7 @@ x-node: &node
     RAFTIFY_SERVE_PEERS: 1=raftify-0:7001,2=raftify-1:7001,3=raftify-2:7001
     RAFTIFY_SERVE_HTTP: 0.0.0.0:8001
     RAFTIFY_SERVE_SQL: ${RAFTIFY_SERVE_SQL:-false}
+    RAFTIFY_SERVE_ON_CONNECT: ${RAFTIFY_SERVE_ON_CONNECT:-}
     RAFTIFY_ENDPOINTS: raftify-0:7001,raftify-1:7001,raftify-2:7001
   healthcheck:
     test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8001/readyz', timeout=5)"]
@@ -24,6 +25,7 @@ x-node: &node
 services:
   raftify-0:
     <<: *node
+    build: {context: .., dockerfile: deploy/Dockerfile, target: "${IMAGE_VARIANT:-node}"} # for all services
     hostname: raftify-0
     volumes: ["data-0:/data"]
     ports: ["127.0.0.1:8001:8001"] # the status page
@@ -35,8 +37,16 @@ services:
     <<: *node
     hostname: raftify-2
     volumes: ["data-2:/data"]
+  archiver:
+    <<: *node
+    command: [archive, run, /data/archive, --keep, 7d, --http, "0.0.0.0:8001"]
+    tmpfs: []
+    volumes: ["archive:/data", /tmp] # a base backup passes through /tmp, so it must not be in memory
+    depends_on:
+      raftify-0: {condition: service_healthy}
 
 volumes:
   data-0:
   data-1:
   data-2:
+  archive:

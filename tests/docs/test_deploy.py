@@ -3,7 +3,6 @@ the rest is checked for its form, and against the other recipes."""
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import re
@@ -13,20 +12,14 @@ import signal
 import sys
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from doc_examples import Workspace, blocks_of, three_in, workspace_in
 from locations import ROOT
-from modules import module_of
-from monitoring import wait_for_status
 from polling import eventually
-from processes import Process, free_ports, run_command
+from processes import Process, run_command
 from skips import need
-
-from raftify_ffi import RaftServiceClient
 
 PAGE = blocks_of("operations", "deploy.md", "web-servers.md", "custom-image.md")
 SAVED = {block.directive.removeprefix("save "): block.text for block in PAGE if block.directive.startswith("save ")}
@@ -44,9 +37,13 @@ def save(workspace: Workspace, *names: str) -> None:
 
 
 def test_every_recipe_is_one_that_these_tests_check() -> None:
-    served = {"serve web.py", "serve wsgi.py", "serve live.py"}  # test_live_page.py runs live.py
-    saved = {"web.py", "wsgi.py", "live.py", "server.py", "kv@.service", "Dockerfile", "pod.py", "kv.yaml"}
-    others = {"replace a pod", "probe with systemd", "probe with Docker"}
+    served = {
+        "serve web.py",
+        "serve wsgi.py",
+        "serve live.py",
+    }  # test_live_page.py runs live.py, and tests/deploy pod.py
+    saved = {"web.py", "wsgi.py", "live.py", "server.py", "kv@.service", "Dockerfile", "pod.py"}
+    others = {"run pod.py", "probe with systemd", "probe with Docker"}
     assert {block.directive for block in PAGE} == served | others | {f"save {name}" for name in saved}
 
 
@@ -200,98 +197,3 @@ def test_the_probes_of_docker_and_systemd_pass_once_the_node_is_ready(workspace:
                 "it is healthy",
                 lambda: run_command(docker, workspace.directory, workspace.environment()).returncode == 0,
             )
-
-
-# ---- Kubernetes
-
-
-@pytest.fixture
-def pods(workspace: Workspace) -> Iterator[ExitStack]:
-    with ExitStack() as running:
-        yield running
-
-
-def start_pod(workspace: Workspace, running: ExitStack, addrs: list[str], number: int, ids: str = "1,2,3") -> Process:
-    """Starts a pod, whose volume is the directory `kv-<number>`."""
-    program = workspace.adapt(SAVED["pod.py"])
-    named = workspace.adapt('f"kv-{number}.kv:7001"')
-    http = workspace.adapt("0.0.0.0:8001")
-    assert named in program and http in program
-    volume = workspace.directory / f"kv-{number}"
-    volume.mkdir(exist_ok=True)
-    (volume / "http").write_text(own := f"127.0.0.1:{free_ports(1)[0]}")
-    path = workspace.directory / f"pod-{number}.py"
-    path.write_text(program.replace(named, f"{addrs}[number]").replace(http, own))
-    environment = {**workspace.environment(), "HOSTNAME": f"kv-{number}", "NODE_IDS": ids}
-    return running.enter_context(Process([sys.executable, str(path)], volume, environment))
-
-
-def wait_until_ready(workspace: Workspace, *numbers: int) -> None:
-    for number in numbers:
-        wait_for_status((workspace.directory / f"kv-{number}" / "http").read_text(), "/readyz", 200)
-
-
-def test_pods_keep_their_data_at_new_addresses_and_after_one_has_lost_its_volume(
-    workspace: Workspace, pods: ExitStack
-) -> None:
-    store = module_of(workspace.directory / "kv.py", (workspace.directory / "kv.py").read_text()).Store
-
-    async def put(addrs: list[str], value: str) -> object:
-        async with RaftServiceClient.connect(*addrs) as client:
-            return await client.within(PATIENCE).call(store.put, "colour", value)
-
-    processes: list[Process] = []
-    for old, new in ((None, "blue"), ("blue", "red")):
-        for process in processes:
-            process.interrupt(signal.SIGTERM)
-        for process in processes:
-            assert process.wait(PATIENCE) == 0
-        addrs = [f"127.0.0.1:{port}" for port in free_ports(3)]
-        processes = [start_pod(workspace, pods, addrs, number) for number in range(3)]
-        wait_until_ready(workspace, 0, 1, 2)
-        assert asyncio.run(put(addrs, new)) == old
-
-    processes[2].kill()
-    shutil.rmtree(workspace.directory / "kv-2")
-    with start_pod(workspace, pods, addrs, 2) as rejected:
-        rejected.wait_for_line("different directory", PATIENCE)
-    (ids,) = re.findall(r'`NODE_IDS: "(.+?)"`', (ROOT / "docs" / "operations" / "custom-image.md").read_text())
-    start_pod(workspace, pods, addrs, 2, ids)
-    (command,) = [block.text.partition(" -- ")[2] for block in PAGE if block.directive == "replace a pod"]
-    command = re.sub(r"kv-(\d)\.kv:7001", lambda found: addrs[int(found[1])], command)
-    replaced = run_command(
-        [*shlex.split(command), "--timeout", str(PATIENCE)], workspace.directory, workspace.environment()
-    )
-    assert replaced.returncode == 0, replaced.stderr
-    wait_until_ready(workspace, 2)
-    # The new member is a voter: it forms a majority with one of the others.
-    processes[0].kill()
-    assert asyncio.run(put(addrs[1:], "green")) == "red"
-
-
-def test_the_parts_of_the_statefulset_fit_together() -> None:
-    yaml = pytest.importorskip("yaml", reason="make setup installs it")
-    settings, service, pods, budget = yaml.safe_load_all(SAVED["kv.yaml"])
-    assert [part["kind"] for part in (service, pods, budget)] == ["Service", "StatefulSet", "PodDisruptionBudget"]
-    template = pods["spec"]["template"]
-    labels = template["metadata"]["labels"]
-    assert labels == service["spec"]["selector"] == pods["spec"]["selector"]["matchLabels"]
-    assert labels == budget["spec"]["selector"]["matchLabels"]
-    assert pods["spec"]["serviceName"] == service["metadata"]["name"]
-    # The program has the names of the pods and their port.
-    ((name, of, port),) = re.findall(r"(\w+)-\{number\}\.(\w+):(\d+)", SAVED["pod.py"])
-    assert (name, of) == (pods["metadata"]["name"], service["metadata"]["name"])
-    assert [{"port": int(port)}] == service["spec"]["ports"]
-    assert len(settings["data"]["NODE_IDS"].split(",")) == pods["spec"]["replicas"]
-    (container,) = template["spec"]["containers"]
-    directory = container["command"][1].removesuffix("pod.py")
-    assert f"\nCOPY *.py {directory}\n" in SAVED["Dockerfile"]
-    assert container["envFrom"] == [{"configMapRef": settings["metadata"]}]
-    assert container["imagePullPolicy"] == "IfNotPresent"
-    (http,) = container["ports"]
-    assert f'http="0.0.0.0:{http["containerPort"]}"' in SAVED["pod.py"]
-    for probe, path in (("readinessProbe", "/readyz"), ("livenessProbe", "/healthz")):
-        assert container[probe]["httpGet"] == {"path": path, "port": http["name"]}
-    (claim,), (mount,) = pods["spec"]["volumeClaimTemplates"], container["volumeMounts"]
-    assert claim["metadata"]["name"] == mount["name"]
-    assert f"\nWORKDIR {mount['mountPath']}\n" in SAVED["Dockerfile"]

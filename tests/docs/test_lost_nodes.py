@@ -24,9 +24,7 @@ from processes import Process
 
 from raftify_ffi import Config, Raft, connect_blocking, kit
 
-COMMANDS = {
-    block.directive: block.text for block in blocks_of("operations", "membership.md", "recovery.md", "custom-image.md")
-}
+COMMANDS = {block.directive: block.text for block in blocks_of("operations", "membership.md", "recovery.md")}
 NEW_ID = 4
 
 every_position = pytest.mark.parametrize("lost", [1, 2, 3])
@@ -143,7 +141,7 @@ def test_a_node_that_lost_its_disk_is_replaced_at_the_same_address(site: Site, l
     site.list_instead(lost, NEW_ID, before[lost])
     site.start_new_node()
     assert site.voters() == before
-    assert f"has replaced node {lost}" in site.run(COMMANDS["replace a pod"], lost)
+    assert f"has replaced node {lost}" in site.run(COMMANDS["while the new process runs"], lost)
     site.check(NEW_ID)
 
 

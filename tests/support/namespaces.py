@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
+import signal
 import subprocess
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -61,24 +63,35 @@ class Network(ExitStack):
         (self.directory / "hosts").write_text("".join(f"{ip} {host}\n" for host, ip in self._names.items()))
 
 
+def kill_children(process: Process) -> None:
+    with suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+
+
 class Container:
     """A host on a `Network`. `mounts` maps paths in its commands and variables to the directories that replace them."""
 
-    def __init__(self, network: Network, name: str, variables: Mapping[str, str], mounts: Mapping[str, Path]) -> None:
+    def __init__(
+        self, network: Network, name: str, variables: Mapping[str, str], mounts: Mapping[str, Path], workdir: str = ""
+    ) -> None:
         self._network, self.mounts = network, mounts
+        self._workdir = self.translate(workdir) or network.directory
         self._holder, self.address = network.add_host(name)
         self._variables = [f"{key}={self.translate(value)}" for key, value in variables.items()]
 
     def translate(self, text: str) -> str:
-        return re.sub(rf"(?<![\w/])({'|'.join(self.mounts)})\b", lambda path: str(self.mounts[path[0]]), text)
+        paths = rf"(?<![\w/])({'|'.join(self.mounts)})\b"
+        return re.sub(paths, lambda path: str(self.mounts[path[0]]), text) if self.mounts else text
 
     def _prefix(self) -> list[str]:
         enter = ["nsenter", f"--target={self._holder.pid}", "--net", "--uts", "--mount"]
-        return [*enter, "env", f"--chdir={self._network.directory}", *self._variables]
+        return [*enter, "env", f"--chdir={self._workdir}", *self._variables]
 
     def start(self, command: Sequence[str]) -> Process:
         process = Process([*self._prefix(), *map(self.translate, command)], self._network.directory)
-        return self._network.enter_context(process)
+        self._network.enter_context(process)
+        self._network.callback(kill_children, process)
+        return process
 
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:
         return run_command([*self._prefix(), *map(self.translate, command)], self._network.directory, timeout=PATIENCE)
@@ -88,9 +101,9 @@ class Container:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    def shell_command(self, volume: str) -> str:
-        """Returns Bash code that runs "$@" in this container, with the path `volume` translated."""
-        return f'{shlex.join(self._prefix())} "${{@//\\{volume}/{self.mounts[volume]}}}"'
+    def shell_command(self) -> str:
+        """Returns shell code that runs "$@" in this container. Paths in it are not translated."""
+        return f'exec {shlex.join(self._prefix())} "$@"'
 
     def remove(self) -> None:
         self._holder.close()

@@ -15,7 +15,7 @@ kind: PodDisruptionBudget
 metadata:
   name: raftify
 spec:
-  maxUnavailable: 1
+  minAvailable: 2 # maxUnavailable would follow `replicas`, even if that fell below the number of voters
   selector:
     matchLabels: {app: raftify}
 ---
@@ -27,6 +27,8 @@ spec:
   serviceName: raftify
   replicas: 3
   podManagementPolicy: Parallel # otherwise the first pod would wait for a majority forever
+  # Kubernetes' own rolling update deletes a pod even while another one is down, so ../apply.sh replaces the pods.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
     matchLabels: {app: raftify}
   template:

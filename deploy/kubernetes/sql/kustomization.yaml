@@ -8,11 +8,19 @@ images:
   - name: localhost/raftify
     newName: localhost/raftify # your registry and repository
     newTag: local
+# To scale, change the count, minAvailable (one less than the count) and RAFTIFY_SERVE_PEERS together.
+replicas:
+  - {name: raftify, count: 3}
+patches:
+  - target: {kind: PodDisruptionBudget}
+    patch: |
+      - {op: replace, path: /spec/minAvailable, value: 2}
 generatorOptions:
   disableNameSuffixHash: true # a new node id or certificate must not restart the healthy pods
 configMapGenerator:
   - name: raftify
     literals:
+      - ARCHIVE=/data/archive # the archiver's volume, or s3://BUCKET/PREFIX
       - RAFTIFY_SERVE_SQL=true
       - RAFTIFY_SERVE_PEERS=1=raftify-0.raftify.raftify-sql.svc:7001,2=raftify-1.raftify.raftify-sql.svc:7001,3=raftify-2.raftify.raftify-sql.svc:7001
       - RAFTIFY_ENDPOINTS=raftify-0.raftify.raftify-sql.svc:7001,raftify-1.raftify.raftify-sql.svc:7001,raftify-2.raftify.raftify-sql.svc:7001
