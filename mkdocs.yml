@@ -38,6 +38,7 @@ nav:
       - guides/sql-functions.md
       - guides/sql-limits.md
   - Connect a framework:
+      - integrations/django-three-machines.md
       - integrations/django-database.md
       - integrations/django.md
       - integrations/celery.md
