@@ -163,9 +163,7 @@ def verify(source: str, output: str | None) -> None:
             verifier.verify(extent)
     name, problems = catalog.destination.name, verifier.problems
     notes = [
-        f"{extent.period.folder} has no base backup, so it cannot be restored; the archiver has not finished one"
-        for extent in extents
-        if not extent.bases
+        f"a period cannot be restored: {archives.no_base_text(extent.period)}" for extent in extents if not extent.bases
     ]
     if _render.wants_json(output):
         counts = {"objects": verifier.objects, "size": verifier.size}

@@ -156,11 +156,8 @@ def _latest(extents: Sequence[Extent]) -> Extent:
 def _warn_of_later_periods(extents: Sequence[Extent], latest: Extent) -> None:
     for extent in extents:
         if not extent.bases and extent.last_index > latest.last_index:
-            _render.paragraph(
-                f"warning: the writes up to index {extent.last_index} cannot be restored, because "
-                f"{extent.period.folder} has no base backup. If the archiver is running, wait until it has uploaded one.",
-                err=True,
-            )
+            reason = archives.no_base_text(extent.period)
+            _render.paragraph(f"warning: later writes cannot be restored: {reason}", err=True)
 
 
 def _newest_numbers(catalog: Catalog, extents: Sequence[Extent], scratch: str) -> tuple[int, int]:

@@ -54,10 +54,15 @@ def restorable(extents: Sequence[Extent], history: str) -> list[Extent]:
         names = ", ".join(dict.fromkeys(history_of(extent.period) for extent in extents))
         raise InvalidUsage(f"--history {history}: the archive has no such history; choose one of {names}")
     if not any(extent.bases for extent in chosen):
-        raise CliError(
-            "nothing can be restored, because no base backup is complete; wait for the archiver to upload one"
-        )
+        raise CliError(f"nothing can be restored: {no_base_text(chosen[-1].period)}")
     return [extent for extent in chosen if extent.bases]
+
+
+def no_base_text(period: Period) -> str:
+    return (
+        f"{period.folder}/base has no base backup. Either it is lost, or the archiver has not finished one; a running "
+        "archiver uploads one for its current period"
+    )
 
 
 def periods_text(extents: Sequence[Extent], near: int, *, by_index: bool = False) -> str:

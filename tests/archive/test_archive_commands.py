@@ -21,6 +21,7 @@ from cli_runner import answer, failure, raftify_cli
 from polling import TIMEOUT, eventually, until
 from processes import Process
 from restored_nodes import archive_cli, restored_node
+from s3_server import S3Server
 
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._archive.archiver import Archiver
@@ -37,7 +38,7 @@ ODD_TABLE = "[bold]odd\x1b[2j"
 
 
 @contextlib.asynccontextmanager
-async def archiving(cluster: Cluster, path: Path) -> AsyncIterator:
+async def archiving(cluster: Cluster, path: Path | str) -> AsyncIterator:
     """Yields a function that waits until the archive covers the present, and returns that time."""
     archiver = Archiver(list(cluster.addrs.values()), open_destination(path), interval=0.02, idle_interval=0.05)
 
@@ -214,6 +215,16 @@ def test_a_history_must_be_chosen_only_where_several_overlap(tmp_path):
     assert [period["history"] for period in answer(run(archive, "list"))] == ["aa", "bb", "cc"]
 
 
+def test_a_period_without_a_base_is_named(tmp_path):
+    archive = listed_archive(tmp_path, ("aa", 10, 20), ("aa", 30, 40))
+    older, newer = sorted(archive.glob("v1/*/*/base"))
+    shutil.rmtree(newer)
+    warning = f"warning: later writes cannot be restored: {newer.relative_to(archive)} has no base backup"
+    assert warning in run(archive, "restore", *PEERS).stderr
+    shutil.rmtree(older)
+    assert f"{newer.relative_to(archive)} has no" in failure(run(archive, "restore", *PEERS), ExitCode.FAILURE)
+
+
 def test_a_path_without_an_archive_is_an_error(tmp_path):
     for command_name in ("list", "verify", "log"):
         assert "holds no archive" in failure(run(tmp_path / "nothing", command_name), ExitCode.USAGE)
@@ -242,6 +253,39 @@ async def test_calls_are_listed_by_name_and_their_replay_under_other_code_is_rep
     assert "not the archive of an SQL cluster" in refusal
     async with restored_node(archive, tmp_path / "new", ChangedNotes()) as (raft, _):
         assert "the code of Notes.put has changed" in await until(lambda: raft.status.error)
+
+
+@pytest.mark.deep
+async def test_an_archive_in_s3_is_verified_and_exported(raft_cluster, tmp_path, monkeypatch):
+    cluster = await raft_cluster(lambda: kit.SqliteStore(tmp_path / "data.db"), nodes=1)
+    db, times = kit.SqliteStore.on(cluster.leader.raft), []
+    await db.execute("CREATE TABLE numbers (n)")
+    with S3Server(tmp_path) as server:
+        for name, value in server.environment.items():
+            monkeypatch.setenv(name, value)
+        async with archiving(cluster, server.url) as archived:
+            for number in range(20):
+                await db.execute("INSERT INTO numbers VALUES (?)", [number])
+                times.append(await archived())
+        assert answer(raftify_cli(tmp_path, "archive", "verify", server.url))["whole"]
+        answer(raftify_cli(tmp_path, "archive", "export", server.url, "new.db", "--to", times[14]))
+    assert rows(tmp_path / "new.db", "SELECT n FROM numbers") == [(number,) for number in range(15)]
+
+
+@pytest.mark.deep
+async def test_an_archive_of_statements_is_listed_and_exported(raft_cluster, tmp_path):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+        cluster = await raft_cluster(lambda: kit.SqliteStore(tmp_path / "data.db"), nodes=1)
+    db, archive = kit.SqliteStore.on(cluster.leader.raft), tmp_path / "archive"
+    await db.execute("CREATE TABLE numbers (n)")
+    async with archiving(cluster, archive) as archived:
+        await db.execute("INSERT INTO numbers VALUES (7)")
+        await db.execute("DELETE FROM numbers")
+        await archived()
+    (delete,) = answer(await archive_cli(archive, "log", "--match", "delete from"))
+    answer(await archive_cli(archive, "export", "new.db", "--to-index", delete["index"] - 1))
+    assert rows(tmp_path / "new.db", "SELECT n FROM numbers") == [(7,)]
 
 
 @pytest.mark.deep
