@@ -302,7 +302,9 @@ fn rewrite(log_dir: &Path, options: &LogOptions, found: Found, known_durable: bo
     let mut pool = Pool::new(log_dir, next_slot, held, limit, options.disk_quota);
     let mut free: Vec<Arc<SegmentFile>> = free.into_iter().map(Arc::new).collect();
     let needed = sealed.len;
-    let safe = free.iter().position(|file| known_durable && file.len() >= needed);
+    // The smallest one is chosen, because the active segment cannot be freed.
+    let fitting = free.iter().enumerate().filter(|(_, file)| known_durable && file.len() >= needed);
+    let safe = fitting.min_by_key(|(_, file)| file.len()).map(|(position, _)| position);
     let file = match safe {
         Some(n) => free.swap_remove(n),
         // This may exceed the quota, which is acceptable because the old segment is freed right afterwards.
