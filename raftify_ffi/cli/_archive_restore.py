@@ -275,9 +275,9 @@ async def _replay(node: Path, database: Path, report: Mapping[str, Any]) -> str:
     raft = Raft.build(1, _TEMPORARY_ADDR, SqliteStore(database), config)
 
     async def run() -> str:
-        async with raft:
-            await raft.wait_for(ready=True, timeout=None)
-            return (await raft.snapshot(timeout=None)).path
+        await raft.run()
+        await raft.wait_for(ready=True, timeout=None)
+        return (await raft.snapshot(timeout=None)).path
 
     def progress() -> str:
         left = report["last_index"] - max(raft.status.applied_index, report["snapshot_index"])
@@ -301,4 +301,5 @@ async def _replay(node: Path, database: Path, report: Mapping[str, Any]) -> str:
         return running.result()
     finally:
         await cancel_all([running])
+        await raft.close()  # not in `run`, because a closed node reports an error too
         logger.setLevel(level)

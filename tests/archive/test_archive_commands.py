@@ -104,6 +104,7 @@ def test_a_dropped_table_is_found_in_the_log_and_exported(archive, tmp_path):
     (scratch := tmp_path / "tmp").mkdir()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("tempfile.tempdir", str(scratch))
+        patch.setattr("raftify_ffi.cli._archive_restore._POLL_INTERVAL_S", 0.0005)  # it sees every state of the node
         report = answer(run(archive, "export", "before.db", "--to-index", drop["index"] - 1))
     assert report["last_index"] == drop["index"] - 1
     assert rows(tmp_path / "before.db", "SELECT * FROM orders") == [("chair",), ("lamp",)]
