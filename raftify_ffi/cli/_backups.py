@@ -181,7 +181,7 @@ def _export(file: str, database: str, output: str | None) -> None:
 def check_new_database(database: str) -> None:
     """SQLite would apply the journal of an earlier database of that name to the new one."""
     for path in (database, f"{database}-wal", f"{database}-journal"):
-        if os.path.lexists(path):
+        if os.path.lexists(path) if path == database else os.path.isfile(path) and os.path.getsize(path):
             raise InvalidUsage(f"{path} exists already; name a new file")
     if not Path(database).parent.is_dir():
         raise InvalidUsage(f"{Path(database).parent}: no such directory; create it, or name another file")
