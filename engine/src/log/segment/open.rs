@@ -302,13 +302,15 @@ fn rewrite(log_dir: &Path, options: &LogOptions, found: Found, known_durable: bo
     let mut pool = Pool::new(log_dir, next_slot, held, limit, options.disk_quota);
     let mut free: Vec<Arc<SegmentFile>> = free.into_iter().map(Arc::new).collect();
     let needed = sealed.len;
-    // The smallest one is chosen, because the active segment cannot be freed.
     let fitting = free.iter().enumerate().filter(|(_, file)| known_durable && file.len() >= needed);
-    let safe = fitting.min_by_key(|(_, file)| file.len()).map(|(position, _)| position);
-    let file = match safe {
-        Some(n) => free.swap_remove(n),
-        // This may exceed the quota, which is acceptable because the old segment is freed right afterwards.
-        None => pool.make(needed.max(old.file.len().min(limit)))?,
+    let smallest = fitting.map(|(n, file)| (file.len(), n)).min();
+    // This may exceed the quota, which is acceptable because the old segment is freed right afterwards.
+    let mut make = || pool.make(needed.max(old.file.len().min(limit)));
+    let file = match smallest {
+        // The active segment cannot be freed, so a spare one for large frames is used only if the disk is full.
+        Some((len, n)) if len / 4 > needed.max(limit) => make().unwrap_or_else(|_| free.swap_remove(n)),
+        Some((_, n)) => free.swap_remove(n),
+        None => make()?,
     };
     file.write_durably_in_parts(&sealed.parts, 0)?;
 
