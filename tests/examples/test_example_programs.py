@@ -167,6 +167,7 @@ async def test_one_owner_at_a_time_has_the_lock_while_the_leader_dies(programs: 
     assert script.wait(PATIENCE) == 0
 
 
+@pytest.mark.deep
 async def test_the_lock_of_an_owner_that_is_killed_passes_on_and_a_lost_lock_ends_the_work(programs: Programs) -> None:
     programs.start("locks.py")
     # `read` ends with the standard input, which outlives the owner and not the test.

@@ -92,6 +92,7 @@ async def test_a_full_cluster_names_its_nodes_and_still_deletes_and_backs_up(
         await files.set("again", os.urandom(VALUE_BYTES))
 
 
+@pytest.mark.deep
 async def test_a_follower_without_room_for_the_snapshot_catches_up_once_data_is_deleted(
     tmp_path: Path, small_disks: Callable[[int], Path]
 ) -> None:

@@ -18,7 +18,7 @@ class Refusing(ClientCaller):
         super().__init__(ClusterUrl(()), session=False)
         self._text = text
 
-    async def ask(self, *_):
+    async def ask(self, *_, **__):
         raise Refused(self._text, code="raftify.wrong_call")
 
     propose = ask

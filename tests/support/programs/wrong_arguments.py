@@ -24,7 +24,7 @@ HANDLES = ("runtime", "queue", "config", "node", "client", "repeat")
 #: These exist only while a function of the state machine runs.
 BORROWED = {"results": "apply", "snapshot_writer": "snapshot", "snapshot_reader": "restore", "digest_writer": "digest"}
 #: Pointers for which NULL has a meaning, wherever they are.
-OPTIONAL = {"seen", "machine", "wake", "destroy", "user_data", "out_len"}
+OPTIONAL = {"cancel", "seen", "machine", "wake", "destroy", "user_data", "out_len"}
 
 
 class Parameter(NamedTuple):
