@@ -24,6 +24,8 @@ from functools import partial
 from cluster import DATA, HERE, START_TIMEOUT, Node, Server, make, syncs_per_second
 from turns import OLDER, OLDER_PYTHON, Row, Side, free_pairs, positive, python_of, table, take_turns
 
+from raftify_ffi import connect_blocking
+
 from . import django_page, memory, round_trips
 
 #: The bytes of a command: a key and the value.
@@ -67,6 +69,10 @@ def start(name: str) -> Side:
     try:
         for i in range(1, NODES[service] + 1):
             nodes.append(Server(folder / service, i, peers, directory / str(i), label=label, python=python))
+        if service not in PROGRAMS:
+            # A read costs more on the leader than on a follower, so the election must not decide which the client gets.
+            with connect_blocking(peers.split(",")[0].removeprefix("1=")) as client:
+                client.transfer_leader(1, timeout=START_TIMEOUT)
         side.client = Node(folder / "client", 0, peers, directory / "client", [service], f"{label}-client", python)
         side.client.hear_word("READY", START_TIMEOUT)
     except BaseException:
