@@ -26,6 +26,7 @@ from .._ffi.logs import NodeLog
 from .._ffi.pointer import Pointer
 from .._model.call_format import name_of_call
 from .._model.store import contiguous_bytes
+from .._util.tracebacks import drop_tracebacks
 from .applier import Applier
 from .replies import text_of
 from .scheduler import TURN_SECONDS
@@ -146,6 +147,7 @@ class Queries:
                 pass  # the application's subclass of `Refused` failed to serialize
         else:
             self._log.debug("a query raised %s", text, exc_info=error)
+        drop_tracebacks(error)
         self._tell(token, 1, text.encode("utf-8", "replace"))
 
     def _tell(self, token: int, failed: int, data: bytes) -> None:

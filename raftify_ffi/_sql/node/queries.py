@@ -29,6 +29,7 @@ from typing import Final, NamedTuple
 
 from ..._errors import Refused
 from ..._util.threads import tell
+from ..._util.tracebacks import drop_tracebacks
 from ..errors import sql_error, stale_snapshot
 from ..format import CANCEL_PREFIX, ID_BYTES, Fetch, RequestHeader, SessionQuery, read_fetch, read_query
 from .backlog import Backlog
@@ -244,7 +245,7 @@ class Queries:
     def _forget(self, abandoned: asyncio.Task[bytes]) -> None:
         self._abandoned.discard(abandoned)
         if not abandoned.cancelled():
-            abandoned.exception()  # nobody is waiting for it
+            drop_tracebacks(abandoned.exception())  # nobody is waiting for it
 
     async def _answer_alone(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:
         known, began = self._known, time.monotonic()

@@ -84,6 +84,7 @@ class Workers:
             stays = not self.is_closed
             self._idle += stays
         tell(future.get_loop(), _resolve, future, *outcome)
+        del job, work, future, outcome  # an exception in the outcome refers to this frame
         return stays
 
 
