@@ -19,6 +19,7 @@ import pytest
 from cluster import STABLE_LEADER, free_addrs, one_node, quick_config
 from doc_examples import blocks
 from locations import ROOT
+from msgspec.structs import replace
 from polling import eventually, until
 from sql_nodes import drop_all
 from sqlite_clusters import stores
@@ -443,7 +444,12 @@ async def test_a_wrong_node_is_named_and_not_used(
     with monkeypatch.context() as patches:
         patches.setattr(local_node, "host_id", lambda: "elsewhere")
         await assert_problem(addr, "runs on another host")
-    (tmp_path / "1.db").rename(tmp_path / "moved.db")
+    # Only the application's view changes, as in another container. A node stops if its own file is moved.
+    (other := tmp_path / "other.db").touch()
+    check = local_node._access_problem
+    monkeypatch.setattr(local_node, "_access_problem", lambda file: check(replace(file, path=bytes(other))))
+    await assert_problem(addr, "mount its directory at the same path")
+    other.unlink()
     await assert_problem(addr, "mount its directory at the same path")
 
 
