@@ -33,6 +33,7 @@ from .._model.status import ShareStatus
 from .._model.store import Applied, placed
 from .._model.store_interface import Apply, Batch, Digests, Quota, Store
 from .._model.store_kind import CLASS_PREFIX
+from .._model.store_requests import ENTRY_POSITION
 from .._util.latch import Latch
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digest.passes import DIGEST_VERSION, ClassDigests
@@ -213,7 +214,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         return self._enter_batch(batch)
 
     def _enter_batch(self, batch: Batch) -> Callable[[bytes], bytes]:
-        positions = batch.positions()
+        positions = ENTRY_POSITION.iter_unpack(batch.table)
         if self.has_begun:
             return self._applier(positions, batch.format)
 
