@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -191,6 +191,14 @@ class Archiver:
     def _new_client(self) -> RaftServiceClient:
         return RaftServiceClient.connect(*self._addrs, tls=self._tls)
 
+    @asynccontextmanager
+    async def _temporary_client(self) -> AsyncIterator[RaftServiceClient]:
+        client = self._new_client()
+        try:
+            yield client
+        finally:
+            await _close(client)
+
     async def _connect(self) -> tuple[RaftServiceClient, OpenPeriod]:
         """Returns the client that reads the log, and the period that continues its cluster's history."""
         if self._reader is None or self._reader[1] != self._addrs:
@@ -206,7 +214,7 @@ class Archiver:
     async def _disconnect(self) -> None:
         if self._reader is not None:
             (client, _), self._reader = self._reader, None
-            await client.close()
+            await _close(client)
 
     def _find_end(self, now: chunks.Chunk) -> Extent:
         """Returns the cluster's newest period in the archive, or an empty one that starts its history."""
@@ -224,7 +232,7 @@ class Archiver:
     async def _keep_members(self) -> None:
         while True:
             with suppress(RaftError):  # reading the log reports it
-                async with self._new_client() as client:
+                async with self._temporary_client() as client:
                     status = await client.status()
                 members = sorted([status.addr, *(peer.addr for peer in status.peers.values())])
                 self._addrs = list(dict.fromkeys([*self._given, *filter(None, members)]))
@@ -244,7 +252,7 @@ class Archiver:
         if target is None or not target.covered_us:
             return
         code, log_bytes, covered_us = target.code, target.log_bytes, target.covered_us
-        async with self._new_client() as client:
+        async with self._temporary_client() as client:
             backup = await Backup.take(client, covered_us)
         with backup.file:
             if backup.incarnation != target.period.incarnation:
@@ -279,6 +287,15 @@ class Archiver:
             raft_log.warning("objects that the latest state needs have disappeared from %s", self._destination.name)
             current.base = None
         await in_thread(partial(expire, catalog, extents, current.period, _now_us(), self._keep * 1e6))
+
+
+async def _close(client: RaftServiceClient) -> None:
+    """Waits for the client even if the task is cancelled, because the event loop may be closed right afterwards."""
+    try:
+        await client.close()
+    except asyncio.CancelledError:
+        await client.close()
+        raise
 
 
 def _now_us() -> int:

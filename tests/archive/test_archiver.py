@@ -287,6 +287,28 @@ async def test_a_restored_cluster_gets_a_history_and_another_one_is_rejected(
     assert catalog.periods() == periods
 
 
+async def test_a_cancelled_archiver_waits_for_a_client_that_is_closing(raft_cluster, destination, monkeypatch):
+    cluster, close = await raft_cluster(KeyValue, nodes=1), RaftServiceClient.close
+    closing, closed, may_close = set(), set(), asyncio.Event()
+
+    async def close_slowly(client):
+        closing.add(client)
+        await may_close.wait()
+        await close(client)
+        closed.add(client)
+
+    with monkeypatch.context() as patches:
+        patches.setattr(RaftServiceClient, "close", close_slowly)
+        running = asyncio.create_task(Archiver(list(cluster.addrs.values()), destination).run())
+        await until(lambda: closing)
+        running.cancel()
+        for _ in range(10):
+            await asyncio.sleep(0)
+        may_close.set()
+        await asyncio.wait([running])
+    assert closed == closing
+
+
 async def test_old_bases_expire_and_a_lost_archive_is_started_again(raft_cluster, destination, catalog):
     cluster = await raft_cluster(KeyValue, nodes=1)
     async with archiving(cluster.addrs.values(), destination, keep=0.2) as archiver:
