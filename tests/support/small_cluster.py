@@ -21,7 +21,7 @@ from polling import eventually
 from processes import Process, run_command
 from steady_clients import SteadyClient, SteadySqlClient
 
-from raftify_ffi import BlockingClient, QuotaExceeded, Refused, Status, connect_blocking
+from raftify_ffi import BlockingClient, QuotaExceeded, RaftError, Refused, Status, connect_blocking
 
 CLI = [sys.executable, "-m", "raftify_ffi.cli"]
 PROGRAMS = Path(__file__).parent / "programs"
@@ -103,12 +103,27 @@ class SmallCluster:
     def run(self, name: str, *functions: Callable[[], object]) -> None:
         """Runs the functions concurrently. Afterwards, the steady client must get a write accepted."""
         began = time.monotonic()
-        with self.nodes.phase(name):
+        with self.nodes.phase(name), self._disks_on_failure():
             tasks = [self.spawn(function) for function in functions]
             self.wait(name, lambda: all(task.done() for task in tasks), 900)
             total = self.steady.total
             self.wait("the steady client to write", lambda: self._worker.done() or self.steady.total > total)
             print(f"{name} took {time.monotonic() - began:.0f} s")
+
+    @contextmanager
+    def _disks_on_failure(self) -> Iterator[None]:
+        """Prints what each volume holds, because the volumes are gone once the test has ended."""
+        try:
+            yield
+        except BaseException:
+            for node_id in self.nodes.addrs:
+                volume = self.nodes.volume(node_id)
+                with suppress(OSError):
+                    files = {file.name: file.stat().st_blocks >> 11 for file in volume.rglob("*") if file.is_file()}
+                    print(f"node {node_id} has {shutil.disk_usage(volume).free >> 20} MiB free; MiB by file: {files}")
+                with suppress(RaftError):
+                    print(self._monitors[node_id].status(timeout=5))
+            raise
 
     def run_program(self, name: str, *arguments: object) -> list[dict[str, Any]]:
         """Returns the JSON lines of a careless client."""
