@@ -48,6 +48,8 @@ _POLL_INTERVAL_S: Final = 0.005
 #: How many seconds nodes that start together get to connect to each other. After that, the election is left to their
 #: own timeouts.
 _CONNECT_WAIT_S: Final = 0.5
+#: How many seconds a new cluster waits for all nodes to join. A test may have set one up so that it cannot.
+_JOIN_WAIT_S: Final = 10.0
 
 
 def quick_config(log_dir: Path | str, **settings: Any) -> Config:
@@ -234,6 +236,17 @@ class Cluster(Generic[S]):
                 return
             await asyncio.sleep(_POLL_INTERVAL_S)
 
+    async def _wait_for_members(self) -> None:
+        """Waits until every node has joined. The first leader is elected before it commits the bootstrap entry, and
+        until a node has that entry, it rejects stale reads and other calls that a member would serve.
+        """
+        index = (await self.wait_for_leader()).status.last_index
+        deadline = time.monotonic() + _JOIN_WAIT_S
+        while any(node.status.commit_index < index for node in self._majority()):
+            if time.monotonic() > deadline:
+                return
+            await asyncio.sleep(_POLL_INTERVAL_S)
+
     async def close(self) -> None:
         """Stops all nodes immediately, whatever their state."""
         try:
@@ -252,6 +265,7 @@ class Cluster(Generic[S]):
         self._relays = Links(self._ports)
         try:
             await self.start()
+            await self._wait_for_members()
         except BaseException:
             await self.close()
             raise

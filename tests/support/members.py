@@ -397,7 +397,9 @@ async def cluster_of(
             stack.push_async_callback(member.close)
         if start:
             await asyncio.gather(*(member.start() for member in members))
-            await cluster.leader()
+            # A node has joined once it has the bootstrap entry, which the first leader appends.
+            index = (await (await cluster.leader()).call("status"))["last_index"]
+            await asyncio.gather(*(member.call("wait_for", applied=index, timeout=PATIENCE) for member in members))
         try:
             yield cluster
         finally:

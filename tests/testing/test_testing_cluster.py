@@ -62,6 +62,12 @@ async def test_states_that_differ_are_told_by_place(raft_cluster: RaftClusters) 
         assert cluster.states_equal()
 
 
+async def test_every_node_of_a_new_cluster_has_joined(raft_cluster: RaftClusters) -> None:
+    cluster = await raft_cluster(Accounts, nodes=5)
+    bootstrap_index = 3  # after the initial snapshot and the leader's first entry
+    assert all(node.status.commit_index >= bootstrap_index for node in cluster.nodes)
+
+
 async def test_after_a_restart_of_all_the_states_can_be_compared_at_once(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(Accounts)
     await cluster.call(Accounts.deposit, "ann", 100)
