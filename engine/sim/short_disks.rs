@@ -150,3 +150,43 @@ fn s38_a_follower_without_room_pauses_and_catches_up() {
         finish(&mut world);
     }
 }
+
+/// Also returns the follower whose snapshots have failed.
+fn cluster_after_failed_snapshots(failures: usize) -> (World, u64, u64) {
+    let (mut world, leader) = cluster(PrepareMode::Never);
+    let follower = world.others(leader)[0];
+    world.profile.snapshot_fails = 1.0;
+    for _ in 0..failures {
+        let asked = world.ask(follower, Op::Other, Request::Snapshot, Some(SECOND)).unwrap();
+        assert_eq!(world.outcome(asked).unwrap_err().code, ErrorCode::SnapshotFailed);
+    }
+    world.profile.snapshot_fails = 0.0;
+    (world, leader, follower)
+}
+
+#[test]
+fn s38_a_follower_keeps_the_room_for_a_snapshot_that_it_will_retry() {
+    let (mut world, leader, follower) = cluster_after_failed_snapshots(5);
+    // Twice the size of the disk, within the backoff.
+    for _ in 0..50 {
+        world.done(leader, 60);
+        // For all that the node knows, its snapshot may be as large as its log.
+        let usage = world.hosts[&follower].disk.usage(world.now).unwrap();
+        assert!(usage.free > usage.log, "{usage:?}");
+    }
+    assert!(world.run_until_so(30 * SECOND, |world| core(world, follower).applied() == core(world, leader).applied()));
+    world.run_for(3 * SECOND);
+    assert_eq!(core(&world, follower).status().error, None);
+    finish(&mut world);
+}
+
+#[test]
+fn s38_a_snapshot_that_has_failed_once_is_retried_before_the_disk_fills() {
+    let (mut world, leader, follower) = cluster_after_failed_snapshots(1);
+    for _ in 0..50 {
+        world.done(leader, 60);
+        world.run_for(100 * MILLI);
+        assert_eq!(core(&world, follower).status().error, None);
+    }
+    finish(&mut world);
+}

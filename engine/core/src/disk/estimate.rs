@@ -14,8 +14,9 @@ pub(crate) struct SnapshotWork {
     pub is_running: bool,
     /// Whether the node takes automatic snapshots. If not, it keeps no room for one.
     pub is_automatic: bool,
-    /// Whether an automatic snapshot could begin now.
+    /// Whether an automatic snapshot could begin, once the backoff after a failed one has ended.
     pub may_begin: bool,
+    pub is_backing_off: bool,
     pub has_failed: bool,
     /// The bytes of log that the next snapshot replaces.
     pub log_bytes: u64,
@@ -178,7 +179,7 @@ impl Estimate {
             true => room(usage.free.saturating_sub(unwritten), 0),
             false => room(usage.free, kept),
         };
-        let now = now.less(unmeasured.room(pipeline.is_durable()));
+        let mut now = now.less(unmeasured.room(pipeline.is_durable()));
 
         // A durable state machine may need to rewrite all of its state, as SQL's VACUUM does.
         let rewrite = if pipeline.is_durable() { snapshot_bytes } else { 0 };
@@ -199,7 +200,13 @@ impl Estimate {
         let is_in_doubt = is_low && excess.is_rough;
         let is_useful =
             fills_room || prevents_rewrite || is_in_doubt || (is_awaited && excess.may_have_shrunk(pipeline));
-        let is_due = work.may_begin && !is_writing && !is_postponed && fits && is_useful;
+        let is_needed = work.may_begin && !is_writing && !is_postponed && fits && is_useful;
+        let is_due = is_needed && !work.is_backing_off;
+        if is_needed && work.is_backing_off {
+            // Only that snapshot can free the log, so no entry may take its space. Any entry may also enlarge it.
+            let spare = room(usage.free.saturating_sub(least_bytes), 0).for_freeing;
+            now.for_freeing = spare.saturating_sub(unmeasured.room(pipeline.is_durable()).for_growth) / 2;
+        }
 
         let replaced = consensus.snapshot().map_or(0, |meta| meta.size).saturating_add(work.log_bytes);
         let free = match is_writing || is_due {

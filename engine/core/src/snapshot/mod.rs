@@ -41,7 +41,9 @@ use stagger::{ByteStagger, SnapshotStagger};
 /// The approximate overhead of a log entry, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
-const RETRY_PAUSE_US: Micros = 10_000_000;
+/// The backoff after a failed snapshot doubles between these bounds.
+const MIN_BACKOFF_US: Micros = 1_000_000;
+const MAX_BACKOFF_US: Micros = 10_000_000;
 
 /// Describes a complete snapshot file: its total size, the size of its session table, and its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +102,8 @@ pub(crate) struct Snapshots {
     put_off: bool,
     taken_at: Micros,
     not_before: Micros,
+    /// The last backoff, or 0 if a snapshot has succeeded since.
+    backoff: Micros,
     /// The error of the most recent snapshot, if it failed.
     last_failure: Option<String>,
     /// The snapshots that are being sent: peer → index.
@@ -190,7 +194,8 @@ impl Snapshots {
 
     /// Delays the next automatic snapshot, because one has failed.
     pub fn note_failure(&mut self, local: &Local, reason: &str) {
-        self.not_before = local.now.saturating_add(RETRY_PAUSE_US);
+        self.backoff = self.backoff.saturating_mul(2).clamp(MIN_BACKOFF_US, MAX_BACKOFF_US);
+        self.not_before = local.now.saturating_add(self.backoff);
         self.last_failure = Some(reason.to_owned());
     }
 
@@ -321,7 +326,7 @@ impl Snapshots {
         making: SnapshotInProgress,
         file: SnapshotFile,
     ) {
-        (self.taken_at, self.last_failure) = (local.now, None);
+        (self.taken_at, self.last_failure, self.backoff) = (local.now, None, 0);
         if making.index <= consensus.snapshot_index() {
             // A snapshot at the same or a later index was received in the meantime.
             self.asked.extend(making.asked);
