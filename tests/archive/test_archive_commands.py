@@ -274,7 +274,7 @@ async def test_an_archive_in_s3_is_verified_and_exported(raft_cluster, tmp_path,
 
 
 @pytest.mark.deep
-async def test_an_archive_of_statements_is_listed_and_exported(raft_cluster, tmp_path):
+async def test_an_archive_is_listed_and_exported_on_both_sides_of_the_switch_to_pages(raft_cluster, tmp_path):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
         cluster = await raft_cluster(lambda: kit.SqliteStore(tmp_path / "data.db"), nodes=1)
@@ -284,7 +284,14 @@ async def test_an_archive_of_statements_is_listed_and_exported(raft_cluster, tmp
         await db.execute("INSERT INTO numbers VALUES (7)")
         await db.execute("DELETE FROM numbers")
         await archived()
-    (delete,) = answer(await archive_cli(archive, "log", "--match", "delete from"))
+        (delete,) = answer(await archive_cli(archive, "log", "--match", "delete from"))
+        await cluster[1].restart()
+        await until(lambda: len(list(archive.glob("v1/*/*/base/*"))) == 2)
+        await kit.SqliteStore.on(cluster[1].raft).execute("INSERT INTO numbers VALUES (8)")
+        await archived()
+    assert len(answer(await archive_cli(archive, "list"))) == 2
+    answer(await archive_cli(archive, "export", "latest.db"))
+    assert rows(tmp_path / "latest.db", "SELECT n FROM numbers") == [(8,)]
     answer(await archive_cli(archive, "export", "new.db", "--to-index", delete["index"] - 1))
     assert rows(tmp_path / "new.db", "SELECT n FROM numbers") == [(7,)]
 
