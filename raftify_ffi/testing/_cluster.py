@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
-from .. import Query
+from .. import Query, Replicated
 from .._client.caller import caller_of
 from .._client.selections import At
 from .._errors import (
@@ -464,6 +464,11 @@ class Cluster(Generic[S]):
         running = [node for node in self.nodes if node.is_running]
         if not running:
             raise InvalidArgument("states_equal(): no node is running")
+        if not isinstance(store := running[0].store, Replicated) and not hasattr(store, "snapshot"):
+            raise InvalidArgument(
+                f"states_equal() cannot read the state of a {type(store).__name__}; let the nodes compare their states "
+                "with: await cluster.leader.raft.verify()"
+            )
         if not all(self._links.are_linked(running[0].id, node.id) for node in running):
             raise InvalidArgument(
                 "states_equal(): the nodes are partitioned; compare them after the partition has ended"

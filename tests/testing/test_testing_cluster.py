@@ -10,7 +10,7 @@ import pytest
 from accounts import Accounts
 from stores import AsyncKeyValue, KeyValue, Rows
 
-from raftify_ffi import Config, InvalidArgument, InvalidConfig, NoLeader, RaftServiceClient, Refused, Role
+from raftify_ffi import Config, InvalidArgument, InvalidConfig, NoLeader, RaftServiceClient, Refused, Role, kit
 from raftify_ffi.testing import Cluster, RaftClusters
 
 
@@ -66,6 +66,12 @@ async def test_every_node_of_a_new_cluster_has_joined(raft_cluster: RaftClusters
     cluster = await raft_cluster(Accounts, nodes=5)
     bootstrap_index = 3  # after the initial snapshot and the leader's first entry
     assert all(node.status.commit_index >= bootstrap_index for node in cluster.nodes)
+
+
+async def test_comparing_sql_states_names_the_alternative(raft_cluster: RaftClusters, tmp_path: Path) -> None:
+    cluster = await raft_cluster(lambda: kit.SqliteStore(tmp_path / "data.db"), nodes=1)
+    with pytest.raises(InvalidArgument, match=r"SqliteStore.*verify\(\)"):
+        await cluster.states_equal()
 
 
 async def test_after_a_restart_of_all_the_states_can_be_compared_at_once(raft_cluster: RaftClusters) -> None:
