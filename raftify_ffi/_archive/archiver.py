@@ -270,7 +270,7 @@ class Archiver:
         raft_log.info("uploaded a base backup with everything up to index %d (%d bytes)", base.index, base.size)
 
     async def _keep_retention(self) -> None:
-        # A destination that forbids deleting must not end the archiver, and a full one needs retention to go on.
+        # A destination that forbids deleting must not end the archiver, and a full one needs retention to keep running.
         while self._current is None or not (self.retries.has_uploaded or self.retries.failures):  # noqa: ASYNC110
             await asyncio.sleep(self._interval)
         while True:

@@ -73,7 +73,7 @@ class Directory:
                     (self._root / folder).rmdir()
 
     def _names(self, folder: str) -> list[str]:
-        """Returns the sorted names in a folder. Those of subfolders end with a slash."""
+        """Returns the sorted names in a folder. The names of subfolders end with a slash."""
         with (
             self._failing_to(f"list {folder or 'the archive'}"),
             suppress(FileNotFoundError),

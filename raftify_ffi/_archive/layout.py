@@ -23,7 +23,7 @@ class Period:
 
     #: The index after which its log began. Retention may have deleted the oldest part since.
     start: int
-    #: What the cluster shares with those that it was restored from, or that are restored from it.
+    #: The part of the incarnation that a restore keeps.
     origin: str
     #: The cluster's incarnation. Periods with the same one form a history.
     incarnation: str

@@ -1,4 +1,4 @@
-//! Tests of the C ABI. Those of forks and signals affect their whole process, so they are separate programs.
+//! Tests of the C ABI. The fork and signal tests affect their whole process, so they are separate programs.
 #![allow(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 

@@ -112,7 +112,7 @@ class LocalNode:
             return None
 
     async def take_barrier(self, limit: float) -> Barrier:
-        """Raises `InvalidConfig` if the file cannot be used until somebody changes the setup."""
+        """Raises `InvalidConfig` if the file cannot be used until the setup is changed."""
         sent, mark = time.monotonic(), LATEST.mark
         if (own := self._status) is None:
             found = await self._caller.status(limit)

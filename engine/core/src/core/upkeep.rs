@@ -71,7 +71,7 @@ impl Core {
         let Core { local, consensus, peers, pipeline, repairs, .. } = self;
         let Some(step) = self.switch.next_step(local, consensus, peers, pipeline, repairs) else { return };
         let origin = self.local.origin(u64::MAX);
-        // A step that is rejected now is tried again at the next tick.
+        // A step that is rejected now is retried at the next tick.
         let proposed = match step {
             Step::Admin(command) => self.propose_admin(command, origin).unwrap_or(Proposed::Later),
             Step::Append(_) if self.prepare.has_open_fragments() => Proposed::Later,

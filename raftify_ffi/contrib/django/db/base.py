@@ -128,7 +128,7 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
         return self.connection.cursor(Cursor)  # type: ignore[no-any-return]
 
     def read_scope(self) -> AbstractContextManager[None]:
-        """Returns a block in which local queries share one barrier, as those of a request do. It covers every alias."""
+        """Returns a block in which local queries share one barrier, as a request's queries do. It covers every alias."""
         return ReadScope()
 
     def refresh(self) -> None:
