@@ -33,7 +33,7 @@ async def test_a_node_that_cannot_restore_its_state_exits_with_the_reason(tmp_pa
         await asyncio.gather(first.snapshot(), second.snapshot())
         # The first start receives the leader's snapshot. The later ones find it on their disk.
         for form in ("serve", "embedded", "run"):
-            command = [sys.executable, str(PROGRAM), form, "26", "3", *addrs]
+            command = [sys.executable, str(PROGRAM), form, "16", "3", *addrs]  # the state has 20 MB
             ended = await asyncio.to_thread(run_command, command, tmp_path)
             assert ended.returncode > 0, ended.stderr
             assert "does not fit in the memory" in " ".join(ended.stderr.split())[-600:], ended.stderr
