@@ -64,10 +64,12 @@ def fork() -> None:
 
 def interrupt() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    all_rows = queries._SlowQuery.all_rows
     when_slow(lambda: os.kill(os.getpid(), signal.SIGINT))
     try:
         db.execute(ENDLESS)
     except KeyboardInterrupt:
+        queries._SlowQuery.all_rows = all_rows  # on a busy machine, the next query is slow too
         read_locally()
 
 
