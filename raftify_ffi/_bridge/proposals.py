@@ -285,7 +285,7 @@ class Outbox:
             self._loop.call_soon(withdrawals.flush)
 
     def _withdraw(self, given_up: set[asyncio.Future[bytes] | Batch]) -> None:
-        tokens = array("Q", [token for token, waiter in list(self._futures.items()) if waiter in given_up])
+        tokens = array("Q", [token for token, waiter in self._futures.copy().items() if waiter in given_up])
         for waiter in given_up:
             if isinstance(waiter, Batch):
                 tokens.extend(range(waiter.first, waiter.end))

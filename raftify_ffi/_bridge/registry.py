@@ -33,7 +33,8 @@ def bridge_of_running_loop() -> Bridge:
 
 def reap_closed_loops() -> None:
     """Closes the nodes and clients that were left open on a closed event loop."""
-    for loop, bridge in list(_bridges.items()):
+    # Unlike `list(items())`, `copy` cannot be interrupted by a garbage collection, which lets other threads run.
+    for loop, bridge in _bridges.copy().items():
         if loop.is_closed():
             bridge.reap()
 

@@ -27,7 +27,7 @@ class AbandonedBatches(dict["asyncio.Task[Any]", Latch[None]]):
     async def wait(self, limit: float | None) -> float | None:
         """Waits for the currently abandoned batches, and returns the remaining seconds of `limit`."""
         own, begun, left = asyncio.current_task(), time.monotonic(), limit
-        for batch, finished in list(self.items()):
+        for batch, finished in self.copy().items():
             if batch is own:
                 break  # the later ones wait for this one
             if not batch.get_loop().is_running():

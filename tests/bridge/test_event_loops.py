@@ -143,6 +143,27 @@ def test_a_loop_that_was_closed_under_its_node_is_found(tmp_path: Path) -> None:
     assert raft.is_finished()
 
 
+def test_another_thread_may_open_a_client_while_closed_loops_are_reaped(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A garbage collection can switch threads in the middle of a builtin call. Its callback stands for that thread."""
+
+    class Loop:
+        def is_closed(self) -> bool:
+            checked.append(self)
+            return False
+
+    def open_client(*_: object) -> None:
+        bridges[Loop()] = None
+
+    checked: list[Loop] = []
+    monkeypatch.setattr(registry, "_bridges", bridges := {Loop(): None for _ in range(10_000)})
+    gc.callbacks.append(open_client)
+    try:
+        registry.reap_closed_loops()
+    finally:
+        gc.callbacks.remove(open_client)
+    assert len(checked) >= 10_000
+
+
 @pytest.mark.loop_complains("Task was destroyed")
 def test_a_loop_that_ends_while_the_last_thing_is_freed_leaves_nobody_waiting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

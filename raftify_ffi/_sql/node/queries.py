@@ -406,7 +406,7 @@ class Queries:
             reader.close()
 
     def end_transactions(self, began_before: float = math.inf) -> None:
-        for id, (reader, _) in list(self._transactions.items()):
+        for id, (reader, _) in self._transactions.copy().items():
             if reader.began < began_before:
                 if reader.began < self._oldest_read and reader.transfer and reader.transfer.header:
                     self._old_cursors.append(reader.transfer.header.cursor)

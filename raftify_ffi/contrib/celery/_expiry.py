@@ -55,7 +55,7 @@ class ExpiringQueue:
         if (now := time.monotonic()) < self.renewed_at + self.expires * _RENEWAL_FRACTION:
             return
         await if_supported(shared.queue(self.name).expire(self._ttl))
-        for key, pattern in list(self.bindings.items()):
+        for key, pattern in self.bindings.copy().items():
             if not await shared.dict(BINDINGS).touch(key, self._ttl):
                 await self.bind(shared, key, pattern)
         self.renewed_at = now

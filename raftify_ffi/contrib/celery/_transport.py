@@ -115,7 +115,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def cancel_postponed(self, matches: Callable[[str], bool]) -> None:
         """Stops retrying the bindings with these keys."""
-        for key, (_, retry) in list(self.postponed.items()):
+        for key, (_, retry) in self.postponed.copy().items():
             if matches(key):
                 self.postponed.pop(key, None)
                 retry.cancel()
