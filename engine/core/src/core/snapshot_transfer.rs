@@ -45,7 +45,10 @@ impl Core {
         }
         // A repair that this node has yet to finish has its own backup.
         let repair_index = repair_index.max(self.local.cluster.repair_index());
-        let needs_saving = has_state && self.local.config.repairs && repair_index <= self.consensus.snapshot_index();
+        // Raft ignores a snapshot at an index that this node has applied, so it replaces nothing.
+        let replaces_state = has_state && index > self.local.core_applied;
+        let needs_saving =
+            replaces_state && self.local.config.repairs && repair_index <= self.consensus.snapshot_index();
         let mut known = cluster.into_iter().chain([&*self.local.cluster]);
         let differs = alarm.is_some() || known.any(|cluster| may_differ(cluster, repair_index, [self.local.id, from]));
         let state_index = self.pipeline.snapshot_index_within(self.local.core_applied);

@@ -95,6 +95,14 @@ fn s33_a_backup_from_before_a_crash_counts_only_for_the_state_that_it_has() {
     }
 }
 
+/// A new leader offers it if its log starts there. No backup would ever become due, so the node would stay behind.
+#[test]
+fn s33_a_snapshot_at_the_applied_index_needs_no_backup() {
+    let mut core = behind();
+    assert_eq!(core.accepts_transfer(2, (9, 0), None, ALARM), Ok(()));
+    assert!(core.accepts_transfer(2, (10, 0), None, ALARM).is_err());
+}
+
 #[test]
 fn s33_a_repair_saves_the_only_backup() {
     let mut core = behind();
