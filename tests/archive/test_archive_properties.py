@@ -288,6 +288,8 @@ async def test_every_restored_state_equals_the_model(raft_cluster, tmp_path, see
             assert report["last_index" if field == "index" else "time_us"] <= target
             assert raft.status.error is None
             assert raft.status.commit_index > report["resume_index"] > tokens[0] and raft.status.term > tokens[1]
+            if isinstance(workload, VersionedClass):  # the target may lie just before the activation
+                await raft.set_version(2)
             await workload.write(raft, Write(state[0] + 1, "restored", "yes"))
             tokens = raft.status.last_index, raft.status.term
             # The source cluster reaches the restored node, and continues without it.
