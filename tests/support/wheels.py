@@ -16,8 +16,9 @@ from raftify_ffi import Config, Raft
 for module in pkgutil.walk_packages(raftify_ffi.__path__, "raftify_ffi."):
     if module.name.startswith("raftify_ffi.contrib."):  # each needs its extra
         continue
-    # The first two run code when they are imported, the third is not a module, and the last two need other packages.
-    if module.name.rpartition(".")[2] not in ("__main__", "_build_ffi", "libraftify_capi", "_sqlalchemy", "_alembic"):
+    # The first two run code when they are imported, the third is not a module, and the rest need other packages.
+    skipped = "__main__", "_build_ffi", "libraftify_capi", "_sqlalchemy", "_alembic", "gevent_support", "s3"
+    if module.name.rpartition(".")[2] not in skipped:
         importlib.import_module(module.name)
 
 class Counter:
