@@ -37,7 +37,11 @@ pub const MISTAKES: [Mistake; 25] = [
     Mistake {
         name: "log_thread_ends_before_the_job",
         file: LOG_WRITER,
-        changes: &[("        drop(handle.wait());", "        drop(handle.take());")],
+        // The job's sender also keeps the thread running.
+        changes: &[
+            ("        drop(handle.wait());", "        drop(handle.take());"),
+            ("self.queue.clone()", "channel::<Option<LogWrite>>().0"),
+        ],
     },
     Mistake {
         name: "handle_released_after_a_failure",
