@@ -35,6 +35,7 @@ from raftify_ffi._sql.format import (
     write_session_query,
 )
 from raftify_ffi._sql.node.pages import database, native
+from raftify_ffi._sql.node.pages import disk as disk_keeper
 from raftify_ffi._sql.node.pages import leader as page_leader
 from raftify_ffi.cli._status import assess
 from raftify_ffi.kit import SqliteStore
@@ -92,10 +93,12 @@ def wal_bytes(disk: Path) -> int:
 
 
 @asynccontextmanager
-async def reporting(disk: Path, **options: Any) -> AsyncIterator[tuple[Alone, list[DiskRoom | None]]]:
+async def reporting(
+    disk: Path, log_dir: str = "", **options: Any
+) -> AsyncIterator[tuple[Alone, list[DiskRoom | None]]]:
     """Opens a store without a node, and collects what it reports about its room."""
     db, rooms = Alone(disk / "data.db", **options), [None]
-    db.methods.host = Host(set_disk_room=rooms.append)
+    db.methods.host = Host(log_dir=log_dir, set_disk_room=rooms.append)
     db.index = await db.methods.open()
     try:
         yield db, rooms
@@ -380,6 +383,22 @@ async def test_requests_keep_the_reserve_and_deletes_may_use_half_of_it(disks: l
         leave_free(disks[0], PLAN.reserve - MIB)
         assert "delete in smaller batches" in str(*await db.run("DELETE FROM t WHERE id % 2"))
         assert await db.run("DELETE FROM t WHERE id % 2 AND id < 1000", "DROP TABLE other") == [[], []]
+
+
+async def test_temporary_files_never_lower_the_reported_room(
+    tmp_path: Path, disks: list[Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A report stays in force for a second, long after such a file is gone."""
+    monkeypatch.setattr(disk_keeper, "_CHECK_INTERVAL_S", 0)
+    async with reporting(disks[0], log_dir=str(tmp_path)) as (db, rooms):
+        await db.run(CREATE)
+        await db.ask("SELECT 1")
+        await until(lambda: rooms[-1])
+        idle, rooms[:] = rooms[-1], []
+        for _ in range(10):
+            with pytest.raises(Refused, match="would fill the node's disk"):
+                await db.ask(f"{NUMBERS.format(-1)} SELECT zeroblob(9000) FROM n ORDER BY -i")
+        assert min(room.for_growth for room in [idle, *rooms]) >= idle.for_growth - MIB
 
 
 async def test_a_write_waits_only_while_the_members_are_freeing_space(tmp_path: Path) -> None:

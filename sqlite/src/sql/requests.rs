@@ -134,7 +134,8 @@ fn on_database(database: &Database, name: &str, request: &mut Decoder<'_>) -> Re
         "disk_usage" => {
             let usage = storage.disk_usage();
             return Ok(encoded(|out| {
-                out.array(6).unsigned(usage.file_bytes).unsigned(usage.wal_bytes).unsigned(usage.temporary_bytes);
+                out.array(7).unsigned(usage.file_bytes).unsigned(usage.wal_bytes);
+                out.unsigned(usage.temporary_bytes).unsigned(usage.available_bytes);
                 out.boolean(usage.is_wal_too_large).boolean(usage.is_wal_pinned).boolean(usage.is_waiting)
             }));
         }

@@ -84,6 +84,8 @@ pub struct DiskUsage {
     pub file_bytes: u64,
     pub wal_bytes: u64,
     pub temporary_bytes: u64,
+    /// The space that is free once the temporary files are gone.
+    pub available_bytes: u64,
     /// Whether the write-ahead log should be truncated.
     pub is_wal_too_large: bool,
     /// Whether a reader that [`Database::empty_wal`] could not end has prevented that.
@@ -197,10 +199,12 @@ impl Database {
     /// Never waits for a batch or a checkpoint.
     pub fn disk_usage(&self) -> DiskUsage {
         let wal = self.0.checkpoints.measure();
+        let (temporary_bytes, available_bytes) = self.disk().temporary_and_available_bytes();
         DiskUsage {
             file_bytes: self.0.checkpoints.file_bytes(),
             wal_bytes: wal.bytes,
-            temporary_bytes: self.disk().temporary_bytes(),
+            temporary_bytes,
+            available_bytes,
             is_wal_too_large: wal.exceeds_limit(),
             is_wal_pinned: wal.pinned_bytes > 0,
             is_waiting: self.disk().is_waiting.load(Relaxed),

@@ -7,8 +7,10 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use super::lock;
 
 /// The most that one kind of work writes between two checks of the free space.
 const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
@@ -35,7 +37,8 @@ pub struct Disk {
     directory: PathBuf,
     reserve_bytes: u64,
     pub(super) database_bytes: AtomicU64,
-    temporary_bytes: AtomicU64,
+    /// Never less than the temporary files take: it grows before they do, and shrinks after them.
+    temporary_bytes: Mutex<u64>,
     /// How many more bytes each purpose may write before the next check.
     credit_bytes: [AtomicU64; 3],
     /// Whether the leader's running write frees space.
@@ -51,7 +54,7 @@ impl Disk {
             directory,
             reserve_bytes,
             database_bytes: AtomicU64::default(),
-            temporary_bytes: AtomicU64::default(),
+            temporary_bytes: Mutex::default(),
             credit_bytes: Default::default(),
             frees_space: AtomicBool::default(),
             may_wait: AtomicBool::default(),
@@ -63,8 +66,14 @@ impl Disk {
         self.reserve_bytes
     }
 
-    pub(super) fn temporary_bytes(&self) -> u64 {
-        self.temporary_bytes.load(Relaxed)
+    fn temporary_bytes(&self) -> u64 {
+        *lock(&self.temporary_bytes)
+    }
+
+    /// Returns the size of the temporary files, and the space that is free without them, at the same moment.
+    pub(super) fn temporary_and_available_bytes(&self) -> (u64, u64) {
+        let temporary = lock(&self.temporary_bytes);
+        (*temporary, self.free_bytes().saturating_add(*temporary))
     }
 
     /// The space is unlimited if the file system does not tell.
@@ -128,19 +137,19 @@ pub(super) fn wait_for_space() -> bool {
 /// A private file without a name, so a crash leaves nothing behind. It grows only while the disk has room.
 pub struct TemporaryFile {
     file: File,
-    disk: Arc<Disk>,
+    /// Declared after the file, so that it counts until the file is closed.
+    size: CountedSize,
     purpose: Purpose,
-    len: AtomicU64,
 }
 
 impl TemporaryFile {
     pub fn create(disk: &Arc<Disk>, purpose: Purpose) -> io::Result<Self> {
         let file = tempfile::tempfile_in(&disk.directory)?;
-        Ok(TemporaryFile { file, disk: disk.clone(), purpose, len: AtomicU64::new(0) })
+        Ok(TemporaryFile { file, size: CountedSize { disk: disk.clone(), bytes: AtomicU64::new(0) }, purpose })
     }
 
     pub fn size_bytes(&self) -> u64 {
-        self.len.load(Relaxed)
+        self.size.bytes.load(Relaxed)
     }
 
     pub fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
@@ -150,14 +159,14 @@ impl TemporaryFile {
     pub fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
         if let Some(growth) = end.checked_sub(self.size_bytes()) {
-            self.disk.require(growth, self.purpose)?;
-            self.count(end);
+            self.size.disk.require(growth, self.purpose)?;
+            self.size.set(end);
         }
         self.file.write_all_at(bytes, offset)
     }
 
     pub fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len).map(|()| self.count(len))
+        self.file.set_len(len).map(|()| self.size.set(len))
     }
 
     /// Frees the space of bytes that are never read again, if the file system can.
@@ -169,14 +178,23 @@ impl TemporaryFile {
         }
         let _ = (offset, len);
     }
+}
 
-    fn count(&self, len: u64) {
-        self.disk.temporary_bytes.fetch_add(len.wrapping_sub(self.len.swap(len, Relaxed)), Relaxed);
+/// One file's part of [`Disk::temporary_bytes`].
+struct CountedSize {
+    disk: Arc<Disk>,
+    bytes: AtomicU64,
+}
+
+impl CountedSize {
+    fn set(&self, bytes: u64) {
+        let mut total = lock(&self.disk.temporary_bytes);
+        *total = total.saturating_add(bytes).saturating_sub(self.bytes.swap(bytes, Relaxed));
     }
 }
 
-impl Drop for TemporaryFile {
+impl Drop for CountedSize {
     fn drop(&mut self) {
-        self.count(0);
+        self.set(0);
     }
 }

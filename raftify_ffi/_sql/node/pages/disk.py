@@ -9,7 +9,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final, TypeVar
 
-from ...._capacity.host import free_disk, is_same_disk
+from ...._capacity.host import is_same_disk
 from ...._errors import Closed, DiskFull
 from ...._model.background import spawn
 from ...._model.prepare import DiskRoom
@@ -113,6 +113,7 @@ class DiskKeeper:
 
     def _report(self) -> DiskUsage:
         usage, room, notice = self._file.database.disk_usage(), None, ""
+        reserve = self._reserve_bytes
         if self._is_stopping:
             return usage
         reason = f"the disk of {escape(str(self._path))} has too little free space; free some, or enlarge the disk"
@@ -126,13 +127,11 @@ class DiskKeeper:
             room = DiskRoom(0, 0, reason)
         elif self._has_own_disk:
             # Temporary files may be gone long before the next report.
-            reserve, temporary = self._reserve_bytes, usage.temporary_bytes
-            room = self._room_above(reserve - temporary, reserve // 2 - temporary, reason)
+            room = _room_above(usage.available_bytes, reserve, reserve // 2, reason)
         elif usage.is_wal_pinned:
             # These are slightly stricter than the engine's limits, so that the node reports this reason.
-            room = self._room_above(
-                self._reserve_bytes * 9 // 8 + usage.file_bytes, self._reserve_bytes * 5 // 8, reason
-            )
+            free = usage.available_bytes - usage.temporary_bytes
+            room = _room_above(free, reserve * 9 // 8 + usage.file_bytes, reserve * 5 // 8, reason)
         self._tell_node(room, notice)
         return usage
 
@@ -147,11 +146,6 @@ class DiskKeeper:
             if notice:
                 self._host.warn(notice)
 
-    def _room_above(self, growth_floor: int, freeing_floor: int, reason: str) -> DiskRoom | None:
-        if (free := free_disk(self._path)) is None:
-            return None
-        return DiskRoom(rounded_room(free - growth_floor), rounded_room(free - freeing_floor), reason)
-
     def stop(self) -> None:
         """Ends all waits for room."""
         if not self._is_stopping:
@@ -165,6 +159,10 @@ class DiskKeeper:
         """Also takes back what it has told the node."""
         self.stop()
         self._tell_node(None, "")
+
+
+def _room_above(free: int, growth_floor: int, freeing_floor: int, reason: str) -> DiskRoom:
+    return DiskRoom(rounded_room(free - growth_floor), rounded_room(free - freeing_floor), reason)
 
 
 def rounded_room(size: int) -> int:

@@ -72,6 +72,8 @@ class DiskUsage(NamedTuple):
     file_bytes: int
     wal_bytes: int
     temporary_bytes: int
+    #: The space that is free once the temporary files are gone.
+    available_bytes: int
     is_wal_too_large: bool
     #: Whether a reader that `empty_wal` could not end keeps it so large.
     is_wal_pinned: bool
