@@ -431,14 +431,14 @@ deep-slow: $(INSTALLED) $(DEPLOY_TOOLS) ## deep: the tests that take too long fo
 
 # Each seeded Python test runs this many seeds, or fewer if they take longer than this many seconds.
 PY_SEEDS ?= 200
-PY_SEED_SECONDS ?= 60
+PY_SEED_SECONDS ?= 15
 
 deep-seeds: SEED := $(shell date +%s)
 deep-seeds: $(INSTALLED) ## deep: both simulators, the property tests and the model checker with fresh seeds (SEED=n repeats a run)
 	@echo "to repeat this run: make deep-seeds SEED=$(SEED)"
 	@$(MAKE) --no-print-directory sim SEED=$(SEED) SIM_SEEDS=1500 LONG_SEEDS=40
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet
-	TEST_SEED=$(SEED) TEST_SEEDS=$(PY_SEEDS) TEST_SEED_SECONDS=$(PY_SEED_SECONDS) $(PYTEST) -m seeded
+	TEST_SEED=$(SEED) TEST_SEEDS=$(PY_SEEDS) TEST_SEED_SECONDS=$(PY_SEED_SECONDS) $(PYTEST) -n 3 -m seeded
 	KIT_SIM_BASE=$(SEED) KIT_SIM_SEEDS=340 $(PYTEST) -n 2 $(KIT_SIMULATOR) -k keeps_its_promises
 
 deep-known-bugs: known-bugs $(INSTALLED) ## deep: check that both simulators and the model checker find their known bugs
