@@ -128,6 +128,9 @@ class Queries:
             self._answered(token, await answer)
         except (Exception, SystemExit) as error:
             self._failed(token, error)
+        except asyncio.CancelledError as error:
+            drop_tracebacks(error)  # this task keeps the error
+            raise
 
     def _answered(self, token: int, answer: object) -> None:
         data = b"" if answer is None else contiguous_bytes(answer)
