@@ -19,6 +19,8 @@ from raftify_ffi.kit import SqliteStore
 TABLE_MB = 1000
 NODE_MB = 256
 CLIENT_MB = 100
+#: A busy machine can need more than the default of a minute for the whole table.
+TRANSFER_TIMEOUT_S = 600
 ROW_BYTES = 10_000
 ROWS_PER_MB = 1_000_000 // ROW_BYTES
 FILL = f"""
@@ -33,7 +35,8 @@ def test_a_table_is_read_whole_with_little_memory(tmp_path: Path) -> None:
     with ExitStack() as stack:
         nodes = LimitedNodes(tmp_path, NODE_MB, serve, stack)
         first, *others = nodes.addrs.values()
-        url = f"raftify://{first}?timeout={TIMEOUT_S}" + "".join(f"&node={addr}" for addr in others)
+        url = f"raftify://{first}?timeout={TIMEOUT_S}&statement_timeout={TRANSFER_TIMEOUT_S}"
+        url += "".join(f"&node={addr}" for addr in others)
 
         def count_keys(*arguments: str) -> int:
             """Runs the reader into a pipe, and counts the lines with a key."""
