@@ -388,7 +388,7 @@ async def test_requests_keep_the_reserve_and_deletes_may_use_half_of_it(disks: l
 async def test_temporary_files_never_lower_the_reported_room(
     tmp_path: Path, disks: list[Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A report stays in force for a second, long after such a file is gone."""
+    """The leader uses each report for a second, so one that is too low rejects writes that would fit."""
     monkeypatch.setattr(disk_keeper, "_CHECK_INTERVAL_S", 0)
     async with reporting(disks[0], log_dir=str(tmp_path)) as (db, rooms):
         await db.run(CREATE)
