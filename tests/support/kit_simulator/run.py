@@ -16,6 +16,7 @@ from unittest.mock import patch
 
 from raftify_ffi._ffi.logs import raft_log
 from raftify_ffi.kit._leases import handles
+from raftify_ffi.kit._queues.job_table import JobTable
 
 from .caches import Caches
 from .channels import Channels
@@ -156,6 +157,10 @@ async def _simulate(world: World, workload_class) -> None:
 
 def _contents(part: object) -> dict[str, object]:
     fields = {name: value for name, value in vars(part).items() if name != "raft"}
+    if isinstance(part, JobTable):
+        # A restore tightens this bound, so replicas may differ in it. Only the leader's verdicts read it.
+        largest = max(map(len, part.payloads.values()), default=0)
+        assert fields.pop("largest_payload") >= largest, "a payload exceeds its bound"
     return {name: _contents(value) if hasattr(value, "__raftify__") else value for name, value in fields.items()}
 
 
