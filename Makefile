@@ -429,16 +429,17 @@ deep-slow: $(INSTALLED) $(DEPLOY_TOOLS) ## deep: the tests that take too long fo
 	! command -v go >/dev/null || $(MAKE) --no-print-directory -C benches/peers hashicorp etcd
 	$(PYTEST) -m 'deep and not statements' $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES) tests/integrations)
 
-# Each seeded Python test runs this many seeds, or fewer if they take longer than this many seconds.
+# Each seeded Python test runs this many seeds, or fewer if they take longer than this many seconds. A worker counts
+# only its own time, so it gets whole files.
 PY_SEEDS ?= 200
-PY_SEED_SECONDS ?= 15
+PY_SEED_SECONDS ?= 30
 
 deep-seeds: SEED := $(shell date +%s)
 deep-seeds: $(INSTALLED) ## deep: both simulators, the property tests and the model checker with fresh seeds (SEED=n repeats a run)
 	@echo "to repeat this run: make deep-seeds SEED=$(SEED)"
 	@$(MAKE) --no-print-directory sim SEED=$(SEED) SIM_SEEDS=1500 LONG_SEEDS=40
 	cargo test $(RUST) --no-fail-fast --lib $(PLAIN) -- --quiet
-	TEST_SEED=$(SEED) TEST_SEEDS=$(PY_SEEDS) TEST_SEED_SECONDS=$(PY_SEED_SECONDS) $(PYTEST) -n 3 -m seeded
+	TEST_SEED=$(SEED) TEST_SEEDS=$(PY_SEEDS) TEST_SEED_SECONDS=$(PY_SEED_SECONDS) $(PYTEST) -n 3 --dist=loadfile -m seeded
 	KIT_SIM_BASE=$(SEED) KIT_SIM_SEEDS=340 $(PYTEST) -n 2 $(KIT_SIMULATOR) -k keeps_its_promises
 
 deep-known-bugs: known-bugs $(INSTALLED) ## deep: check that both simulators and the model checker find their known bugs
