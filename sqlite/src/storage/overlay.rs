@@ -396,10 +396,11 @@ impl Layers {
     }
 
     /// Moves the erased pages into the command. If the disks have no room for them, this skips those that are leaves of
-    /// the freelist, and returns their number. The zeros of any other page are data.
+    /// the freelist, and returns their number. The zeros of any other page are data, which needs room if it is new.
     fn add_erased(&mut self, file: &mut CommittedFile) -> Result<usize> {
         let count = self.erased.len();
-        if count > 0 && self.require_room(self.command.len() + count).is_err() {
+        let is_short = count > 0 && self.require_room(self.command.len() + count).is_err();
+        if is_short {
             let mut page = ZEROS;
             self.read(file, 1, &mut page)?;
             let mut trunk = page::first_trunk(&page);
@@ -415,8 +416,12 @@ impl Layers {
             }
         }
         let skipped = count - self.erased.len();
-        mem::take(&mut self.erased).into_iter().for_each(|number| self.command.write_zeros(number));
-        Ok(skipped)
+        for number in mem::take(&mut self.erased) {
+            if !(is_short && self.is_in_base(file, number, &ZEROS)?) {
+                self.command.write_zeros(number);
+            }
+        }
+        self.check_room(self.command.len() as u64).map(|_| skipped)
     }
 
     fn start_encoding(&mut self, file: &mut CommittedFile, base: Version) -> Result<Encoded> {

@@ -176,6 +176,31 @@ fn on_a_short_disk_freed_pages_keep_their_contents_but_data_that_is_all_zeros_is
 }
 
 #[test]
+fn on_a_short_disk_pages_of_zeros_need_room_only_if_they_have_changed() {
+    for (sql, failure) in [
+        ("BEGIN; SAVEPOINT s; DELETE FROM blanks; ROLLBACK TO s; INSERT INTO zeros VALUES (1); COMMIT", None),
+        ("UPDATE filled SET data = zeroblob(5000)", Some(ErrorKind::DiskFull)),
+    ] {
+        let (_directory, path) = new_path();
+        let node = node_with_secrets(&path);
+        // Each of these values ends in an overflow page, which is all zeros in `blanks`.
+        node.run(
+            "CREATE TABLE blanks AS SELECT zeroblob(5000) AS data FROM t;
+             CREATE TABLE filled AS SELECT noise(1, 5000) AS data FROM t",
+        );
+        node.overlay.begin(&node.writer, NO_LIMIT).unwrap();
+        node.overlay.limit_disk(300_000, true);
+        node.writer.execute_batch(sql).unwrap();
+        assert_eq!(kind(node.overlay.finish_writing()), failure, "{sql}");
+        if failure.is_none() {
+            node.apply(&node.entries(b"", 64 << 10)).unwrap();
+            assert!(contents(&node.reader) == contents(&node.writer));
+            assert_eq!(number(&node.reader, "SELECT count(*) FROM blanks WHERE data = zeroblob(5000)"), 50);
+        }
+    }
+}
+
+#[test]
 #[ignore = "writes several gigabytes"]
 fn a_database_grows_and_shrinks_across_the_lock_page() {
     let ((_first, path), (_second, copy_path)) = (new_path(), new_path());
