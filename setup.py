@@ -28,6 +28,11 @@ def find_protoc() -> None:
 class BuildLibrary(build_rust):
     """The library is not a Python extension, so it keeps its plain name, without an interpreter tag."""
 
+    def run(self) -> None:
+        # `make setup` runs cargo itself, to show its progress.
+        if not (self.inplace and os.environ.get("RAFTIFY_LIBRARY_IS_BUILT")):
+            super().run()
+
     def get_dylib_ext_path(self, ext: RustExtension, target_fname: str) -> str:
         path = Path(super().get_dylib_ext_path(ext, target_fname))
         suffix = {"Darwin": ".dylib", "Windows": ".dll"}.get(
@@ -55,6 +60,7 @@ setup(
             path="capi/Cargo.toml",
             binding=Binding.NoBinding,
             args=["--locked"],
+            debug=False,  # also for `pip install --editable`
             # Debug information is four fifths of the library's size. Symbol names are kept for backtraces.
             strip=Strip.Debug,
         )

@@ -26,6 +26,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import TypeVar
 
+from builds import require_optimised_build
 from cluster import DATA, build, free_ports
 from load import Run
 from store import AsyncStore, Store, Table
@@ -239,4 +240,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    require_optimised_build()
     main()

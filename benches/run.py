@@ -19,6 +19,7 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
+from builds import require_optimised_build
 from cluster import DATA, HERE, Node, build, drivers, syncs_per_second
 from turns import OLDER, OLDER_PYTHON, Cell, Row, Side, positive, table, take_turns
 
@@ -155,6 +156,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    require_optimised_build()
     try:
         sys.exit(main())
     except KeyboardInterrupt:

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from builds import require_optimised_build
 from cluster import DATA, OUT, drivers
 from turns import Side, positive
 
@@ -91,6 +92,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    require_optimised_build()
     OUT.mkdir(exist_ok=True)
     try:
         sys.exit(main())

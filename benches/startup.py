@@ -13,6 +13,7 @@ import statistics
 import subprocess
 import sys
 
+from builds import require_optimised_build
 from cluster import DATA, START_TIMEOUT, free_ports
 from turns import positive
 
@@ -60,4 +61,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    require_optimised_build()
     main()

@@ -999,6 +999,13 @@ uint32_t raftify_abi_version(void);
 const char *raftify_version(void);
 
 /**
+ * Returns 1 if the loaded library is a development build, which is not optimised, and otherwise 0.
+ *
+ * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ */
+uint32_t raftify_is_development_build(void);
+
+/**
  * Returns the name of a status: "ok", "InvalidConfig", "Timeout", ...; "unknown" for a number that
  * this library does not know.
  *

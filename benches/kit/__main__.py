@@ -21,6 +21,7 @@ import subprocess
 import sys
 from functools import partial
 
+from builds import require_optimised_build
 from cluster import DATA, HERE, START_TIMEOUT, Node, Server, make, syncs_per_second
 from turns import OLDER, OLDER_PYTHON, Row, Side, free_pairs, positive, python_of, table, take_turns
 
@@ -182,6 +183,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    require_optimised_build()
     try:
         sys.exit(main())
     except KeyboardInterrupt:

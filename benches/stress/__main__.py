@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable
 from functools import partial
 
+from builds import require_optimised_build
 from cluster import OUT
 from turns import positive
 
@@ -47,4 +48,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    require_optimised_build()
     sys.exit(main())

@@ -32,6 +32,14 @@ pub extern "C" fn raftify_version() -> *const c_char {
     concat!(env!("CARGO_PKG_VERSION"), "\0").as_ptr().cast()
 }
 
+/// Returns 1 if the loaded library is a development build, which is not optimised, and otherwise 0.
+///
+/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+#[no_mangle]
+pub extern "C" fn raftify_is_development_build() -> u32 {
+    cfg!(debug_assertions).into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

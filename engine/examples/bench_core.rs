@@ -183,6 +183,10 @@ impl Cluster {
 }
 
 fn main() {
+    if cfg!(debug_assertions) {
+        eprintln!("bench: this is a development build, which is not optimised; build it with --release");
+        std::process::exit(1);
+    }
     for nodes in [1, 3, 5] {
         for batch in [1, 64, 1024] {
             let rate = Cluster::new(nodes).run(batch);

@@ -104,6 +104,10 @@ fn on_disk(dir: &Path) -> u64 {
 }
 
 fn main() {
+    if cfg!(debug_assertions) {
+        eprintln!("bench: this is a development build, which is not optimised; build it with --release");
+        std::process::exit(1);
+    }
     let mut arguments = std::env::args().skip(1);
     let (mut secs, mut parent) = (3u64, PathBuf::from("."));
     while let Some(name) = arguments.next() {

@@ -304,6 +304,10 @@ async fn futures(node: &Node, completions: &mut Completions, plan: Plan) {
 }
 
 fn main() {
+    if cfg!(debug_assertions) {
+        eprintln!("bench: this is a development build, which is not optimised; build it with --release");
+        std::process::exit(1);
+    }
     let args: Vec<String> = std::env::args().collect();
     let value = |name: &str| args.iter().position(|a| a == name).map(|i| args[i + 1].clone()).expect(name);
     let id: u64 = value("--id").parse().unwrap();

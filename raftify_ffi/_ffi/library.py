@@ -49,7 +49,7 @@ def _load() -> tuple[Any, Any]:
     except ModuleNotFoundError as error:
         raise ImportError(
             "raftify_ffi/_native.py is missing: install the package (pip install .), or in the source tree run: "
-            "python raftify_ffi/_build_ffi.py"
+            "make setup"
         ) from error
     path = library_path()
     try:
@@ -57,7 +57,7 @@ def _load() -> tuple[Any, Any]:
     except OSError as error:
         raise ImportError(
             f"{path}: cannot load the library ({error}); install the package (pip install .), or in the source tree "
-            f"run cargo build -p raftify-capi and set {PATH_VARIABLE} to the built library"
+            "run: make setup"
         ) from error
     check_library(native.ffi, library, path)
     return native.ffi, library
@@ -133,3 +133,8 @@ def version() -> str:
     """Returns the version of the library."""
     text: bytes = ffi.string(lib.raftify_version())
     return text.decode()
+
+
+def is_development_build() -> bool:
+    """Returns whether the library was built without optimisation, as by `make setup`."""
+    return bool(lib.raftify_is_development_build())

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from .._ffi.library import is_development_build
 from . import _cluster, _options, _render, _status
 from ._exit import CliError
 from ._library_format import describe_format, format_of
@@ -29,7 +30,10 @@ def version(context: click.Context, output: str | None) -> None:
         ) from error
     # Unlike other commands this one writes plain text into a pipe too, because it has only one word
     # to say.
-    click.echo(json.dumps({"version": number}) if output == "json" else number)
+    facts, text = {"version": number}, number
+    if is_development_build():
+        facts["build"], text = "development", f"{number} (development build)"
+    click.echo(json.dumps(facts) if output == "json" else text)
 
 
 @version.command("show", short_help="Show the active version, and the versions that each member supports.")

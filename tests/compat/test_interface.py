@@ -22,7 +22,7 @@ CHANGED_SINCE = {"f1f01b3": "tuple raftify_ffi.kit.TimerInfo"}
 
 
 def test_there_is_an_interface_that_is_promised() -> None:
-    assert {"6caa62d", "5ebaf16", "f1f01b3", "57dec56"} <= set(RECORDED)
+    assert {"6caa62d", "5ebaf16", "f1f01b3", "57dec56", "9f031a1"} <= set(RECORDED)
 
 
 @pytest.mark.parametrize("commit", RECORDED)

@@ -35,7 +35,7 @@ def recorded(commit):
     return {name: bytes.fromhex(data) for name, data in map(str.split, lines)}
 
 
-@pytest.mark.parametrize("commit", ["6caa62d", "5ebaf16", "f1f01b3", "57dec56"])
+@pytest.mark.parametrize("commit", ["6caa62d", "5ebaf16", "f1f01b3", "57dec56", "9f031a1"])
 def test_every_public_value_equals_the_one_that_is_built_today(commit):
     for name, data in recorded(commit).items():
         if name != "reminders":
@@ -45,7 +45,7 @@ def test_every_public_value_equals_the_one_that_is_built_today(commit):
             assert [one for one in dir(built) if hasattr(built, one) and not hasattr(loaded, one)] == [], name
 
 
-@pytest.mark.parametrize("commit", ["5ebaf16", "f1f01b3", "57dec56"])
+@pytest.mark.parametrize("commit", ["5ebaf16", "f1f01b3", "57dec56", "9f031a1"])
 def test_a_replicated_object_keeps_its_alarms_and_runs_commands(commit):
     reminders = pickle.loads(recorded(commit)["reminders"])
     reminders.remind("middle", 15)
@@ -54,7 +54,7 @@ def test_a_replicated_object_keeps_its_alarms_and_runs_commands(commit):
     assert reminders.fired == ["early", "middle", "late"]
 
 
-@pytest.mark.parametrize("commit", ["5ebaf16", "f1f01b3", "57dec56"])
+@pytest.mark.parametrize("commit", ["5ebaf16", "f1f01b3", "57dec56", "9f031a1"])
 async def test_a_client_reaches_a_cluster(commit, tmp_path):
     async with one_node(tmp_path, Reminders()) as raft:
         for name in ("BlockingClient", "RaftServiceClient"):

@@ -32,7 +32,7 @@ from raftify_ffi._replicated.requested_format import requested_format
 
 PATIENCE = 90.0
 #: The newest library format of each release that has the kit and SQL.
-LIBRARY_FORMATS = {"5ebaf16": 1, "f1f01b3": 2, "57dec56": 3}
+LIBRARY_FORMATS = {"5ebaf16": 1, "f1f01b3": 2, "57dec56": 3, "9f031a1": 4}
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 
 

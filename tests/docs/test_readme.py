@@ -59,7 +59,8 @@ def test_every_block_is_one_that_these_tests_run(page: Path) -> None:
 def make_targets(document: Path) -> set[str]:
     """Returns the targets of the Makefile beside the document, or of the one at the top."""
     makefile = next(folder / "Makefile" for folder in document.parents if (folder / "Makefile").exists())
-    return set(re.findall(r"^(?:\$\(OUT\)/)?([a-z-]+):", makefile.read_text(), re.MULTILINE))
+    text = "".join(file.read_text() for file in (makefile, *makefile.parent.glob("tools/make/*.mk")))
+    return set(re.findall(r"^(?:\$\(OUT\)/)?([a-z-]+):", text, re.MULTILINE))
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))

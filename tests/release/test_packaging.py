@@ -1,7 +1,7 @@
 """The package as a user installs it: the wheel on every Python of this machine, outside the source
 tree, and `pip install` from the sdist and from a git repository.
 
-The wheel is the one that `make setup` left in `dist/`. Without it these tests are skipped, because
+The wheel is the one that `make wheel` left in `dist/`. Without it these tests are skipped, because
 building one takes minutes.
 """
 
@@ -48,7 +48,7 @@ NEEDED = {
 def wheel() -> Path:
     wheels = sorted((ROOT / "dist").glob("raftify_ffi-*.whl"))
     if not wheels:
-        pytest.skip("there is no wheel in dist/; make setup builds one")
+        pytest.skip("there is no wheel in dist/; make wheel builds one")
     return wheels[-1]
 
 
@@ -167,7 +167,7 @@ def test_the_sdist_holds_all_that_a_build_needs_and_nothing_that_was_built(sdist
 
 
 def build_quickly(place: Path) -> None:
-    """Lets cargo not optimise the package in this directory, which would take minutes. `make setup`
+    """Lets cargo not optimise the package in this directory, which would take minutes. `make wheel`
     has built a release of the same sources, and their dependencies are taken from there."""
     (place / ".cargo").mkdir()
     (place / ".cargo" / "config.toml").write_text(

@@ -20,7 +20,7 @@ def install(prefix: Path, *, static: bool = False, destdir: Path | None = None) 
     it there."""
     need("make", "cc", "pkg-config")
     # The library of the package that is installed in the environment of the tests is used as it is.
-    options = [f"SHARED_LIB={library_path()}", "-o", ".venv/.installed", "-o", ".venv/.tools", "STATIC=no"]
+    options = [f"SHARED_LIB={library_path()}", "-o", str(TARGET / "wheel" / ".built"), "STATIC=no"]
     if static:
         need("cargo", "objcopy")
         # The release profile is used where the library has been built with it already. To optimise

@@ -158,12 +158,13 @@ impl Rig {
         let dir = tempfile::tempdir().unwrap();
         let config = raftify_config_new();
         set(config, "log_dir", dir.path().to_str().unwrap());
-        // Under valgrind everything takes longer, and a write that takes as long as an election
-        // counts as a hung disk. So memcheck can set a longer tick.
+        // Under valgrind everything takes longer, so memcheck sets a longer tick.
         let tick = std::env::var("RAFTIFY_TEST_TICK").unwrap_or_else(|_| "0.01".into());
         for (name, value) in [("tick_interval", tick.as_str()), ("request_timeout", "60"), ("log_level", "off")] {
             set(config, name, value);
         }
+        // By default, a write that takes 20 ticks would count as a hung disk.
+        set(config, "hung_write", "60");
         // The port was free a moment ago, so that it most probably still is.
         let addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         Rig {

@@ -272,8 +272,9 @@ impl Driver {
             stop: None,
         };
         let born = if opened.created { "a new directory" } else { "its directory" };
+        let build = if cfg!(debug_assertions) { " (development build)" } else { "" };
         driver.log(slog::Level::Info, "raft", || {
-            format!("node {} is listening on {} with {born}", driver.options.node_id, driver.addr)
+            format!("node {} is listening on {} with {born}{build}", driver.options.node_id, driver.addr)
         });
         if driver.options.config.accept_older_copy {
             driver.log(slog::Level::Warning, "raft", || {

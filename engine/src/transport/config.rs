@@ -105,10 +105,7 @@ pub(super) const MAX_CONNECTIONS: usize = 1024;
 /// Lower limit on the accepted connections; with fewer, peers would be kept out.
 pub(super) const MIN_CONNECTIONS: usize = 16;
 
-/// Full name of the gRPC service.
-pub const SERVICE: &str = "raftify.v1.Raft";
-
-/// HTTP paths of the service's methods.
+/// HTTP paths of the gRPC service's methods.
 pub(super) const PEER: &str = "/raftify.v1.Raft/Peer";
 pub(super) const SNAPSHOT: &str = "/raftify.v1.Raft/Snapshot";
 pub(super) const CALL: &str = "/raftify.v1.Raft/Call";

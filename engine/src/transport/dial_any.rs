@@ -109,7 +109,6 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::transport::tests::run;
 
     /// Longer than `run` lets a test take, so a test fails if it waits for a silent address.
     const HOUR: Duration = Duration::from_secs(3600);
@@ -151,38 +150,32 @@ mod tests {
         dial_any(addrs, last, HOUR, open).await
     }
 
-    #[test]
-    fn s31_unusable_addresses_hide_neither_a_listener_nor_its_refusal() {
-        run(async {
-            for (unusable, at) in UNUSABLE.into_iter().flat_map(|unusable| [0, 1, 2].map(|at| (unusable, at))) {
-                let (mut host, mut last) = ([unusable; 3], None);
-                host[at] = Accepts;
-                assert_eq!(dial(&host, &mut last).await, Ok(at as u16), "{host:?}");
-                host[at] = REFUSES;
-                let error = dial(&host, &mut last).await.unwrap_err();
-                assert!(error.refused && error.reason.contains("refused"), "{host:?}: {error}");
-            }
-        });
+    #[tokio::test(start_paused = true)]
+    async fn s31_unusable_addresses_hide_neither_a_listener_nor_its_refusal() {
+        for (unusable, at) in UNUSABLE.into_iter().flat_map(|unusable| [0, 1, 2].map(|at| (unusable, at))) {
+            let (mut host, mut last) = ([unusable; 3], None);
+            host[at] = Accepts;
+            assert_eq!(dial(&host, &mut last).await, Ok(at as u16), "{host:?}");
+            host[at] = REFUSES;
+            let error = dial(&host, &mut last).await.unwrap_err();
+            assert!(error.refused && error.reason.contains("refused"), "{host:?}: {error}");
+        }
     }
 
-    #[test]
-    fn s31_the_refusal_of_an_address_that_never_had_the_listener_does_not_count() {
-        run(async {
-            let mut last = None;
-            assert_eq!(dial(&[REFUSES, Accepts], &mut last).await, Ok(1));
-            let error = dial(&[REFUSES, Fails(ErrorKind::HostUnreachable)], &mut last).await.unwrap_err();
-            assert!(!error.refused, "{error}");
-        });
+    #[tokio::test(start_paused = true)]
+    async fn s31_the_refusal_of_an_address_that_never_had_the_listener_does_not_count() {
+        let mut last = None;
+        assert_eq!(dial(&[REFUSES, Accepts], &mut last).await, Ok(1));
+        let error = dial(&[REFUSES, Fails(ErrorKind::HostUnreachable)], &mut last).await.unwrap_err();
+        assert!(!error.refused, "{error}");
     }
 
-    #[test]
-    fn a_listener_that_has_moved_to_another_address_of_the_name_is_found() {
-        run(async {
-            let mut last = None;
-            assert_eq!(dial(&[Accepts, Silent, REFUSES], &mut last).await, Ok(0));
-            // The refusal is new, so the first attempts do not wait long enough.
-            while dial(&[REFUSES, Silent, AcceptsSlowly], &mut last).await != Ok(2) {}
-            assert_eq!(dial(&[Accepts, Accepts, Accepts], &mut last).await, Ok(2));
-        });
+    #[tokio::test(start_paused = true)]
+    async fn a_listener_that_has_moved_to_another_address_of_the_name_is_found() {
+        let mut last = None;
+        assert_eq!(dial(&[Accepts, Silent, REFUSES], &mut last).await, Ok(0));
+        // The refusal is new, so the first attempts do not wait long enough.
+        while dial(&[REFUSES, Silent, AcceptsSlowly], &mut last).await != Ok(2) {}
+        assert_eq!(dial(&[Accepts, Accepts, Accepts], &mut last).await, Ok(2));
     }
 }

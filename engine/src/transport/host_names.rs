@@ -143,7 +143,7 @@ mod tests {
         assert!(names.look_up("no-such-host.invalid", Duration::from_secs(60)).await.is_err());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_look_up_outlives_the_patience_of_who_asked_and_stands_in_while_name_servers_are_silent() {
         let names = HostNames::default();
         let (tell, answer) = watch::channel(None);

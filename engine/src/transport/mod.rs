@@ -76,7 +76,7 @@ use crate::cluster::NodeId;
 use crate::error::Result;
 use crate::sys::locks::lock;
 use crate::wire::{Hello, SnapshotHeader};
-pub use config::{Lane, TransportConfig, SERVICE};
+pub use config::{Lane, TransportConfig};
 pub use incoming::{ChunkRequest, Confirmed, Incoming, Permit};
 pub use rpc::answer_slot::AnswerSlot;
 

@@ -19,14 +19,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::StreamExt as _;
 use tonic::body::Body;
 use tonic::codec::Decoder;
-use tonic::server::NamedService;
 use tonic::{Status, Streaming};
 use tower::Service;
 
 use super::access::{Action, Caller};
-use super::config::{
-    refuse, Lane, TransportConfig, BACKUP, CALL, CALLS, CONTROL_BYTES, LOG, PEER, SERVICE, SMALL, SNAPSHOT,
-};
+use super::config::{refuse, Lane, TransportConfig, BACKUP, CALL, CALLS, CONTROL_BYTES, LOG, PEER, SMALL, SNAPSHOT};
 use super::connection_limiter::SpareSlot;
 use super::envelope::{Open, OVERHEAD};
 use super::guard::Accepted;
@@ -231,10 +228,6 @@ impl RaftService {
     pub fn new(shared: Arc<TransportShared>) -> Self {
         RaftService { shared }
     }
-}
-
-impl NamedService for RaftService {
-    const NAME: &'static str = SERVICE;
 }
 
 impl Service<http::Request<Body>> for RaftService {

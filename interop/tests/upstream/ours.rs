@@ -131,6 +131,7 @@ impl Ours {
     pub fn start(log_dir: &Path, id: u64, addr: &str, peers: &[(u64, &str)]) -> Ours {
         let mut config = Config { log_dir: log_dir.to_path_buf(), ..Config::default() };
         config.tick_interval = Duration::from_millis(20);
+        config.election_tick = 75;
         // Proposals are not repeated here, so the leader must not step down because a disk stands
         // still for a second.
         config.hung_write = Duration::from_secs(10);

@@ -1,0 +1,31 @@
+# The benchmarks, which benches/README.md describes. They run on the optimised wheel.
+
+.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-parts plots
+
+RUN_BENCH = BENCH_PYTHON="$${BENCH_PYTHON:-$(OPTIMISED_BIN)/python}" $(OPTIMISED_BIN)/python
+
+bench: $(OPTIMISED) ## bench: compare proposals per second with other libraries, which it builds, in alternating windows
+	@$(RUN_BENCH) benches/run.py $(BENCH)
+
+bench-stress: $(OPTIMISED) ## bench: measure latency, failover, catch-up, startup and idle cost under stress against their goals (BENCH="--full" for long runs)
+	@cd benches && $(RUN_BENCH) -m stress $(BENCH)
+
+bench-scale: $(OPTIMISED) ## bench: measure speed by node count, command size and commands in flight
+	@$(RUN_BENCH) benches/scale.py $(BENCH)
+
+bench-kit: $(OPTIMISED) ## bench: compare the kit's locks, queues, dicts and rows with etcd and Redis
+	@cd benches && $(RUN_BENCH) -m kit $(BENCH)
+
+bench-startup: $(OPTIMISED) ## bench: measure the CPU time of imports and of short CLI commands
+	@$(RUN_BENCH) benches/startup.py $(BENCH)
+
+bench-parts: $(OPTIMISED) ## bench: benchmark components alone: the core without disk or network, the log engines, and the bridge in C and Python
+	@cargo build --quiet --release --locked --package raftify-engine --example bench_core --example bench_log
+	@mkdir -p benches/out
+	@$(CARGO_TARGET_DIR)/release/examples/bench_core | tee benches/out/core.jsonl
+	@$(CARGO_TARGET_DIR)/release/examples/bench_log --dir benches/out $(BENCH)
+	@$(RUN_BENCH) benches/bridge.py $(BENCH)
+
+plots: $(TOOLS) ## bench: plot the results of bench-scale and bench-stress in docs/reference/plots
+	@$(UV_INSTALL) --python $(VENV) --requirements benches/requirements.txt
+	@$(BIN)/python benches/plots.py $(BENCH)

@@ -1,0 +1,35 @@
+# Generated files, and reports on the code.
+
+.PHONY: lock header blocking lines coverage
+
+UPGRADE ?= --upgrade
+COMPILE = $(BIN)/uv pip compile --system-certs --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock"
+RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits s3 sqlalchemy testing tls toml,--extra $(extra)) pyproject.toml
+
+# The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
+lock: | $(VENV)/.uv-options ## maintain: lock the dependencies of the tests and of the documentation site, with hashes (UPGRADE= keeps the current versions)
+	$(RESOLVE) --group all $(UPGRADE) --universal --generate-hashes --output-file tests/requirements.txt
+	$(RESOLVE) --resolution lowest-direct --no-deps | $(RESOLVE) --group all --constraints - \
+		$(UPGRADE) --generate-hashes --output-file tests/requirements-lowest.txt
+	$(COMPILE) packaging/site/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/site/requirements.txt
+	$(COMPILE) tests/integrations/build-constraints.in $(UPGRADE) --universal --generate-hashes \
+		--output-file tests/integrations/build-constraints.txt
+	$(COMPILE) tests/integrations/applications.in $(UPGRADE) --universal --generate-hashes \
+		--output-file tests/integrations/applications.txt
+	$(COMPILE) tests/integrations/wagtail.in $(UPGRADE) --universal --generate-hashes --output-file tests/integrations/wagtail.txt
+
+header: $(TOOLS) ## maintain: regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
+	RAFTIFY_WRITE_HEADER=1 cargo test $(RUST) --test header
+
+blocking: $(VENV)/.lint-packages ## maintain: regenerate the blocking methods that only forward to an async one (a test fails while they are stale)
+	$(BIN)/python tools/generate_blocking.py
+
+lines: ## maintain: print the product's lines of code by area, without tests, comments and blanks
+	@$(PYTHON) tools/count_lines.py
+
+# The newest Python measures coverage with the least overhead. The tool imports sqlite3, which test_lazy_imports.py would notice.
+coverage: $(ENVS)/newest/.installed ## maintain: run the gate's Python tests, and list the lines of the package that they never ran
+	rm -rf target/coverage
+	$(<D)/bin/coverage run $(<D)/bin/pytest -n 6 tests $(PYTEST_OPTIONS) --ignore=tests/release/test_lazy_imports.py
+	$(<D)/bin/coverage combine --quiet
+	$(<D)/bin/coverage report

@@ -1,0 +1,93 @@
+# The optimised build: the wheel, the environments that have it installed, and the packages for other languages.
+
+.PHONY: wheel symbols py-test py-smoke static install dist
+
+# The wheel is in dist/, and is unpacked beside this file.
+WHEEL := $(CARGO_TARGET_DIR)/wheel/.built
+SHARED_LIB ?= $(dir $(WHEEL))raftify_ffi/$(LIBRARY)
+PYTHON_SOURCES := pyproject.toml setup.py MANIFEST.in _raftify_pytest.py \
+	$(shell find include raftify_ffi -type f -not -name '*.pyc' -not -name $(LIBRARY) -not -name _native.py)
+
+wheel: $(WHEEL) ## package: build the optimised wheel in dist/
+
+# setuptools would package the modules that an earlier build left in build/, even if they have since been moved.
+$(WHEEL): $(RUST_SOURCES) $(PYTHON_SOURCES) | $(TOOLS)
+	@echo "==> Building the optimised wheel (about 8 minutes on two cores, the first time)"
+	@rm -rf dist build $(@D)
+	@$(BIN)/uv build --wheel --python $(VENV) --no-build-isolation --config-setting=--global-option=--quiet
+	@$(BIN)/python -m zipfile --extract dist/raftify_ffi-*.whl $(@D)
+	@touch $@
+
+symbols: $(WHEEL) ## step: check that the library contains none of the code in Cargo.lock that must not ship
+	interop/check_symbols.sh $(SHARED_LIB) $(wildcard $(CARGO_TARGET_DIR)/release/$(LIBRARY))
+
+# ---- environments with the wheel and all locked packages
+#
+#   default  the Python of .venv
+#   newest   the newest supported Python
+#   oldest   the oldest supported Python
+#   lowest   the oldest supported Python, with the lowest dependency versions that pyproject.toml allows
+
+OLDEST_PYTHON := 3.10
+NEWEST_PYTHON := 3.14
+ENVS ?= $(VENV)/envs
+OPTIMISED := $(ENVS)/default/.installed
+OPTIMISED_BIN := $(abspath $(ENVS))/default/bin
+TEST_ENV ?= default
+ifeq ($(filter $(TEST_ENV),default newest oldest lowest),)
+$(error TEST_ENV=$(TEST_ENV) is unknown; choose default, newest, oldest or lowest)
+endif
+
+env_python = $(if $(filter default,$(1)),$(BIN)/python,$$(.ci/python $(if $(filter newest,$(1)),$(NEWEST_PYTHON),$(OLDEST_PYTHON))))
+# $(call create_env,PYTHON,LOCK_FILE) creates an environment in the target's directory.
+create_env = echo "==> Creating $(@D) (about 20 seconds)"; python=$(1); "$$python" -m venv --clear --without-pip $(@D); \
+	$(UV_INSTALL) --python $(@D) --require-hashes --requirements $(2); touch $@
+
+.PRECIOUS: $(ENVS)/%/.packages
+$(ENVS)/%/.packages: $(LOCK) tests/requirements-lowest.txt | $(VENV)/.uv-options
+	@$(call create_env,$(call env_python,$*),tests/requirements$(if $(filter lowest,$*),-lowest).txt)
+
+$(ENVS)/%/.installed: $(ENVS)/%/.packages $(WHEEL)
+	@$(UV_INSTALL) --python $(@D) --no-cache --reinstall --no-deps dist/raftify_ffi-*.whl
+	@$(@D)/bin/python -m compileall -q $(@D)/lib/python*/site-packages/raftify_ffi
+	@$(@D)/bin/raftify_cli version
+	@touch $@
+
+py-test: $(ENVS)/$(TEST_ENV)/.installed ## step: run the gate's Python tests, or PYTEST_ARGS, on the wheel in TEST_ENV (default, newest, oldest, lowest)
+	$(<D)/bin/pytest -n 6 -o testpaths=tests $(PYTEST_OPTIONS)
+
+SMOKE_FILES = $(shell grep -rl --include='test_*.py' mark.smoke tests)
+
+py-smoke: ## step: run the smoke tests on the oldest and the newest Python
+	@for env in oldest newest; do \
+		python=$(OLDEST_PYTHON); [ $$env = oldest ] || python=$(NEWEST_PYTHON); \
+		if [ "$(CI)" != true ] && ! .ci/python $$python >/dev/null; then echo "py-smoke: skipped Python $$python"; continue; fi; \
+		$(MAKE) py-test TEST_ENV=$$env PYTEST_ARGS="-n 4 -m 'smoke and not deep' $(SMOKE_FILES)"; \
+	done
+
+# ---- packages for other languages and machines
+
+PREFIX ?= /usr/local
+# The static library needs the GNU linker. To skip it: make install STATIC=no
+STATIC ?= $(if $(filter Linux,$(shell uname)),yes,no)
+STATIC_LIB ?= $(CARGO_TARGET_DIR)/static/libraftify_capi.a
+PROFILE ?= release
+
+static: $(STATIC_LIB) ## package: build the library for static linking (takes a few minutes)
+
+$(STATIC_LIB): $(RUST_SOURCES) | $(TOOLS)
+	cargo rustc --package raftify-capi --locked --lib $(if $(filter release,$(PROFILE)),--release) --crate-type staticlib -- $(RUSTCFLAGS)
+	@mkdir -p $(@D)
+	packaging/own_symbols.sh $(CARGO_TARGET_DIR)/$(PROFILE)/libraftify_capi.a $@
+
+install: $(WHEEL) $(if $(filter yes,$(STATIC)),$(STATIC_LIB)) ## package: install the libraries, headers and manual for other languages under PREFIX (default /usr/local)
+	packaging/lay_out.sh "$(DESTDIR)$(PREFIX)" $(SHARED_LIB) $(if $(filter yes,$(STATIC)),$(STATIC_LIB))
+	@: 'the system keeps a list of the libraries in its own directories'; \
+	if [ -z "$(DESTDIR)" ] && [ "$$(id -u)" = 0 ] && ldconfig -NXv 2>/dev/null | grep "^$(PREFIX)/lib:" >/dev/null; then ldconfig; fi
+
+# The platforms to build packages for, as Rust target names.
+DIST ?= $(foreach libc,gnu musl,$(shell uname -m)-unknown-linux-$(libc))
+
+dist: $(OPTIMISED) ## package: build wheels, and archives for other languages, in dist/release; they support older systems and musl
+	@$(UV_INSTALL) --python $(OPTIMISED_BIN)/python --require-hashes --requirements packaging/requirements.txt
+	packaging/dist.sh $(OPTIMISED_BIN)/python dist/raftify_ffi-*.whl dist/release $(DIST)
