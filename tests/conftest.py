@@ -1,10 +1,8 @@
-"""Makes the declarations current in a source tree, and keeps tests apart: each test ends, and fails
-if it leaves something behind."""
+"""Shared fixtures, and the isolation of tests: each test ends, and fails if it leaves something behind."""
 
 from __future__ import annotations
 
 import asyncio
-import compileall
 import contextlib
 import faulthandler
 import functools
@@ -13,7 +11,6 @@ import importlib
 import inspect
 import logging
 import os
-import runpy
 import signal
 import subprocess
 import sys
@@ -25,9 +22,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-TESTS = Path(__file__).resolve().parent
-ROOT = TESTS.parent
-sys.path.insert(0, str(TESTS / "support"))
+sys.path.insert(0, str(Path(__file__).resolve().parent / "support"))
 
 # A shell starts its background jobs without Ctrl-C. The programs that tests start would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -35,15 +30,6 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 # A command without an address must fail, instead of contacting whatever runs at the default address.
 os.environ["RAFTIFY_ENDPOINTS"] = "no-address-in-tests"
-
-# In a source tree the package is imported from there. An installed package is imported from where
-# it is installed.
-_headers = [path for path in (ROOT / "include" / "raftify.h", ROOT / "capi" / "raftify_sql.h") if path.exists()]
-_native = ROOT / "raftify_ffi" / "_native.py"
-if any(not _native.exists() or _native.stat().st_mtime < header.stat().st_mtime for header in _headers):
-    runpy.run_path(str(ROOT / "raftify_ffi" / "_build_ffi.py"), run_name="__main__")
-# Tests start many processes. With PYTHONDONTWRITEBYTECODE set, each would compile the source tree again.
-compileall.compile_dir(ROOT / "raftify_ffi", quiet=2)
 
 #: The seconds after which a test that hangs is ended, and the same for the fixtures before it, some
 #: of which compile. No assertion depends on them.
@@ -55,7 +41,7 @@ _stderr = pytest.StashKey[int]()
 @pytest.fixture(params=[pytest.param("lmdb", marks=pytest.mark.deep), "segment"])
 def log_engine(request: pytest.FixtureRequest) -> str:
     """Runs the test once for each log engine that a new directory may have. It is for tests of what
-    reaches the disk. The default engine runs in `make test`, and LMDB in `make test-deep`."""
+    reaches the disk. The default engine runs in the gate, and LMDB in `make test-deep`."""
     return str(request.param)
 
 
@@ -70,7 +56,7 @@ def hangs_after(test: pytest.Item) -> float:
 def pytest_configure(config: pytest.Config) -> None:
     if not config.pluginmanager.has_plugin("raftify"):  # the entry point of an installed package names it
         config.pluginmanager.register(importlib.import_module("_raftify_pytest"), "raftify")
-    for plugin in ("skips", "deadlines", "leader_failures", "process_limit", "seeds", "tiers"):
+    for plugin in ("skips", "deadlines", "leader_failures", "seeds", "tiers"):
         config.pluginmanager.import_plugin(plugin)
     # This is the real stderr, even if pytest captures it later.
     config.stash[_stderr] = os.dup(2)
@@ -171,8 +157,9 @@ def _no_loop_complains(request: pytest.FixtureRequest, caplog: pytest.LogCapture
     logger.addHandler(complaints)
     yield
     # The test's garbage is collected here, so that it is not found in the middle of another test.
-    request.node.funcargs.clear()
-    caplog.get_records("call").clear()
+    if request.node.funcargs is not None:  # after Ctrl-C, pytest has already dropped them
+        request.node.funcargs.clear()
+        caplog.get_records("call").clear()
     gc.collect()
     gc.freeze()  # later tests need not look through what has survived, such as modules and reports
     logger.removeHandler(complaints)
@@ -186,6 +173,16 @@ def _own_import_path() -> Iterator[None]:
     before = list(sys.path)
     yield
     sys.path[:] = before
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _clusters_have_a_stable_leader() -> Iterator[None]:
+    """The public default stays at 0.3 s, because the deadlines in users' tests rely on it."""
+    from cluster import quick_config
+
+    with pytest.MonkeyPatch.context() as patches:
+        patches.setattr("raftify_ffi.testing._cluster.quick_config", quick_config)
+        yield
 
 
 @pytest.fixture(scope="session")

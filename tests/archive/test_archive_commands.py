@@ -10,13 +10,12 @@ import shutil
 import signal
 import sqlite3
 import sys
-import time
-from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from archive_workloads import OldNotes
+from archiving import archiving
 from cli_runner import answer, failure, raftify_cli
 from polling import TIMEOUT, eventually, until
 from processes import Process
@@ -24,36 +23,15 @@ from restored_nodes import archive_cli, restored_node
 from s3_server import S3Server
 
 from raftify_ffi import Replicated, command, kit
-from raftify_ffi._archive.archiver import Archiver
 from raftify_ffi._archive.catalog import open_destination
 from raftify_ffi._archive.layout import Period, key_of
 from raftify_ffi.cli._exit import ExitCode
-from raftify_ffi.cli._times import utc_text
 from raftify_ffi.testing import Cluster
 
 pytestmark = pytest.mark.xdist_group("archive_commands")
 
 PEERS = ("--peers", "1=127.0.0.1:1")
 ODD_TABLE = "[bold]odd\x1b[2j"
-
-
-@contextlib.asynccontextmanager
-async def archiving(cluster: Cluster, path: Path | str) -> AsyncIterator:
-    """Yields a function that waits until the archive covers the present, and returns that time."""
-    archiver = Archiver(list(cluster.addrs.values()), open_destination(path), interval=0.02, idle_interval=0.05)
-
-    async def archived() -> str:
-        now_us = time.time_ns() // 1000
-        await until(lambda: archiver.has_base and archiver.archived_until_us > now_us)
-        return utc_text(now_us)
-
-    task = asyncio.create_task(archiver.run())
-    try:
-        await archived()
-        yield archived
-    finally:
-        archiver.stop()
-        await task
 
 
 @pytest.fixture(scope="module")
@@ -66,7 +44,7 @@ def recorded(tmp_path_factory):
         async with Cluster(lambda: kit.SqliteStore(directory / "data.db"), directory / "logs", 1) as cluster:
             db = kit.SqliteStore.on(cluster.leader.raft)
             await db.executescript(f'CREATE TABLE orders (item); CREATE TABLE "{ODD_TABLE}" (n)')
-            async with archiving(cluster, directory / "archive") as archived:
+            async with archiving(cluster.addrs.values(), directory / "archive") as archived:
                 for name, sql in {
                     "chair": "INSERT INTO orders VALUES ('chair')",
                     "lamp": "INSERT INTO orders VALUES ('lamp')",
@@ -245,7 +223,7 @@ class ChangedNotes(Replicated, name="Notes"):
 
 async def test_calls_are_listed_by_name_and_their_replay_under_other_code_is_reported(raft_cluster, tmp_path):
     cluster, archive = await raft_cluster(OldNotes, nodes=1), tmp_path / "archive"
-    async with archiving(cluster, archive) as archived:
+    async with archiving(cluster.addrs.values(), archive) as archived:
         await cluster.call(OldNotes.put, 1, "key", "text")
         await archived()
     (write,) = answer(await archive_cli(archive, "log", "--match", "put"))
@@ -264,7 +242,7 @@ async def test_an_archive_in_s3_is_verified_and_exported(raft_cluster, tmp_path,
     with S3Server(tmp_path) as server:
         for name, value in server.environment.items():
             monkeypatch.setenv(name, value)
-        async with archiving(cluster, server.url) as archived:
+        async with archiving(cluster.addrs.values(), server.url) as archived:
             for number in range(20):
                 await db.execute("INSERT INTO numbers VALUES (?)", [number])
                 times.append(await archived())
@@ -280,7 +258,7 @@ async def test_an_archive_is_listed_and_exported_on_both_sides_of_the_switch_to_
         cluster = await raft_cluster(lambda: kit.SqliteStore(tmp_path / "data.db"), nodes=1)
     db, archive = kit.SqliteStore.on(cluster.leader.raft), tmp_path / "archive"
     await db.execute("CREATE TABLE numbers (n)")
-    async with archiving(cluster, archive) as archived:
+    async with archiving(cluster.addrs.values(), archive) as archived:
         await db.execute("INSERT INTO numbers VALUES (7)")
         await db.execute("DELETE FROM numbers")
         await archived()
@@ -301,7 +279,7 @@ async def test_an_archive_is_listed_and_exported_on_both_sides_of_the_switch_to_
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_an_interrupted_export_leaves_nothing_behind(raft_cluster, tmp_path, number, stage):
     cluster = await raft_cluster(lambda: kit.SqliteStore(tmp_path / "data.db"), nodes=1)
-    async with archiving(cluster, tmp_path / "archive") as archived:
+    async with archiving(cluster.addrs.values(), tmp_path / "archive") as archived:
         await kit.SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE big AS SELECT randomblob(30000000)")
         await archived()
     (scratch := tmp_path / "scratch").mkdir()

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import pytest
 from archive_workloads import Kit, Notes, Sql, VersionedClass, Workload, Write, draw_write
 from cli_runner import answer, failure
+from cluster import quick_config
 from polling import TIMEOUT, until
 from processes import Process
 from restored_nodes import archive_cli, restored_node
@@ -23,7 +24,7 @@ from raftify_ffi import Closed, LeadershipLost, Raft, RaftError, RaftTimeout
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.cli._times import Time, utc_text
-from raftify_ffi.testing import Cluster, free_ports, quick_config
+from raftify_ffi.testing import Cluster, free_ports
 
 pytestmark = pytest.mark.deep
 

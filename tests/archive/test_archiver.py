@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from cli_runner import failure, raftify_cli
-from cluster import STABLE_LEADER, free_addrs, quick_config
+from cluster import SLOW_ELECTIONS, free_addrs, quick_config
 from polling import until
 from processes import Process
 from s3_server import S3Server
@@ -349,7 +349,7 @@ async def test_the_command_rejects_wrong_settings(raft_cluster, tmp_path, words,
 async def test_the_archiver_learns_the_members_and_a_cut_off_one_vouches_for_no_time(
     raft_cluster, destination, catalog
 ):
-    cluster = await raft_cluster(KeyValue, nodes=3, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(KeyValue, nodes=3, raft_config=SLOW_ELECTIONS)
     follower = cluster.followers[0]
     async with archiving([follower.status.addr], destination, idle_interval=0.05) as archiver:
         await archived(archiver, cluster.leader.raft)

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER, free_addrs, one_node, quick_config, wait_for_repair
+from cluster import free_addrs, one_node, quick_config, wait_for_repair
 from polling import until
 from stores import Journal
 
@@ -54,7 +54,7 @@ def restored(root: Path, chunks: list[Chunk], store: Any, **target: Any) -> Raft
 
 
 async def test_a_follower_sends_each_entry_once_in_bounded_chunks(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(Journal, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(Journal)
     async with RaftServiceClient(cluster.addrs[cluster.followers[0].id]) as client:
         start = await read_log(client, 0)
         sent = [bytes([number]) * 900_000 for number in range(7)]

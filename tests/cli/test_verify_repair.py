@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from cli_runner import failure, raftify_cli
-from cluster import STABLE_LEADER, nodes_in_one_loop, wait_for_repair
+from cluster import nodes_in_one_loop, wait_for_repair
 from polling import eventually, until
 from sqlite_clusters import rows_of, stores
 
@@ -125,7 +125,7 @@ async def test_a_database_diverges_and_is_repaired(tmp_path: Path) -> None:
 async def test_databases_that_a_diverged_leader_replaces_are_saved_and_reported_until_acknowledged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with Cluster(stores(tmp_path), tmp_path, trailing_entries=0, raft_config=STABLE_LEADER) as cluster:
+    async with Cluster(stores(tmp_path), tmp_path, trailing_entries=0) as cluster:
         leader, followers = cluster.leader, cluster.followers
         addr, db = cluster.addrs[leader.id], SqliteStore.on(leader.raft)
         await db.execute("CREATE TABLE stock (item TEXT)")

@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from cluster import free_addrs
+from cluster import free_addrs, quick_config
 
 from raftify_ffi import Raft, RaftServiceClient
-from raftify_ffi.testing import quick_config
 
 
 class Counter:

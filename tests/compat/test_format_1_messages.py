@@ -1,12 +1,12 @@
 """Messages that a command can store or return keep the wording of release 5ebaf16 in library format 1."""
 
 import json
-from pathlib import Path
 
 from caught_errors import Catcher
+from locations import DATA
 from machines import Replica
 
-RECORDED = json.loads((Path(__file__).parents[1] / "data" / "caught_errors.json").read_text(encoding="utf-8"))
+RECORDED = json.loads((DATA / "caught_errors.json").read_text(encoding="utf-8"))
 
 
 def test_format_1_has_the_recorded_messages() -> None:

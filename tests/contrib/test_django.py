@@ -10,7 +10,6 @@ import sys
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
-from pathlib import Path
 
 import pytest
 from django.conf import settings
@@ -21,6 +20,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left, recorded_calls
+from locations import PROGRAMS
 from polling import eventually
 from processes import Process, free_ports, run_command
 
@@ -30,7 +30,6 @@ from raftify_ffi.contrib.django._patterns import Pattern
 from raftify_ffi.contrib.django.sessions import SessionStore
 
 pytestmark = [pytest.mark.xdist_group("django"), pytest.mark.hangs_after(600)]
-PROGRAMS = Path(__file__).resolve().parents[1] / "support" / "programs"
 VIEWS = ("sync", "async", "blocking")
 
 

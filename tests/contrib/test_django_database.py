@@ -6,7 +6,6 @@ import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
-from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
@@ -14,6 +13,7 @@ from celery_cluster import kill_group
 from django.core.management import CommandError
 from django_databases import ENGINE, wrapper
 from kit_nodes import PATIENCE_S, kit_nodes
+from locations import PROGRAMS
 from polling import eventually
 from processes import Process, free_ports, run_command
 from sql_nodes import drop_all, node
@@ -22,7 +22,6 @@ from raftify_ffi import dbapi, kit
 from raftify_ffi.contrib.django.db import _checks, _migration_lock
 
 pytestmark = [pytest.mark.xdist_group("django_database"), pytest.mark.hangs_after(600)]
-PROGRAMS = Path(__file__).resolve().parents[1] / "support" / "programs"
 WITH_FUNCTIONS = ("--on-connect", f"{ENGINE}:add_functions")
 MANAGE = [sys.executable, "-m", "django"]
 CASES = [f"django_notes.cases.{name}" for name in ("Queries", "Mirror", "Undeclared", "Caches")]

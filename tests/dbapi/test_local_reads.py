@@ -16,7 +16,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from cluster import STABLE_LEADER, free_addrs, one_node, quick_config
+from cluster import SLOW_ELECTIONS, free_addrs, one_node, quick_config
 from doc_examples import blocks
 from locations import ROOT
 from msgspec.structs import replace
@@ -187,7 +187,7 @@ def test_heartbeats_do_not_count_as_calls(db: dbapi.Connection, kit_url: str, mo
 
 
 async def test_a_follower_shows_each_acknowledged_write(raft_cluster: RaftClusters, tmp_path: Path) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(stores(tmp_path))
     writer = SqliteStore.on(cluster.leader.raft)
     await writer.execute("CREATE TABLE t (v)", timeout=60)
     async with connected(cluster.addrs[cluster.leader.id], cluster.addrs[cluster.followers[0].id]) as db:
@@ -362,7 +362,7 @@ async def test_queries_come_back_after_a_replaced_file_and_after_an_outage(
 ) -> None:
     monkeypatch.setattr(local_node, "_PROBE_INTERVAL_S", 0.0)
     caplog.set_level(logging.INFO, "raftify")
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(stores(tmp_path))
     writer, local = SqliteStore.on(cluster.leader.raft), cluster.followers[0]
     await writer.executescript("CREATE TABLE t (v); INSERT INTO t VALUES (1)", timeout=60)
     async with connected(cluster.addrs[cluster.leader.id], cluster.addrs[local.id]) as db:
@@ -383,7 +383,7 @@ async def test_queries_come_back_after_a_replaced_file_and_after_an_outage(
 
 @pytest.mark.deep
 async def test_a_node_that_is_cut_off_stops_being_used(raft_cluster: RaftClusters, tmp_path: Path) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(stores(tmp_path), raft_config=SLOW_ELECTIONS)
     writer, local = SqliteStore.on(cluster.leader.raft), cluster.followers[0]
     await writer.execute("CREATE TABLE t (v)", timeout=60)
     async with connected(cluster.addrs[cluster.leader.id], cluster.addrs[local.id]) as db:
@@ -400,7 +400,7 @@ async def test_a_node_that_is_cut_off_stops_being_used(raft_cluster: RaftCluster
 async def test_a_damaged_file_is_not_used_until_its_node_has_rebuilt_it(
     raft_cluster: RaftClusters, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(stores(tmp_path))
     local = cluster.followers[0]
     await SqliteStore.on(cluster.leader.raft).executescript("CREATE TABLE t (v); INSERT INTO t VALUES (1)")
     await cluster.settle()

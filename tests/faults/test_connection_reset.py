@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from cluster import STABLE_LEADER
+from cluster import SLOW_ELECTIONS
 
 from raftify_ffi import kit
 from raftify_ffi.testing import RaftClusters
@@ -17,7 +17,7 @@ TIMEOUT_S = 25.0
 @pytest.mark.parametrize("reset", ["leader", "follower"])
 @pytest.mark.smoke
 async def test_a_forwarded_command_is_applied_once_after_a_reset(raft_cluster: RaftClusters, reset: str) -> None:
-    cluster = await raft_cluster(kit.SharedState, nodes=3, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(kit.SharedState, nodes=3, raft_config=SLOW_ELECTIONS)
     leader, follower = cluster.leader, cluster.followers[0]
     visits = kit.on(follower.raft).within(TIMEOUT_S).counter("visits")
     assert await visits.add(1) == 1

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER
 from locations import PROGRAMS
 from polling import until
 from processes import Process, run_command
@@ -47,9 +46,7 @@ class Site:
 async def site(raft_cluster: RaftClusters) -> AsyncIterator[Site]:
     with tempfile.TemporaryDirectory() as name:  # other users may not enter the parents of `tmp_path`
         directory = Path(name)
-        cluster = await raft_cluster(
-            lambda node_id: SqliteStore(directory / f"{node_id}.db", max_wal_bytes=1 << 20), raft_config=STABLE_LEADER
-        )
+        cluster = await raft_cluster(lambda node_id: SqliteStore(directory / f"{node_id}.db", max_wal_bytes=1 << 20))
         site = Site(cluster, directory)
         await site.db.executescript(f"CREATE TABLE t (v); INSERT INTO t {ROWS}", timeout=60)
         yield site

@@ -7,13 +7,13 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs
+from cluster import free_addrs, quick_config
+from locations import PROGRAMS
 from processes import run_command
 
 from raftify_ffi import Raft, kit
-from raftify_ffi.testing import quick_config
 
-PROGRAM = Path(__file__).parents[1] / "support" / "programs" / "restore_within_limit.py"
+PROGRAM = PROGRAMS / "restore_within_limit.py"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux")

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER, free_addrs, one_node, quick_config
+from cluster import free_addrs, one_node, quick_config
 from polling import until
 from stores import KeyValue
 
@@ -24,7 +24,7 @@ VALUE_BYTES = 100_000
 
 
 def node_on(disk: Path, node_id: int, peers: dict[int, str], store: Any, **settings: Any) -> Raft[Any]:
-    return Raft.build(node_id, peers[node_id], store, quick_config(disk, raft_config=STABLE_LEADER, **settings), peers)
+    return Raft.build(node_id, peers[node_id], store, quick_config(disk, **settings), peers)
 
 
 @asynccontextmanager

@@ -6,7 +6,6 @@ import asyncio
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftError, kit
 from raftify_ffi._client import batcher as _together
@@ -19,7 +18,7 @@ from raftify_ffi.testing import RaftClusters
 async def test_tasks_that_read_and_write_at_once_share_entries_and_get_their_own_answers(
     raft_cluster: RaftClusters,
 ) -> None:
-    cluster = await raft_cluster(SharedState, nodes=3, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared:
         theme = shared.dict("theme")
         await theme.set("first", 0)
@@ -59,7 +58,7 @@ async def test_a_write_that_is_refused_fails_for_its_own_caller_alone(raft_clust
 
 
 async def test_tasks_that_work_at_once_share_entries_and_each_has_its_own_jobs(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(SharedState, nodes=3, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(SharedState, nodes=3)
     done: list[int] = []
 
     async def work(number: int) -> None:

@@ -8,7 +8,6 @@ from itertools import pairwise
 
 import pytest
 import released
-from cluster import STABLE_LEADER
 from machines import Replica
 from processes import free_ports
 
@@ -90,7 +89,7 @@ class Site(Replicated):
 
 @pytest.mark.parametrize(("cls", "nodes"), [(SharedState, 3), pytest.param(Site, 1, marks=pytest.mark.deep)])
 async def test_caches_give_way_before_the_quota_rejects_a_write(raft_cluster: RaftClusters, cls, nodes: int) -> None:
-    cluster = await raft_cluster(cls, nodes=nodes, state_quota=QUOTA, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(cls, nodes=nodes, state_quota=QUOTA)
     async with kit.connect(*cluster.addrs.values()) as connection:
         shared = connection.within(60)
         cache, orders = shared.dict("cache"), shared.dict("orders")
@@ -125,7 +124,7 @@ async def test_the_headroom_admits_only_the_writes_that_ask_for_it(raft_cluster:
 
 
 async def test_a_full_prefix_affects_no_other(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(SharedState, nodes=3, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(SharedState, nodes=3)
     first, *others = cluster.addrs.values()
     url = f"raftify://{first}/{{}}?timeout=60" + "".join(f"&node={addr}" for addr in others)
     async with kit.connect(url.format("shop")) as shop, kit.connect(url.format("shop2")) as other:
@@ -167,7 +166,7 @@ async def test_a_full_prefix_affects_no_other(raft_cluster: RaftClusters) -> Non
 async def test_writes_that_wait_for_an_eviction_survive_a_change_of_leader(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = await raft_cluster(SharedState, nodes=3, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(SharedState, nodes=3)
     old, new, is_evicting = cluster.leader, cluster.followers[0], asyncio.Event()
     run_round = eviction._run_round
 
@@ -192,7 +191,7 @@ async def test_writes_that_wait_for_an_eviction_survive_a_change_of_leader(
 
 
 async def test_limits_apply_to_the_state_of_a_repair(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(SharedState, nodes=2, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(SharedState, nodes=2)
     leader, (source,) = cluster.leader, cluster.followers
     shared = kit.on(leader.raft).within(60)
     await shared.set_prefix_quota("shop", "100kB")

@@ -10,7 +10,6 @@ from functools import partial
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER
 from polling import until
 
 from raftify_ffi import ProposalTooLarge, QuotaExceeded, Refused, kit
@@ -45,7 +44,7 @@ async def once_there_is_room(write: Callable[[], Awaitable[object]]) -> None:
 
 
 async def test_a_full_cluster_keeps_locks_drains_queues_and_accepts_deletes(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(SharedState, nodes=3, state_quota=QUOTA, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(SharedState, nodes=3, state_quota=QUOTA)
     async with kit.connect(*cluster.addrs.values()) as shared:
         small, queue = shared.dict("small"), shared.queue("mail")
         await small.update({"a": 1, "b": 2, "c": 3})

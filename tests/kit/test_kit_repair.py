@@ -6,7 +6,6 @@ import asyncio
 from contextlib import AsyncExitStack
 
 import pytest
-from cluster import STABLE_LEADER
 from msgspec import msgpack
 
 from raftify_ffi import RaftServiceClient, kit
@@ -19,7 +18,7 @@ SOURCE, DIVERGED = 1, 3
 
 @pytest.mark.parametrize("is_client", [False, True], ids=["member", "client"])
 async def test_readers_notice_a_repair_without_a_later_write(raft_cluster: RaftClusters, is_client: bool) -> None:
-    cluster = await raft_cluster(SharedState, nodes=3, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(SharedState, nodes=3)
     async with AsyncExitStack() as stack:
         kits = {
             number: await stack.enter_async_context(kit.connect(cluster.addrs[number]))
@@ -65,7 +64,7 @@ async def test_readers_notice_a_repair_without_a_later_write(raft_cluster: RaftC
 
 
 async def test_each_node_has_its_own_state_id_and_reports_the_latest_repair(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(SharedState, nodes=2, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(SharedState, nodes=2)
     await kit.on(cluster[1].raft).counter("visits").add(5)
     query = wrap_query(msgpack.encode(["Counters", 1, "value", {"name": "visits"}, ["counters"]]))
 

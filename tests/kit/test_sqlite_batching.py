@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER, one_node
+from cluster import one_node
 from msgspec import msgpack
 from sqlite_clusters import rows_of, stores
 
@@ -31,7 +31,7 @@ async def together(*calls: Any) -> list[Any]:
 async def test_tasks_that_write_at_once_share_entries_and_get_their_own_answers(
     raft_cluster: RaftClusters, tmp_path: Path
 ) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(stores(tmp_path))
     async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
         for db in (SqliteStore.on(client), SqliteStore.on(cluster.nodes[0].raft)):
             await db.execute("CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v UNIQUE)")

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER
 from sqlite_clusters import stores
 from sqlite_store import Alone, opened
 
@@ -132,7 +131,7 @@ async def test_the_leader_answers_a_read_that_cannot_be_logged(db: Alone, sql: s
 
 
 async def test_upserts_and_explain_on_three_nodes(raft_cluster: RaftClusters, tmp_path: Path) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER, verify_results=True)
+    cluster = await raft_cluster(stores(tmp_path), verify_results=True)
     upsert = [
         ("UPDATE stock SET number = number + 1 WHERE item = ?", ["chair"]),
         ("INSERT INTO stock SELECT ?, 1 WHERE changes() = 0", ["chair"]),

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER, free_addrs, leader_of, one_node, quick_config
+from cluster import free_addrs, leader_of, one_node, quick_config
 from limited_nodes import SERVE_SQL, LimitedNodes
 from polling import until
 from skips import need, not_applicable
@@ -120,7 +120,7 @@ class Members:
 
     async def start(self, node_id: int) -> None:
         disk = self.disks[node_id]
-        config = quick_config(disk, state_quota=PLAN.state_quota, raft_config=STABLE_LEADER, hung_program=600)
+        config = quick_config(disk, state_quota=PLAN.state_quota, hung_program=600)
         store = SqliteStore(disk / "data.db", **self._options)
         node = Raft.build(node_id, self.addrs[node_id], store, config, self.addrs)
         self.nodes[node_id] = await node.__aenter__()

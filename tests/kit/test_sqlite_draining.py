@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER, one_node
+from cluster import SLOW_ELECTIONS, one_node
 from polling import until
 from sqlite_clusters import TIMEOUT_S, connect
 
@@ -54,7 +54,7 @@ async def test_the_open_transaction_commits_and_new_writers_go_to_the_next_leade
     raft_cluster: RaftClusters, tmp_path: Path, batches: list[PrepareBatch], change: str
 ) -> None:
     cluster = await raft_cluster(
-        lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=NEVER_S), raft_config=STABLE_LEADER, drain_timeout=60
+        lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=NEVER_S), raft_config=SLOW_ELECTIONS, drain_timeout=60
     )
     is_changed = asyncio.Event()
 
@@ -87,7 +87,7 @@ async def test_a_transaction_that_outlasts_the_drain_timeout_is_rolled_back(
     raft_cluster: RaftClusters, tmp_path: Path, change: str
 ) -> None:
     cluster = await raft_cluster(
-        lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=NEVER_S), raft_config=STABLE_LEADER, drain_timeout=0.1
+        lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=NEVER_S), raft_config=SLOW_ELECTIONS, drain_timeout=0.1
     )
     async with connect(*cluster.addrs.values()) as client:
         db = SqliteStore.on(client)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER, one_node
+from cluster import one_node
 from msgspec import msgpack
 from sqlite_clusters import stores
 from sqlite_store import Alone, copied, opened
@@ -229,7 +229,7 @@ async def test_a_rejection_survives_a_snapshot_on_the_follower_that_waits_for_it
         return [WAIT] * len(batch.proposals)
 
     monkeypatch.setattr(StatementLeader, "prepare", hold)
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(stores(tmp_path))
     leader, follower = cluster.leader, cluster.followers[0]
     async with RaftServiceClient.connect(follower.raft.addr) as client:
         callers = [SqliteStore.on(one) for one in (follower.raft, client, leader.raft)]

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER, free_addrs, one_node, quick_config
+from cluster import SLOW_ELECTIONS, free_addrs, one_node, quick_config
 from leader_failures import Failure
 from polling import until
 from sql_nodes import node
@@ -66,7 +66,7 @@ async def outcome_of(call: Awaitable[Any]) -> Any:
 
 
 async def test_statements_need_not_be_deterministic(raft_cluster: RaftClusters, tmp_path: Path) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(stores(tmp_path))
     db = SqliteStore.on(cluster.followers[0].raft)
     script = """
         CREATE TABLE t (id INTEGER PRIMARY KEY, at DEFAULT (datetime('now', 'localtime')), v DEFAULT (randomblob(9000)));
@@ -83,7 +83,7 @@ async def test_statements_need_not_be_deterministic(raft_cluster: RaftClusters, 
 
 
 async def test_a_transaction_may_exceed_the_size_of_an_entry(raft_cluster: RaftClusters, tmp_path: Path) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER, max_proposal_size=64 << 10)
+    cluster = await raft_cluster(stores(tmp_path), max_proposal_size=64 << 10)
     db = SqliteStore.on(cluster.followers[0].raft)
     await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
     small, large = "INSERT INTO t VALUES (1) RETURNING v", f"{NUMBERS} INSERT INTO t SELECT randomblob(3000) FROM n"
@@ -134,7 +134,7 @@ async def test_a_long_statement_stays_within_the_memory_limit(tmp_path: Path) ->
 async def test_a_damaged_file_is_saved_and_rebuilt(
     raft_cluster: RaftClusters, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(stores(tmp_path), raft_config=SLOW_ELECTIONS)
     db, damaged = SqliteStore.on(cluster.leader.raft), cluster.followers[0]
     await db.executescript("CREATE TABLE t (v); INSERT INTO t VALUES ('original')", timeout=TIMEOUT_S)
     await cluster.settle()
@@ -156,7 +156,7 @@ async def test_a_damaged_file_is_saved_and_rebuilt(
 async def test_verify_finds_a_damaged_page_that_no_write_has_touched(
     raft_cluster: RaftClusters, tmp_path: Path
 ) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(stores(tmp_path))
     leader, damaged = cluster.leader, cluster.followers[0]
     await SqliteStore.on(leader.raft).execute("CREATE TABLE t AS SELECT 'orig' || 'inal' AS v", timeout=TIMEOUT_S)
     await cluster.settle()

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER
 from msgspec import msgpack
 from sqlite_store import Alone, copied, opened
 
@@ -285,7 +284,7 @@ async def test_shared_writes_of_older_clients_replay_as_they_were_acknowledged(t
 async def test_restarted_followers_keep_concurrent_writes_to_an_indexed_table(
     raft_cluster: RaftClusters, tmp_path: Path
 ) -> None:
-    cluster = await raft_cluster(lambda node_id: SqliteStore(tmp_path / f"{node_id}.db"), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(lambda node_id: SqliteStore(tmp_path / f"{node_id}.db"))
     leader = cluster.leader
     db = SqliteStore.on(leader.raft)
     await db.execute("CREATE TABLE price_changes (item, price)")

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 import pytest
-from cluster import STABLE_LEADER, one_node
+from cluster import one_node
 from polling import until
 from sqlite_clusters import stores
 from sqlite_store import Alone, opened
@@ -50,7 +50,7 @@ async def connected(addr: str) -> AsyncIterator[Session]:
 async def test_a_lost_snapshot_is_replaced_only_while_the_data_is_unchanged(
     raft_cluster: RaftClusters, tmp_path: Path
 ) -> None:
-    cluster = await raft_cluster(stores(tmp_path), raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(stores(tmp_path))
     leader = cluster.leader
     follower = next(node for node in cluster.nodes if node is not leader)
     await SqliteStore.on(leader.raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)

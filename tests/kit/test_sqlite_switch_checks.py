@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import STABLE_LEADER
 from polling import until
 from sqlite_clusters import TIMEOUT_S, pages_of
 from sqlite_store import opened
@@ -218,9 +217,7 @@ async def older_cluster(
     """Returns a cluster that replicates statements. Each node is upgraded at its next start."""
     with pytest.MonkeyPatch.context() as older:
         older.setenv(OLDER_RELEASE, "1")
-        cluster = await raft_cluster(
-            lambda node_id: SqliteStore(directory / f"{node_id}.db", **(options or {})), raft_config=STABLE_LEADER
-        )
+        cluster = await raft_cluster(lambda node_id: SqliteStore(directory / f"{node_id}.db", **(options or {})))
     await SqliteStore.on(cluster.leader.raft).transaction(statements, timeout=TIMEOUT_S)
     await cluster.settle()
     return cluster

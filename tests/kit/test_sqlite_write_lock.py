@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER, one_node
+from cluster import one_node
 from polling import until
 from processes import Process
 from sqlite_clusters import connect, session_of
@@ -121,7 +121,6 @@ async def test_cancelling_a_statement_stops_it_on_the_leader(
     monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
     cluster = await raft_cluster(
         lambda node_id: SqliteStore(tmp_path / f"{node_id}.db", write_timeout=NEVER_S, idle_timeout=NEVER_S),
-        raft_config=STABLE_LEADER,
     )
     follower = next(node for node in cluster.nodes if node is not cluster.leader)
     async with RaftServiceClient.connect(cluster.addrs[follower.id]) as client:

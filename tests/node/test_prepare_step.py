@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER, one_node
+from cluster import one_node
 from polling import until
 
 from raftify_ffi import (
@@ -104,7 +104,7 @@ class Heap:
 
 
 async def test_every_route_gets_results_replies_and_rejections(tmp_path: Path) -> None:
-    async with Cluster(Names, tmp_path, raft_config=STABLE_LEADER) as cluster:
+    async with Cluster(Names, tmp_path) as cluster:
         leader, follower = cluster.leader, cluster.followers[0]
         async with (
             RaftServiceClient.connect(follower.raft.addr, session=True) as in_session,
@@ -141,7 +141,7 @@ async def test_rejected_commands_are_not_logged_and_do_not_exhaust_a_session(tmp
 
 
 async def test_waiting_commands_keep_their_order_and_survive_a_leader_change(tmp_path: Path) -> None:
-    async with Cluster(Names, tmp_path, raft_config=STABLE_LEADER) as cluster:
+    async with Cluster(Names, tmp_path) as cluster:
         leader, follower = cluster.leader, cluster.followers[0]
         await follower.raft.propose(b"lock", timeout=60)
         waiting = [asyncio.ensure_future(follower.raft.propose(name, timeout=60)) for name in (b"a", b"b", b"c")]
@@ -184,7 +184,7 @@ async def test_an_oversized_rewrite_fails_alone(tmp_path: Path) -> None:
 
 
 async def test_a_burst_stops_at_the_quota_and_writes_resume_once_there_is_room(tmp_path: Path) -> None:
-    async with Cluster(Heap, tmp_path, state_quota=1_000_000, raft_config=STABLE_LEADER) as cluster:
+    async with Cluster(Heap, tmp_path, state_quota=1_000_000) as cluster:
         follower = cluster.followers[0].raft
         calls = [node.raft.propose(b"add", timeout=60) for _ in range(200) for node in cluster.nodes]
         results = await asyncio.gather(*calls, return_exceptions=True)

@@ -11,7 +11,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER
 from polling import until
 
 from raftify_ffi import (
@@ -109,7 +108,7 @@ async def test_a_difference_is_reported_everywhere_and_repaired_from_a_follower_
 
 
 async def test_verify_checks_an_idle_cluster_afresh_and_lists_who_was_left_out(tmp_path: Path) -> None:
-    async with Cluster(Whole, tmp_path, verify_interval=0, raft_config=STABLE_LEADER) as cluster:
+    async with Cluster(Whole, tmp_path, verify_interval=0) as cluster:
         await cluster.propose(b"a=1")
         leader, (first, second) = cluster.leader, cluster.followers
         seen: list[CheckProgress] = []
@@ -124,7 +123,7 @@ async def test_verify_checks_an_idle_cluster_afresh_and_lists_who_was_left_out(t
 
 
 async def test_a_member_that_missed_the_alarm_catches_up_only_after_it_has_saved_its_state(tmp_path: Path) -> None:
-    async with Cluster(Whole, tmp_path, verify_interval=0, trailing_entries=0, raft_config=STABLE_LEADER) as cluster:
+    async with Cluster(Whole, tmp_path, verify_interval=0, trailing_entries=0) as cluster:
         await cluster.propose(b"a=right")
         await cluster.settle()
         leader, away = cluster.leader, cluster.followers[0]
@@ -155,9 +154,7 @@ async def test_a_member_that_missed_the_alarm_catches_up_only_after_it_has_saved
 
 @pytest.mark.parametrize("compacted", [False, True])
 async def test_a_member_that_returns_later_saves_its_state_and_is_repaired(tmp_path: Path, compacted: bool) -> None:
-    async with Cluster(
-        Plain, tmp_path, trailing_entries=0 if compacted else 1000, raft_config=STABLE_LEADER
-    ) as cluster:
+    async with Cluster(Plain, tmp_path, trailing_entries=0 if compacted else 1000) as cluster:
         await cluster.propose(b"a=old")
         await cluster.settle()
         away, source = cluster.followers

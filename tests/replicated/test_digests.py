@@ -11,7 +11,6 @@ import sys
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
-from pathlib import Path
 from typing import Annotated, Any
 
 import pytest
@@ -19,6 +18,7 @@ from digest_passes import differences
 from generated_types import Typed, fingerprint, types
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
+from locations import PROGRAMS
 from machines import Replica, holder_of
 
 from raftify_ffi import Replicated, Since
@@ -69,7 +69,7 @@ def shop() -> Replica:
 
 
 def test_digests_do_not_depend_on_the_hash_seed_or_on_restarts() -> None:
-    program = Path(__file__).parents[1] / "support/programs/digest_states.py"
+    program = PROGRAMS / "digest_states.py"
     outputs = {
         subprocess.run(
             [sys.executable, program, str(SEEDS), restart_chance],

@@ -9,7 +9,6 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from cluster import STABLE_LEADER
 from polling import until
 
 from raftify_ffi import ApplyError, Replicated, command, kit, query
@@ -112,7 +111,7 @@ async def test_a_lock_passes_on_without_a_question_to_all_who_wait(
 
 
 async def test_a_class_around_a_part_may_change_every_answer(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(Shop, nodes=3, raft_config=STABLE_LEADER)
+    cluster = await raft_cluster(Shop, nodes=3)
     raft = cluster.followers[0].raft
     part, whole = raft.at("visits").watch(Counters.value, "ann"), raft.watch(Shop.seen, "ann")
     assert (await anext(part), await anext(whole)) == (0, (False, 0))

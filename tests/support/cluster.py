@@ -10,23 +10,19 @@ from typing import Any
 from polling import until
 from processes import free_ports
 
-from raftify_ffi import Raft, RaftConfig
-from raftify_ffi.testing import quick_config
+from raftify_ffi import Config, Raft, RaftConfig, testing
 
-__all__ = [
-    "STABLE_LEADER",
-    "free_addrs",
-    "leader_of",
-    "nodes_in_one_loop",
-    "one_node",
-    "quick_config",
-    "wait_for_repair",
-    "wait_for_successor",
-]
+#: The tests' default `raft_config`. A stall must last 3 s to start an election, so load does not change the leader.
+STABLE_LEADER = RaftConfig(election_tick=100, max_election_tick=130, heartbeat_tick=2)
+#: For a test that waits for many elections, and passes whenever they happen. The timeout is 0.3 s.
+QUICK_ELECTIONS = RaftConfig(election_tick=10, heartbeat_tick=2)
+#: For a test whose leader must stay in office while it is cut off. The timeout is 6 s.
+SLOW_ELECTIONS = RaftConfig(election_tick=200, heartbeat_tick=2)
 
-#: The `raft_config` for a test cluster whose leader must not change. With the default, a stall of 0.3 s is enough to
-#: start an election. With this one it takes 6 s.
-STABLE_LEADER = RaftConfig(election_tick=200, heartbeat_tick=2)
+
+def quick_config(log_dir: Path | str, **settings: Any) -> Config:
+    """Like the public `quick_config`, but with a stable leader. `conftest.py` makes every `Cluster` use it."""
+    return testing.quick_config(log_dir, **{"raft_config": STABLE_LEADER, **settings})
 
 
 def free_addrs(count: int) -> list[str]:

@@ -70,9 +70,9 @@ def peer_list(peers: dict[int, str]) -> str:
     return ",".join(f"{node_id}={addr}" for node_id, addr in peers.items())
 
 
-def restore(backup: Path, log_dir: Path) -> dict[int, str]:
-    """Restores a backup as a cluster of one node, and returns its members."""
-    peers = {7: free_addrs(1)[0]}
+def restore(backup: Path, log_dir: Path, node_ids: Sequence[int] = (7,)) -> dict[int, str]:
+    """Restores a backup as a new cluster, and returns its members."""
+    peers = dict(zip(node_ids, free_addrs(len(node_ids))))
     options = ["--peers", peer_list(peers), "--into", str(log_dir)]
     done = raftify_cli(backup.parent, "snapshot", "restore", str(backup), *options)
     assert done.returncode == 0, done.stderr

@@ -10,10 +10,11 @@ from subprocess import CompletedProcess
 from typing import Any
 
 from cli_runner import answer, raftify_cli
+from cluster import quick_config
 from polling import TIMEOUT
 
 from raftify_ffi import Raft
-from raftify_ffi.testing import free_ports, quick_config
+from raftify_ffi.testing import free_ports
 
 
 async def archive_cli(archive: Path, command: str, *args: object) -> CompletedProcess[str]:
