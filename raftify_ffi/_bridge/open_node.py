@@ -15,7 +15,7 @@ from .._ffi.library import call, ffi, lib
 from .._ffi.peer_table import peer_table
 from .._model.config import Config
 from .._model.native_config import NativeConfig
-from .._model.paths import expand_path
+from .._model.paths import expand_path, resolved
 from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
 from .._model.store_interface import Store
@@ -106,7 +106,7 @@ class Opening:
         if "log_dir" in settings:
             settings["log_dir"] = expand_path("log_dir", settings["log_dir"], holding=f"node-{self._node_id}")
             with contextlib.suppress(OSError):  # without a working directory, the engine reports the error
-                self.directory = os.path.abspath(f"{settings['log_dir']}/node-{self._node_id}")
+                self.directory = os.path.abspath(resolved(settings["log_dir"]) / f"node-{self._node_id}")
         if self.directory is not None:
             check_directory(Path(self.directory), store.kind)
             settings.setdefault("disk_reserve", self._plan.disk(Path(self.directory)).reserve)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
+from pathlib import Path
 from typing import Final
 
 from .._errors import InvalidConfig
@@ -59,6 +61,21 @@ def expand_path(setting: str, path: str | os.PathLike[str], *, holding: str | No
     if problem:
         raise InvalidConfig(f"{setting}: {problem}", field=setting, value=path)
     return expanded
+
+
+def resolved(directory: str | os.PathLike[str]) -> Path:
+    """Returns a directory's real path, which neither `os.chdir` nor a swapped symlink can move.
+
+    As in the engine, the path stays as it is if the process may not search the directories above it, or if their names
+    are not UTF-8.
+    """
+    try:
+        real = os.path.realpath(directory)
+        with contextlib.suppress(FileNotFoundError):
+            os.stat(real.encode())
+    except (OSError, ValueError):
+        return Path(directory)
+    return Path(real)
 
 
 def _problem(given: str, expanded: str) -> str:

@@ -44,7 +44,7 @@ from .._model.background import spawn
 from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config, hung_program_of
 from .._model.events import event_from_json
 from .._model.native_config import checked
-from .._model.paths import expand_path
+from .._model.paths import expand_path, resolved
 from .._model.prepare import DiskRoom
 from .._model.reentrancy import as_store
 from .._model.status import DiskStatus, Role, ShareStatus
@@ -245,7 +245,7 @@ class RunningNode(NodeCalls):
             self._state_quota,
             self._set_disk_room,
             self._disk_status,
-            log_dir=str(expand_path("log_dir", self._config.log_dir, holding=f"node-{self.node_id}")),
+            log_dir=str(resolved(expand_path("log_dir", self._config.log_dir, holding=f"node-{self.node_id}"))),
             set_alarm=partial(self._set_store_text, "store_alarm"),
             addr=self.addr,
         )

@@ -14,7 +14,7 @@ from .._client.client import RaftServiceClient
 from .._errors import Closed, InvalidArgument, InvalidConfig
 from .._ffi.durations import Duration
 from .._model.native_config import checked
-from .._model.paths import expand_path
+from .._model.paths import expand_path, resolved
 from .._node.raft import Raft
 from .client.database import BlockingDatabase, Database
 from .flags import SINGLE_CALLER_FLAG
@@ -190,9 +190,8 @@ class SqliteStore:
     def __raftify_store__(self) -> SqlNodeStore:
         """Returns the interface through which a node calls this store."""
         set_up = partial(_set_up, self._extensions, self._on_connect) if self._extensions else self._on_connect
-        settings = StoreSettings(
-            self._path, self._limits, set_up, self._sqlite, self._versions, self._skip_schema_check
-        )
+        path = resolved(self._path.parent) / self._path.name
+        settings = StoreSettings(path, self._limits, set_up, self._sqlite, self._versions, self._skip_schema_check)
         return SqlNodeStore(settings, self.query, self._set_node)
 
     def _set_node(self, node: SqlNodeStore | None) -> None:

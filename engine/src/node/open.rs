@@ -20,6 +20,7 @@ use crate::log::{
 };
 use crate::snapshots::{replaced, SnapshotDir};
 use crate::status::Event;
+use crate::sys::paths;
 use crate::sys::random::{random_u64, random_uid};
 use crate::transport::tls::Tls;
 use crate::transport::validate;
@@ -173,8 +174,10 @@ pub(super) fn directory(options: &NodeOptions) -> PathBuf {
     options.config.log_dir.join(format!("node-{}", options.node_id))
 }
 
-pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
+/// Opens the directory, and pins `log_dir` to it for the rest of the run.
+pub(super) fn open(options: &mut NodeOptions) -> Result<Opened> {
     validate(&options.config)?;
+    options.config.log_dir = paths::resolved(&options.config.log_dir);
     if options.node_id == 0 {
         return Err(Error::config("node_id", "0 is not a node id; use an id above 0"));
     }
@@ -368,7 +371,7 @@ mod tests {
         let start = |last: NodeId| {
             let peers = BTreeMap::from([(1, "h:1".into()), (last, "h:2".into())]);
             let config = crate::Config { log_dir: root.path().into(), ..Default::default() };
-            open(&NodeOptions {
+            open(&mut NodeOptions {
                 config,
                 node_id: 1,
                 raft_addr: "h:1".into(),

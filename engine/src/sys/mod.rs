@@ -7,6 +7,7 @@ pub(crate) mod faults;
 pub(crate) mod handoff;
 pub(crate) mod locks;
 pub(crate) mod log_syncs;
+pub(crate) mod paths;
 pub(crate) mod private;
 pub mod random;
 pub(crate) mod removal;

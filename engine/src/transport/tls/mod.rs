@@ -32,6 +32,7 @@ use crate::address;
 use crate::config::TlsFiles;
 use crate::error::{Error, ErrorCode, Result};
 use crate::sys::locks::lock;
+use crate::sys::paths;
 use expiry::Expiry;
 use files::{check, load, server_name, Loaded};
 use identity::Identity;
@@ -148,6 +149,8 @@ impl Tls {
 
     fn load(files: &TlsFiles, own: Option<ServerName<'static>>) -> Result<Arc<Tls>> {
         check(files)?;
+        let [cert, key, ca] = [&files.cert, &files.key, &files.ca].map(|path| paths::absolute(path));
+        let files = &TlsFiles { cert, key, ca, ..files.clone() };
         // Stamp the files before reading them, so that a file replaced in between is detected as changed.
         let stamp = stamp(files);
         let loaded = load(files, own.as_ref())?;
