@@ -23,6 +23,7 @@ import pytest
 import pytest_asyncio
 
 sys.path.insert(0, str(Path(__file__).resolve().parent / "support"))
+pytest.register_assert_rewrite("helpers", "recorded_checks_0_2_0", "recorded_checks_0_3_0")
 
 # A shell starts its background jobs without Ctrl-C. The programs that tests start would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

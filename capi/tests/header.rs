@@ -112,7 +112,7 @@ fn settings() -> Vec<(&'static str, &'static str)> {
     lines.map_while(row).collect()
 }
 
-/// `tests/release/test_declarations.py` checks that no setting is missing.
+/// `tests/repo/test_declarations.py` checks that no setting is missing.
 #[test]
 fn the_header_lists_each_setting_with_its_default() {
     let listed = settings();

@@ -24,5 +24,5 @@ unset RUSTC_BOOTSTRAP RUSTFLAGS
 # and the sanitizer keeps what was freed for a while, so no test counts memory.
 export RAFTIFY_FFI_LIBRARY=$CARGO_TARGET_DIR/$host/debug/libraftify_capi.so
 LD_PRELOAD=$runtime ASAN_OPTIONS=detect_leaks=0 "$python" -I -m pytest -p no:cacheprovider -m '' \
-    tests/bridge/test_wrong_arguments.py tests/compat/test_interface.py tests/examples/test_examples.py \
+    tests/system/bridge/test_wrong_arguments.py tests/system/compat/test_interface.py tests/system/examples/test_examples.py \
     -k '(wrong_pointer or compiled_with_its_header or c_shared or cpp) and not fills_no_memory'

@@ -72,7 +72,6 @@ class BlockingLamp:
 '''
 
 
-@pytest.mark.unit
 def test_a_generated_method_passes_on_every_kind_of_argument(tmp_path: Path) -> None:
     path = tmp_path / "lamp.py"
     path.write_text(MODULE.format(parameters="self, a, /, lamp=2, *c, d, e=5, **f"))
@@ -91,7 +90,6 @@ def test_a_generated_method_passes_on_every_kind_of_argument(tmp_path: Path) -> 
     assert not hasattr(blocking, "removed")
 
 
-@pytest.mark.unit
 @pytest.mark.parametrize("annotation", ["Iterable[str]", "Callable[[], None] | None"])
 def test_a_method_that_runs_the_callers_code_must_be_written_by_hand(tmp_path: Path, annotation: str) -> None:
     (tmp_path / "lamp.py").write_text(MODULE.format(parameters=f"self, given: {annotation}"))

@@ -19,10 +19,12 @@ QUICK_ELECTIONS = RaftConfig(election_tick=10, heartbeat_tick=2)
 #: For a test whose leader must stay in office while it is cut off. The timeout is 6 s.
 SLOW_ELECTIONS = RaftConfig(election_tick=200, heartbeat_tick=2)
 
+default_elections = STABLE_LEADER
+
 
 def quick_config(log_dir: Path | str, **settings: Any) -> Config:
     """Like the public `quick_config`, but with a stable leader. `conftest.py` makes every `Cluster` use it."""
-    return testing.quick_config(log_dir, **{"raft_config": STABLE_LEADER, **settings})
+    return testing.quick_config(log_dir, **{"raft_config": default_elections, **settings})
 
 
 def free_addrs(count: int) -> list[str]:

@@ -30,6 +30,8 @@ PATIENCE = 60.0
 #: Settings with which no member is deposed if the machine stands still for a moment. They are for
 #: tests that are not about elections.
 CALM: dict[str, Any] = {"tick_interval": 0.1, "raft_config": {"election_tick": 25, "heartbeat_tick": 2}}
+#: The settings for a test that waits for many elections.
+QUICK: dict[str, Any] = {"raft_config": {"election_tick": 10, "heartbeat_tick": 2}}
 
 
 class Died(Exception):

@@ -1,4 +1,4 @@
-"""The names and answers of raftify-py's compiled module, as facts. `compat/test_raftify_py.py` compares
+"""The names and answers of raftify-py's compiled module, as facts. `system/compat/test_raftify_py.py` compares
 `raftify_ffi.compat` with them.
 
 They are recorded with the Python of an environment that has that release and nothing of this

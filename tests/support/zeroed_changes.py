@@ -1,4 +1,4 @@
-"""Records what release 0.2.0, which reset `changes()` in upserts, left behind. `compat/test_zeroed_changes.py` opens it.
+"""Records what release 0.2.0, which reset `changes()` in upserts, left behind. `cluster/compat/test_zeroed_changes.py` opens it.
 
 Run `python zeroed_changes.py` in this folder, with that release installed. It writes three clusters in which nodes have
 stopped, and a log with the leader's results.

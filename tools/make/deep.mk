@@ -20,10 +20,10 @@ deep-oldest: ## deep: the gate's Python tests on the oldest Python, with the low
 	@$(MAKE) py-test TEST_ENV=lowest
 
 # The deep tests in these paths belong to other parts. `deep-slow` runs all the rest.
-KIT_SIMULATOR := tests/kit/test_kit_simulator.py
-LANGUAGES := tests/examples/test_examples.py
-PACKAGING := tests/release
-UPGRADES := $(wildcard tests/compat/test_older_release*.py) tests/compat/test_raftify_py_clients.py
+KIT_SIMULATOR := tests/cluster/kit/test_kit_simulator.py
+LANGUAGES := tests/system/examples/test_examples.py
+PACKAGING := tests/system/release
+UPGRADES := $(wildcard tests/system/compat/test_older_release*.py) tests/system/compat/test_raftify_py_clients.py
 
 # The tests of deploy/ and of archives in S3 use these programs. Without micromamba, put them on the PATH yourself.
 DEPLOY_TOOLS := $(CARGO_TARGET_DIR)/deploy-tools-1.34
@@ -109,7 +109,7 @@ sanitize: $(OPTIMISED) ## deep: run the library, and C, C++ and Python programs 
 	capi/tests/sanitize.sh $(OPTIMISED_BIN)/python
 
 test-dist: dist ## deep: test the output of `make dist` as a user would use it
-	$(PYTEST) -n 0 tests/release/test_dist.py
+	$(PYTEST) -n 0 tests/system/release/test_dist.py
 
 # The upstream crate's dependencies are compiled only for this target, in a separate target directory.
 test-upstream: UPSTREAM := $(CARGO_TARGET_DIR)/upstream
@@ -134,7 +134,7 @@ $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	@touch $@
 
 test-older: $(OPTIMISED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## deep: test rolling upgrades from earlier releases, which are built from the git history
-	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(PYTEST) -n 3 tests/compat/test_older_release*.py
+	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(PYTEST) -n 3 tests/system/compat/test_older_release*.py
 
 test-integrations: $(OPTIMISED) ## deep: run the integrated frameworks' own test suites, from their source distributions, against our nodes
 	$(OPTIMISED_BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations
@@ -147,4 +147,4 @@ test-integrations: $(OPTIMISED) ## deep: run the integrated frameworks' own test
 
 test-raftify-py: $(OPTIMISED) ## deep: build raftify-py 0.1.67 and run its client programs against current nodes
 	BENCH_PYTHON=$(OPTIMISED_BIN)/python $(MAKE) -C benches/peers raftify-py
-	$(PYTEST) -n 0 tests/compat/test_raftify_py_clients.py
+	$(PYTEST) -n 0 tests/system/compat/test_raftify_py_clients.py

@@ -30,6 +30,6 @@ lines: ## maintain: print the product's lines of code by area, without tests, co
 # The newest Python measures coverage with the least overhead. The tool imports sqlite3, which test_lazy_imports.py would notice.
 coverage: $(ENVS)/newest/.installed ## maintain: run the gate's Python tests, and list the lines of the package that they never ran
 	rm -rf target/coverage
-	$(<D)/bin/coverage run $(<D)/bin/pytest -n 6 tests $(PYTEST_OPTIONS) --ignore=tests/release/test_lazy_imports.py
+	$(<D)/bin/coverage run $(<D)/bin/pytest -n 6 tests $(PYTEST_OPTIONS) --ignore=tests/system/release/test_lazy_imports.py
 	$(<D)/bin/coverage combine --quiet
 	$(<D)/bin/coverage report

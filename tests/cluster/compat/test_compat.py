@@ -4,61 +4,23 @@ and handles do the rest."""
 from __future__ import annotations
 
 import asyncio
-import errno
 import json
-import logging
 from pathlib import Path
 from types import ModuleType
-from typing import Any
 
 import pytest
 from cluster import free_addrs, quick_config
-from deadlines import times_out
+from helpers.compat.compat import HashStore, Log, SetCommand
 
 import raftify_ffi
-from raftify_ffi import ApplyError, MachineFailed, NoLeader, RaftServiceClient, compat
-from raftify_ffi._ffi.logs import loggers_of
+from raftify_ffi import ApplyError, MachineFailed, RaftServiceClient, compat
 from raftify_ffi.compat import (
-    AbstractLogEntry,
-    AbstractStateMachine,
-    Config,
     InitialRole,
     Peer,
     Peers,
     Raft,
-    RaftConfig,
     Slogger,
 )
-
-
-class SetCommand(AbstractLogEntry):
-    def __init__(self, key: str, value: str) -> None:
-        self.key, self.value = key, value
-
-    def encode(self) -> bytes:
-        return f"{self.key}={self.value}".encode()
-
-    @classmethod
-    def decode(cls, packed: bytes) -> SetCommand:
-        return cls(*packed.decode().split("=", 1))
-
-
-class HashStore(AbstractStateMachine):
-    def __init__(self) -> None:
-        self.data: dict[str, str] = {}
-
-    async def apply(self, message: bytes) -> bytes:
-        command = SetCommand.decode(message)
-        if command.key == "broken":
-            raise OSError(errno.ENOSPC, command.value)
-        self.data[command.key] = command.value
-        return message
-
-    async def snapshot(self) -> bytes:
-        return b"\n".join(SetCommand(*pair).encode() for pair in self.data.items())
-
-    async def restore(self, snapshot: bytes) -> None:
-        self.data = dict(line.decode().split("=", 1) for line in snapshot.splitlines())
 
 
 async def test_a_program_of_0_1_78_runs(tmp_path: Path) -> None:
@@ -167,22 +129,6 @@ async def test_a_node_without_initial_members_leads_alone_whatever_its_id(
     ]
 
 
-async def test_elsewhere_such_a_node_waits_and_says_how_it_is_joined(tmp_path: Path) -> None:
-    (addr,) = free_addrs(1)
-    async with raftify_ffi.Raft.build(5, addr, HashStore(), quick_config(tmp_path)) as raft:
-        advice = f"ticket.*raftify_cli member add ADDR 5 {addr}"
-        await times_out(lambda timeout: raft.propose(b"a=1", timeout=timeout), NoLeader, advice)
-
-
-class Log:
-    """A logger with the methods of `AbstractLogger` that does not inherit from it."""
-
-    def __init__(self, lacks: str = "") -> None:
-        self.said: list[tuple[str, str]] = []
-        for level in {"trace", "debug", "info", "warn", "error", "fatal"} - {lacks}:
-            setattr(self, level, lambda text, level=level: self.said.append((level, text)))
-
-
 @pytest.mark.parametrize("module", [raftify_ffi, raftify_ffi.compat])
 async def test_the_programs_logger_hears_the_log_of_its_node_alone(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, module: ModuleType
@@ -206,37 +152,6 @@ async def test_the_programs_logger_hears_the_log_of_its_node_alone(
     assert not [record for record in caplog.records if record.name.startswith("raftify")]
 
 
-def test_records_come_by_the_levels_of_the_interface(capsys: pytest.CaptureFixture[str]) -> None:
-    log = Log("warn")
-    log.warning = lambda text: log.said.append(("warning", text))  # type: ignore[attr-defined]
-    logger = loggers_of(log)["raft"]
-    logger.setLevel(1)
-    for level in (5, 10, 20, 30, 40, 50):
-        logger.log(level, "%d", level)
-    names = ("trace", "debug", "info", "warning", "error", "fatal")
-    assert log.said == [(name, str(level)) for name, level in zip(names, (5, 10, 20, 30, 40, 50))]
-    del log.error  # type: ignore[attr-defined]
-    logger.error("lost")
-    assert "lost" in capsys.readouterr().err
-    own = logging.getLogger("a program's")
-    assert loggers_of(own)["storage"] is own
-
-
-async def test_a_name_for_others_and_an_address_to_listen_at(tmp_path: Path) -> None:
-    (addr,) = free_addrs(1)
-    port = addr.rpartition(":")[2]
-    peers = Peers({1: Peer(f"localhost:{port}", InitialRole.VOTER)})
-    config = Config(RaftConfig(), str(tmp_path), initial_peers=peers)
-    assert peers.get_node_id_by_addr(addr) == 1
-    raft = Raft.bootstrap(1, addr, HashStore(), config)
-    assert (raft.addr, raft.config.listen_addr, config.listen_addr) == (f"localhost:{port}", addr, None)
-    running = raft.run()
-    async with await RaftServiceClient.build(addr) as client:
-        await client.propose(b"a=1", timeout=60)
-    await raft.close()
-    await running
-
-
 async def test_releases_in_between_had_a_logger_before_the_members(tmp_path: Path) -> None:
     first_addr, addr = free_addrs(2)
     first = Raft.build(1, first_addr, HashStore(), quick_config(tmp_path), Log(), {1: first_addr})
@@ -257,24 +172,3 @@ async def test_releases_in_between_had_a_logger_before_the_members(tmp_path: Pat
     for one in (second, first):
         await one.close()
     await asyncio.gather(*tasks)
-
-
-def test_arguments_have_their_other_names(tmp_path: Path) -> None:
-    (addr,) = free_addrs(1)
-    store = HashStore()
-    given: dict[str, Any] = {"addr": addr, "fsm": store, "config": quick_config(tmp_path), "initial_peers": {1: addr}}
-    raft: raftify_ffi.Raft[Any] = raftify_ffi.Raft.build(1, **given)
-    assert (raft.addr, raft.store, raft.config) == (addr, store, quick_config(tmp_path))
-    with pytest.raises(TypeError, match="fsm"):
-        raftify_ffi.Raft.build(1, addr, store=store, fsm=store)  # type: ignore[call-arg]
-    with pytest.raises(TypeError, match="store"):
-        raftify_ffi.Raft.build(1, addr, store, fsm=store)  # type: ignore[call-arg]
-
-
-def test_a_slogger_speaks_to_logging(caplog: pytest.LogCaptureFixture) -> None:
-    logger = Slogger.default()
-    with caplog.at_level(1, "raftify"):
-        for say in (logger.trace, logger.debug, logger.info, logger.warn, logger.error, logger.fatal):
-            say("text")
-    said = [(record.name, record.levelno) for record in caplog.records]
-    assert said == [("raftify", level) for level in (5, logging.DEBUG, 20, 30, 40, 50)]

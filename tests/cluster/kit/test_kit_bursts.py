@@ -3,68 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Any
 
 import pytest
-from kit_usage import OrdinaryUse
-from machines import Replica
+from helpers.kit.kit_bursts import HOUR, MIB, NAME, QUOTA, Call, Cluster
+from helpers.kit.kit_bursts import cluster as cluster
 from polling import until
 
-from raftify_ffi import QuotaExceeded, kit
-from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
-from raftify_ffi._model.quota import HEADROOM_FRACTION
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi.kit import Dicts, Queues, SharedState
+from raftify_ffi import QuotaExceeded
+from raftify_ffi.kit import Dicts, Queues
 from raftify_ffi.kit._common.part import PartProxy
 from raftify_ffi.kit._queues.messages import New, Put, Taker
-from raftify_ffi.testing import RaftClusters
 
-MIB = 1 << 20
-QUOTA = 32 * MIB
-NAME = "\N{GRINNING FACE}" * 1000
 KEYS = [str(number) for number in range(100)]
-HOUR = 3600.0
-
-Call = Callable[[PartProxy, int], Awaitable[object]]
-
-
-class Cluster:
-    """One node whose state has some room left, and whose leader has only seen commands that add nothing."""
-
-    async def start(self, raft_cluster: RaftClusters) -> None:
-        self.raft = (await raft_cluster(SharedState, nodes=1, state_quota=QUOTA)).leader.raft
-        self.machine = self.raft._machine
-        self.shared = kit.on(self.raft).within(120)
-        self.dicts, self.queues = self.shared.dict("d")._stored.part, self.shared.queue("q")._calls.part.within(120)
-
-    @property
-    def size(self) -> int:
-        return self.machine.state_size()
-
-    async def fill(self, room: int) -> None:
-        await until(lambda: self.machine.size.is_enforced)
-        while (missing := QUOTA - room - self.size) > 0:
-            await self.shared.dict("ballast").set(str(missing), bytes(missing // 2 + 5000))
-        self.machine.use_plan(NodePlan(MemoryPlan(256 * MIB)))  # the smallest node for this quota
-        for _ in range(30):
-            await self.shared.counter("none").add(0)
-
-    async def burst(self, part: PartProxy, call: Call, count: int) -> int:
-        """Returns how many of the calls were accepted."""
-        results = await asyncio.gather(*(call(part, number) for number in range(count)), return_exceptions=True)
-        errors = [one for one in results if isinstance(one, BaseException)]
-        assert {type(error) for error in errors} == {QuotaExceeded}
-        assert self.size <= QUOTA * (1 + HEADROOM_FRACTION)
-        return count - len(errors)
-
-
-@pytest.fixture
-async def cluster(raft_cluster: RaftClusters) -> Cluster:
-    await (cluster := Cluster()).start(raft_cluster)
-    return cluster
 
 
 def write_with_ttls(part: PartProxy, number: int) -> Awaitable[object]:
@@ -133,16 +86,6 @@ async def test_a_worker_outlasts_a_full_quota(cluster: Cluster, caplog: pytest.L
     await worker
 
 
-async def test_a_failed_job_keeps_the_start_of_its_reason_without_spare_memory(cluster: Cluster) -> None:
-    queue = cluster.shared.queue("q")
-    await queue.put(bytes(MIB), attempts=1)
-    await queue.put(bytes(MIB))
-    await cluster.raft.set_state_quota(MIB)
-    cluster.machine.use_plan(NodePlan(MemoryPlan(16 * MIB)))
-    assert await (await queue.take()).fail("r" * 500) and await (await queue.take()).dead_letter("r" * 500)
-    assert [one.reason for one in cluster.raft.store.queues.dead_letters("q")] == ["r" * 50] * 2
-
-
 async def test_few_keys_get_their_first_ttl_at_the_quota(cluster: Cluster) -> None:
     values, keys = cluster.shared.dict(NAME), [str(number) for number in range(1200)]
     await values.update(dict.fromkeys(keys, 1))
@@ -153,31 +96,3 @@ async def test_few_keys_get_their_first_ttl_at_the_quota(cluster: Cluster) -> No
     with suppress(QuotaExceeded):
         await values.set(keys[-1], 2, ttl=HOUR)
     assert await values.get(keys[-1]) == 1
-
-
-@pytest.mark.parametrize(("format", "is_whole"), [(3, True), (4, False)])
-def test_a_batch_of_jobs_with_long_names_ends_early_from_format_4(format: int, is_whole: bool) -> None:
-    use = OrdinaryUse(Replica(SharedState, format=format), random.Random(0))
-    for name in (NAME, "q" * 200):
-        use.call("queues", "put_all", name, [New(b"")] * 300)
-        use.call("queues", "take_from_queues", [name], Taker(name[:1], HOUR), 300, False, False)
-    queues = use.replica.state.queues
-    assert (queues.counts(NAME).taken == 300, queues.counts("q" * 200).taken) == (is_whole, 300)
-
-
-@pytest.mark.parametrize(
-    ("part", "call"),
-    [
-        ("dicts", ("write", NAME, {"k": b""}, {}, {"k": HOUR})),
-        ("dicts", ("write", "d", {"\0" * 9000: b""}, {}, {"\0" * 9000: HOUR})),
-        ("queues", ("take", NAME, "w", HOUR, HOUR)),
-    ],
-    ids=["name", "key", "alarm"],
-)
-def test_a_timeout_counts_in_full_before_it_starts(part: str, call: tuple[Any, ...]) -> None:
-    use = OrdinaryUse(Replica(SharedState, format=NEWEST_FORMAT), random.Random(0))
-    machine = use.replica.machine
-    use.call(part, *call)
-    before = machine.state_size()
-    use.call(part, "pass_time", 1, 0.0, machine.index)
-    assert 0.8 < machine.state_size() / before < 1.05

@@ -5,11 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
-import resource
 import shutil
-import subprocess
-import sys
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -19,6 +15,7 @@ import directories
 import pytest
 from cli_runner import failure, raftify_cli
 from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from helpers.node.backups import Pairs, answer, pair
 from polling import until
 
 from raftify_ffi import (
@@ -39,32 +36,6 @@ from raftify_ffi._ffi.offline import check, rebuild
 from raftify_ffi.cli._exit import ExitCode
 
 
-class Pairs:
-    def __init__(self) -> None:
-        self.data: dict[str, Any] = {}
-
-    def apply(self, entry: bytes) -> bytes:
-        key, value = json.loads(entry)
-        self.data[key] = value
-        return entry
-
-    def snapshot(self) -> bytes:
-        return json.dumps(self.data).encode()
-
-    def restore(self, snapshot: bytes) -> None:
-        self.data = json.loads(snapshot)
-
-    def contents(self) -> dict[str, Any]:
-        return dict(self.data)
-
-
-class Large(Pairs):
-    """A store whose snapshot takes a while to be sent."""
-
-    def snapshot(self) -> bytes:
-        return json.dumps(self.data).encode() + b" " * (64 << 20)
-
-
 class Colours(Replicated):
     chosen: dict[str, int]
 
@@ -79,15 +50,6 @@ class Colours(Replicated):
     @query
     def contents(self) -> dict[str, int]:
         return self.chosen
-
-
-def pair(key: str, value: object) -> bytes:
-    return json.dumps([key, value]).encode()
-
-
-def answer(done: subprocess.CompletedProcess[str]) -> Any:
-    assert (done.returncode, done.stderr) == (0, ""), done.stdout + done.stderr
-    return json.loads(done.stdout)
 
 
 @asynccontextmanager
@@ -161,58 +123,6 @@ async def test_a_member_a_client_and_a_script_write_backups_of_a_class(tmp_path:
     async with running(tmp_path / "restored", {1: restored}, store=Colours) as nodes:
         await nodes[1].wait_for(leader=True, timeout=60)
         assert await nodes[1].call(Colours.choose, "red") == 2
-
-
-async def test_a_backup_replaces_nothing_and_says_what_is_in_the_way(tmp_path: Path) -> None:
-    path = tmp_path / "kv.snapshot"
-    path.write_text("the only copy of something")
-    async with one_node(tmp_path / "logs", Pairs()) as raft:
-        with pytest.raises(WrongDirectory, match="never overwrites"):
-            await raft.backup(path)
-        with pytest.raises(StorageError, match="nowhere"):
-            await raft.backup(tmp_path / "nowhere" / "kv.snapshot")
-    assert path.read_text() == "the only copy of something"
-    assert sorted(item.name for item in tmp_path.iterdir()) == ["kv.snapshot", "logs"]
-
-
-async def test_a_command_that_is_killed_half_way_leaves_nothing_that_counts_as_a_backup(tmp_path: Path) -> None:
-    part = tmp_path / "kv.snapshot.part"
-    async with one_node(tmp_path / "logs", Large()) as raft:
-        await raft.propose(pair("a", 1))
-        save = ("snapshot", "save", raft.addr, "kv.snapshot")
-        process = await asyncio.create_subprocess_exec(sys.executable, "-m", "raftify_ffi.cli", *save, cwd=tmp_path)
-        await until(lambda: part.exists() and part.stat().st_size > 1 << 20)
-        process.kill()
-        assert await process.wait() != 0
-        assert not (tmp_path / "kv.snapshot").exists()
-        assert raftify_cli(tmp_path, "snapshot", "inspect", part.name).returncode == ExitCode.CORRUPT
-        # The next backup takes the place of what was left.
-        assert answer(await asyncio.to_thread(raftify_cli, tmp_path, *save))["size"] > 64 << 20
-    assert not part.exists() and check(tmp_path / "kv.snapshot")["whole"]
-
-
-async def test_a_disk_that_takes_no_more_leaves_no_backup(tmp_path: Path) -> None:
-    def limit() -> None:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
-
-    async with one_node(tmp_path / "logs", Large()) as raft:
-        await raft.propose(pair("a", 1))
-        command = [sys.executable, "-m", "raftify_ffi.cli", "snapshot", "save", raft.addr]
-
-        def save(command: list[str], before: Callable[[], None] | None = None) -> subprocess.CompletedProcess[str]:
-            return subprocess.run(command, cwd=tmp_path, preexec_fn=before, capture_output=True, text=True, timeout=60)
-
-        done = await asyncio.to_thread(save, [*command, "kv.snapshot"], limit)
-        assert (done.returncode, done.stdout) == (ExitCode.FAILURE, "") and "ulimit" in done.stderr
-        (tmp_path / "small").mkdir()
-        script = 'mount -t tmpfs -o size=1m tmpfs small && "$@"; code=$?; ls small >&2; exit $code'
-        within = ["unshare", "-rm", "sh", "-c", script, "sh"]
-        if shutil.which("unshare") and save([*within, "true"]).returncode == 0:
-            done = await asyncio.to_thread(save, [*within, *command, "small/kv.snapshot"])
-            assert (done.returncode, done.stdout) == (ExitCode.FAILURE, "")
-            said, *listed = done.stderr.splitlines()
-            assert "free space" in said and listed == []
-    assert sorted(item.name for item in tmp_path.iterdir()) == ["logs", "small"]
 
 
 @pytest.mark.deep
@@ -334,31 +244,6 @@ async def test_a_restored_directory_that_was_copied_over_an_old_one_is_rejected(
     assert files() == mixed
 
 
-async def test_an_id_that_is_spent_is_refused_with_those_that_can_be_used(tmp_path: Path) -> None:
-    async with one_node(tmp_path / "logs", Pairs()) as raft:
-        await raft.members.add(2, free_addrs(1)[0], learner=True)
-        await raft.members.remove(2)
-        await raft.backup(tmp_path / "kv.snapshot")
-        addr = raft.addr
-    done = await asyncio.to_thread(
-        raftify_cli, tmp_path, "snapshot", "restore", "kv.snapshot", "--peers", "1=a:1,2=b:1"
-    )
-    assert done.returncode == ExitCode.USAGE
-    assert "--peers: node 2 was removed" in done.stderr and f"the members in kv.snapshot are 1={addr}" in done.stderr
-
-
-def test_a_wrong_restore_is_explained_and_leaves_nothing(tmp_path: Path) -> None:
-    for args, part in (
-        (("nowhere", "--peers", "1=a:1"), "no such file"),
-        ((".", "--peers", "a:1"), "expected id=host:port"),
-        ((".", "--peers", "1=a:1", "--token", "x"), "--id"),
-        ((".",), "--peers"),
-    ):
-        done = raftify_cli(tmp_path, "snapshot", "restore", *args)
-        assert done.returncode == ExitCode.USAGE and part in done.stderr, done.stderr
-    assert list(tmp_path.iterdir()) == []
-
-
 # ---- a directory -----------------------------------------------------------------------------------------------------------------------------
 
 
@@ -383,24 +268,6 @@ async def test_a_directory_is_checked_while_its_node_writes(tmp_path: Path, log_
     assert (found["index"], found["node_id"], found["problems"]) == (last, 1, [])
     shown = raftify_cli(tmp_path, "check", "node-1", "-o", "table")
     assert shown.returncode == 0 and f"is intact: node 1, the log ends at index {last}" in shown.stdout
-
-
-@pytest.mark.parametrize("what", ["log", "snapshots"])
-async def test_damage_in_a_directory_is_found_and_named(tmp_path: Path, what: str, log_engine: str) -> None:
-    async with one_node(tmp_path, Pairs(), log_engine=log_engine) as raft:
-        await raft.propose(pair("a", "b" * 5000))
-        await raft.snapshot()
-        await raft.propose(pair("c", "d" * 5000))
-    files = [path for path in (tmp_path / "node-1" / what).iterdir() if path.suffix in (".mdb", ".seg", ".snapshot")]
-    wanted = b"d" * 100 if what == "log" else b"b" * 100
-    (damaged,) = (path for path in files if wanted in path.read_bytes())
-    content = bytearray(damaged.read_bytes())
-    content[content.index(wanted) + 50] ^= 1
-    damaged.write_bytes(content)
-    done = raftify_cli(tmp_path, "check", "node-1", "-o", "table")
-    assert done.returncode == ExitCode.CORRUPT, done.stdout + done.stderr
-    assert str(damaged.relative_to(tmp_path)) in done.stderr and len(done.stderr.splitlines()) == 1
-    assert bytes(content) == damaged.read_bytes()
 
 
 # ---- a lost majority -------------------------------------------------------------------------------------------------------------------------
@@ -525,15 +392,3 @@ async def test_directories_of_an_earlier_release_are_checked_and_recovered(
     async with running(tmp_path / "new", peers, store=directories.Numbered) as nodes:
         for node in nodes.values():
             assert await node.read(directories.Numbered.state) == state
-
-
-def test_what_cannot_be_recovered_is_explained(tmp_path: Path) -> None:
-    (tmp_path / "file").write_bytes(os.urandom(100))
-    (tmp_path / "empty").mkdir()
-    for name, code, part in (
-        ("nowhere", ExitCode.USAGE, "no such"),
-        ("file", ExitCode.FAILURE, "not a backup"),
-        ("empty", ExitCode.FAILURE, "empty"),
-    ):
-        done = raftify_cli(tmp_path, "recover", name, "--peers", "1=a:1", "--yes")
-        assert (done.returncode, done.stdout) == (code, "") and part in done.stderr, done.stderr

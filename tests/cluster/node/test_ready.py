@@ -10,7 +10,7 @@ import pytest
 from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
 from stores import KeyValue, Scripted
 
-from raftify_ffi import Applied, Closed, Leadership, NoLeader, Raft, RaftTimeout
+from raftify_ffi import Applied, Raft, RaftTimeout
 
 
 async def test_a_node_is_ready_once_its_store_has_what_was_committed_before_it_started(tmp_path: Path) -> None:
@@ -49,24 +49,6 @@ async def test_what_was_ready_stays_so_without_a_majority(tmp_path: Path) -> Non
             await rafts[0].read(timeout=0.1)
 
 
-async def test_a_node_that_has_ended_is_not_ready_any_more_and_knows_no_leader(tmp_path: Path) -> None:
-    async with one_node(tmp_path, KeyValue()) as raft:
-        await raft.wait_for(ready=True, leader=True)
-        index = raft.status.applied_index
-    for call in (raft.wait_for(ready=True), raft.wait_for(leader=True), raft.wait_for(applied=index + 1)):
-        with pytest.raises(Closed, match="node 1 has stopped"):
-            await call
-    # The store still has what it had.
-    assert (await raft.wait_for(applied=index)).applied_index >= index
-
-
-async def test_a_node_that_no_leader_tells_what_is_committed_says_so_when_it_is_not_ready(tmp_path: Path) -> None:
-    addrs = free_addrs(3)
-    async with Raft.build(1, addrs[0], KeyValue(), quick_config(tmp_path), dict(enumerate(addrs, 1))) as raft:
-        with pytest.raises(NoLeader, match=r"node 1 was not ready within 0\.3 s: .* no leader has confirmed"):
-            await raft.wait_for(ready=True, timeout=0.3)
-
-
 class Told(KeyValue):
     """A store that notes for each command whether it was replayed."""
 
@@ -88,8 +70,3 @@ async def test_apply_is_told_which_commands_the_log_had_at_the_start(tmp_path: P
     async with one_node(tmp_path, Told()) as raft:
         await raft.propose(b"c=3")
         assert raft.store.told == {"a=1": True, "b=2": True, "c=3": False}
-
-
-async def test_what_leadership_gives_has_a_public_name(tmp_path: Path) -> None:
-    async with one_node(tmp_path, KeyValue()) as raft:
-        assert isinstance(raft.leadership(), Leadership)

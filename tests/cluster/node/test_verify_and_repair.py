@@ -7,7 +7,6 @@ import json
 import logging
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,17 +15,13 @@ from polling import until
 from raftify_ffi import (
     Applied,
     CheckProgress,
-    ConnectionFailed,
     DigestPart,
     MembershipError,
     RaftServiceClient,
-    RaftTimeout,
-    RepairStatus,
     StateDigest,
     Status,
     Verification,
 )
-from raftify_ffi._client import integrity
 from raftify_ffi.testing import Cluster, Node
 
 DEADLINE_S = 60
@@ -175,31 +170,3 @@ async def test_a_member_that_returns_later_saves_its_state_and_is_repaired(tmp_p
         assert away.store.data == {"a": "new!"}
         assert status.repair is not None and status.repair.backup is not None
         assert b'{"a": "old"}' in Path(status.repair.backup).read_bytes()
-
-
-async def started_at_index_5(timeout: object) -> bytes:
-    return b'{"index": 5}'
-
-
-@pytest.mark.parametrize(
-    ("wait", "status", "said"),
-    [
-        (integrity.repair, {"repair": RepairStatus(6, source=2)}, "superseded by a repair from node 2"),
-        (integrity.verify, {"verification": Verification(waiting_for=(3,))}, r"nodes \[3\] now compute no digests"),
-    ],
-)
-async def test_work_that_cannot_finish_is_an_error(wait: Any, status: dict[str, Any], said: str) -> None:
-    async def poll(timeout: object) -> Any:
-        return SimpleNamespace(commit_index=6, **status)
-
-    with pytest.raises(MembershipError, match=said):
-        await wait(started_at_index_5, poll, None, DEADLINE_S)
-
-
-async def test_a_repair_whose_node_stops_answering_times_out_as_committed() -> None:
-    async def poll(timeout: object) -> Status:
-        raise ConnectionFailed("connection refused")
-
-    with pytest.raises(RaftTimeout, match="the repair at index 5 did not finish") as caught:
-        await integrity.repair(started_at_index_5, poll, None, 0.01)
-    assert caught.value.committed

@@ -4,51 +4,22 @@ node applies a command in the same version, at each replay too."""
 from __future__ import annotations
 
 import asyncio
-import json
 from pathlib import Path
 
 import pytest
 from cluster import free_addrs, one_node, quick_config, wait_for_successor
 from deploys import load, switched, three
+from helpers.node.versions import After, Before
 from polling import until
 
 from raftify_ffi import (
-    Applied,
     FormatTooNew,
     HeldBack,
-    InvalidConfig,
     MembershipError,
     Raft,
     RaftServiceClient,
     VersionChanged,
 )
-
-
-class Before:
-    """The program before the deploy, which has never heard of versions."""
-
-    def __init__(self) -> None:
-        self.lines: list[list[str | int]] = []
-
-    def apply(self, command: bytes) -> bytes:
-        self.lines.append([command.decode(), 1])
-        return b"1"
-
-    def snapshot(self) -> bytes:
-        return json.dumps(self.lines).encode()
-
-    def restore(self, snapshot: bytes) -> None:
-        self.lines = json.loads(snapshot)
-
-
-class After(Before):
-    """The program of the deploy. Its commands come to something else in version 2."""
-
-    applies_versions: tuple[int, ...] = (1, 2)
-
-    def apply(self, command: bytes, applied: Applied) -> bytes:  # type: ignore[override]
-        self.lines.append([command.decode(), applied.version])
-        return str(applied.version).encode()
 
 
 async def test_a_rolling_deploy_under_load_applies_each_command_in_one_version_on_all_nodes(tmp_path: Path) -> None:
@@ -131,13 +102,3 @@ async def test_a_version_comes_into_force_by_itself_where_the_store_says_so(tmp_
     async with Raft.build(1, addr, Auto(), quick_config(tmp_path)) as raft:
         while await raft.propose(b"x") != b"2":
             await asyncio.sleep(0.02)
-
-
-@pytest.mark.parametrize("named", [2, (), (0,), ("1",), (2, 1), (1, 1), (True,)])
-async def test_a_store_names_its_versions_in_order(tmp_path: Path, named: object) -> None:
-    class Odd(After):
-        applies_versions = named  # type: ignore[assignment]
-
-    with pytest.raises(InvalidConfig, match="versions"):
-        async with Raft.build(1, free_addrs(1)[0], Odd(), quick_config(tmp_path)):
-            pass

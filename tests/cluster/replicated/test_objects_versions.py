@@ -155,9 +155,10 @@ async def test_a_member_that_comes_back_with_the_old_program_goes_on_with_the_ne
         await nodes.rafts[1].call(Old.deposit, "ann", 5)
         await nodes.deploy(New)
         await nodes.rafts[3].close()
+        # A member counts as away once it has been silent for longer than an election takes.
         await until(
             lambda: (
-                not nodes.rafts[1].status.peers[3].connected and (nodes.rafts[1].status.peers[3].last_seen or 0) >= 1
+                not nodes.rafts[1].status.peers[3].connected and (nodes.rafts[1].status.peers[3].last_seen or 0) >= 7
             )
         )
         # Nobody knows with which program it will come back.

@@ -2,87 +2,19 @@
 
 from __future__ import annotations
 
-import sqlite3
-from collections.abc import AsyncIterator
-from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
+from helpers.sql.sqlite_connection_state import RECORD, WRITE, interactive
+from helpers.sql.sqlite_connection_state import db as db
 from sqlite_clusters import stores
 from sqlite_store import Alone, opened
 
 from raftify_ffi import RaftServiceClient, Refused
-from raftify_ffi._sql.format import Action, read_answers, write_command, write_request
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0
-SCHEMA = [
-    "CREATE TABLE t (id INTEGER PRIMARY KEY, v)",
-    "CREATE TABLE parent (id INTEGER PRIMARY KEY)",
-    "CREATE TABLE child (id REFERENCES parent)",
-    "CREATE TABLE seen (changes, row_id)",
-    "CREATE VIEW state AS SELECT changes(), last_insert_rowid()",
-]
-WRITE = "INSERT INTO t (v) VALUES (1), (2), (3)"
-RECORD = "INSERT INTO seen SELECT * FROM state"
-#: Calls that may come between a write and a read of the counters.
-BETWEEN = [
-    [],
-    ["SELECT * FROM t"],
-    ["SELECT * FROM missing"],
-    ["PRAGMA table_info(t)"],
-    ["SAVEPOINT s", "DELETE FROM t", "ROLLBACK TO s"],
-    ["UPDATE t SET v = 0 WHERE id < 3"],
-    ["INSERT INTO t VALUES (1, 0)"],
-    ["INSERT OR FAIL INTO t VALUES (NULL, 0), (NULL, 0), (1, 0)"],
-    ["INSERT INTO missing VALUES (1)"],
-    ["EXPLAIN SELECT 1"],
-    ["EXPLAIN UPDATE t SET v = 1"],
-    ["/* ; */ explain query plan WITH x AS (SELECT 1) DELETE FROM t"],
-    ["EXPLAIN DROP TABLE t", "EXPLAIN DROP TABLE parent"],
-    ["EXPLAIN DELETE FROM t", "SELECT * FROM missing", "EXPLAIN DELETE FROM missing"],
-]
-
-
-@pytest.fixture
-async def db(tmp_path: Path) -> AsyncIterator[Alone]:
-    async with opened(tmp_path / "leader.db") as alone:
-        await alone.run(SCHEMA)
-        yield alone
-
-
-async def interactive(db: Alone, *calls: list[str]) -> list[Any]:
-    """Runs calls in one transaction, and commits it. Returns the rows of each call's last statement, or its error."""
-    id = b"%d" % db.index
-    commands = [(Action.RUN, write_command((sql, [()]) for sql in call)) for call in calls]
-    requests = [(Action.BEGIN, b""), *commands, (Action.COMMIT, b"")]
-    found = [(await db.propose(write_request(id, at, *one)))[0] for at, one in enumerate(requests, start=1)]
-    return [read_answers(one)[-1] if isinstance(one, bytes) else one for one in found[1:-1]]
-
-
-@pytest.mark.parametrize("between", BETWEEN, ids=str)
-async def test_a_transaction_sees_the_connection_as_in_sqlite3(db: Alone, tmp_path: Path, between: list[str]) -> None:
-    calls = [[WRITE], between or ["SELECT 1"], ["SELECT * FROM state"], [RECORD]]
-    with closing(sqlite3.connect(":memory:", isolation_level=None)) as plain:
-        plain.executescript(";".join(["PRAGMA foreign_keys = ON", *SCHEMA, "BEGIN"]))
-        for _ in range(4):
-            for sql in (WRITE, *between):
-                try:
-                    plain.execute(sql).fetchall()
-                except sqlite3.Error:
-                    break
-            expected = plain.execute("SELECT * FROM state").fetchall()
-            plain.execute(RECORD)
-            assert (await interactive(db, *calls))[2] == expected
-        assert await db.ask("SELECT * FROM seen") == plain.execute("SELECT * FROM seen").fetchall()
-    async with opened(tmp_path / "follower.db") as follower:
-        for number, entry in enumerate(db.log):
-            assert isinstance((await follower.replay(entry))[0], bytes)
-            if number == 1:
-                await follower.restart()
-        assert follower.rows() == db.rows()
 
 
 @pytest.mark.parametrize("module", ["fts4", "fts5"])
@@ -97,21 +29,6 @@ async def test_flushing_a_full_text_index_keeps_the_counters(db: Alone, tmp_path
     async with opened(tmp_path / "follower.db") as follower:
         await follower.replay(*db.log)
         assert await follower.ask("SELECT * FROM seen") == [(3, 3), (1, 9), (4, 2)]
-
-
-async def test_a_command_sees_the_same_changes_at_every_run(db: Alone) -> None:
-    command = [WRITE, RECORD, "SELECT 1", RECORD, WRITE, RECORD]
-    await db.run(command)
-    await db.run(command, WRITE, command, command)
-    assert await db.ask("SELECT changes FROM seen") == [(3,), (1,), (3,)] * 4
-
-
-async def test_every_call_starts_with_the_same_connection(db: Alone) -> None:
-    for before in (WRITE, WRITE, WRITE, "EXPLAIN DELETE FROM t", "INSERT INTO t VALUES (1, 0)"):
-        await db.run(before, RECORD)
-        await db.run(before)
-        await interactive(db, [RECORD])
-    assert await db.ask("SELECT * FROM seen") == [(0, 0)] * 10
 
 
 @pytest.mark.usefixtures("sql_statements")

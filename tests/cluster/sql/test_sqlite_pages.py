@@ -6,7 +6,6 @@ import asyncio
 import logging
 import random
 import sqlite3
-import time
 from collections.abc import Awaitable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -19,25 +18,19 @@ from leader_failures import Failure
 from polling import until
 from sql_nodes import node
 from sqlite_clusters import pages_of, stores
-from sqlite_store import copied, opened
 
 from raftify_ffi import (
-    InvalidConfig,
     MembershipError,
-    QuotaExceeded,
     Raft,
     RaftConfig,
     RaftError,
     RaftServiceClient,
     Refused,
     WrongDirectory,
-    dbapi,
 )
-from raftify_ffi._apply.faults import LocalFault
 from raftify_ffi._ffi.offline import rebuild
 from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
 from raftify_ffi._sql.node.pages.database import PageDatabase
-from raftify_ffi._sql.node.pages.native import Writer
 from raftify_ffi._sql.node_store import SqlNodeStore
 from raftify_ffi.cli import _app
 from raftify_ffi.cli._exit import ExitCode
@@ -96,39 +89,6 @@ async def test_a_transaction_may_exceed_the_size_of_an_entry(raft_cluster: RaftC
     assert await db.query("SELECT count(*), sum(length(v)) FROM t", timeout=TIMEOUT_S) == [(207, 800_003)]
     await cluster.settle()
     assert_same_pages(*tmp_path.glob("?.db"))
-
-
-async def test_a_commit_continues_while_its_client_is_between_two_attempts(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def slow_entry(writer: Writer, next_entry: Any = Writer.next_entry) -> Any:
-        time.sleep(0.01)  # the fragments outlast the client's first attempt
-        return next_entry(writer)
-
-    monkeypatch.setattr(Writer, "next_entry", slow_entry)
-    store = SqliteStore(tmp_path / "data.db", idle_timeout=TIMEOUT_S)
-    async with (
-        one_node(tmp_path, store, max_proposal_size=64 << 10) as raft,
-        RaftServiceClient.connect(raft.addr) as client,
-    ):
-        db = SqliteStore.on(client)
-        async with db.begin(timeout=TIMEOUT_S) as tx:
-            await tx.execute("CREATE TABLE t AS SELECT randomblob(6e6) AS v", timeout=TIMEOUT_S)
-            sample = await tx.execute("SELECT substr(v, -16) FROM t", timeout=TIMEOUT_S)  # a replay would differ
-        assert await db.query("SELECT substr(v, -16) FROM t", timeout=TIMEOUT_S) == sample
-
-
-async def test_an_entry_for_other_pages_is_a_local_fault(tmp_path: Path) -> None:
-    async with opened(tmp_path / "leader.db") as leader, opened(tmp_path / "follower.db") as follower:
-        await leader.run("CREATE TABLE t (v)", "INSERT INTO t VALUES (1)")
-        (outcome,) = await follower.replay(leader.log[1])
-        assert isinstance(outcome, LocalFault) and "builds on" in str(outcome)
-
-
-async def test_a_long_statement_stays_within_the_memory_limit(tmp_path: Path) -> None:
-    async with opened(tmp_path / "data.db", max_write_memory=4 << 20) as db:
-        (outcome,) = await db.run(f"CREATE TABLE t AS SELECT 1 IN ({'1,' * 300_000}1)")
-        assert isinstance(outcome, Refused) and "max_write_memory" in str(outcome)
 
 
 async def test_a_damaged_file_is_saved_and_rebuilt(
@@ -192,165 +152,6 @@ async def test_a_node_stops_if_its_file_is_damaged_while_it_runs(tmp_path: Path)
             await until(raft.is_finished)
     async with one_node(tmp_path, SqliteStore(path)) as raft:
         assert await SqliteStore.on(raft).query("SELECT * FROM t") == [("original",)]
-
-
-ON_CONNECT = """
-def add(db):
-    db.create_function("twice", 1, lambda value: 2 * value, deterministic=True)
-    db.create_collation("backwards", lambda a, b: (a < b) - (a > b))
-"""
-
-
-LISTS_MODULES = """
-import sys
-
-def add(db):
-    db.create_function("modules", 0, lambda: " ".join(sys.modules))
-"""
-
-
-async def test_a_node_with_pages_does_not_load_the_statement_based_code(tmp_path: Path) -> None:
-    (tmp_path / "functions.py").write_text(LISTS_MODULES)
-    addrs = free_addrs(1)
-    with node(tmp_path, 1, addrs, "--on-connect", "functions:add"):
-        async with RaftServiceClient.connect(*addrs) as client:
-            db = SqliteStore.on(client)
-            await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-            [(modules,)] = await db.query("SELECT modules()", timeout=TIMEOUT_S)
-    assert "_sql.node.pages" in modules and "_sql.legacy" not in modules
-
-
-async def test_serve_gives_each_connection_the_functions_of_on_connect(tmp_path: Path) -> None:
-    (tmp_path / "functions.py").write_text(ON_CONNECT)
-    addrs = free_addrs(1)
-    with node(tmp_path, 1, addrs, "--on-connect", "functions:add"):
-        async with RaftServiceClient.connect(*addrs) as client:
-            db = SqliteStore.on(client)
-            script = "CREATE TABLE t (v); CREATE INDEX i ON t (twice(v)); INSERT INTO t VALUES (twice('a')), ('b')"
-            await db.executescript(script, timeout=TIMEOUT_S)
-            for _ in range(2):  # a repeated query is first tried on the event loop
-                rows = await db.query("SELECT twice(v) FROM t ORDER BY v COLLATE backwards", timeout=TIMEOUT_S)
-                assert rows == [("bb",), ("aaaa",)]
-            with pytest.raises(Refused, match="TypeError"):
-                await db.execute("INSERT INTO t VALUES (NULL)", timeout=TIMEOUT_S)
-
-
-@pytest.mark.parametrize("has_pages", [False, True])
-async def test_a_node_does_not_start_if_on_connect_raises(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_pages: bool
-) -> None:
-    with monkeypatch.context() as older:
-        if not has_pages:
-            older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
-        async with opened(tmp_path / "data.db") as db:
-            await db.run("CREATE TABLE t (v)")
-    with pytest.raises(ZeroDivisionError):
-        async with opened(tmp_path / "data.db", on_connect=lambda _: 1 / 0):
-            pass
-    async with opened(tmp_path / "data.db") as db:
-        assert await db.ask("SELECT * FROM t") == []
-
-
-async def test_a_later_exception_in_on_connect_fails_only_its_query(tmp_path: Path) -> None:
-    divisor = 1
-    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", on_connect=lambda _: 1 / divisor)) as raft:
-        db, divisor = SqliteStore.on(raft), 0
-        with pytest.raises(Exception, match="division by zero"):
-            await db.query("SELECT 1", timeout=TIMEOUT_S)
-        divisor = 1
-        assert await db.query("SELECT 1", timeout=TIMEOUT_S) == [(1,)]
-
-
-async def test_a_node_restarts_with_a_schema_that_is_invalid_without_on_connect(tmp_path: Path) -> None:
-    def on_connect(db: Any) -> None:
-        db.create_function("trunc", 2, round, deterministic=True)  # the built-in function has one argument
-
-    async with opened(tmp_path / "data.db", on_connect=on_connect) as db, opened(tmp_path / "bare.db") as bare:
-        await db.run("CREATE TABLE t (v)", "CREATE INDEX i ON t (trunc(v, 1))")
-        await bare.replay(*db.log)
-        await db.restart()
-        await bare.restart()
-        assert await db.run("INSERT INTO t VALUES (1.23) RETURNING trunc(v, 1)") == [[(1.2,)]]
-        assert await db.ask("SELECT v FROM t WHERE trunc(v, 1) = 1.2") == [(1.23,)]
-        await bare.replay(db.log[-1])
-        (outcome,) = await bare.run("DELETE FROM t")
-        assert isinstance(outcome, Refused) and "trunc()" in str(outcome)
-    assert pages_of(tmp_path / "data.db") == pages_of(tmp_path / "bare.db")
-
-
-async def test_a_request_that_would_fill_the_disk_is_rejected(tmp_path: Path, small_disk: Path) -> None:
-    async with one_node(tmp_path, SqliteStore(small_disk / "data.db")) as raft:
-        db, insert = SqliteStore.on(raft), f"{NUMBERS} INSERT INTO t SELECT randomblob(100000) FROM n"
-        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-        for rows in (130, -1):  # the leader has room to run the first, but not to apply it
-            with pytest.raises(Refused, match=r"free (some disk )?space") as caught:
-                await db.execute(insert, [rows], timeout=TIMEOUT_S)
-            assert caught.value.committed is False
-        with pytest.raises(Refused, match=r"free (some disk )?space"):
-            async with db.begin(timeout=TIMEOUT_S) as tx:
-                await tx.execute(insert, [130], timeout=TIMEOUT_S)
-        with pytest.raises(Refused, match="would fill the node's disk"):
-            await db.query(f"{NUMBERS} SELECT zeroblob(9000) FROM n ORDER BY -i", [-1], timeout=TIMEOUT_S)
-        await db.execute(insert, [20], timeout=TIMEOUT_S)
-        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT_S) == [(20,)]
-
-
-async def test_only_the_snapshot_fails_if_it_cannot_record_its_index(tmp_path: Path, small_disk: Path) -> None:
-    path, filler = small_disk / "data.db", small_disk / "filler"
-    async with one_node(tmp_path, SqliteStore(path)) as raft:
-        await SqliteStore.on(raft).execute("CREATE TABLE t AS SELECT 1", timeout=TIMEOUT_S)
-        with closing(sqlite3.connect(path)) as reader:
-            reader.executescript("BEGIN; SELECT * FROM t")  # the write-ahead log now has to grow
-            with suppress(OSError):
-                filler.write_bytes(bytes(16 << 20))
-            with pytest.raises(RaftError, match="disk is full"):
-                for extra in range(100):
-                    await raft.set_state_quota((1 << 30) + extra, timeout=TIMEOUT_S)
-                    await raft.snapshot()
-        filler.unlink()
-        await raft.snapshot()
-    async with one_node(tmp_path, SqliteStore(path)) as raft:
-        await SqliteStore.on(raft).execute("INSERT INTO t VALUES (2)", timeout=TIMEOUT_S)
-        assert await SqliteStore.on(raft).query("SELECT * FROM t", timeout=TIMEOUT_S) == [(1,), (2,)]
-
-
-def run_in_autocommit_mode(addr: str, sql: str, parameters: list[Any]) -> None:
-    with closing(dbapi.connect(f"raftify://{addr}", timeout=TIMEOUT_S, isolation_level=None)) as db:
-        db.execute(sql, parameters)
-
-
-async def test_the_quota_limits_a_single_transaction(tmp_path: Path) -> None:
-    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
-        db, insert = SqliteStore.on(raft), f"{NUMBERS} INSERT INTO t SELECT zeroblob(100000) FROM n"
-        exceeded = partial(pytest.raises, QuotaExceeded, match="would exceed its state quota of 1.0 MiB")
-        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-        await db.execute(insert, [40], timeout=TIMEOUT_S)
-        await raft.set_state_quota(1 << 20, timeout=TIMEOUT_S)
-        with pytest.raises(QuotaExceeded):
-            await db.execute(insert, [1], timeout=TIMEOUT_S)
-        await db.execute("DELETE FROM t WHERE rowid > 30", timeout=TIMEOUT_S)
-        await db.execute("VACUUM", timeout=TIMEOUT_S)
-        async with db.begin(timeout=TIMEOUT_S) as tx:
-            await tx.execute("DELETE FROM t WHERE rowid > 20", timeout=TIMEOUT_S)
-        await db.execute("DELETE FROM t WHERE rowid > 5", timeout=TIMEOUT_S)
-
-        for rows in (10, -1):  # the first fits into free pages, and the second never ends
-            with exceeded() as caught:
-                await db.execute(insert, [rows], timeout=TIMEOUT_S)
-            assert caught.value.committed is False
-        with exceeded():
-            async with db.begin(timeout=TIMEOUT_S) as tx:
-                for _ in range(10):
-                    await tx.execute(insert, [1], timeout=TIMEOUT_S)
-        with pytest.raises(sqlite3.OperationalError, match="would exceed its state quota"):
-            await asyncio.to_thread(run_in_autocommit_mode, raft.addr, insert, [10])
-        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT_S) == [(5,)]
-
-        await db.transaction([(insert, [9]), "DELETE FROM t WHERE rowid <= 5"], timeout=TIMEOUT_S)
-        calls = (db.execute("INSERT INTO t VALUES (zeroblob(?))", [size], timeout=TIMEOUT_S) for size in (1, 10**6, 1))
-        outcomes = await asyncio.gather(*calls, return_exceptions=True)
-        assert [isinstance(one, QuotaExceeded) for one in outcomes] == [False, True, False]
-        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT_S) == [(11,)]
 
 
 def has_switched(raft: Raft[Any]) -> bool:
@@ -471,36 +272,6 @@ async def test_a_node_without_the_copy_of_the_switch_cannot_be_recovered(
     rebuild(tmp_path / f"node-{complete.id}", tmp_path / "recovered", {1: addr})
     async with Raft.build(1, addr, SqliteStore(tmp_path / "new.db"), quick_config(tmp_path / "recovered")) as raft:
         assert await SqliteStore.on(raft).query("SELECT v FROM t", timeout=TIMEOUT_S) == [(1,)]
-
-
-@pytest.mark.parametrize(("name", "value"), [("switch_version", 2), ("prepare_step", None), ("format", 2)])
-async def test_a_switch_needs_the_last_version_the_prepare_step_and_format_3(
-    tmp_path: Path, name: str, value: Any
-) -> None:
-    class Store(SqliteStore):
-        def __raftify_store__(self) -> Any:
-            store = super().__raftify_store__()
-            store.requested_format = 2
-            setattr(store, name, value)
-            return store
-
-    with pytest.raises(InvalidConfig, match='switch_version: it must be the last of "versions", and needs'):
-        async with one_node(tmp_path, Store(tmp_path / "data.db")):
-            pass
-
-
-async def test_a_snapshot_of_either_mode_replaces_a_file_of_the_other(tmp_path: Path) -> None:
-    async with opened(tmp_path / "old.db") as old, opened(tmp_path / "new.db") as new:
-        await old.methods.upgrade(2, 1, 2)
-        old.version = 2
-        for db, name in ((old, "statements"), (new, "pages")):
-            await db.run(f"CREATE TABLE t AS SELECT '{name}'")
-        snapshots = {"statements": await copied(old), "pages": await copied(new)}
-        for name in ("pages", "statements", "pages"):
-            await old.methods.restore_chunks(snapshots[name])
-            assert await old.ask("SELECT * FROM t") == [(name,)]
-            await old.restart()
-            assert await old.ask("SELECT * FROM t") == [(name,)]
 
 
 @pytest.mark.parametrize("has_pages", [False, True])

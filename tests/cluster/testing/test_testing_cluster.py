@@ -10,7 +10,7 @@ import pytest
 from accounts import Accounts
 from stores import AsyncKeyValue, KeyValue, Rows
 
-from raftify_ffi import Config, InvalidArgument, InvalidConfig, NoLeader, RaftServiceClient, Refused, Role, kit
+from raftify_ffi import InvalidArgument, InvalidConfig, NoLeader, RaftServiceClient, Role
 from raftify_ffi.testing import Cluster, RaftClusters
 
 
@@ -66,12 +66,6 @@ async def test_every_node_of_a_new_cluster_has_joined(raft_cluster: RaftClusters
     cluster = await raft_cluster(Accounts, nodes=5)
     bootstrap_index = 3  # after the initial snapshot and the leader's first entry
     assert all(node.status.commit_index >= bootstrap_index for node in cluster.nodes)
-
-
-async def test_comparing_sql_states_names_the_alternative(raft_cluster: RaftClusters, tmp_path: Path) -> None:
-    cluster = await raft_cluster(lambda: kit.SqliteStore(tmp_path / "data.db"), nodes=1)
-    with pytest.raises(InvalidArgument, match=r"SqliteStore.*verify\(\)"):
-        await cluster.states_equal()
 
 
 async def test_after_a_restart_of_all_the_states_can_be_compared_at_once(raft_cluster: RaftClusters) -> None:
@@ -131,12 +125,6 @@ def test_nothing_is_left_on_the_loop_once_a_cluster_is_closed(tmp_path: Path) ->
         assert not asyncio.run(run(tmp_path / str(number)))
 
 
-async def test_a_refusal_comes_out_as_it_was_raised(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(Accounts, nodes=1)
-    with pytest.raises(Refused, match="not enough money"):
-        await cluster.call(Accounts.withdraw, "ann", 1)
-
-
 async def test_wrong_use_is_told_with_the_way_out(tmp_path: Path, raft_cluster: RaftClusters) -> None:
     made: list[tuple[Any, dict[str, Any], type[Exception], str]] = [
         (Accounts(), {}, InvalidArgument, "pass the class, Accounts"),
@@ -167,9 +155,3 @@ async def test_wrong_use_is_told_with_the_way_out(tmp_path: Path, raft_cluster: 
     await cluster[1].kill()
     with pytest.raises(InvalidArgument, match="node 1 is not running"):
         await cluster[1].kill()
-
-
-async def test_a_cluster_needs_no_pytest(tmp_path: Path) -> None:
-    async with Cluster(Accounts, tmp_path, 1) as cluster:
-        assert isinstance(cluster.leader.raft.config, Config)
-        assert await cluster.call(Accounts.deposit, "ann") == 1

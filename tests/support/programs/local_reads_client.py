@@ -1,4 +1,4 @@
-"""A client for `faults/test_local_reads_history.py`. It appends what it has seen to a file, as JSON lines.
+"""A client for `system/faults/test_local_reads_history.py`. It appends what it has seen to a file, as JSON lines.
 
     local_reads_client.py FILE SEED SQL_URL KIT_URL [LOCAL_ADDR [MISTAKE]]
 

@@ -6,14 +6,14 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 from cluster import one_node, quick_config
 from stores import KeyValue
 
-from raftify_ffi import Closed, Raft, SnapshotFailed
+from raftify_ffi import Closed, Raft
 
 TOO_LARGE = """
 import asyncio, gc, resource, sys
@@ -73,63 +73,6 @@ def test_a_loop_that_ends_under_its_node_is_not_closed_over_one_of_its_tasks(tmp
     output = output_of(FORGETS, tmp_path, "-W", f"{warnings_are}::ResourceWarning")
     assert "was destroyed" not in output
     assert ("its event loop ended" in output) == (warnings_are == "error"), output
-
-
-class Streamed(KeyValue):
-    """A store whose iterators report that they have ended."""
-
-    def __init__(self, part: object) -> None:
-        super().__init__()
-        self.part = part
-        self.begun = asyncio.Event()
-        self.ended = 0
-
-    async def parts(self) -> AsyncIterator[object]:
-        try:
-            while True:
-                self.begun.set()
-                await asyncio.sleep(0.01)
-                yield self.part
-        finally:
-            await asyncio.sleep(0.1)
-            self.ended += 1
-
-    def snapshot(self) -> object:  # type: ignore[override]
-        return self.parts()
-
-
-class StreamedPlain(Streamed):
-    def plain_parts(self) -> Iterator[object]:
-        try:
-            while True:
-                yield self.part
-        finally:
-            self.ended += 1
-
-    def snapshot(self) -> object:  # type: ignore[override]
-        return self.plain_parts()
-
-
-@pytest.mark.parametrize("kind", [Streamed, StreamedPlain])
-async def test_the_iterator_of_a_snapshot_that_fails_has_ended_when_it_is_told(
-    tmp_path: Path, kind: type[Streamed]
-) -> None:
-    store = kind("no bytes")
-    async with Raft.build(1, "127.0.0.1:0", store, quick_config(tmp_path)) as raft:
-        await raft.propose(b"a=1")
-        with pytest.raises(SnapshotFailed, match="not str"):
-            await raft.snapshot()
-        assert store.ended == 1
-
-
-async def test_close_returns_after_the_iterator_of_a_snapshot_has_ended(tmp_path: Path) -> None:
-    store = Streamed(bytes(1000))
-    async with Raft.build(1, "127.0.0.1:0", store, quick_config(tmp_path)) as raft:
-        await raft.propose(b"a=1")
-        taken = asyncio.ensure_future(raft.snapshot())
-        await store.begun.wait()
-    assert store.ended == 1
-    await asyncio.gather(taken, return_exceptions=True)
 
 
 class Reads(KeyValue):

@@ -1,78 +1,15 @@
 """A directory and S3 behave alike as the destination of an archive."""
 
-import os
-import stat
 import traceback
 
 import pytest
-from s3_server import S3Server
+from helpers.archive.archive_destinations import s3_server as s3_server
+from helpers.archive.archive_destinations import s3_url as s3_url
 
 from raftify_ffi import InvalidConfig, StorageError
 from raftify_ffi._archive.catalog import open_destination
 
 pytestmark = pytest.mark.xdist_group("archive_destinations")
-
-
-@pytest.fixture(scope="module")
-def s3_server(tmp_path_factory):
-    with S3Server(tmp_path_factory.mktemp("s3")) as server:
-        yield server
-
-
-@pytest.fixture
-def s3_url(s3_server, monkeypatch, tmp_path):
-    for name, value in s3_server.environment.items():
-        monkeypatch.setenv(name, value)
-    return f"{s3_server.url}/{tmp_path.name}"
-
-
-@pytest.fixture(params=["directory", pytest.param("s3", marks=pytest.mark.deep)])
-def destination(request, tmp_path):
-    return open_destination(request.getfixturevalue("s3_url") if request.param == "s3" else tmp_path / "new/archive")
-
-
-def test_objects_are_listed_in_order_from_any_key_and_deleted(destination):
-    assert (destination.folders(""), list(destination.keys("a"))) == ([], [])
-    keys = ["a/1/1/x", "a/1/2/x", "a/1/2/y", "a/2/1/x"]
-    for key in [*reversed(keys), "ab/x"]:
-        destination.put(key, [b"of ", key.encode()], 3 + len(key))
-    assert b"".join(destination.get("a/1/2/y")) == b"of a/1/2/y"
-    assert destination.folders("a") == ["1", "2"]
-    for after in ["", "a/0", "a/1/2/", "a/1/2/x", "a/1/3/0", "a/2/1/x"]:
-        assert list(destination.keys("a", after)) == [key for key in keys if key > after]
-
-    destination.delete([*keys[:3], "a/never"])
-    assert (destination.folders("a"), list(destination.keys("a"))) == (["2"], keys[3:])
-    with pytest.raises(FileNotFoundError):
-        list(destination.get(keys[0]))
-
-
-@pytest.mark.parametrize("pieces", [0, 9])
-def test_an_object_appears_whole_or_not_at_all(destination, pieces):
-    piece = os.urandom(1 << 20)
-
-    def failing():
-        yield from [piece] * pieces
-        raise OSError("the source is unreadable")
-
-    with pytest.raises(StorageError, match="cannot write a/x"):
-        destination.put("a/x", failing(), len(piece) * pieces)
-    assert list(destination.keys("a")) == []
-    destination.put("a/x", [piece] * pieces, len(piece) * pieces)
-    assert b"".join(destination.get("a/x")) == piece * pieces
-
-
-def test_a_directory_is_private_and_loses_the_files_of_a_killed_writer(tmp_path):
-    destination = open_destination(root := tmp_path / "archive")
-    destination.put("a/x", [b"x"], 1)
-    modes = {(path.is_dir(), stat.S_IMODE(path.stat().st_mode)) for path in [root, *root.rglob("*")]}
-    assert modes == {(True, 0o700), (False, 0o600)}
-
-    for name in ("abandoned", "in use"):
-        (root / ".partial" / name).touch()
-    os.utime(root / ".partial/abandoned", (0, 0))
-    destination.put("a/y", [b"y"], 1)
-    assert os.listdir(root / ".partial") == ["in use"]
 
 
 @pytest.mark.parametrize(

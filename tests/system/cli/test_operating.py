@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import logging
 import os
 import pty
 import select
@@ -14,24 +13,17 @@ import signal
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-from cli_runner import status_of, unreachable
-from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
-from deadlines import times_out
+from cluster import leader_of, nodes_in_one_loop, one_node
 from doc_examples import START_TIMEOUT, Workspace, blocks_of, three_in, workspace_in
 from monitoring import wait_for_status
-from polling import until
 from processes import Process, free_ports, run_command
 from skips import need
 from stores import KeyValue
 from terminals import in_terminal
 
-from raftify_ffi import MembershipError, NoLeader, Raft
 from raftify_ffi.cli._exit import ExitCode
-from raftify_ffi.cli._status import View, look
-from raftify_ffi.cli._watch import History, look_later
 
 PAGE = {
     block.directive: block.text
@@ -63,19 +55,6 @@ def run_lines(workspace: Workspace, directive: str) -> None:
         run_line(workspace, line)
 
 
-def test_every_block_of_the_page_is_run() -> None:
-    shells = {f"complete {shell}" for shell in ("bash", "zsh", "fish")}
-    files = {f"save {name}" for name in ("monitored.py", "prometheus.yml", "alerts.yml")}
-    running = {"while the three processes run", "the new process", "while the new process runs"}
-    assert PAGE.keys() == shells | files | running | {
-        "while the learner runs",
-        "while two of the nodes run",
-        "one node has moved",
-        "before an upgrade",
-        "after each node",
-    }
-
-
 # ---- the log
 
 
@@ -96,139 +75,7 @@ def test_the_log_says_who_is_gone_who_is_back_and_that_there_is_no_majority(
             one.wait_for_line("there is a majority again: 2 of 3 voters reachable", PATIENCE)
 
 
-async def test_a_changed_level_of_the_log_counts_while_the_node_runs(
-    tmp_path: Path,
-) -> None:
-    logger, came = logging.getLogger("raftify"), asyncio.Event()
-    before = logger.level
-
-    class Handler(logging.Handler):
-        def emit(self, record: logging.LogRecord) -> None:
-            if record.levelno == logging.DEBUG:
-                came.set()
-
-    handler = Handler()
-    logger.addHandler(handler)
-    try:
-        logger.setLevel(logging.ERROR)
-        peers = dict(enumerate(free_addrs(2), start=1))
-        async with Raft.build(1, peers[1], KeyValue(), quick_config(tmp_path), peers):
-            logger.setLevel(logging.DEBUG)
-            await came.wait()  # each try to reach node 2 is worth a line
-    finally:
-        logger.removeHandler(handler)
-        logger.setLevel(before)
-
-
-async def test_a_node_without_a_leader_says_for_whom_it_waits(tmp_path: Path) -> None:
-    peers = dict(enumerate(free_addrs(2), start=1))
-    async with Raft.build(1, peers[1], KeyValue(), quick_config(tmp_path), peers) as raft:
-        reason = f"is waiting for a majority, 2 of 2 voters; start node 2 at {peers[2]}"
-        await times_out(lambda timeout: raft.wait_for(leader=True, timeout=timeout), NoLeader, reason)
-
-
-async def test_initial_members_that_were_given_different_addresses_show_both_lists(tmp_path: Path) -> None:
-    one, two = free_addrs(2)
-    other = two.replace("127.0.0.1", "localhost")
-    async with (
-        Raft.build(1, one, KeyValue(), quick_config(tmp_path), {1: one, 2: other}) as first,
-        Raft.build(2, two, KeyValue(), quick_config(tmp_path), {1: one, 2: two}),
-    ):
-        while not (refused := first.status.peers[2].refused):
-            await asyncio.sleep(0.05)
-        assert (
-            f"Node 1 was given 1 at {one}, 2 at {other}" in refused
-            or f"Node 2 was given 1 at {one}, 2 at {two}" in refused
-        )
-
-
 # ---- the status
-
-
-def seen(**seconds: float | None) -> dict[str, Any]:
-    """Returns the peers of node 1, which hears from them so many seconds ago."""
-    return {
-        key[1:]: {"addr": f"n:{key[1:]}", "connected": since is not None and since < 60, "last_seen": since}
-        for key, since in seconds.items()
-    }
-
-
-def test_a_process_that_was_stopped_counts_as_not_answering_and_one_behind_a_firewall_as_up() -> None:
-    answers = {"n:1": status_of(1, peers=seen(_2=0.1, _3=2.1)), "n:2": status_of(2), "n:3": unreachable("n:3")}
-    # The leader was asked again 2 seconds after node 3 was, and has heard nothing from it since.
-    assert View(answers, {"n:3": 2.0}).judge()[1].startswith("2/3 voters up")
-    answers["n:1"] = status_of(1, peers=seen(_2=0.1, _3=0.2))
-    assert View(answers, {"n:3": 2.0}).judge()[1].startswith("3/3 voters up")
-
-
-def test_a_voter_that_stays_away_comes_with_the_commands_that_replace_and_remove_it() -> None:
-    def advice(since: float | None, **more: float) -> list[str]:
-        status = status_of(1, peers=seen(_2=0.1, _3=since), **more)
-        return list(map(str, View({"n:1": status, "n:3": unreachable("n:3")}).advice()))
-
-    assert advice(30.0) == []
-    (text,) = advice(1500.0)
-    assert text.startswith("node 3 has been unreachable for 25 minutes")
-    assert "raftify_cli member replace n:1 3 NEW-ID NEW-ADDR" in text and "raftify_cli member remove n:1 3" in text
-    assert advice(None) == advice(None, uptime=30.0) == [], "nodes that were just started know nothing of the others"
-    assert advice(None, uptime=1500.0) == [text]
-    wiped = status_of(1, peers=seen(_2=0.1, _3=30.0))
-    wiped["peers"]["3"]["refused"] = "node 3 is recorded with a different directory"
-    (refused,) = map(str, View({"n:1": wiped, "n:3": unreachable("n:3")}).advice())
-    assert refused.startswith("node 3 is refused") and refused.endswith(text.partition(": ")[2])
-    useless = {
-        f"n:{node}": status_of(node, role=role) for node, role in ((1, "leader"), (2, "follower"), (3, "waiting"))
-    }
-    summary = "2/3 voters up, tolerates 0 failures; the cluster still serves requests"
-    assert View(useless).judge() == (False, summary), "although the leader hears from it"
-    (other,) = map(str, View(useless).advice())
-    assert other.startswith("node 3 is running, but has no data from its cluster") and other.endswith(
-        text.partition(": ")[2]
-    )
-    lost = status_of(1, role="candidate", leader_id=None, peers=seen(_2=1500.0, _3=1500.0))
-    (without,) = map(str, View({"n:1": lost}).advice())
-    assert without.startswith("nodes 2, 3 have been unreachable for 25 minutes. Start enough of them for a majority")
-    assert without.endswith("raftify_cli recover --help"), "without a majority, no member can be replaced"
-    lost["peers"]["2"]["last_seen"] = lost["peers"]["3"]["last_seen"] = 30.0
-    assert View({"n:1": lost}).advice() == [], "nobody should begin anew after half a minute"
-
-
-def test_a_healthy_cluster_says_whose_program_holds_a_version_up_and_whose_language_differs() -> None:
-    known = {"1": [1, 2], "2": [1, 2], "3": [1]}
-    languages = "nodes 1, 2 run Python 3.11 and node 3 runs Python 3.12"
-    leader = status_of(1, versions={"in_force": 1, "since_index": 0, "known": known}, languages=languages)
-    answers = {"n:1": leader, "n:2": status_of(2), "n:3": status_of(3)}
-    healthy, why = View(answers).judge()
-    assert healthy and f"version 2 is waiting for the new application on node 3; {languages}, which may" in why
-    leader.update(versions={"in_force": 2, "since_index": 5, "known": known}, languages=None)
-    assert View(answers).judge() == (True, "3/3 voters up, tolerates 1 failure; leader 1, term 2")
-
-
-def test_what_is_watched_has_rates_and_changes() -> None:
-    history = History()
-    busy = {"commit_index": 1009, "applied_index": 509}
-    history.add(View({f"n:{node}": status_of(node) for node in (1, 2, 3)}), 100.0, "a")
-    assert (history.committed, history.applied, list(history.changes)) == (None, {}, [])
-    history.add(View({"n:1": unreachable("n:1"), "n:2": status_of(2, term=3, leader_id=2, **busy)}), 102.0, "b")
-    assert (history.committed, history.applied) == (500.0, {2: 250.0})
-    assert list(history.changes) == ["b  node 1 does not answer", "b  node 2 leads in term 3"]
-    gone = View({addr: unreachable(addr) for addr in ("n:1", "n:2")}, known={"n:1": 1, "n:2": 2})
-    history.add(gone, 103.0, "c")
-    assert history.changes[-1] == "c  node 2 does not answer"
-    assert gone.verdict().reasons == ["n:1: connection refused", "n:2: connection refused"]
-
-
-async def test_who_watches_a_cluster_sees_its_members_and_none_that_was_removed(tmp_path: Path) -> None:
-    async with nodes_in_one_loop(tmp_path, 3, KeyValue) as (one, two, three):
-        # Only one address was given. The others are asked also when that one is silent.
-        first = await look([one.addr], 30.0)
-        await one.members.remove(3)
-        await two.read()  # it has applied the removal, too
-        await three.close()
-        after = await look_later([one.addr], first, 30.0, 0)
-        assert {two.addr, three.addr} <= after.answers.keys()
-        last = await look_later([one.addr], after, 30.0, 0)
-        assert last.answers.keys() == {one.addr, two.addr} and last.judge()[0]
 
 
 def watching(addr: str) -> list[str]:
@@ -309,40 +156,6 @@ def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(w
         )
         back = start(f"raftify_cli serve --id 3 --peers {peers}")
         back.wait_for_line("node 3 cannot serve: node 3 was removed from its cluster", START_TIMEOUT)
-
-
-@pytest.mark.parametrize("same_address", [False, True], ids=["elsewhere", "at the same address"])
-async def test_a_node_joins_in_the_place_of_a_lost_one(tmp_path: Path, same_address: bool) -> None:
-    async with nodes_in_one_loop(tmp_path / "old", 3, KeyValue) as rafts:
-        await rafts[0].propose(b"a=1")
-        leader = await leader_of(rafts)
-        lost = next(raft for raft in rafts if raft is not leader)
-        await lost.close()
-        seeds = [raft.addr for raft in rafts if raft is not lost]
-        addr = lost.addr if same_address else free_addrs(1)[0]
-        config = quick_config(tmp_path / "new")
-        with pytest.raises(MembershipError, match=r"replace=9: no member has this id; the members are \[1, 2, 3\]"):
-            await Raft.join_cluster(free_addrs(1)[0], KeyValue(), config, seeds=seeds, replace=9)
-        for _ in range(2):  # the same call again makes the same member
-            joined = await Raft.join_cluster(addr, KeyValue(), config, seeds=seeds, replace=lost.node_id, timeout=60)
-            assert await joined.read(lambda store: store.data) == {"a": "1"}
-            voters = {*(raft.node_id for raft in rafts if raft is not lost), joined.node_id}
-            assert set(joined.status.voters) == voters and len(voters) == 3
-            await joined.close()
-
-
-async def test_a_node_that_joins_beside_a_lost_one_says_so(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async with nodes_in_one_loop(tmp_path / "old", 3, KeyValue) as rafts:
-        leader = await leader_of(rafts)
-        lost = next(raft for raft in rafts if raft is not leader)
-        await lost.close()
-        await until(lambda: not leader.status.peers[lost.node_id].connected)
-        caplog.set_level(logging.WARNING, "raftify")
-        joined = await Raft.join_cluster(
-            free_addrs(1)[0], KeyValue(), quick_config(tmp_path / "new"), seeds=[leader.addr], timeout=60
-        )
-        await joined.close()
-        assert f"join_cluster(replace={lost.node_id})" in caplog.text
 
 
 def test_a_learner_is_in_reserve_and_a_node_moves(workspace: Workspace, three: list[Process]) -> None:
@@ -449,18 +262,6 @@ def test_the_tab_key_completes_a_command(workspace: Workspace, shell: str) -> No
 
 
 # ---- probes
-
-
-async def test_the_probes_tell_a_node_that_runs_from_one_that_serves(tmp_path: Path) -> None:
-    peers = dict(enumerate(free_addrs(2), start=1))
-    async with Raft.build(1, peers[1], KeyValue(), quick_config(tmp_path), peers) as raft:
-        assert raft.healthz() == (200, "ok")
-        status, text = await raft.readyz(timeout=0.2)
-        assert status == 503 and "node 1" in text
-        async with Raft.build(2, peers[2], KeyValue(), quick_config(tmp_path), peers):
-            assert await raft.readyz(timeout=60) == (200, "ok")
-    assert raft.healthz() == (503, "stopped")
-    assert (await raft.readyz())[0] == 503
 
 
 def test_the_web_server_of_the_page_answers_probes_and_metrics(workspace: Workspace) -> None:

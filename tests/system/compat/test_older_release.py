@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import sqlite3
 import sys
@@ -21,32 +20,17 @@ from child_environment import environment
 from cluster import free_addrs
 from leader_failures import Failure
 from locations import PROGRAMS
+from older_releases import PATIENCE, older_environment
 from polling import eventually
 from processes import Process, run_command
-from skips import not_applicable
 
 from raftify_ffi import InvalidArgument, MembershipError, connect_blocking, kit
-from raftify_ffi._ffi.library import PATH_VARIABLE
 from raftify_ffi._replicated.formats import SQL_FORMAT
 from raftify_ffi._replicated.requested_format import requested_format
 
-PATIENCE = 90.0
 #: The newest library format of each release that has the kit and SQL.
 LIBRARY_FORMATS = {"5ebaf16": 1, "f1f01b3": 2, "57dec56": 3, "9f031a1": 4}
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
-
-
-def older_environment(commit: str) -> dict[str, str]:
-    """Returns the environment variables with which a program uses that release."""
-    releases = os.environ.get("RAFTIFY_OLDER")
-    if not releases:
-        not_applicable("make test-older builds the older releases")
-    package = Path(releases, commit, "raftify_ffi")
-    (library,) = package.glob("libraftify_capi.*")
-    older = {**os.environ, "PYTHONPATH": str(package.parent), PATH_VARIABLE: str(library)}
-    imported = run_command([sys.executable, "-c", "import raftify_ffi; print(*raftify_ffi.__path__)"], PROGRAMS, older)
-    assert imported.stdout.strip() == str(package), imported.stderr
-    return older
 
 
 @pytest.mark.parametrize("commit", ["6caa62d", *LIBRARY_FORMATS])
@@ -124,9 +108,6 @@ def test_a_mixed_cluster_survives_failed_leaders(
             nodes[leader] = start(leader)
             nodes[leader].wait_for_line("up", PATIENCE)
     assert numbers == [1, 2, 3, 4, 5]
-
-
-# ---- the kit and SQL, under load
 
 
 def wait_for_format(addr: str, active: int, waiting_for: list[int]) -> None:

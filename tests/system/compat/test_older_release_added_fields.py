@@ -13,9 +13,9 @@ from child_environment import environment
 from cluster import free_addrs
 from evolving_shop import EXTRA, release
 from locations import PROGRAMS
+from older_releases import PATIENCE, older_environment
 from polling import eventually
 from processes import Process
-from test_older_release import PATIENCE, older_environment
 
 from raftify_ffi import MembershipError, RaftError, connect_blocking
 

@@ -12,10 +12,10 @@ import pytest
 from child_environment import environment
 from cluster import free_addrs
 from locations import PROGRAMS
+from older_releases import older_environment
 from processes import run_command
 from sql_nodes import node
 from sqlite_clusters import TIMEOUT_S, connect, session_of
-from test_older_release import older_environment
 
 from raftify_ffi._client.caller import caller_of
 from raftify_ffi._sql.client import attempts

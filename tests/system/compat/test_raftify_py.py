@@ -3,7 +3,6 @@ everything that its compiled module had."""
 
 from __future__ import annotations
 
-import inspect
 import json
 import os
 import re
@@ -13,12 +12,9 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
-from functools import cache
 from pathlib import Path
-from typing import Any
 
 import pytest
-import raftify_py
 from cli_runner import raftify_cli
 from cluster import free_addrs
 from locations import ROOT
@@ -26,7 +22,6 @@ from processes import Process, free_ports
 
 import raftify_ffi
 from raftify_ffi import WrongDirectory, compat
-from raftify_ffi._legacy.aliases import OTHER_NAMES
 
 PAGE = (ROOT / "docs" / "guides" / "raftify-py.md").read_text(encoding="utf-8")
 RECORDED = ROOT / "tests" / "data" / "raftify-py"
@@ -37,36 +32,6 @@ def commands(name: str) -> str:
     """Returns the commands of a block of that page."""
     (found,) = re.findall(rf"^ *<!-- test: {name} -->\n *```sh\n(.*?)^ *```", PAGE, re.DOTALL | re.MULTILINE)
     return str(found)
-
-
-@cache
-def recorded() -> dict[str, dict[str, Any]]:
-    facts: dict[str, dict[str, Any]] = json.loads((RECORDED / "0.1.67.json").read_text(encoding="utf-8"))
-    return facts
-
-
-@pytest.mark.parametrize("name", recorded()["names"])
-def test_every_name_is_there_and_takes_the_same_arguments(name: str) -> None:
-    kind, _, part = name.partition(".")
-    thing = getattr(compat, kind)
-    if part and not hasattr(thing, part):
-        thing = thing()  # what is set when it is made
-    thing = getattr(thing, part) if part else thing
-    form = recorded()["names"][name]
-    if not form:
-        return
-    theirs = inspect.signature(eval(f"lambda {form[1:-1]}: None"))
-    ours = inspect.signature(thing)
-    ours.bind(*theirs.parameters)
-    if not part.startswith("set_") and not {"dict", "s", "v"} & set(theirs.parameters):  # names that nobody gives
-        others = getattr(thing, OTHER_NAMES, {})
-        named = {others.get(other, other): None for other in theirs.parameters if other != "self"}
-        ours.bind(*list(theirs.parameters)[: "self" in theirs.parameters], **named)
-
-
-@pytest.mark.parametrize("expression", recorded()["answers"])
-def test_every_answer_is_the_same(expression: str) -> None:
-    assert raftify_py.answers(compat, expression) == {expression: recorded()["answers"][expression]}
 
 
 class Program(Process):

@@ -22,7 +22,7 @@ import pytest
 from certificates import Authority
 from polling import eventually
 from processes import Process, free_ports
-from sql_nodes import CLI, drop_all, node, set_isolation_level
+from sql_nodes import CLI, drop_all, set_isolation_level
 
 from raftify_ffi import dbapi
 
@@ -356,16 +356,6 @@ def test_a_forked_child_has_its_own_client_and_transaction(db: dbapi.Connection,
     assert db.execute("SELECT v FROM t").fetchall() == [("parent",)]
 
 
-@pytest.mark.deep
-def test_a_new_connection_reaches_a_new_cluster_at_the_same_address(tmp_path: Path) -> None:
-    addr = f"127.0.0.1:{free_ports(1)[0]}"
-    with ExitStack() as stack:
-        for name in ("first", "second"):
-            (tmp_path / name).mkdir()
-            with node(tmp_path / name, 1, [addr]):
-                stack.enter_context(closing(dbapi.connect(f"raftify://{addr}", 60))).execute("CREATE TABLE t (v)")
-
-
 async def test_cursors_rows_and_adapters_work_even_in_an_event_loop(db: dbapi.Connection) -> None:
     db.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; INSERT INTO t VALUES (1, 'a;b');")
     with db:
@@ -384,22 +374,6 @@ async def test_cursors_rows_and_adapters_work_even_in_an_event_loop(db: dbapi.Co
     db.close()
     with pytest.raises(sqlite3.ProgrammingError, match="closed database"):
         cursor.fetchall()
-
-
-@pytest.mark.parametrize(
-    ("url", "reason"),
-    [
-        ("data.db", "not the URL of a cluster"),
-        ("raftify://127.0.0.1:1,127.0.0.1:2", "not the address of one node"),
-        ("raftify://127.0.0.1", "not the address of one node"),
-        ("raftify://127.0.0.1:1?nodes=127.0.0.1:2", "'nodes' is unknown"),
-        ("raftify://127.0.0.1:1?timeout=nan", "number of seconds"),
-        ("raftify://127.0.0.1:1?tls_ca=ca.pem", "tls_cert is missing"),
-    ],
-)
-def test_an_invalid_url_is_explained(url: str, reason: str) -> None:
-    with pytest.raises(dbapi.ProgrammingError, match=reason):
-        dbapi.connect(url)
 
 
 def test_a_url_has_several_nodes_and_certificates(tmp_path: Path) -> None:

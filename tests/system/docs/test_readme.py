@@ -18,71 +18,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from doc_examples import README, START_TIMEOUT, TUTORIAL, Block, Workspace, blocks, directed, three_in, workspace_in
+from doc_examples import START_TIMEOUT, Block, Workspace, blocks, directed, three_in, workspace_in
 from locations import ROOT
 from processes import Process, run_command
-
-DOCUMENTS = [
-    README,
-    ROOT / "CONTRIBUTING.md",
-    ROOT / "CHANGELOG.md",
-    *sorted(ROOT.glob("docs/**/*.md")),
-    ROOT / "examples" / "README.md",
-    *sorted(ROOT.glob("examples/*/README.md")),
-]
-
-
-KNOWN = {
-    "save counter.py",
-    "serve",
-    "run while it serves",
-    "save kv.py",
-    "three processes",
-    "run while the three processes run",
-    "in a node",
-    "in a client",
-    "a fourth process",
-    "run while the fourth process runs",
-}
-
-
-@pytest.mark.parametrize("page", [README, TUTORIAL], ids=lambda path: path.name)
-def test_every_block_is_one_that_these_tests_run(page: Path) -> None:
-    for block in blocks(page):
-        if block.directive:
-            assert block.directive in KNOWN, f"{page.name}:{block.line}: nothing runs {block.directive!r}"
-        else:
-            # The other blocks are the set-up commands, which the next test checks.
-            assert block.language == "sh", f"{page.name}:{block.line}: say in a comment before it how to run this block"
-
-
-def make_targets(document: Path) -> set[str]:
-    """Returns the targets of the Makefile beside the document, or of the one at the top."""
-    makefile = next(folder / "Makefile" for folder in document.parents if (folder / "Makefile").exists())
-    text = "".join(file.read_text() for file in (makefile, *makefile.parent.glob("tools/make/*.mk")))
-    return set(re.findall(r"^(?:\$\(OUT\)/)?([a-z-]+):", text, re.MULTILINE))
-
-
-@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
-def test_every_make_command_in_the_documents_exists(document: Path) -> None:
-    for block in blocks(document):
-        if block.language != "sh":
-            continue
-        for command in block.text.splitlines():
-            for target in re.findall(r"(?:^|&& )make ([a-z-]+)", command):
-                assert target in make_targets(document), f"{document.name}:{block.line}: make {target}"
-
-
-@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
-def test_every_link_between_the_documents_leads_somewhere(document: Path) -> None:
-    for target in re.findall(r"\]\(([^)#]+)(?:#[^)]*)?\)", document.read_text()):
-        if not target.startswith(("http:", "https:")):
-            assert (document.parent / target).exists(), f"{document.name} links to {target}"
-
-
-def test_setup_demo_and_test_are_the_commands_shown_first() -> None:
-    shown = [line for block in blocks(README) if not block.directive for line in block.text.splitlines()]
-    assert [line.partition("#")[0].strip() for line in shown] == ["make setup", "make demo", "make test"]
 
 
 @pytest.fixture

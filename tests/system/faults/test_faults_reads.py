@@ -6,13 +6,13 @@ import asyncio
 from pathlib import Path
 
 from history import DONE
-from members import Died, cluster_of
+from members import QUICK, Died, cluster_of
 
 from raftify_ffi import RaftError
 
 
 async def test_a_deposed_leader_never_answers_with_the_old_value(tmp_path: Path) -> None:
-    async with cluster_of(tmp_path) as cluster:
+    async with cluster_of(tmp_path, **QUICK) as cluster:
         written = 0
         for round_ in range(5):
             leader = await cluster.leader()
@@ -44,7 +44,7 @@ async def test_a_deposed_leader_never_answers_with_the_old_value(tmp_path: Path)
 async def test_every_node_reads_what_was_acknowledged_while_leaders_change(tmp_path: Path) -> None:
     """All nodes read, beside writes, leader transfers, pauses and kills. The checker compares each
     read with all writes."""
-    async with cluster_of(tmp_path, snapshot_entries=300, trailing_entries=50) as cluster:
+    async with cluster_of(tmp_path, snapshot_entries=300, trailing_entries=50, **QUICK) as cluster:
         await asyncio.gather(*(member.load(writers=2, readers=4) for member in cluster.members))
         for round_ in range(9):
             await cluster.acknowledged(60)

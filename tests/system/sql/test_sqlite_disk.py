@@ -7,7 +7,6 @@ import inspect
 import shutil
 import sqlite3
 import subprocess
-import threading
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
@@ -16,6 +15,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, leader_of, one_node, quick_config
+from helpers.sql.sqlite_disk import CREATE, NUMBERS, REWRITE, TIMEOUT_S, insert, share, wal_bytes
 from limited_nodes import SERVE_SQL, LimitedNodes
 from polling import until
 from skips import need, not_applicable
@@ -34,23 +34,13 @@ from raftify_ffi._sql.format import (
     write_request,
     write_session_query,
 )
-from raftify_ffi._sql.node.pages import database, native
 from raftify_ffi._sql.node.pages import disk as disk_keeper
 from raftify_ffi._sql.node.pages import leader as page_leader
 from raftify_ffi.cli._status import assess
 from raftify_ffi.kit import SqliteStore
 
-TIMEOUT_S = 120.0
 PLAN = DiskPlan(64 * MIB)
-NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
-CREATE = "CREATE TABLE t (id INTEGER PRIMARY KEY, data)"
-REWRITE = "UPDATE t SET data = randomblob(900)"
 PINNED = "another process keeps a read transaction open"
-
-
-def insert(size_bytes: int) -> str:
-    """Four of these rows fill a page."""
-    return f"{NUMBERS.format(size_bytes // 1024)} INSERT INTO t SELECT NULL, randomblob(900) FROM n"
 
 
 @pytest.fixture(scope="module")
@@ -82,14 +72,6 @@ def leave_free(disk: Path, free_bytes: int) -> Path:
     with suppress(OSError), (disk / "filler").open("ab", buffering=0) as filler:
         filler.write(bytes(max(0, shutil.disk_usage(disk).free - free_bytes)))
     return disk / "filler"
-
-
-def share(db, name):
-    return next(share for share in db.methods.shares() if share.name == name)
-
-
-def wal_bytes(disk: Path) -> int:
-    return (disk / "data.db-wal").stat().st_size
 
 
 @asynccontextmanager
@@ -180,55 +162,6 @@ async def test_a_long_read_is_ended_before_the_disk_fills(disks: list[Path], opt
             await read(read_index)
         wal = share(db, "wal")
         assert (wal.limit, wal.used) == (options.get("max_wal_bytes", PLAN.max_wal_bytes), wal_bytes(disks[0]))
-
-
-async def test_applying_waits_for_a_snapshot_that_keeps_the_wal_full(tmp_path: Path) -> None:
-    async with opened(tmp_path / "data.db", max_wal_bytes=MIB) as db:
-        await db.run(CREATE, insert(MIB // 2))
-        snapshot = db.methods.snapshot()
-        while share(db, "wal").used <= MIB:
-            await db.run(REWRITE)
-        size, writing = wal_bytes(tmp_path), asyncio.create_task(db.run(REWRITE))
-        await until(lambda: db.index > db.methods.opened.applied_index)
-        assert [chunk async for chunk in snapshot] and not writing.done() and wal_bytes(tmp_path) == size
-        await snapshot.aclose()
-        assert await writing == [[]] and wal_bytes(tmp_path) < MIB
-
-
-async def test_a_cancelled_open_releases_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    databases, may_return = [], threading.Event()
-
-    def open_slowly(*arguments: Any, open_database: Any = database.Database) -> Any:
-        databases.append(open_database(*arguments))
-        may_return.wait(TIMEOUT_S)
-        return databases[-1]
-
-    monkeypatch.setattr(database, "Database", open_slowly)
-    opening = asyncio.create_task(Alone(tmp_path / "data.db").methods.open())
-    await until(lambda: databases)
-    opening.cancel()
-    may_return.set()
-    with pytest.raises(asyncio.CancelledError):
-        await opening
-    async with opened(tmp_path / "data.db") as db:
-        assert await db.run(CREATE) == [[]]
-
-
-async def test_a_cancelled_open_waits_for_the_thread_that_inspects_the_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    has_begun, may_return = threading.Event(), threading.Event()
-    monkeypatch.setattr(native, "file_mode", lambda _: (has_begun.set(), may_return.wait(TIMEOUT_S)))
-    opening = asyncio.create_task(Alone(tmp_path / "data.db").methods.open())
-    await until(has_begun.is_set)
-    opening.cancel()
-    for _ in range(10):
-        await asyncio.sleep(0)
-    has_ended_early = opening.done()
-    may_return.set()
-    with pytest.raises(asyncio.CancelledError):
-        await opening
-    assert not has_ended_early
 
 
 async def test_health_names_a_pinned_wal_while_the_follower_still_has_room(tmp_path: Path) -> None:

@@ -15,11 +15,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import nodes_in_one_loop, quick_config
 from skips import not_applicable
-from stores import Rows
 
-from raftify_ffi import MachineFailed, Raft
 from raftify_ffi._apply.faults import is_of_this_node
 
 FULL = OSError(errno.ENOSPC, "No space left on device")
@@ -127,23 +124,3 @@ def test_what_sqlite_itself_raises_is_told_apart(tmp_path: Path) -> None:
         db.commit()
         db.execute("PRAGMA query_only = ON")
         assert is_of_this_node(failure("INSERT INTO data VALUES (2)"))
-
-
-async def test_a_store_whose_file_was_locked_for_a_while_has_every_command_in_the_end(tmp_path: Path) -> None:
-    stores = iter([Rows(tmp_path / f"{number}.sqlite") for number in (1, 2, 3)])
-    async with nodes_in_one_loop(tmp_path, 3, lambda: next(stores)) as rafts:
-        one, _, three = rafts
-        await one.propose(b"before")
-        await three.read()
-        with closing(sqlite3.connect(three.store.path, isolation_level=None)) as tool:
-            tool.execute("BEGIN EXCLUSIVE")
-            await one.propose(b"meanwhile")
-            with pytest.raises(MachineFailed, match="database is locked; fix the cause and restart the node"):
-                await three.wait(timeout=60)
-            tool.execute("COMMIT")
-        await one.propose(b"after")
-        again = Raft.build(3, three.addr, three.store, quick_config(tmp_path))
-        async with again:
-            kept = await again.read(Rows.rows)
-            assert [command for _, command in kept] == [b"before", b"meanwhile", b"after"]
-            assert kept == await one.read(Rows.rows)

@@ -21,23 +21,6 @@ def told(caplog: pytest.LogCaptureFixture) -> list[logging.LogRecord]:
     return [record for record in caplog.records if "apply raised" in record.getMessage()]
 
 
-async def test_the_log_says_once_that_commands_are_refused_and_then_how_many(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    caplog.set_level(logging.INFO, "raftify")
-    for life in range(2):
-        caplog.clear()
-        # The second life applies the same commands again.
-        async with one_node(tmp_path, Scripted()) as raft:
-            if life == 0:
-                outcomes = await raft.propose_many([REFUSED] * 300, return_exceptions=True)
-                assert {type(outcome) for outcome in outcomes} == {ApplyError}
-            await raft.propose(b"a=1")
-        first, rest = told(caplog)
-        assert "ValueError: not yours" in first.getMessage() and "raised for 299 more" in rest.getMessage()
-        assert {(record.levelno, record.exc_info) for record in (first, rest)} == {(logging.INFO, None)}
-
-
 async def test_at_debug_the_log_has_each_refused_command_with_its_traceback(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -6,99 +6,27 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import leader_of, nodes_in_one_loop, one_node
+from cluster import one_node
 from deadlines import times_out
+from helpers.apply.slow_queries import PATIENCE, Gate, Purse
+from helpers.apply.slow_queries import gate as gate
 from polling import until
 
 from raftify_ffi import (
     Closed,
-    Raft,
     RaftServiceClient,
     RaftTimeout,
     Refused,
-    Replicated,
-    command,
     connect_blocking,
-    query,
 )
 from raftify_ffi._apply import query_threads
 from raftify_ffi._apply.query_threads import SLOW_QUERY_ADVICE
-
-PATIENCE = 60.0
-
-
-class Gate:
-    """Holds the queries up."""
-
-    def __init__(self) -> None:
-        self.begun = threading.Semaphore(0)
-        self.opened = threading.Event()
-
-    def pass_through(self) -> None:
-        self.begun.release()
-        assert self.opened.wait(PATIENCE)
-
-    async def wait_for(self, count: int = 1) -> None:
-        """Waits until so many more queries have begun."""
-        for _ in range(count):
-            assert await asyncio.to_thread(self.begun.acquire, True, PATIENCE)
-
-
-GATE = Gate()
-
-
-@pytest.fixture(autouse=True)
-def gate() -> Iterator[Gate]:
-    global GATE
-    GATE = Gate()
-    yield GATE
-    GATE.opened.set()
-
-
-class Purse(Replicated):
-    coins: list[int]
-
-    def __init__(self) -> None:
-        self.coins = []
-
-    @command
-    def put(self, coin: int) -> int:
-        self.coins.append(coin)
-        return len(self.coins)
-
-    @query
-    def count(self) -> int:
-        return len(self.coins)
-
-    @query
-    def plus(self, number: int) -> int:
-        return len(self.coins) + number
-
-    @query
-    def thread(self) -> int:
-        return threading.get_ident()
-
-    @query
-    def slow(self, number: int = 0) -> list[int]:
-        before = len(self.coins)
-        GATE.pass_through()
-        return [before, len(self.coins)]
-
-
-@asynccontextmanager
-async def clients_of(rafts: list[Raft[Any]]) -> AsyncIterator[list[RaftServiceClient]]:
-    """Connects a client to each node. It knows the others, too."""
-    addrs = [raft.addr for raft in rafts]
-    clients = [RaftServiceClient.connect(*addrs[at:], *addrs[:at]) for at in range(len(addrs))]
-    yield clients
-    for client in clients:
-        await client.close()
 
 
 async def test_a_query_that_takes_too_long_is_an_error_at_its_caller_that_says_what_to_do(
@@ -126,34 +54,6 @@ async def test_a_query_that_takes_too_long_is_an_error_at_its_caller_that_says_w
             assert (await times_out(call, RaftTimeout, message, first=0.5)).committed is False
             # Each of them still runs, and the node serves the others.
             assert await client.call(Purse.count) == await raft.call(Purse.count) == 1
-
-
-async def test_nobody_else_is_held_up_by_a_query_that_takes_long(
-    tmp_path: Path, gate: Gate, caplog: pytest.LogCaptureFixture
-) -> None:
-    async with nodes_in_one_loop(tmp_path, 3, Purse, hung_program=0.5) as rafts, clients_of(rafts) as clients:
-        leader = await leader_of(rafts)
-        term = leader.status.term
-        await leader.call(Purse.put, 0)
-        slow = [asyncio.create_task(client.within(PATIENCE).call(Purse.slow)) for client in clients]
-        await gate.wait_for()
-        done = 1
-        for raft, client in zip(rafts, clients, strict=True):
-            for caller in (raft, client):
-                done += 1
-                assert await caller.within(PATIENCE).call(Purse.put, done) == done
-                assert await caller.within(PATIENCE).call(Purse.count) == done
-        for task in slow:
-            with pytest.raises(
-                Refused, match=f"Purse.slow was abandoned, because it blocked commands .*; {SLOW_QUERY_ADVICE}"
-            ) as told:
-                await task
-            assert (told.value.code, told.value.committed, told.value.retryable) == ("raftify.given_up", False, False)
-        assert "commands waited 0.5 s for the query Purse.slow" in caplog.text
-        assert (leader.status.role, leader.status.term) == ("leader", term), "the leader stays"
-        gate.opened.set()
-        for raft in rafts:
-            assert await raft.read(lambda purse: purse.coins, timeout=PATIENCE) == [0, *range(2, done + 1)]
 
 
 async def test_a_query_holds_up_the_event_loop_no_more_than_once(

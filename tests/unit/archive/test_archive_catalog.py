@@ -3,36 +3,16 @@
 import io
 
 import pytest
+from archive_objects import PERIOD, fill, spans
 
 from raftify_ffi import CorruptData, FormatTooNew
 from raftify_ffi._archive.catalog import Catalog, open_destination
-from raftify_ffi._archive.layout import Period, key_of
-
-PERIOD = Period(10, "aa", "aa", "start")
+from raftify_ffi._archive.layout import Period
 
 
 @pytest.fixture
 def catalog(tmp_path):
     return Catalog(open_destination(tmp_path))
-
-
-def put(catalog, stem, data=b""):
-    catalog.destination.put(key := key_of(stem, [data]), [data], len(data))
-    return key
-
-
-def fill(catalog, period=PERIOD, *, bases=(), chunks=(), marks=()):
-    """Writes objects in which the time of each entry is 100 times its index."""
-    for first, last in chunks:
-        put(catalog, period.chunk_stem(first, last, last * 100, 5), b"chunk")
-    for index in bases:
-        put(catalog, period.base_stem(index, index * 100, "", 4), b"base")
-    for index, time_us in marks:
-        put(catalog, period.mark_stem(index, time_us))
-
-
-def spans(chunks):
-    return [(chunk.first, chunk.last) for chunk in chunks]
 
 
 def test_periods_are_ordered_across_histories_and_other_files_are_ignored(catalog):

@@ -4,7 +4,7 @@ import math
 import random
 
 import pytest
-from test_archive_catalog import fill, spans
+from archive_objects import fill, spans
 
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.layout import Period

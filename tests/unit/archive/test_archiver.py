@@ -3,94 +3,27 @@
 import asyncio
 import os
 import shutil
-import signal
-import sys
 import urllib.error
 import urllib.request
-from contextlib import asynccontextmanager, closing
-from dataclasses import dataclass
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from cli_runner import failure, raftify_cli
-from cluster import SLOW_ELECTIONS, free_addrs, quick_config
+from cluster import free_addrs
+from helpers.archive.archiver import archived, archiving, commands_in, reasons, write
+from helpers.archive.archiver import catalog as catalog
+from helpers.archive.archiver import destination as destination
 from polling import until
-from processes import Process
-from s3_server import S3Server
 from stores import KeyValue
 
-from raftify_ffi import HistoryLost, Raft, RaftServiceClient, Replicated, StorageError, WrongDirectory, command
+from raftify_ffi import HistoryLost, RaftServiceClient
 from raftify_ffi._archive import archiver as archiver_module
 from raftify_ffi._archive import bases, port, uploads
 from raftify_ffi._archive.archiver import Archiver
-from raftify_ffi._archive.catalog import Catalog, open_destination
-from raftify_ffi._archive.directory import Directory
 from raftify_ffi._client.log_stream import read_log
-from raftify_ffi._ffi.chunks import read_chunks
-from raftify_ffi._ffi.offline import check, rebuild
-from raftify_ffi._util.cancel_scope import cancel_all
+from raftify_ffi._ffi.offline import check
 from raftify_ffi.cli._exit import ExitCode
-
-
-class Unreliable(Directory):
-    """A directory that fails to store the keys that contain `rejected`."""
-
-    rejected: str | None = None
-
-    def put(self, key, pieces, size):
-        if self.rejected is not None and self.rejected in key:
-            raise StorageError("the destination is down")
-        super().put(key, pieces, size)
-
-
-@pytest.fixture
-def destination(tmp_path):
-    return Unreliable(tmp_path / "archive")
-
-
-@pytest.fixture
-def catalog(destination):
-    return Catalog(destination)
-
-
-@asynccontextmanager
-async def archiving(addrs, destination, **options):
-    """Runs an archiver, and ends it like a kill."""
-    archiver = Archiver(list(addrs), destination, **{"interval": 0.02, "idle_interval": 3600, **options})
-    archiver.task = asyncio.create_task(archiver.run())
-    try:
-        yield archiver
-    finally:
-        if archiver.task.done():
-            archiver.task.result()
-        await cancel_all([archiver.task])
-
-
-async def archived(archiver, raft):
-    """Waits until everything that the node has applied can be restored."""
-    index = raft.status.applied_index
-    await until(lambda: archiver.task.done() or (archiver.has_base and archiver.archived_index >= index))
-    assert not archiver.task.done()
-
-
-async def write(target, name, count=3):
-    commands = [f"{name}{number}=x".encode() for number in range(count)]
-    for one in commands:
-        await target.propose(one)
-    return commands
-
-
-def commands_in(catalog, period=None):
-    """Returns the commands after a period's first base. It fails if an object is missing or damaged."""
-    extent = catalog.extent(period or catalog.periods()[-1])
-    after = extent.bases[0].index
-    objects = map(catalog.read_chunk, catalog.chain(extent.period, after, extent.last_index))
-    entries = {entry.index: entry for data in objects for chunk in read_chunks(data) for entry in chunk.entries()}
-    return [entry.data for entry in entries.values() if entry.kind == "command" and entry.index > after]
-
-
-def reasons(catalog):
-    return [period.reason for period in catalog.periods()]
 
 
 async def test_killed_and_concurrent_archivers_write_one_unbroken_period(raft_cluster, destination, catalog, tmp_path):
@@ -227,66 +160,6 @@ async def is_compacted(addrs, index):
     return False
 
 
-async def test_changed_code_gets_a_base(raft_cluster, destination, catalog):
-    def counter(is_changed):
-        @dataclass
-        class Counter(Replicated):
-            value: int = 0
-
-            if is_changed:
-
-                @command
-                def add(self) -> None:
-                    self.value += 2
-            else:
-
-                @command
-                def add(self) -> None:
-                    self.value += 1
-
-        return Counter
-
-    classes = [counter(False)]
-    cluster = await raft_cluster(lambda: classes[-1](), nodes=1)
-    async with archiving(cluster.addrs.values(), destination) as archiver:
-        await archived(archiver, cluster[1].raft)
-        classes.append(counter(True))
-        await cluster[1].restart()
-        await until(lambda: archiver.bases == 2)
-    (period,) = catalog.periods()
-    assert len({base.code for base in catalog.bases(period)}) == 2
-
-
-async def test_a_restored_cluster_gets_a_history_and_another_one_is_rejected(
-    raft_cluster, destination, catalog, tmp_path
-):
-    cluster, other = await raft_cluster(KeyValue, nodes=1), await raft_cluster(KeyValue, nodes=1)
-    (addr,) = cluster.addrs.values()
-    async with archiving([addr], destination) as archiver:
-        await archived(archiver, cluster[1].raft)
-        old = await write(cluster, "old")
-        await archived(archiver, cluster[1].raft)
-        await cluster.close()
-
-        restored_us = archiver_module._now_us()
-        (base,) = catalog.bases(catalog.periods()[0])
-        rebuild(tmp_path / "archive" / base.key, tmp_path / "restored", {1: addr})
-        async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path / "restored")) as raft:
-            await raft.wait_for(leader=True, timeout=60)
-            await archived(archiver, raft)
-            new = await write(raft, "new")
-            await archived(archiver, raft)
-
-    periods = catalog.periods()
-    assert [commands_in(catalog, period) for period in periods] == [old, new]
-    assert periods[0].origin == periods[1].origin and periods[0].incarnation != periods[1].incarnation
-    assert catalog.bases(periods[1])[0].time_us > restored_us
-
-    with pytest.raises(WrongDirectory, match="archive of another cluster"):
-        await Archiver(list(other.addrs.values()), destination).run()
-    assert catalog.periods() == periods
-
-
 async def test_a_cancelled_archiver_waits_for_a_client_that_is_closing(raft_cluster, destination, monkeypatch):
     cluster, close = await raft_cluster(KeyValue, nodes=1), RaftServiceClient.close
     closing, closed, may_close = set(), set(), asyncio.Event()
@@ -343,57 +216,3 @@ async def test_the_command_rejects_wrong_settings(raft_cluster, tmp_path, words,
     words = [word.replace("ADDR", addr) for word in words]
     done = await asyncio.to_thread(raftify_cli, tmp_path, "--endpoints", addr, "archive", "run", *words)
     assert expected in failure(done, code) and "hunter2" not in done.stderr
-
-
-@pytest.mark.deep
-async def test_the_archiver_learns_the_members_and_a_cut_off_one_vouches_for_no_time(
-    raft_cluster, destination, catalog
-):
-    cluster = await raft_cluster(KeyValue, nodes=3, raft_config=SLOW_ELECTIONS)
-    follower = cluster.followers[0]
-    async with archiving([follower.status.addr], destination, idle_interval=0.05) as archiver:
-        await archived(archiver, cluster.leader.raft)
-        await until(lambda: len(archiver._addrs) >= 3)
-        with cluster.partition([follower]):
-            written = await write(cluster, "a")
-            written_us = archiver_module._now_us()
-            await until(lambda: archiver.archived_until_us > written_us)
-            assert commands_in(catalog) == written
-        await follower.kill()
-        written += await write(cluster, "b")
-        await archived(archiver, cluster.leader.raft)
-    assert (reasons(catalog), commands_in(catalog)) == (["start"], written)
-
-
-@pytest.mark.deep
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-async def test_the_command_outlasts_an_outage_of_s3_and_stops_cleanly(raft_cluster, tmp_path, monkeypatch, number):
-    cluster = await raft_cluster(KeyValue, nodes=1)
-    await cluster.propose(b"large=" + b"x" * 3_000_000)
-    (temporary := tmp_path / "tmp").mkdir()
-    with S3Server(tmp_path) as server:
-        for name, value in server.environment.items():
-            monkeypatch.setenv(name, value)
-        catalog = Catalog(open_destination(server.url))
-        words = [sys.executable, "-m", "raftify_ffi.cli", "archive", "run", cluster.addrs[1], server.url]
-        with Process(words, tmp_path, {**os.environ, "TMPDIR": str(temporary)}) as process:
-
-            async def logged(text):
-                return await asyncio.to_thread(process.wait_for_line, text, 120)
-
-            await logged("uploaded a base backup")
-            written = await write(cluster, "before")
-            server.kill()
-            written += await write(cluster, "during")
-            assert "refused" in (await logged("uploading the log failed")).lower()
-            await asyncio.to_thread(server.start)
-            await logged("uploading the log works again")
-            written += await write(cluster, "after")
-            await until(lambda: catalog.extent(catalog.periods()[0]).last_index >= cluster[1].status.applied_index)
-
-            process.interrupt(number)
-            await logged("stopped; the archive has everything")
-            assert await asyncio.to_thread(process.wait, 60) == 0
-        assert (reasons(catalog), commands_in(catalog)) == (["start"], written)
-    assert "the-secret-key" not in process.text() and "the-access-key" not in process.text()
-    assert list(temporary.iterdir()) == []

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import stat
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
 from cluster import nodes_in_one_loop
 from stores import KeyValue
-from terminals import in_terminal
 
 from raftify_ffi import RaftServiceClient, TlsConfig
 from raftify_ffi.cli._certificates import Authority, parse_hosts
@@ -25,22 +22,6 @@ def tls_init(directory: Path, *hosts: str, output: str = "json") -> subprocess.C
 
 def files(directory: Path, name: str) -> TlsConfig:
     return TlsConfig(directory / f"{name}.pem", directory / f"{name}-key.pem", directory / "ca.pem")
-
-
-async def test_a_cluster_runs_with_the_certificates_that_were_made(tmp_path: Path) -> None:
-    done = tls_init(tmp_path, "nodes=127.0.0.1,node.example")
-    assert done.returncode == 0, done.stderr
-    made = tmp_path / "ca"
-    assert {path.name for path in made.iterdir()} == {
-        f"{name}{kind}.pem" for name in ("ca", "nodes", "client") for kind in ("", "-key")
-    }
-    for key in made.glob("*-key.pem"):
-        assert stat.S_IMODE(key.stat().st_mode) == 0o600, key
-    async with (
-        nodes_in_one_loop(tmp_path, 3, KeyValue, tls=files(made, "nodes")) as rafts,
-        RaftServiceClient.connect(rafts[0].addr, tls=files(made, "client")) as client,
-    ):
-        await client.propose(b"a=1", timeout=60)
 
 
 def test_what_is_there_stays_and_what_is_missing_is_made(tmp_path: Path) -> None:
@@ -69,16 +50,6 @@ def test_what_is_there_stays_and_what_is_missing_is_made(tmp_path: Path) -> None
         done = tls_init(tmp_path, "node-3=10.0.0.3")
         assert done.returncode == 1 and lost in done.stderr and not (made / lost).exists()
         (tmp_path / lost).rename(made / lost)
-
-
-def test_sentences_keep_their_words_whole_in_a_terminal(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "raftify_ffi.cli", "tls", "init", "ca", "--host", "node-1=10.0.0.1"]
-    code, told = in_terminal(command, tmp_path, [])
-    assert code == 0
-    lines = told.splitlines()
-    assert max(map(len, lines)) <= 80 and " ".join(told.split()).endswith(
-        "NAME-key.pem. Do not copy ca-key.pem to the nodes."
-    )
 
 
 def test_a_certificate_that_has_expired_comes_with_the_way_to_a_new_one(tmp_path: Path) -> None:

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
-import pty
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import click
 import pytest
@@ -20,8 +17,6 @@ from raftify_ffi.cli._app import app, execute
 from raftify_ffi.cli._arguments import checked
 from raftify_ffi.cli._exit import ExitCode, InvalidUsage
 from raftify_ffi.testing import RaftClusters, free_ports
-
-CLI = (sys.executable, "-m", "raftify_ffi.cli")
 
 
 @pytest.fixture(autouse=True)
@@ -108,39 +103,6 @@ def test_a_dash_does_not_become_a_directory(line: str, capsys: pytest.CaptureFix
     assert execute(line.split()) == ExitCode.USAGE
     assert "not stdin or stdout" in capsys.readouterr().err
     assert os.listdir() == []
-
-
-async def test_a_backup_passes_through_pipes(raft_cluster: RaftClusters, tmp_path: Path) -> None:
-    cluster = await raft_cluster(kit.SharedState, nodes=1)
-    async with kit.on(cluster[1].raft) as shared:
-        await shared.dict("theme").set("size", "a value in the backup")
-    (tmp_path / "tmp").mkdir()
-
-    async def run(*words: str, stdout: int = subprocess.PIPE, **more: Any) -> subprocess.CompletedProcess[bytes]:
-        environment = {**os.environ, "TMPDIR": str(tmp_path / "tmp")}
-        command = [*CLI, "snapshot", *words]
-        return await asyncio.to_thread(
-            subprocess.run, command, stdout=stdout, stderr=subprocess.PIPE, env=environment, timeout=60, **more
-        )
-
-    saved = await run("save", cluster.addrs[1], "-")
-    assert (saved.returncode, saved.stderr, os.listdir()) == (0, b"", [])
-    assert b"a value in the backup" in saved.stdout
-    assert (await run("inspect", "-", input=saved.stdout[:-1])).returncode == ExitCode.CORRUPT
-    assert (await run("restore", "-", "--peers", "1=a:1", input=saved.stdout)).returncode == 0
-    assert os.listdir("restored") == ["node-1"]
-
-    reader, closed_pipe = os.pipe()
-    os.close(reader)
-    screen, terminal = pty.openpty()
-    try:
-        failed = await run("save", cluster.addrs[1], "-", stdout=closed_pipe)
-        assert (failed.returncode, b"the backup is incomplete" in failed.stderr) == (ExitCode.FAILURE, True)
-        assert (await run("save", cluster.addrs[1], "-", stdout=terminal)).returncode == ExitCode.USAGE
-    finally:
-        for descriptor in (closed_pipe, screen, terminal):
-            os.close(descriptor)
-    assert os.listdir(tmp_path / "tmp") == []
 
 
 def test_a_closed_stdin_confirms_nothing(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
-import enum
 import json
-import signal
 import subprocess
-import sys
 from collections.abc import Sequence
 from datetime import date, datetime, timezone
 from decimal import Decimal
@@ -18,15 +14,12 @@ from uuid import UUID
 
 import msgspec
 import pytest
-from child_environment import environment
 from cli_runner import answer, failure, raftify_cli
-from leader_failures import Failure
+from helpers.cli.cli_calls import Bank, Colour, Point
 from parts import Shop
-from processes import Process
-from stores import KeyValue
 from typing_extensions import NotRequired, TypedDict
 
-from raftify_ffi import RaftTimeout, Refused, Replicated, command, query
+from raftify_ffi import RaftTimeout
 from raftify_ffi._replicated.codec.annotations import look
 from raftify_ffi._replicated.codec.type_text import type_of
 from raftify_ffi._replicated.description import MethodDescription, description_of
@@ -34,19 +27,6 @@ from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi.cli import _calls, _decode, _queues
 from raftify_ffi.cli._exit import CliError, ExitCode, outcome_hint
 from raftify_ffi.testing import RaftClusters
-
-PATIENCE = 60.0
-
-
-class Colour(enum.Enum):
-    RED = "red"
-    ODD = 'a | "b", {('
-
-
-@dataclasses.dataclass
-class Point:
-    x: int
-    label: str | None = None
 
 
 class Options(TypedDict):
@@ -65,48 +45,6 @@ class Shape(msgspec.Struct, tag=True):
 
 class Renamed(msgspec.Struct, rename={"a": "a-b c"}):
     a: int
-
-
-class Bank(Replicated):
-    balance: dict[str, int]
-
-    def __init__(self) -> None:
-        self.balance = {}
-
-    @command
-    def deposit(self, who: str, amount: int = 1, *, note: str | None = None) -> int:
-        self.balance[who] = self.balance.get(who, 0) + amount
-        return self.balance[who]
-
-    @command
-    def withdraw(self, who: str, amount: int) -> int:
-        raise Refused("not enough money", code="poor")
-
-    @command
-    def echo(
-        self,
-        when: datetime,
-        price: Decimal,
-        colour: Colour,
-        points: list[Point],
-        raw: bytes,
-        share: float,
-        number: int | None,
-        table: dict[int, bytes],
-    ) -> tuple[datetime, Decimal, Colour, list[Point], bytes, float, int | None, dict[int, bytes]]:
-        return when, price, colour, points, raw, share, number, table
-
-    @command
-    def breaks(self) -> None:
-        raise KeyError("missing")
-
-    @query
-    def total(self) -> int:
-        return sum(self.balance.values())
-
-    @query
-    def of(self, who: str) -> int:
-        return self.balance[who]
 
 
 def methods() -> dict[str, MethodDescription]:
@@ -211,41 +149,6 @@ def test_a_result_is_json_whatever_is_in_it() -> None:
 # ---- on a cluster
 
 
-async def test_a_command_is_called_by_its_name(tmp_path: Path, raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(Bank, nodes=3)
-    addrs = ",".join(cluster.addrs.values())
-
-    async def cli(*arguments: str, what: str = "call") -> subprocess.CompletedProcess[str]:
-        return await asyncio.to_thread(raftify_cli, tmp_path, what, "--timeout", "60", *arguments)
-
-    assert answer(await cli("--", addrs, "deposit", "--timeout")) == 1
-    assert answer(await cli("--json", '{"note": null}', addrs, "deposit", "ann", "10")) == 10
-    assert await cluster.call(Bank.total) == 11
-    given = ["2026-01-02T03:04:05Z", "1.10", "red", '[{"x": 1, "label": "ä"}]', "ä", "1", "null", '{"7": "YQ=="}']
-    echoed = ["2026-01-02T03:04:05Z", "1.10", "red", [{"x": 1, "label": "ä"}], "ä", 1.0, None, {"7": "a"}]
-    assert answer(await cli(addrs, "echo", *given)) == echoed
-    assert failure(await cli(addrs, "withdraw", "ann", "10"), ExitCode.REJECTED) == "raftify_cli: not enough money\n"
-    assert "KeyError: 'missing'" in failure(await cli(addrs, "breaks"), ExitCode.REJECTED)
-    assert "available methods: breaks() -> None; deposit(" in failure(await cli(addrs, "deposits"), ExitCode.USAGE)
-    assert answer(await cli(addrs, "total")) == answer(await cli(addrs, "total", what="query")) == 11
-    assert failure(await cli(addrs, "of", "bob"), ExitCode.REJECTED) == "raftify_cli: KeyError: 'bob'\n"
-    assert "deposit is a command" in failure(await cli(addrs, "deposit", "ann", what="query"), ExitCode.USAGE)
-
-
-async def test_what_changes_is_shown_line_by_line(tmp_path: Path, raft_cluster: RaftClusters, failure: Failure) -> None:
-    cluster = await raft_cluster(Bank, nodes=3)
-    command = [sys.executable, "-m", "raftify_ffi.cli", "watch", ",".join(cluster.addrs.values()), "total"]
-    with Process(command, tmp_path, environment()) as watching:
-        for number in range(3):
-            assert await asyncio.to_thread(watching.wait_for_line, "", PATIENCE) == str(number)
-            if number == 1:
-                await failure.fail(cluster.leader)
-            await cluster.call(Bank.deposit, "ann")
-        assert await asyncio.to_thread(watching.wait_for_line, "", PATIENCE) == "3"
-        watching.interrupt(signal.SIGINT)
-        assert await asyncio.to_thread(watching.wait, PATIENCE) == ExitCode.INTERRUPTED
-
-
 async def test_the_methods_of_a_part_are_called_with_its_path(tmp_path: Path, raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(Shop, nodes=1)
 
@@ -262,26 +165,6 @@ async def test_the_methods_of_a_part_are_called_with_its_path(tmp_path: Path, ra
     assert "Lock has no method 'take'; available methods: claim(" in failure(
         await cli("call", '["till"]', "take"), ExitCode.USAGE
     )
-
-
-class Asked(KeyValue):
-    def query(self, data: bytes) -> bytes:
-        return self.data.get(data.decode(), "?").encode()
-
-
-async def test_a_store_of_bytes_is_asked_with_its_own_words(tmp_path: Path, raft_cluster: RaftClusters) -> None:
-    async def cli(*arguments: str) -> subprocess.CompletedProcess[str]:
-        return await asyncio.to_thread(raftify_cli, tmp_path, *arguments)
-
-    for store in (KeyValue, Asked):
-        cluster = await raft_cluster(store, nodes=1)
-        (addr,) = cluster.addrs.values()
-        said = failure(await cli("call", addr, "deposit", "ann"), ExitCode.REJECTED)
-        assert "is not a Replicated class" in said and "for a byte-level store, use: raftify_cli propose" in said
-    await cluster.propose("ä=1".encode())
-    assert answer(await cli("query", "--data", "ä", addr)) == "1"
-    assert "either a query name or --data" in failure(await cli("query", "--data", "a", addr, "b"), ExitCode.USAGE)
-    assert "the query is missing" in failure(await cli("watch", addr), ExitCode.USAGE)
 
 
 def test_dates_are_read_with_their_zone() -> None:

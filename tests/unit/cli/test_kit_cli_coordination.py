@@ -1,28 +1,11 @@
 """The groups `lease`, `limiter` and `channel`."""
 
 import asyncio
-import json
-import subprocess
 
-import pytest
+from helpers.cli.kit_cli_coordination import cli as cli
+from helpers.cli.kit_cli_coordination import url as url
 
 from raftify_ffi import kit
-from raftify_ffi.cli._app import execute
-
-
-@pytest.fixture
-async def url(raft_cluster):
-    return f"raftify://{(await raft_cluster(kit.SharedState, nodes=1)).addrs[1]}/shop"
-
-
-@pytest.fixture
-def cli(url, capsys):
-    async def run(line, code=0):
-        assert await asyncio.to_thread(execute, ["--endpoints", url, *line.split()]) == code
-        out, err = capsys.readouterr()
-        return json.loads(out) if out.startswith(("[", "{")) else out, err
-
-    return run
 
 
 async def test_leases_are_listed_in_pages_inspected_and_broken(url, cli):
@@ -68,15 +51,6 @@ async def test_channels_are_published_to_listened_to_and_deleted(url, cli):
             await shared.channel("news").publish("\x1b[2J")
             await asyncio.wait([listening], timeout=0.05)
         assert await listening == ('"\\u001b[2J"\n', "subscribed to news\n")
-
-
-async def test_the_hint_for_the_next_page_can_be_pasted_into_a_shell(url, cli):
-    name = "a'\n\x1b1\\ é\u202e"
-    async with kit.connect(url) as shared:
-        for one in (name, "b"):
-            await shared.counter(one).add()
-    word = (await cli("counter list --limit 1"))[1].partition("--after ")[2]
-    assert await asyncio.to_thread(subprocess.check_output, ["bash", "-c", f"printf %s {word}"]) == name.encode()
 
 
 async def test_a_job_from_the_command_line_can_expire(url, cli):

@@ -3,66 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import socket
 from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
-from pathlib import Path
 from typing import Any
 
 import pytest
+from helpers.cli.kit_cli_data import Cli
+from helpers.cli.kit_cli_data import cli as cli
 
-from raftify_ffi import Replicated, command, kit, query
-from raftify_ffi.cli._app import execute
+from raftify_ffi import Replicated, kit
 from raftify_ffi.cli._exit import ExitCode
-from raftify_ffi.kit import SharedState, SqliteStore
+from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
-
-
-class Accounts(Replicated):
-    total: int
-
-    def __init__(self) -> None:
-        self.total = 0
-
-    @command
-    def deposit(self, amount: int) -> None:
-        self.total += amount
-
-    @query
-    def sum(self) -> int:
-        return self.total
-
-
-class Cli:
-    """Runs command lines in this process. They begin an event loop of their own."""
-
-    def __init__(self, addr: str, capfd: pytest.CaptureFixture[str]) -> None:
-        self._addr = addr
-        self._capfd = capfd
-
-    async def says(self, *words: str) -> Any:
-        """Returns the output of a command that succeeds, as JSON if it is some."""
-        assert await self._run(words) == ExitCode.OK
-        said = self._capfd.readouterr().out
-        try:
-            return json.loads(said)
-        except ValueError:
-            return said.strip()
-
-    async def fails(self, code: ExitCode, *words: str) -> str:
-        assert await self._run(words) == code
-        return self._capfd.readouterr().err
-
-    async def _run(self, words: tuple[str, ...]) -> int:
-        self._capfd.readouterr()
-        return await asyncio.to_thread(execute, [self._addr if word == "ADDR" else word for word in words])
-
-
-@pytest.fixture
-def cli(capfd: pytest.CaptureFixture[str]) -> Callable[[Any], Cli]:
-    return lambda cluster: Cli(cluster.addrs[1], capfd)
 
 
 async def test_commands_for_dicts_and_queues_say_what_they_have_done(
@@ -190,19 +144,6 @@ async def test_a_line_that_is_written_in_another_order_is_told_the_right_one(
     words: tuple[str, ...], said: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert said in await Cli("a:1", capfd).fails(ExitCode.USAGE, *words)
-
-
-async def test_a_command_for_another_kind_of_cluster_names_the_one_for_this(
-    raft_cluster: RaftClusters, cli: Callable[[Any], Cli], tmp_path: Path
-) -> None:
-    accounts = cli(await raft_cluster(Accounts, nodes=1))
-    for words in (("get", "ADDR", "theme"), ("queue", "show", "ADDR")):
-        said = await accounts.fails(ExitCode.REJECTED, *words)
-        assert "this command is for nodes of `raftify_cli serve`" in said
-    assert "raftify_cli call" in await accounts.fails(ExitCode.REJECTED, "sql", "ADDR", "SELECT 1")
-    rows = cli(await raft_cluster(lambda node_id: SqliteStore(tmp_path / f"{node_id}.db"), nodes=1))
-    assert "raftify_cli sql" in await rows.fails(ExitCode.REJECTED, "call", "ADDR", "deposit", "5")
-    assert "raftify_cli sql" in await rows.fails(ExitCode.REJECTED, "get", "ADDR", "theme")
 
 
 async def test_the_quota_is_shown_changed_and_judged(

@@ -2,8 +2,6 @@
 
 import asyncio
 import pickle
-import subprocess
-import sys
 
 import pytest
 from cluster import one_node
@@ -20,14 +18,6 @@ PICKLES = dict(line.split() for line in RECORDED.read_text().splitlines())
 def test_a_pickle_loads_as_the_current_class(name):
     value = pickle.loads(bytes.fromhex(PICKLES[name]))
     assert (value if isinstance(value, type) else type(value)).__name__ == name
-
-
-@pytest.mark.parametrize("name", ["Rows", "Entry"])
-def test_a_pickle_loads_before_the_package_is_imported(name, tmp_path):
-    # The module of `Rows` in release 0.3.0 belongs to a package that no longer exists.
-    for data in filter(None, (bytes.fromhex(PICKLES[name]), recorded("57dec56").get(f"raftify_ffi.kit.{name}"))):
-        command = [sys.executable, "-c", f"import pickle; value = pickle.loads({data!r}); print(value, type(value))"]
-        assert name in subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True).stdout
 
 
 def recorded(commit):

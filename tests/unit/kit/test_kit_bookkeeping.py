@@ -5,29 +5,21 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-import tracemalloc
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import datetime, timezone
 from typing import Any
 
 import pytest
-from kit_usage import OrdinaryUse
-from machines import Replica
+from helpers.kit.kit_bookkeeping import QUOTA, Leader
 from polling import until
 
 from raftify_ffi import QuotaExceeded, kit
-from raftify_ffi._capacity.plan import MemoryPlan
-from raftify_ffi._node.alarm_clock import internal_call
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._dicts import history
-from raftify_ffi.kit._queues import recent_keys
 from raftify_ffi.testing import RaftClusters
-
-QUOTA = 60_000
-WIDE = "\N{GRINNING FACE}"
 
 #: Each leaves something behind under a new name.
 USES: dict[str, Callable[[kit.Shared, str], Awaitable[object]]] = {
@@ -77,23 +69,6 @@ async def is_accepted(write: Awaitable[object]) -> bool:
         await write
         return True
     return False
-
-
-class Leader(OrdinaryUse):
-    def __init__(self, format: int = NEWEST_FORMAT) -> None:
-        super().__init__(Replica(SharedState, format=format), random.Random(0))
-        self.machine, self.state = self.replica.machine, self.replica.state
-        self.machine.size.set_limit(QUOTA, True)
-
-    def evict(self) -> None:
-        eviction = self.machine.limits.eviction
-        self.machine.room()
-        while eviction.is_needed.is_set():
-            for path, command, arguments in eviction.next_round():
-                self.replica.apply(internal_call(self.machine, path, command, *arguments))
-
-    def error(self) -> str:
-        return str(self.machine.limits.of("").error(0, 0))
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -181,36 +156,6 @@ def test_the_error_names_what_cannot_give_way(format: int, call: Callable[[str],
         leader.call(*call(str(number).ljust(600)))
     leader.evict()
     assert leader.machine.state_size() > QUOTA and hint in leader.error()
-
-
-@pytest.mark.parametrize(
-    ("name", "key", "value_bytes"),
-    [("n" * 63, "k" * 40, 1630), ("n" * 1000, "k", 1630), (WIDE * 1000, "k", 1630), ("n", WIDE + "k" * 1600, 0)],
-    ids=["short", "long name", "wide name", "wide key"],
-)
-def test_the_history_and_the_idempotency_keys_fit_into_their_share(
-    monkeypatch: pytest.MonkeyPatch, name: str, key: str, value_bytes: int
-) -> None:
-    """Fills both at an eighth of their limits, with changes that reach the limits on their number and size together."""
-    for module, limit in (
-        (history, "_MAX_KEPT_CHANGES"),
-        (history, "_MAX_KEPT_BYTES"),
-        (recent_keys, "KEYS_PER_GENERATION"),
-    ):
-        monkeypatch.setattr(module, limit, getattr(module, limit) // 8)
-    dicts, keys = Leader().state.dicts, recent_keys.RecentKeys()
-    tracemalloc.start()
-    try:
-        for number in range(history._MAX_KEPT_CHANGES + 100):
-            dicts._write(f"{name}{number % 2}", {f"{key}{number % 3}": bytes(value_bytes)}, {})
-        for number in range(2 * recent_keys.KEYS_PER_GENERATION):
-            keys.claim(name, f"{key}{number}", 1000 + number)
-        used, _ = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    least = 0.75 if len(name) < 64 else 0.5  # a long name counts twice, but only a deleted dict has the second copy
-    assert least < 8 * used / MemoryPlan(256 << 20).histories <= 1
-    assert 0.6 < used / (dicts.__raftify_history_bytes__() + keys.__raftify_history_bytes__()) < 1.2
 
 
 def test_format_4_adds_no_field_to_the_digests() -> None:

@@ -3,7 +3,6 @@
 import asyncio
 import random
 from contextlib import nullcontext
-from dataclasses import dataclass
 
 import pytest
 from cluster import free_addrs
@@ -42,30 +41,6 @@ def test_a_subscriber_gets_every_message_or_a_gap_and_memory_is_bounded(seed, mo
             assert delivery.has_gap == (left != unread[name]) or cursors[name] < channels.older_generation
             assert delivery.has_gap or left == unread[name]
             cursors[name], unread[name] = delivery.cursor, left[3:]
-
-
-@dataclass
-class Article:
-    title: str
-
-
-async def test_subscribers_get_the_same_messages_across_a_failover(raft_cluster, failure):
-    cluster = await raft_cluster(kit.SharedState, nodes=3)
-    async with kit.connect(*cluster.addrs.values()).within(None) as shared:
-        news = shared.channel("news", Article)
-        await news.publish(Article("too early"))
-        first, second = await news.subscribe(), await shared.channel("news").subscribe()
-        waiting = asyncio.ensure_future(anext(first))
-        await failure.fail(await cluster.wait_for_leader())
-        await asyncio.gather(*(news.publish(Article(str(number))) for number in range(50)))
-        titles = [(await waiting).title, *[(await anext(first)).title for _ in range(49)]]
-        assert sorted(titles, key=int) == [str(number) for number in range(50)]
-        assert [(await anext(second))["title"] for _ in range(50)] == titles
-        await shared.channel("news").publish(5)
-        await news.publish(Article("next"))
-        with pytest.raises(kit.WrongType, match="channel 'news'"):
-            await anext(first)
-        assert await anext(first) == Article("next")
 
 
 async def test_a_slow_subscriber_is_told_and_a_quiet_channel_is_not(raft_cluster):

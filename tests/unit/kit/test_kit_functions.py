@@ -5,10 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import subprocess
-import sys
 import threading
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -116,9 +113,3 @@ async def test_the_log_shows_where_a_job_has_failed(
             await asyncio.wait([working])
     assert f"job {number} of the queue mail failed on attempt 1: TypeError" in caplog.text
     assert 'letter["to"]' in caplog.text
-
-
-def test_the_modules_of_the_package_are_there_without_an_import_of_their_own(tmp_path: Path) -> None:
-    code = "import raftify_ffi; print(raftify_ffi.kit.connect.__name__, hasattr(raftify_ffi, 'kits'))"
-    done = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, capture_output=True, text=True, check=True)
-    assert done.stdout.split() == ["connect", "False"]

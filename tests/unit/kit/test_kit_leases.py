@@ -2,7 +2,6 @@
 
 from raftify_ffi.kit import Leases, SharedState
 from raftify_ffi.kit._leases.state import ANY, Claimant
-from raftify_ffi.testing import call, check
 
 
 def test_first_come_first_served() -> None:
@@ -80,12 +79,6 @@ def test_all_who_have_something_or_wait_are_known_and_for_how_long_at_most() -> 
     assert [one.value for one in leases.claimants("lock/report")] == ["host:1", "host:3"]
     assert leases.claimants("report", 2) == leases.claimants()[:2]
     assert leases.claimants("lock") == []
-
-
-def test_leases_pass_the_test_kit() -> None:
-    claims = [call(Leases.claim, "lock", owner, 2.0, room) for owner, room in (("a", 1), ("b", 3), ("c", 2), ("d", 1))]
-    words = [call(Leases.pass_time, 1, at, 99) for at in (0.0, 1.0, 2.5)]
-    check(Leases, [*claims, words[0], call(Leases.renew, ["b"]), *words[1:], call(Leases.release, ["b", "c"])])
 
 
 def test_the_shared_state_can_be_a_store() -> None:

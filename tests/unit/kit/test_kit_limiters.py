@@ -10,7 +10,7 @@ from polling import until
 
 from raftify_ffi import Closed, InvalidArgument, Refused, Replicated, kit
 from raftify_ffi._replicated import machine
-from raftify_ffi.kit._limiters import listing, waiters
+from raftify_ffi.kit._limiters import listing
 from raftify_ffi.kit._limiters.schedule import permits_behind
 
 pytestmark = pytest.mark.smoke
@@ -191,32 +191,6 @@ async def test_a_subclass_of_the_part_falls_back_to_polling_in_format_1(raft_clu
         assert not await shared.limiter("api", HOURLY).allows()
         with pytest.raises(Refused, match="runs an older release"):
             await shared.limiter("api", HOURLY).reset()
-
-
-async def test_a_waiter_that_polls_joins_the_wait_queue_after_the_upgrade(raft_cluster, monkeypatch):
-    monkeypatch.setattr(machine, "NEWEST_FORMAT", 1)
-    monkeypatch.setattr(waiters, "_PROBE_INTERVAL_S", 0)
-    cluster, upgraded, polling = await raft_cluster(kit.SharedState, nodes=1), asyncio.Event(), asyncio.Event()
-    node, poll = cluster[1], waiters.Waiters._poll
-
-    async def poll_after_the_upgrade(*arguments):
-        polling.set()
-        await upgraded.wait()
-        return await poll(*arguments)
-
-    monkeypatch.setattr(waiters.Waiters, "_poll", poll_after_the_upgrade)
-    async with kit.connect(cluster.addrs[1]).within(None) as shared:
-        assert await shared.limiter("api", HOURLY).allows()
-        waiting = asyncio.create_task(shared.limiter("api", HOURLY).wait())
-        await polling.wait()
-        await node.stop()
-        monkeypatch.setattr(machine, "NEWEST_FORMAT", 2)
-        await node.start()
-        await until(lambda: node.raft.status.format is not None and node.raft.status.format.active >= 2)
-        upgraded.set()
-        await reserved(shared, 1)
-        await shared.limiter("api", HOURLY).reset()
-        await waiting
 
 
 @pytest.mark.parametrize("number", [0, 10**9 + 1, 1.0, True, None])

@@ -1,13 +1,10 @@
 """`max_stall`: leases that outlast a blocked event loop, on the simulator's clock and with the native client."""
 
 import asyncio
-import ctypes
-import sys
 from dataclasses import replace
 from datetime import datetime, timezone
 
 import pytest
-from celery_cluster import cluster_of
 from kit_simulator.profile import Fault, Profile
 from kit_simulator.run import run
 
@@ -103,14 +100,3 @@ async def test_a_node_cannot_renew_leases_during_its_own_stall(raft_cluster: Raf
     cluster = await raft_cluster(kit.SharedState, nodes=1)
     with pytest.raises(InvalidArgument, match="max_stall needs a client"):
         await kit.on(cluster.leader.raft).queue("mail").take(max_stall=60)
-
-
-@pytest.mark.skipif(sys.platform == "win32", reason="needs the C library's sleep")
-def test_a_handler_that_holds_the_gil_keeps_its_job(tmp_path):
-    with cluster_of(1, tmp_path) as cluster, kit.connect_blocking(cluster.url()) as shared:
-        queue = shared.queue("mail")
-        queue.put("letter")
-        with queue.take(lease=4, max_stall="1m") as job:
-            ctypes.PyDLL(None).sleep(6)
-            assert not job.lost
-        assert queue.counts()[:4] == (0, 0, 0, 0)

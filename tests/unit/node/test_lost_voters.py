@@ -2,17 +2,10 @@
 
 from __future__ import annotations
 
-import logging
-from pathlib import Path
-from typing import Any
-
 import pytest
-from polling import until
-from stores import KeyValue
 
 from raftify_ffi import Config, InvalidConfig, PeerStatus, Role, Status
 from raftify_ffi._node.voter_replacement import LostVoters, Replacement
-from raftify_ffi.testing import Cluster
 
 LIMIT = 100.0
 
@@ -69,49 +62,3 @@ def test_a_time_in_which_a_node_can_be_started_again_is_refused() -> None:
     ):
         Config(replace_lost_voters=5)
     assert Config(replace_lost_voters=10).replace_lost_voters == 10
-
-
-async def with_learner(cluster: Cluster[Any]) -> tuple[int, int, int, int]:
-    """Makes one of four voters a learner. Returns the leader, two more voters and the learner."""
-    led = (await cluster.wait_for_leader()).id
-    one, other, learner = (node.id for node in cluster.nodes if node.id != led)
-    await cluster[led].raft.members.demote(learner)
-    return led, one, other, learner
-
-
-async def test_a_learner_takes_the_place_of_a_killed_voter(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async with Cluster(KeyValue, tmp_path, nodes=4, replace_lost_voters=3.0) as cluster:
-        _, one, lost, learner = await with_learner(cluster)
-        await cluster.propose(b"a=1")
-        await cluster[lost].kill()
-        await until(lambda: lost not in cluster[one].status.voters and learner in cluster[one].status.voters)
-        assert len(cluster[one].status.voters) == 3
-        await cluster.propose(b"b=2")
-        assert await cluster[learner].raft.read(lambda store: store.data) == {"a": "1", "b": "2"}
-        await until(lambda: "which was removed after being unreachable for 3 s (replace_lost_voters)" in caplog.text)
-        await cluster[lost].start()
-        await until(lambda: cluster[lost].status.role is Role.REMOVED)
-
-
-async def test_a_voter_that_only_the_leader_does_not_reach_is_kept(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    caplog.set_level(logging.WARNING, "raftify")
-    async with Cluster(KeyValue, tmp_path, nodes=4, replace_lost_voters=3.0) as cluster:
-        led, one, cut, _ = await with_learner(cluster)
-        voters = cluster[led].status.voters
-        monkeypatch.setattr(cluster._links, "are_linked", lambda a, b: {a, b} != {led, cut})
-        try:
-            await until(lambda: f"but node {one} is connected to it" in caplog.text)
-            assert cluster[led].status.voters == voters
-        finally:
-            monkeypatch.undo()
-            cluster._links._loop.call_soon_threadsafe(cluster._links._wake)
-
-
-async def test_without_the_setting_a_lost_voter_stays_one(tmp_path: Path) -> None:
-    async with Cluster(KeyValue, tmp_path, nodes=4) as cluster:
-        led, _, lost, _ = await with_learner(cluster)
-        assert cluster[led].raft._replacing is None
-        await cluster[lost].kill()
-        assert lost in cluster[led].status.voters

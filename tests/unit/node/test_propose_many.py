@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import nodes_in_one_loop, one_node
+from cluster import one_node
 from deadlines import growing_timeouts
 from polling import until
-from stores import AsyncKeyValue, KeyValue, Scripted
+from stores import KeyValue, Scripted
 
 from raftify_ffi import ApplyError, Closed, InvalidArgument, ProposalTooLarge, RaftServiceClient, RaftTimeout
 from raftify_ffi._bridge.completions import TOKENS, Batch, Waiters
@@ -30,22 +30,6 @@ async def test_a_command_that_fails_is_told_in_its_place_or_raised_when_all_are_
             await raft.propose_many([*commands, b"b=1"])
         assert store.data == {"a": "3", "b": "1"}
         assert not raft._running.bridge.waiters  # type: ignore[union-attr]
-
-
-@pytest.mark.parametrize("kind", [KeyValue, AsyncKeyValue])
-async def test_each_of_many_calls_at_once_gets_its_own_results_in_order(tmp_path: Path, kind: type[KeyValue]) -> None:
-    async with nodes_in_one_loop(tmp_path, 3, kind) as rafts:
-
-        async def many(who: int) -> list[bytes]:
-            return await rafts[who % 3].propose_many([f"m{who}={i}".encode() for i in range(who * 7 + 1)])
-
-        async def single(who: int) -> bytes:
-            return await rafts[who % 3].propose(f"s{who}=x".encode())
-
-        answers = await asyncio.gather(*(call(who) for who in range(12) for call in (many, single)))
-        for who in range(12):
-            assert answers[2 * who] == [b"", *(str(i).encode() for i in range(who * 7))]
-            assert answers[2 * who + 1] == b""
 
 
 class Listing(KeyValue):

@@ -6,17 +6,10 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, nodes_in_one_loop, one_node
+from cluster import free_addrs, one_node
 from stores import AsyncKeyValue, KeyValue, Scripted
 
 from raftify_ffi import RaftTimeout
-
-
-async def test_a_read_sees_what_was_acknowledged_anywhere_before(tmp_path: Path) -> None:
-    async with nodes_in_one_loop(tmp_path, 3, AsyncKeyValue) as rafts:
-        for number in range(60):
-            await rafts[number % 3].propose(f"n={number}".encode())
-            assert await rafts[(number + 1) % 3].read(lambda s: s.data["n"]) == str(number)
 
 
 async def test_no_apply_is_half_done_where_a_read_looks(tmp_path: Path) -> None:
@@ -122,15 +115,6 @@ async def test_a_read_alone_goes_at_once(tmp_path: Path) -> None:
         await asyncio.sleep(0)
         assert len(waiters) == 1
         assert await reading == "1"
-
-
-async def test_a_read_goes_at_once_after_a_snapshot_that_was_suspended(tmp_path: Path) -> None:
-    async with one_node(tmp_path, AsyncKeyValue()) as raft:
-        await raft.propose(b"a=1")
-        await raft.snapshot()
-        assert await raft.read(lambda store: store.data["a"], timeout=10) == "1"
-    async with one_node(tmp_path, AsyncKeyValue()) as raft:
-        assert await raft.read(lambda store: store.data["a"], timeout=10) == "1"
 
 
 async def test_waiting_for_an_index_that_does_not_exist_times_out(tmp_path: Path) -> None:

@@ -1,59 +1,16 @@
 """Alarms of state machines: they ring once, never early, on every node alike (docs/guides/objects.md)."""
 
-import asyncio
-import time
 from types import SimpleNamespace
 
 import pytest
-from leader_failures import Failure
+from helpers.replicated.alarms import Guests, House, have_left
 from polling import until
 
-from raftify_ffi import InvalidConfig, Replicated, Timed, command, query
+from raftify_ffi import InvalidConfig, Replicated
 from raftify_ffi._node.alarm_clock import _when
 from raftify_ffi._replicated.machine import Machine
-from raftify_ffi.testing import Cluster, RaftClusters, call, check
+from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._alone import Alone
-
-
-class Guests(Timed):
-    """Guests leave after a while, and are written down in the order in which they leave."""
-
-    there: dict[str, float]
-    gone: list[str]
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.there, self.gone = {}, []
-
-    @command
-    def come(self, name: str, seconds: float) -> None:
-        self.there[name] = seconds
-        self.alarms.set(name, seconds)
-
-    @command
-    def leave(self, name: str) -> None:
-        del self.there[name]
-        self.alarms.cancel(name)
-
-    @command
-    def set_stray_alarm(self, name: str, seconds: float) -> None:
-        self.alarms.set(name, seconds)  # for a guest who is not there
-
-    def on_alarm(self, name: str) -> None:
-        del self.there[name]
-        self.gone.append(name)
-
-    @query
-    def left(self) -> list[str]:
-        return self.gone
-
-
-class House(Replicated):
-    rooms: int
-    guests: Guests
-
-    def __init__(self) -> None:
-        self.rooms, self.guests = 1, Guests()
 
 
 def test_alarms_ring_in_their_order_and_count_from_the_first_word_after_they_were_set() -> None:
@@ -119,12 +76,6 @@ def test_timed_parts_in_a_dict_are_refused() -> None:
         Alone(Hotels())
 
 
-def test_alarms_pass_the_test_kit() -> None:
-    commands = [call(Guests.come, name, seconds) for name, seconds in (("ann", 2.0), ("bob", 1.0), ("eve", 3.0))]
-    words = [call(Guests.pass_time, 1, at, 9) for at in (0.0, 1.0, 2.5)]
-    check(Guests, [*commands, *words, call(Guests.leave, "eve"), call(Guests.left)])
-
-
 def test_a_state_that_comes_by_a_snapshot_has_its_alarms_looked_at() -> None:
     machine = Machine(Guests())
     assert not machine.alarmed.is_set()
@@ -140,28 +91,3 @@ async def test_an_alarm_that_fails_is_told_and_holds_up_no_other(
     await cluster.at("guests").call(Guests.come, "bob", 0.1)
     await have_left(cluster, ["bob"])
     await until(lambda: "an alarm handler failed, and will not be retried: KeyError: 'ann'" in caplog.text)
-
-
-async def test_alarms_ring_once_through_a_change_of_leader(raft_cluster: RaftClusters, failure: Failure) -> None:
-    cluster = await raft_cluster(House, nodes=3)
-    begun = time.monotonic()
-    for name, seconds in (("ann", 0.5), ("bob", 3600.0), ("eve", 1.0)):
-        await cluster.at("guests").call(Guests.come, name, seconds)
-    await until(lambda: cluster.at("guests").call(Guests.left))
-    assert time.monotonic() - begun >= 0.5
-    leader = cluster.leader
-    await failure.fail(leader)
-    await have_left(cluster, ["ann", "eve"])
-    assert time.monotonic() - begun >= 1.0
-    await failure.restart(leader)
-    await cluster.restart_all()
-    await cluster.at("guests").call(Guests.come, "dan", 0.1)
-    await have_left(cluster, ["ann", "eve", "dan"])
-    assert await cluster.states_equal()
-
-
-async def have_left(cluster: Cluster[House], names: list[str]) -> None:
-    """Waits until these guests have left, and no others."""
-    while (left := await cluster.at("guests").call(Guests.left)) != names:
-        assert left == names[: len(left)]
-        await asyncio.sleep(0.01)

@@ -7,16 +7,14 @@ import sys
 import types
 from collections import Counter
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Annotated, Any, NamedTuple, TypedDict
 
 import msgspec
 import pytest
-from cluster import free_addrs, quick_config
-from deploys import switched, three
+from helpers.replicated.class_evolution import Old, OldNote
 from machines import Replica
 
-from raftify_ffi import Raft, RaftError, RaftServiceClient, Refused, Replicated, Since, command, query
+from raftify_ffi import Refused, Replicated, Since, command
 from raftify_ffi._replicated.calls import Path as PartPath
 from raftify_ffi._replicated.calls import beginning_of
 from raftify_ffi._replicated.machine import Machine
@@ -169,84 +167,6 @@ async def _copy(node: Replica) -> Replica:
     return copy
 
 
-@dataclass
-class OldNote:
-    text: str
-
-
-class Old(Replicated, name="Notes"):
-    notes: list[OldNote]
-
-    def __init__(self) -> None:
-        self.notes = []
-
-    @command
-    def write(self, note: OldNote) -> int:
-        self.notes.append(note)
-        return len(self.notes)
-
-    @query
-    def last(self) -> OldNote:
-        return self.notes[-1]
-
-
-@dataclass
-class Note:
-    text: str
-    tags: Annotated[list[str], Since(2)] = field(default_factory=list)
-
-
-class New(Replicated, name="Notes", version=2):
-    notes: list[Note]
-    writes: Annotated[int, Since(2)] = 0
-
-    def __init__(self) -> None:
-        self.notes = []
-
-    @command
-    def write(self, note: Note, copies: Annotated[int, Since(2)] = 1) -> int:
-        self.notes += [Note(note.text, [*note.tags, "seen"]) for _ in range(copies)]
-        self.writes += 1
-        return len(self.notes)
-
-    @query
-    def last(self, back: Annotated[int, Since(2)] = 1) -> Note:
-        return self.notes[-back]
-
-    @query(since=2)
-    def count(self) -> int:
-        return self.writes
-
-
-async def test_a_cluster_is_upgraded_rolled_back_and_activated_while_old_and_new_clients_call(tmp_path: Path) -> None:
-    async with three(tmp_path, Old) as nodes, RaftServiceClient.connect(nodes.rafts[1].addr) as new:
-        await nodes.rafts[1].call(Old.write, OldNote("a"))
-        await nodes.start(1, New)
-        for number, caller in enumerate((nodes.rafts[1], new), start=2):
-            assert await caller.within(30).call(New.write, Note("b")) == number
-            assert await caller.call(New.last) == Note("b")
-            for method, *arguments in (
-                (New.write, Note("c"), 2),
-                (New.write, Note("c", ["x"])),
-                (New.last, 2),
-                (New.count,),
-            ):
-                with pytest.raises(Refused, match=r"version 1\b") as caught:
-                    await caller.call(method, *arguments)
-                assert caught.value.code == "raftify.version"
-        assert (nodes.rafts[1].store.writes, nodes.rafts[1].store.notes[-1].tags) == (0, [])
-        await nodes.rafts[1].snapshot()
-        assert await (await nodes.start(1, Old)).within(30).call(Old.last) == OldNote("b")
-        await nodes.deploy(New)
-        await switched(nodes.rafts[1])
-        async with RaftServiceClient.connect(nodes.rafts[1].addr) as old:
-            assert await old.within(30).call(Old.write, OldNote("d")) == 4
-            assert await old.call(Old.last) == OldNote("d")
-        assert await new.within(30).call(New.last) == Note("d", ["seen"])
-        assert await new.call(New.write, Note("e", ["x"]), 2) == 6
-        assert (await new.call(New.count), await new.call(New.last, 2)) == (2, Note("e", ["x", "seen"]))
-
-
 async def test_additions_follow_a_migration_and_their_markers_can_be_removed() -> None:
     class Second(Old, name="Notes", version=2, before=Old): ...
 
@@ -366,23 +286,3 @@ class Random:
 def test_a_wrong_marker_is_rejected_with_the_fix(line: str, message: str) -> None:
     with pytest.raises(TypeError, match=message):
         exec(f"class A(Replicated, version=2):\n {line}\nRaft.build(1, 'a:1', A())", dict(globals()))
-
-
-async def test_an_undeclared_edit_is_rejected_with_the_fix(tmp_path: Path) -> None:
-    class Unmarked(Old, name="Notes"):
-        @command
-        def write(self, note: OldNote, copies: int = 1) -> int:
-            return 0
-
-    class Retyped(Old, name="Notes"):
-        @command
-        def write(self, note: str) -> int:
-            return 0
-
-    addr, config = free_addrs(1)[0], quick_config(tmp_path)
-    async with Raft.build(1, addr, Old(), config) as raft:
-        await raft.call(Old.write, OldNote("a"))
-    for cls, fix in ((Unmarked, r"version=2.*Annotated\[type, Since\(2\)\]"), (Retyped, "retype.*before=")):
-        with pytest.raises(RaftError, match=fix):
-            async with Raft.build(1, addr, cls(), config) as raft:
-                await raft.call(cls.last)

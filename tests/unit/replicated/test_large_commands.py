@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 import tracemalloc
 from collections.abc import Iterator
@@ -10,21 +9,18 @@ from itertools import product
 from typing import Any
 
 import pytest
+from helpers.replicated.large_commands import MIB, call, machine_of, outcomes, write
 from msgspec import msgpack
 
-from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, Replicated, command, kit
+from raftify_ffi import Replicated, command, kit
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
-from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.size import admission
 from raftify_ffi._replicated.size.command_cost import contents_of
 from raftify_ffi.kit import Dicts, SharedState, _sets
 from raftify_ffi.testing import RaftClusters
-
-MIB = 1 << 20
 
 
 class AuditedDicts(Dicts):
@@ -53,40 +49,6 @@ class Samples(Replicated):
     @command(frees_space=True)
     def remove(self, groups: list[set[int]]) -> None:
         pass
-
-
-def machine_of(state: Replicated, quota: int | None) -> Machine:
-    machine = Machine(state)
-    machine.apply(machine.first, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
-    machine.size.set_limit(quota, quota is not None)
-    return machine
-
-
-def call(cls: str, method: str, /, *path: str, **arguments: Any) -> bytes:
-    return msgpack.encode([cls, 1, method, arguments, *([path] if path else [])])
-
-
-def write(values: dict[str, bytes | None], name: str = "d", ttl: float = 0) -> bytes:
-    ttls = dict.fromkeys(values, ttl) if ttl else {}
-    return call("Dicts", "write", "dicts", name=name, values=values, versions={}, ttls=ttls)
-
-
-def verdicts(machine: Machine, *commands: bytes, full: bool = False) -> list[Verdict]:
-    batch = PrepareBatch([Proposal(one, None) for one in commands], 0.0, 1, NEWEST_FORMAT, full, 0, lambda: None)
-    return machine.judge(batch, machine.frees_space)
-
-
-def outcomes(machine: Machine, *commands: bytes, full: bool = False) -> list[object]:
-    return [
-        "logged"
-        if isinstance(one, bytes)
-        else one.code
-        if isinstance(one, Refused)
-        else "wait"
-        if one is WAIT
-        else "quota"
-        for one in verdicts(machine, *commands, full=full)
-    ]
 
 
 def random_value(rng: random.Random, depth: int = 0) -> tuple[Any, int, int]:
@@ -241,12 +203,6 @@ def test_the_estimate_is_close_to_what_a_command_adds_to_the_state_and_to_its_pr
     assert 0.98 < state.__raftify_prefixes__().size("a") / later <= 1
 
 
-def test_a_command_that_fits_the_quota_but_not_the_memory_is_rejected() -> None:
-    entry = write({f"{number:06}": b"1" for number in range(100_000)}, ttl=5)
-    assert outcomes(machine_of(SharedState(), 32 * MIB), entry) == ["quota"]
-    assert outcomes(machine_of(SharedState(), 64 * MIB), entry) == ["logged"]
-
-
 async def test_a_set_splits_members_that_exceed_the_size_of_a_command(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -260,21 +216,3 @@ async def test_a_set_splits_members_that_exceed_the_size_of_a_command(
 def test_a_large_command_that_is_no_call_is_logged_and_fails_there() -> None:
     commands = bytes(100_000), call("Dicts", "write", "nowhere", data=bytes(100_000))
     assert outcomes(machine_of(SharedState(), MIB), *commands) == ["logged", "logged"]
-
-
-async def test_the_leader_rejects_large_commands_from_every_route(raft_cluster: RaftClusters) -> None:
-    cluster = await raft_cluster(SharedState, nodes=3, state_quota=4 * MIB)
-    too_many = call("Sets", "add", "sets", name="s", members=[b""] * (MAX_COMMAND_ITEMS + 1))
-    async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
-        shared = kit.on(client).within(60)
-        await shared.dict("d").set("fits", bytes(3 * MIB))
-        for sender in (client, *(node.raft for node in cluster.nodes)):
-            with pytest.raises(Refused, match="has 250,001 items, but the limit is 250,000") as refused:
-                await sender.propose(too_many, timeout=60)
-            with pytest.raises(QuotaExceeded, match=r"would add about 2,09.* its quota is 4,194,304 bytes") as full:
-                await sender.propose(write({"more": bytes(2 * MIB)}), timeout=60)
-            assert (refused.value.code, refused.value.committed, full.value.committed) == ("too_many", False, False)
-        writes = (shared.dict("d").set(str(number), bytes(300_000)) for number in range(8))
-        results = await asyncio.gather(*writes, return_exceptions=True)
-        assert sorted(type(one).__name__ for one in results) == ["QuotaExceeded"] * 5 + ["int"] * 3
-        assert (await shared.dict("d").size(), await shared.set("s").size()) == (4, 0)

@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
 import attrs
-import pydantic
 import pytest
-from cluster import one_node, quick_config
+from cluster import one_node
+from helpers.replicated.objects_compatibility import Hall, HallV1
 from machines import Replica, holder_of
 from msgspec import Meta, msgpack
 
-from raftify_ffi import InvalidArgument, InvalidConfig, Raft, Refused, Replicated, WrongDirectory, command
+from raftify_ffi import InvalidArgument, InvalidConfig, Refused, Replicated, WrongDirectory, command
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi.testing import CheckFailed, check
@@ -84,36 +84,6 @@ def test_a_union_that_crashes_the_decoder_is_rejected() -> None:
         holder_of(dataclasses.make_dataclass("Row", [("cell", union)]))
 
 
-@pydantic.dataclasses.dataclass
-class Seat:
-    row: int = pydantic.Field(ge=1)
-
-
-class HallV1(Replicated, name="Hall"):
-    @command
-    def count(self) -> int:
-        return 0
-
-
-class Hall(Replicated, version=2, before=HallV1):
-    seats: list[Seat]
-
-    def __init__(self) -> None:
-        self.seats = []
-
-    def upgrade(self, old: HallV1) -> None:
-        self.seats = []
-
-    @command
-    def count(self) -> int:
-        return 0
-
-    @command
-    def book(self, seat: Seat) -> list[Seat]:
-        self.seats.append(seat)
-        return self.seats
-
-
 @dataclasses.dataclass
 class Price:
     cents: int
@@ -151,29 +121,6 @@ async def test_an_existing_cluster_starts_with_a_warning(caplog: Any) -> None:
     await replica.restart()
     assert replica.call(Till.count) == before == 50000
     assert re.search(f"WARNING .*{LOSSY_INITIAL_STATE}", caplog.text)
-
-
-class LargerHall(Hall, name="Hall", version=3, before=Hall):
-    def upgrade(self, old: Hall) -> None:
-        self.seats = [*old.seats, Seat(9)]
-
-
-async def test_pydantic_dataclasses_work_in_a_new_cluster_and_its_later_versions(tmp_path: Path, caplog: Any) -> None:
-    async with one_node(tmp_path, Hall()) as raft:
-        assert await raft.within(60.0).call(Hall.book, Seat(1)) == [Seat(1)]
-        await raft.snapshot()
-    assert re.search(r"WARNING .*Hall\.book\(seat\): Seat is a pydantic dataclass", caplog.text)
-    async with Raft.build(1, raft.addr, LargerHall(), quick_config(tmp_path)) as again:
-        await again.set_version(3, timeout=60)
-        assert await again.within(60.0).call(LargerHall.book, Seat(2)) == [Seat(1), Seat(9), Seat(2)]
-
-
-async def test_a_later_version_can_introduce_pydantic_dataclasses(tmp_path: Path) -> None:
-    async with one_node(tmp_path, HallV1()) as raft:
-        await raft.read(timeout=60)
-    async with Raft.build(1, raft.addr, Hall(), quick_config(tmp_path)) as again:
-        await again.set_version(2, timeout=60)
-        assert (await again.within(60.0).call(Hall.book, Seat(2)))[-1] == Seat(2)
 
 
 async def test_format_2_rejects_a_version_that_introduces_pydantic_dataclasses() -> None:

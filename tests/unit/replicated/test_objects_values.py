@@ -10,31 +10,20 @@ import re
 from collections import OrderedDict
 from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal
-from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypedDict, TypeVar
 
 import msgspec
 import pytest
-from cluster import one_node, quick_config
 from generated_types import SeasonalZone, fingerprint
 from machines import Replica, holder_of
 from msgspec import msgpack
 
-from raftify_ffi import InvalidArgument, Raft, Replicated, command, query
+from raftify_ffi import InvalidArgument
 from raftify_ffi._replicated.codec.annotations import look
 from raftify_ffi._replicated.codec.values import Codec
 
 T = TypeVar("T")
 TOKYO_NIGHT = datetime(2030, 1, 1, 0, 30, tzinfo=timezone(timedelta(hours=9)))
-
-
-@dataclasses.dataclass
-class Account:
-    opening: int
-    balance: int = dataclasses.field(init=False)
-
-    def __post_init__(self) -> None:
-        self.balance = self.opening
 
 
 class Price(msgspec.Struct):
@@ -52,30 +41,6 @@ class Rule:
         self.pattern = self.pattern.lower()
         self.compiled = re.compile(self.pattern)
         self.matches = lambda text: bool(self.compiled.match(text))
-
-
-class Bank(Replicated):
-    accounts: dict[str, Account]
-
-    def __init__(self) -> None:
-        self.accounts = {}
-
-    @command
-    def deposit(self, who: str, amount: int) -> Account:
-        self.accounts.setdefault(who, Account(100)).balance += amount
-        return self.accounts[who]
-
-    @query
-    def account(self, who: str) -> Account:
-        return self.accounts[who]
-
-
-async def test_post_init_does_not_reset_a_field_at_a_restart_or_in_a_result(tmp_path: Path) -> None:
-    async with one_node(tmp_path, Bank()) as raft:
-        assert (await raft.within(60.0).call(Bank.deposit, "ann", 50)).balance == 150
-        await raft.snapshot()
-    async with Raft.build(1, raft.addr, Bank(), quick_config(tmp_path)) as again:
-        assert (await again.within(60.0).call(Bank.account, "ann")).balance == 150
 
 
 @pytest.mark.parametrize("legacy", [False, True])

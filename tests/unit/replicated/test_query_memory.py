@@ -4,22 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import platform
-import sys
 import threading
 import tracemalloc
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 import pytest
 from msgspec import msgpack
-from processes import Process, free_ports, run_command
 
-from raftify_ffi import ProposalTooLarge, Refused, Replicated, command, kit, query
+from raftify_ffi import Refused, Replicated, command, query
 from raftify_ffi._apply.query_threads import Query
 from raftify_ffi._capacity import admission
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
@@ -168,45 +164,6 @@ async def test_a_query_that_never_ends_does_not_block_a_snapshot(
         async with machine.work.install():
             pass
         assert machine.work.used > 0
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux")
-@pytest.mark.parametrize(
-    ("settings", "limit_bytes"), [("", 32 * MIB // 5), ("max_proposal_size = 8_000_000", 8_000_000)]
-)
-def test_serve_adapts_to_a_memory_limit(tmp_path: Path, settings: str, limit_bytes: int) -> None:
-    (tmp_path / "node.toml").write_text(settings)
-    addr = f"127.0.0.1:{free_ports(1)[0]}"
-    limited = ["sh", "-c", 'ulimit -d 262144 && exec "$@"', "sh", sys.executable]
-    with Process(
-        [*limited, "-m", "raftify_ffi.cli", "serve", "--config=node.toml", f"--peers=1={addr}"], tmp_path
-    ) as node:
-        node.wait_for_line("serves at", 60)
-        with kit.connect_blocking(addr) as shared:
-            files = shared.within(60).dict("files")
-            files.set("a", bytes(limit_bytes - 10_000))
-            with pytest.raises(ProposalTooLarge, match="max_proposal_size"):
-                files.set("a", bytes(limit_bytes + 10_000))
-
-
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the test measures glibc's heaps and default stack")
-def test_small_threads_share_a_heap_and_map_little_memory(tmp_path: Path) -> None:
-    script = """
-import re, threading
-from raftify_ffi._util.allocator import use_small_threads
-
-def mapped():
-    return int(re.search(r"VmSize:\\s+(\\d+)", open("/proc/self/status").read())[1]) << 10
-
-use_small_threads()
-before, stop = mapped(), threading.Event()
-for _ in range(10):
-    threading.Thread(target=stop.wait).start()
-print(mapped() - before)
-stop.set()
-"""
-    # By default, each thread maps 8 MiB for its stack and 64 MiB for its heap.
-    assert int(run_command([sys.executable, "-c", script], tmp_path).stdout) < 10 * 3 * MIB
 
 
 def test_large_results_are_built_one_at_a_time(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:

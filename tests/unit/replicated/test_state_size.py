@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from helpers.replicated.state_size import Cache, size_of
 from machines import Replica
 
 from raftify_ffi import QuotaExceeded, Replicated, command
@@ -37,29 +38,8 @@ class Holder(Replicated):
     """Holds any value. It never runs on a node, so the field needs no supported type."""
 
 
-class Cache(Replicated):
-    items: dict[str, bytes]
-
-    def __init__(self) -> None:
-        self.items = {}
-
-    @command(frees_space=lambda self, key, *, size: size < len(self.items.get(key, b"")))
-    def allocate(self, key: str, *, size: int) -> None:
-        self.items[key] = bytes(size)
-
-    @command(frees_space=True)
-    def clear(self) -> None:
-        self.items.clear()
-
-
 class Blob(msgspec.Struct, gc=False):
     data: bytes
-
-
-def size_of(state: Replicated) -> int:
-    walk = SizeWalk(state)
-    deque(walk.steps, maxlen=0)
-    return walk.size
 
 
 def kit_state() -> SharedState:
@@ -200,20 +180,6 @@ def test_walks_of_a_stable_state_take_a_small_share_of_the_time_unless_the_quota
         size.written += commands_per_s // 2
         size.estimate()
     assert least < walked_s / now < most
-
-
-def test_a_busy_node_notices_that_growth_has_ended_before_it_warns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(estimate, "monotonic", lambda: 0.0)  # only commands advance the walk
-    state, index = Cache(), 0
-    size = StateSize(lambda: state, lambda: index)
-    size.set_limit(10_000_000, False)
-    for _ in range(1000):
-        for number in range(index, index + 100):
-            state.items[str(number % 10_000)] = bytes(100)
-        index += 100
-        size.written += 100 * 200
-        assert size.estimate() < 8_000_000
-    assert 0.9 < size.estimate() / size_of(state) < 1.1
 
 
 @pytest.mark.parametrize(("key_count", "length"), [(10**6, 100), (2000, 5000)], ids=["new keys", "longer values"])

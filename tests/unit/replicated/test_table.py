@@ -15,11 +15,13 @@ from typing import Annotated, Any
 import pytest
 from digest_passes import differences
 from doc_examples import blocks
-from hypothesis import given, settings
+from helpers.replicated.table import EXAMPLES, TEXT, Order, Shop
+from helpers.replicated.table import small_limits as small_limits
+from hypothesis import given
 from hypothesis import strategies as st
 from locations import ROOT
 from machines import Replica
-from table_history import digest_of, digest_of_limits
+from table_history import digest_of
 
 from raftify_ffi import Replicated, Since, Table, command, kit, query
 from raftify_ffi._replicated.size.walk import SizeWalk
@@ -28,20 +30,8 @@ from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi._replicated.table.keys import decode_float, encode_float, key_codec
 from raftify_ffi.kit._limiters import state as limits_state
 
-EXAMPLES = settings(max_examples=25, derandomize=True, database=None, deadline=None)
 #: Includes every byte that a page gives a meaning to.
 BYTES = st.lists(st.sampled_from(b"\0\1\2a\xc1\xf5\xf6\xff"), max_size=4).map(bytes)
-TEXT = st.text("\0\1aé\uffff\U0010ffff", max_size=3)
-
-
-@pytest.fixture(scope="module", autouse=True)
-def small_limits():
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(byte_table, "_MAX_PAGE_BYTES", 64)
-        patch.setattr(byte_table, "_MAX_INLINE_BYTES", 16)
-        patch.setattr(field, "PIECE_ENTRIES", 4)
-        patch.setattr(ordered, "_BUCKET_BITS", 2)
-        yield
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -101,81 +91,6 @@ def test_encoded_keys_keep_their_order(annotation: Any, keys: Any, data: Any) ->
 def test_encoded_floats_keep_their_order(numbers: list[float]) -> None:
     assert list(map(decode_float, sorted(map(encode_float, numbers)))) == sorted(numbers)
     assert encode_float(0.0) == encode_float(-0.0)
-
-
-@dataclasses.dataclass
-class Order:
-    total: float
-    tags: set[str]
-
-
-Key = tuple[str, int]
-
-
-class Shop(Replicated):
-    orders: Table[Key, Order]
-
-    def __init__(self) -> None:
-        self.orders = Table()
-
-    @command
-    def put(self, key: Key, order: Order) -> None:
-        self.orders[key] = order
-
-    @command
-    def delete(self, key: Key) -> bool:
-        return self.orders.pop(key, None) is not None
-
-    @command
-    def forget(self, customer: str, reverse: bool) -> None:
-        for key, _ in self.orders.scan(prefix=(customer,), reverse=reverse):
-            del self.orders[key]
-
-    @command
-    def reset(self, orders: dict[Key, Order]) -> None:
-        self.orders = orders
-
-    @command
-    def everything(self) -> dict[Key, Order]:
-        return self.orders
-
-
-KEYS = st.tuples(st.sampled_from(["", "a", "a\0", "b"]), st.integers(-3, 3))
-ORDERS = st.builds(Order, st.floats(allow_nan=False), st.sets(TEXT, max_size=3))
-ACTIONS = st.sampled_from(["put"] * 6 + ["delete", "forget", "reset", "restart"])
-
-
-@EXAMPLES
-@given(st.lists(st.tuples(ACTIONS, KEYS, ORDERS, KEYS, st.booleans()), min_size=15))
-async def test_a_table_matches_a_dict_across_restarts(steps: list[Any]) -> None:
-    replicas, model = [Replica(Shop), Replica(Shop)], {}
-    for action, key, order, other, reverse in steps:
-        if action == "restart":
-            await replicas[1].restart()
-        for replica in replicas:
-            if action == "put":
-                replica.call(Shop.put, key, order)
-            elif action == "delete":
-                assert replica.call(Shop.delete, key) == (key in model)
-            elif action == "forget":
-                replica.call(Shop.forget, key[0], reverse)
-            elif action == "reset":
-                replica.call(Shop.reset, model | {key: order})
-        if action in ("put", "reset"):
-            model[key] = order
-        elif action != "restart":
-            model = {one: model[one] for one in model if (one != key if action == "delete" else one[0] != key[0])}
-        table, items = replicas[1].state.orders, sorted(model.items(), reverse=reverse)
-        assert (len(table), table.get(other), other in table) == (len(model), model.get(other), other in model)
-        assert list(table.scan(other, key, reverse=reverse)) == [one for one in items if other <= one[0] < key]
-        assert list(table.scan(other, prefix=key[:1], reverse=reverse)) == [
-            one for one in items if other <= one[0] and one[0][0] == key[0]
-        ]
-    first, second = (replica.state.orders for replica in replicas)
-    assert list(first.items()) == sorted(model.items()) == list(zip(second, second.values()))
-    assert list(reversed(first)) == sorted(model, reverse=True) and first.size == second.size
-    assert replicas[1].call(Shop.everything) == model == replicas[0].call(Shop.everything)
-    assert not await differences(*(replica.machine.digest for replica in replicas))
 
 
 async def test_a_snapshot_has_the_entries_from_when_it_began() -> None:
@@ -389,12 +304,6 @@ def test_the_example_of_the_guide_works(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 # ---- the kit ---------------------------------------------------------------------------------------------------------
-
-
-async def test_the_kit_has_the_results_and_snapshots_of_release_0_2_0() -> None:
-    """Its digests include the order of dicts, so another order would raise an alarm after a rollback."""
-    assert [await digest_of(format) for format in (1, 2)] == ["a48f0d06fc455eac", "c713863ada55e125"]
-    assert await digest_of_limits() == "6885beb070078e87"
 
 
 async def test_the_kit_has_the_same_results_with_the_snapshots_of_format_3() -> None:

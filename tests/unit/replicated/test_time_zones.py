@@ -5,18 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
-from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
 import pytz
-from cluster import one_node, quick_config
 from dateutil import tz
+from helpers.replicated.time_zones import Calendar
 from machines import Replica, holder_of
 
-from raftify_ffi import Raft, Replicated, Since, command, query
+from raftify_ffi import Replicated
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
 
@@ -123,36 +122,6 @@ async def test_a_zone_that_the_machine_lacks_is_named() -> None:
     replica.state.values["a"] = TIMES[0]
     with pytest.raises(ValueError, match=r"'Europe/Pariz'.*tzdata"):
         Machine(cls()).restore((await replica.snapshot()).replace(b"Paris", b"Pariz"))
-
-
-@dataclass
-class Event:
-    at: datetime
-    ends: Annotated[datetime | None, Since(2)] = None
-
-
-class Calendar(Replicated, version=2):
-    events: list[Event]
-
-    def __init__(self) -> None:
-        self.events = []
-
-    @command
-    def add(self, local: datetime, zone: str) -> None:
-        self.events.append(Event(local.replace(tzinfo=ZoneInfo(zone))))
-
-    @query
-    def in_summer(self) -> str:
-        return self.events[0].at.replace(month=7).isoformat()
-
-
-@pytest.mark.smoke
-async def test_a_new_cluster_follows_daylight_saving_time_after_a_restart(tmp_path: Path) -> None:
-    async with one_node(tmp_path, Calendar()) as raft:
-        await raft.within(30).call(Calendar.add, datetime(2024, 1, 1, 9), "Europe/Paris")
-        await raft.snapshot()
-    async with Raft.build(1, raft.addr, Calendar(), quick_config(tmp_path)) as again:
-        assert await again.within(30).call(Calendar.in_summer) == "2024-07-01T09:00:00+02:00"
 
 
 class InParis(Replicated, name="Calendar", version=3, before=Calendar):

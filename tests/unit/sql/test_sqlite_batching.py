@@ -3,54 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cluster import one_node
-from msgspec import msgpack
-from sqlite_clusters import rows_of, stores
+from helpers.sql.sqlite_batching import Answering, done, together
 
-from raftify_ffi import InvalidArgument, RaftServiceClient, RaftTimeout, Refused, connect_blocking
-from raftify_ffi._client.client_caller import ClientCaller
-from raftify_ffi._model.url import ClusterUrl
+from raftify_ffi import InvalidArgument, RaftTimeout, connect_blocking
 from raftify_ffi._sql.client import calls as _calls
 from raftify_ffi._sql.client.database import Database
 from raftify_ffi._sql.format import join_commands, read_command, write_command
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.testing import RaftClusters
-
-
-async def together(*calls: Any) -> list[Any]:
-    """Makes calls in one turn of the event loop, and returns what each has returned or raised."""
-    return await asyncio.gather(*calls, return_exceptions=True)
-
-
-async def test_tasks_that_write_at_once_share_entries_and_get_their_own_answers(
-    raft_cluster: RaftClusters, tmp_path: Path
-) -> None:
-    cluster = await raft_cluster(stores(tmp_path))
-    async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
-        for db in (SqliteStore.on(client), SqliteStore.on(cluster.nodes[0].raft)):
-            await db.execute("CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, v UNIQUE)")
-            await db.execute("DELETE FROM t")
-            before = cluster.leader.raft.status.applied_index
-            found = await together(
-                *(db.execute("INSERT INTO t (v) VALUES (?)", [number]) for number in range(100)),
-                db.transaction([("UPDATE t SET v = v + 1000 WHERE v >= ?", [90]), "DELETE FROM t WHERE v = 3"]),
-                db.executemany("INSERT INTO t (v) VALUES (?)", [["a"], ["b"]]),
-                db.execute("DELETE FROM t WHERE v = 'nothing'"),
-            )
-            assert cluster.leader.raft.status.applied_index - before < 20
-            assert [one.rowcount for one in found[:100]] == [1] * 100
-            assert [one.rowcount for one in found[100]] == [10, 1]
-            assert [one.rowcount for one in found[101:]] == [2, 0]
-            assert await db.query("SELECT count(*), max(id) FROM t") == [(101, 102)]
-    await cluster.settle()
-    one, *others = [rows_of(tmp_path / f"{node.id}.db") for node in cluster.nodes]
-    assert all(other == one for other in others)
 
 
 async def test_a_command_that_fails_does_so_for_its_own_caller_alone(tmp_path: Path) -> None:
@@ -137,27 +102,6 @@ async def test_threads_insert_at_once(tmp_path: Path) -> None:
         assert await SqliteStore.on(raft).query("SELECT count(*) FROM t") == [(200,)]
 
 
-class Answering(ClientCaller):
-    """A cluster that answers as the test says."""
-
-    def __init__(self, answer: Callable[[int], bytes]) -> None:
-        super().__init__(ClusterUrl(()), session=False)
-        self.sent: list[int] = []
-        self.timeouts: list[Any] = []
-        self._answer = answer
-
-    async def propose(self, command: bytes, timeout: Any, after_abandoned: bool) -> bytes:
-        count = len(read_command(command))
-        self.sent.append(max(1, count - 1))
-        self.timeouts.append(timeout)
-        await asyncio.sleep(0)
-        return self._answer(count)
-
-
-def done(count: int) -> bytes:
-    return msgpack.encode([[[], [], 1]] * count)
-
-
 async def test_all_database_objects_of_a_client_share_its_commands() -> None:
     cluster = Answering(done)
     for _ in range(2):
@@ -176,25 +120,6 @@ async def test_what_nobody_knows_is_told_to_all_and_nothing_is_sent_again() -> N
     found = await together(*(db.execute("DELETE FROM t") for _ in range(4)))
     assert [type(one).__name__ for one in found] == ["Rows", "RaftTimeout", "RaftTimeout", "RaftTimeout"]
     assert cluster.sent == [1, 3]
-
-
-async def test_many_that_fail_are_not_sent_together_for_a_while() -> None:
-    def answer(count: int) -> bytes:
-        if count > 2:
-            raise Refused("one of them fails")
-        return done(count)
-
-    cluster = Answering(answer)
-    db = Database(cluster)
-    for _ in range(2000):
-        await together(*(db.execute("DELETE FROM t", timeout=60) for _ in range(8)))
-    assert len([count for count in cluster.sent if count > 1]) < 20
-    assert sum(count for count in cluster.sent if count == 1) == 16_000
-    cluster._answer = done
-    while cluster.sent[-1] == 1:
-        await together(*(db.execute("DELETE FROM t", timeout=60) for _ in range(8)))
-    # What is sent once more has the rest of its time.
-    assert max(cluster.timeouts) == 60 and min(cluster.timeouts) < 60
 
 
 async def test_calls_with_other_deadlines_go_by_themselves_and_wrong_ones_are_refused() -> None:

@@ -2,128 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
 import ctypes
-import json
 import os
 import platform
-import random
 import shutil
-import subprocess
-from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
-from cli_runner import raftify_cli
-from cluster import free_addrs, one_node, quick_config
-from leader_failures import Failure
+from helpers.sql.sqlite_extensions import CREATE, SEARCH, WRITES, insert
+from helpers.sql.sqlite_extensions import vec as vec
 from native_sql import native_sql
-from skips import need
-from sqlite_clusters import TIMEOUT_S, connect
 from sqlite_store import copied, opened
 
-from raftify_ffi import InvalidConfig, Raft, Refused
-from raftify_ffi._ffi.offline import rebuild
+from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._sql.node.pages.library import Stopped
-from raftify_ffi.kit import Database, SqliteStore
-from raftify_ffi.testing import RaftClusters
-
-CREATE = "CREATE VIRTUAL TABLE items USING vec0(embedding float[4], kind text, +note text, chunk_size=8)"
-SEARCH = "SELECT rowid, note, round(distance, 4) FROM items WHERE embedding MATCH '[1,2,3,4]' AND k = 20 AND kind = 'a'"
-
-
-def insert(first: int, count: int) -> str:
-    chance = random.Random(first)
-    rows = [
-        f"({id}, '{[chance.randrange(9999) / 1000 for _ in range(4)]}', '{'ab'[id % 2]}', 'note {id}')"
-        for id in range(first, first + count)
-    ]
-    return f"INSERT INTO items (rowid, embedding, kind, note) VALUES {', '.join(rows)}"
-
-
-#: The second insert follows the deletion of whole chunks, which leaves gaps in the row ids of the shadow tables.
-WRITES = [
-    *(CREATE, insert(1, 60), "DELETE FROM items WHERE rowid < 30", insert(100, 20)),
-    "UPDATE items SET embedding = '[1,2,3,5]' WHERE rowid = 40",
-]
-
-
-@pytest.fixture
-def vec() -> str:
-    """The path of sqlite-vec, without its suffix."""
-    return str(pytest.importorskip("sqlite_vec").loadable_path())
-
-
-class Plain(NamedTuple):
-    """A database that the `sqlite3` shell has written."""
-
-    path: Path
-    rows: list[tuple[Any, ...]]
-
-
-@pytest.fixture
-def plain(tmp_path: Path, vec: str) -> Plain:
-    need("sqlite3")
-    script = ";\n".join([f".load '{vec}'\n{WRITES[0]}", *WRITES[1:], SEARCH])
-    output = subprocess.check_output(["sqlite3", "-bail", "-json", tmp_path / "plain.db"], input=script, text=True)
-    rows = [tuple(row.values()) for row in json.loads(output)]
-    assert len(rows) == 20
-    return Plain(tmp_path / "plain.db", rows)
-
-
-@pytest.fixture
-async def raft(tmp_path: Path, vec: str) -> AsyncIterator[Raft[Any]]:
-    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", extensions=[vec])) as node:
-        yield node
-
-
-async def search(db: Database) -> list[Any]:
-    assert await db.query("PRAGMA integrity_check", timeout=TIMEOUT_S) == [("ok",)]
-    return list(await db.query(SEARCH, timeout=TIMEOUT_S))
-
-
-async def sql(directory: Path, addr: str, *options: str, stdin: bytes = b"") -> str:
-    done = await asyncio.to_thread(raftify_cli, directory, "sql", "--timeout=120", *options, addr, stdin=stdin)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
-
-
-async def test_a_search_matches_plain_sqlite_after_a_failover_a_vacuum_and_a_restore(
-    tmp_path: Path, raft_cluster: RaftClusters, failure: Failure, vec: str, plain: Plain
-) -> None:
-    cluster = await raft_cluster(lambda id: SqliteStore(tmp_path / f"{id}.db", extensions=[vec]))
-    async with connect(*cluster.addrs.values()) as client:
-        db = SqliteStore.on(client)
-        await db.transaction(WRITES[:2])
-        async with db.begin() as tx:
-            await tx.execute(WRITES[2])
-            await tx.execute(WRITES[3])
-            await tx.query(SEARCH)
-            await failure.fail(cluster.leader)
-            await tx.execute(WRITES[4])
-        for node in cluster.nodes:
-            assert not node.is_running or await search(SqliteStore.on(node.raft)) == plain.rows
-        await db.execute("VACUUM")
-        assert await search(db) == plain.rows
-        await client.backup(tmp_path / "backup")
-    (addr,), store = free_addrs(1), SqliteStore(tmp_path / "restored.db", extensions=[vec])
-    rebuild(tmp_path / "backup", tmp_path / "restored", {1: addr})
-    async with Raft.build(1, addr, store, quick_config(tmp_path / "restored")) as restored:
-        assert await search(SqliteStore.on(restored)) == plain.rows
-
-
-async def test_a_search_matches_plain_sqlite_after_each_kind_of_import(
-    tmp_path: Path, raft: Raft[Any], plain: Plain
-) -> None:
-    db, shell_dump, own_dump = SqliteStore.on(raft), tmp_path / "shell.sql", tmp_path / "own.sql"
-    shell_dump.write_bytes(subprocess.check_output(["sqlite3", plain.path, ".dump --preserve-rowids"]))
-    for source in (plain.path, shell_dump, own_dump):
-        await sql(tmp_path, raft.addr, "--import", str(source))
-        assert await search(db) == plain.rows
-        own_dump.write_text(await sql(tmp_path, raft.addr, stdin=b".dump\n"))
-        await db.execute(insert(200, 20), timeout=TIMEOUT_S)
-        await db.execute("DROP TABLE items", timeout=TIMEOUT_S)
+from raftify_ffi.kit import SqliteStore
 
 
 async def test_a_node_without_the_extension_applies_pages_and_names_the_option(tmp_path: Path, vec: str) -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import random
-import sqlite3
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
@@ -15,41 +13,26 @@ from typing import Any
 
 import pytest
 from cluster import one_node
-from leader_failures import Failure
+from helpers.sql.sqlite_results import NUMBERS, SCHEMA, intercept_fetches
+from helpers.sql.sqlite_results import tiny_batches as tiny_batches
 from msgspec import msgpack
 from polling import until
 from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
 
-from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused, StorageError
+from raftify_ffi import LeadershipLost, RaftServiceClient, RaftTimeout, Refused, StorageError
 from raftify_ffi._client.caller import caller_of
 from raftify_ffi._sql import format
 from raftify_ffi._sql.client import attempts, results, write_gate
 from raftify_ffi._sql.client import queries as client_queries
 from raftify_ffi._sql.errors import CURSOR_LOST
-from raftify_ffi._sql.format import Fetch, Request, RequestHeader, read_fetch, split_batch, write_fetch
+from raftify_ffi._sql.format import Fetch, Request, RequestHeader, split_batch, write_fetch
 from raftify_ffi._sql.node import queries, write_lock
 from raftify_ffi.kit import Rows, SqliteStore
-from raftify_ffi.testing import RaftClusters
 
 NEVER_S = 3600.0
-NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n{})"
 ENDLESS = NUMBERS.format("")
-SCHEMA = (
-    f"CREATE TABLE t (id INTEGER PRIMARY KEY, v); {NUMBERS.format(' LIMIT 40')} INSERT INTO t SELECT i, 'old' FROM n"
-)
 ROWS = [(number, "old") for number in range(1, 41)]
 MAX_RESULT_BYTES = 8 << 20
-
-
-def intercept_fetches(client: RaftServiceClient, network: Callable[[Fetch, Send], Awaitable[bytes]]) -> None:
-    """Passes the client's requests for further batches of its queries through `network`."""
-    caller = caller_of(client)
-
-    async def intercepted(data: bytes, timeout: Any) -> bytes:
-        send, fetch = partial(type(caller).ask_stale, caller, data, timeout), read_fetch(data)
-        return await (send() if fetch is None else network(fetch, send))
-
-    caller.ask_stale = intercepted
 
 
 def is_fetch(request: Request) -> bool:
@@ -83,13 +66,6 @@ async def open_site(directory: Path, **settings: Any) -> AsyncIterator[Site]:
         await SqliteStore.on(client).executescript(SCHEMA)
         yield Site(raft, client)
         await attempts.finish_cleanups()
-
-
-@pytest.fixture(autouse=True)
-def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(attempts, "BATCH_BYTES", 40)
-    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
-    monkeypatch.setattr(results, "_MEMORY_BYTES", 100)
 
 
 @pytest.fixture
@@ -391,99 +367,3 @@ async def test_a_result_without_room_in_the_client_frees_the_node(
     await attempts.finish_cleanups()
     assert not site.queries._transactions and site.leader._open is None and not tx.active
     assert await site.db.query("SELECT count(*) FROM t") == [(40,)]
-
-
-# ---- a cluster, compared with `sqlite3` ------------------------------------------------------------------------------
-
-READS = [
-    "SELECT * FROM t",
-    "SELECT v, id FROM t WHERE id % {n} ORDER BY 1 DESC, 2",
-    "SELECT a.id, b.v, zeroblob(a.id * {n}) FROM t a JOIN t b ON b.id = a.id + {n} ORDER BY 1",
-    "SELECT id, json(iif(id < {n} * 9, id, 'bad')) FROM t",
-    "PRAGMA table_info(t)",
-]
-WRITES = [
-    "UPDATE t SET v = v || {n} WHERE id % {n} = 0 RETURNING *",
-    "UPDATE t SET v = id * 1.5 WHERE id % {n} = 1",
-    "INSERT INTO t (v) SELECT v FROM t ORDER BY id LIMIT {n} RETURNING v, id",
-    "DELETE FROM t WHERE id % 20 = {n} RETURNING v",
-]
-
-
-def outcome_on(model: sqlite3.Connection, sql: str) -> object:
-    try:
-        cursor = model.execute(sql)
-        return cursor.fetchall(), tuple(column[0] for column in cursor.description or ())
-    except sqlite3.Error as error:
-        return str(error)
-
-
-@pytest.mark.parametrize("seed", [0])
-async def test_results_are_those_of_sqlite3_while_nodes_fail_and_calls_are_cancelled(
-    raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, failure: Failure
-) -> None:
-    """There is one writer, so the only errors are those of its SQL. Every fault happens between two batches."""
-    choices = random.Random(seed)
-    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", 2.0)  # a cancellation may go to a silent node
-    cluster = await raft_cluster(lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=30), drain_timeout=0.02)
-    planned = ["transfer", "fail", "fail", *["cancel", "duplicate"] * 3]
-    choices.shuffle(planned)
-    failed: list[Any] = []
-
-    async def network(request: Request | Fetch, send: Send) -> bytes:
-        if not (request.header and request.header.after and planned) or failed or choices.random() > 0.1:
-            return await send()
-        fault, leader = planned.pop(), await cluster.wait_for_leader()
-        if fault == "cancel":
-            task.cancel()
-        elif fault == "fail":
-            stores = {node: node.raft.store._node.opened.queries for node in cluster.nodes}
-            readers = [
-                node for node in stores if isinstance(request, Fetch) and request.id in stores[node]._transactions
-            ]
-            failed.append(readers[0] if readers else leader)
-            await failure.fail(failed[0])
-        else:
-            with contextlib.suppress(RaftError):
-                await (send() if fault == "duplicate" else leader.raft.transfer_leader(timeout=TIMEOUT_S))
-        return await send()
-
-    async def transact(begin: str, statements: list[str]) -> None:
-        session = session_of(client)
-        try:
-            await session.execute(begin)
-            for sql in statements:
-                monkeypatch.setattr(attempts, "BATCH_BYTES", choices.choice([20, 60, 200]))
-                try:
-                    rows = await (session.execute(sql) if begin else SqliteStore.on(client).query(sql))
-                    found: object = list(rows), rows.columns
-                except Refused as error:
-                    found = str(error)
-                assert found == outcome_on(model, sql), (begin, statements, sql)
-            # The replay of a commit could be cancelled too, which would leave its outcome unknown.
-            cancels, planned[:] = planned.count("cancel"), [fault for fault in planned if fault != "cancel"]
-            await session.commit()
-            model.commit()
-            for _ in range(cancels):
-                planned.insert(choices.randint(0, len(planned)), "cancel")
-        finally:
-            await session.close()
-            model.rollback()
-
-    async with connect(*cluster.addrs.values()) as client:
-        with contextlib.closing(sqlite3.connect(":memory:")) as model:
-            model.executescript(SCHEMA)
-            await SqliteStore.on(client).executescript(SCHEMA)
-            intercept(client, network)
-            intercept_fetches(client, network)
-            while planned:
-                begin = choices.choice(["", "BEGIN", "BEGIN IMMEDIATE"])
-                texts = choices.choices(READS + WRITES if begin else READS, k=3)
-                task = asyncio.create_task(transact(begin, [sql.format(n=choices.randint(2, 6)) for sql in texts]))
-                await asyncio.wait([task])
-                if not task.cancelled():
-                    task.result()
-                while failed:
-                    await failure.restart(failed.pop())
-            assert await SqliteStore.on(client).query("SELECT * FROM t") == model.execute("SELECT * FROM t").fetchall()
-            await attempts.finish_cleanups()

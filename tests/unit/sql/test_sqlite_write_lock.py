@@ -8,7 +8,6 @@ import math
 import os
 import random
 import socket
-import sys
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -16,7 +15,6 @@ from typing import Any
 import pytest
 from cluster import one_node
 from polling import until
-from processes import Process
 from sqlite_clusters import connect, session_of
 
 from raftify_ffi import RaftServiceClient, Refused
@@ -27,22 +25,12 @@ from raftify_ffi._sql.node import lock_holder
 from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi.cli import _status
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.testing import RaftClusters
 
 TIMEOUT_S = 120.0
 #: Longer than any test, so that no timeout can release the lock.
 NEVER_S = 3600.0
 #: The number of commands that a session may send after its oldest unanswered one.
 SESSION_WINDOW = 1024
-ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n) SELECT count(*) FROM n"
-HOLDER = """
-import sys
-from raftify_ffi import dbapi
-db = dbapi.connect("raftify://" + sys.argv[1], timeout=120)
-db.execute("INSERT INTO t VALUES ('killed')")
-print("holding", flush=True)
-input()
-"""
 
 
 @pytest.mark.parametrize(("from_client", "writers"), [(True, SESSION_WINDOW + 10), (False, 3)])
@@ -113,38 +101,6 @@ async def test_mixed_writers_with_cancellations_never_block_each_other(tmp_path:
         assert {task.result() for task in tasks if not task.cancelled()} <= {number for number, _ in rows}
         assert [count for _, count in rows] == list(range(len(rows)))
         assert not db._calls.gate.transactions and not db._calls.gate._admitted
-
-
-async def test_cancelling_a_statement_stops_it_on_the_leader(
-    raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
-    cluster = await raft_cluster(
-        lambda node_id: SqliteStore(tmp_path / f"{node_id}.db", write_timeout=NEVER_S, idle_timeout=NEVER_S),
-    )
-    follower = next(node for node in cluster.nodes if node is not cluster.leader)
-    async with RaftServiceClient.connect(cluster.addrs[follower.id]) as client:
-        for db in (SqliteStore.on(client), SqliteStore.on(follower.raft)):
-            tx = await db.begin(timeout=TIMEOUT_S)
-            running = asyncio.create_task(tx.execute(f"CREATE TABLE t AS {ENDLESS}", timeout=NEVER_S))
-            await until(lambda: cluster.leader.raft.store._node.opened.queries._watchdog._watches)
-            running.cancel()
-            assert await db.execute("SELECT name FROM sqlite_master WHERE name = 't'", timeout=TIMEOUT_S) == []
-            await asyncio.wait([running])
-
-
-async def test_the_transaction_of_a_killed_client_is_rolled_back_before_its_idle_timeout(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(WriteLimits, "heartbeat_timeout", 1.5)
-    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
-        db = SqliteStore.on(raft)
-        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-        with Process([sys.executable, "-c", HOLDER, raft.addr], tmp_path) as holder:
-            await asyncio.to_thread(holder.wait_for_line, "holding", TIMEOUT_S)
-            holder.kill()
-        await db.execute("INSERT INTO t VALUES ('next')", timeout=TIMEOUT_S)
-        assert await db.query("SELECT v FROM t", timeout=TIMEOUT_S) == [("next",)]
 
 
 async def test_an_idle_transaction_keeps_the_lock_while_nobody_waits(

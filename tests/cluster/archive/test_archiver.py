@@ -1,0 +1,137 @@
+"""The archiver follows real nodes into an archive."""
+
+import asyncio
+import os
+import signal
+import sys
+from dataclasses import dataclass
+
+import pytest
+from cluster import SLOW_ELECTIONS, quick_config
+from helpers.archive.archiver import archived, archiving, commands_in, reasons, write
+from helpers.archive.archiver import catalog as catalog
+from helpers.archive.archiver import destination as destination
+from polling import until
+from processes import Process
+from s3_server import S3Server
+from stores import KeyValue
+
+from raftify_ffi import Raft, Replicated, WrongDirectory, command
+from raftify_ffi._archive import archiver as archiver_module
+from raftify_ffi._archive.archiver import Archiver
+from raftify_ffi._archive.catalog import Catalog, open_destination
+from raftify_ffi._ffi.offline import rebuild
+
+
+async def test_changed_code_gets_a_base(raft_cluster, destination, catalog):
+    def counter(is_changed):
+        @dataclass
+        class Counter(Replicated):
+            value: int = 0
+
+            if is_changed:
+
+                @command
+                def add(self) -> None:
+                    self.value += 2
+            else:
+
+                @command
+                def add(self) -> None:
+                    self.value += 1
+
+        return Counter
+
+    classes = [counter(False)]
+    cluster = await raft_cluster(lambda: classes[-1](), nodes=1)
+    async with archiving(cluster.addrs.values(), destination) as archiver:
+        await archived(archiver, cluster[1].raft)
+        classes.append(counter(True))
+        await cluster[1].restart()
+        await until(lambda: archiver.bases == 2)
+    (period,) = catalog.periods()
+    assert len({base.code for base in catalog.bases(period)}) == 2
+
+
+async def test_a_restored_cluster_gets_a_history_and_another_one_is_rejected(
+    raft_cluster, destination, catalog, tmp_path
+):
+    cluster, other = await raft_cluster(KeyValue, nodes=1), await raft_cluster(KeyValue, nodes=1)
+    (addr,) = cluster.addrs.values()
+    async with archiving([addr], destination) as archiver:
+        await archived(archiver, cluster[1].raft)
+        old = await write(cluster, "old")
+        await archived(archiver, cluster[1].raft)
+        await cluster.close()
+
+        restored_us = archiver_module._now_us()
+        (base,) = catalog.bases(catalog.periods()[0])
+        rebuild(tmp_path / "archive" / base.key, tmp_path / "restored", {1: addr})
+        async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path / "restored")) as raft:
+            await raft.wait_for(leader=True, timeout=60)
+            await archived(archiver, raft)
+            new = await write(raft, "new")
+            await archived(archiver, raft)
+
+    periods = catalog.periods()
+    assert [commands_in(catalog, period) for period in periods] == [old, new]
+    assert periods[0].origin == periods[1].origin and periods[0].incarnation != periods[1].incarnation
+    assert catalog.bases(periods[1])[0].time_us > restored_us
+
+    with pytest.raises(WrongDirectory, match="archive of another cluster"):
+        await Archiver(list(other.addrs.values()), destination).run()
+    assert catalog.periods() == periods
+
+
+@pytest.mark.deep
+async def test_the_archiver_learns_the_members_and_a_cut_off_one_vouches_for_no_time(
+    raft_cluster, destination, catalog
+):
+    cluster = await raft_cluster(KeyValue, nodes=3, raft_config=SLOW_ELECTIONS)
+    follower = cluster.followers[0]
+    async with archiving([follower.status.addr], destination, idle_interval=0.05) as archiver:
+        await archived(archiver, cluster.leader.raft)
+        await until(lambda: len(archiver._addrs) >= 3)
+        with cluster.partition([follower]):
+            written = await write(cluster, "a")
+            written_us = archiver_module._now_us()
+            await until(lambda: archiver.archived_until_us > written_us)
+            assert commands_in(catalog) == written
+        await follower.kill()
+        written += await write(cluster, "b")
+        await archived(archiver, cluster.leader.raft)
+    assert (reasons(catalog), commands_in(catalog)) == (["start"], written)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+async def test_the_command_outlasts_an_outage_of_s3_and_stops_cleanly(raft_cluster, tmp_path, monkeypatch, number):
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    await cluster.propose(b"large=" + b"x" * 3_000_000)
+    (temporary := tmp_path / "tmp").mkdir()
+    with S3Server(tmp_path) as server:
+        for name, value in server.environment.items():
+            monkeypatch.setenv(name, value)
+        catalog = Catalog(open_destination(server.url))
+        words = [sys.executable, "-m", "raftify_ffi.cli", "archive", "run", cluster.addrs[1], server.url]
+        with Process(words, tmp_path, {**os.environ, "TMPDIR": str(temporary)}) as process:
+
+            async def logged(text):
+                return await asyncio.to_thread(process.wait_for_line, text, 120)
+
+            await logged("uploaded a base backup")
+            written = await write(cluster, "before")
+            server.kill()
+            written += await write(cluster, "during")
+            assert "refused" in (await logged("uploading the log failed")).lower()
+            await asyncio.to_thread(server.start)
+            await logged("uploading the log works again")
+            written += await write(cluster, "after")
+            await until(lambda: catalog.extent(catalog.periods()[0]).last_index >= cluster[1].status.applied_index)
+
+            process.interrupt(number)
+            await logged("stopped; the archive has everything")
+            assert await asyncio.to_thread(process.wait, 60) == 0
+        assert (reasons(catalog), commands_in(catalog)) == (["start"], written)
+    assert "the-secret-key" not in process.text() and "the-access-key" not in process.text()
+    assert list(temporary.iterdir()) == []

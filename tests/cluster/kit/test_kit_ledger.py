@@ -1,0 +1,93 @@
+"""The ledger has the size of the kit after every command, in total and by prefix."""
+
+from __future__ import annotations
+
+import random
+import sys
+from typing import Any
+
+import pytest
+from helpers.kit.kit_ledger import Application
+from kit_usage import PREFIXES, OrdinaryUse
+from machines import Replica
+
+from raftify_ffi import kit
+from raftify_ffi._replicated.formats import NEWEST_FORMAT
+from raftify_ffi._replicated.size import estimate
+from raftify_ffi.kit import SharedState
+from raftify_ffi.testing import RaftClusters
+
+QUOTA = 10**9
+#: Before Python 3.11, a batch cannot begin outside the applier's task, and waking that task takes seven more calls.
+MAX_CALLS_PER_SET = 110 if sys.version_info >= (3, 11) else 117
+
+
+def sizes(replica: Replica) -> dict[str, int]:
+    """Reads the ledger."""
+    limits = {prefix: replica.machine.limits.of(prefix) for prefix in PREFIXES}
+    return {"": replica.machine.state_size()} | {prefix: one.size for prefix, one in limits.items() if one}
+
+
+async def recounted(replica: Replica, make: Any) -> dict[str, int]:
+    """Measures a state that has been loaded from a snapshot, and to which no command has been applied."""
+    other = Replica(make)
+    other.machine.restore(await replica.snapshot())
+    if replica.state.counters._counter_table._dict is not None:
+        other.state.counters._counter_table.as_dict()
+        other.machine.size.reset(0)
+    quotas = {one.prefix: one.size for one in other.state.prefix_usage() if one.quota}
+    return {"": other.machine.state_size()} | quotas
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_the_ledger_equals_a_recount(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(estimate, "SizeWalk")
+    rng = random.Random(seed)
+    replica = Replica(Application, format=rng.choice([1, 2, NEWEST_FORMAT]))
+    use = OrdinaryUse(replica, rng)
+    for step in range(400):
+        choice = rng.random()
+        if step == 80:
+            replica.format = NEWEST_FORMAT
+        elif choice < 0.05:
+            use.call("_quotas", "set_prefix_quota", rng.choice(PREFIXES), rng.choice([None, QUOTA, QUOTA, QUOTA]))
+        elif choice < 0.08:
+            replica.call(Application.rearrange, rng.choice(["swap", "replace", "table", "adopt", "copy", "pickle"]))
+        elif choice < 0.1:
+            use.call("counters", "rewrite", rng.choice(["clear", "assign", "delete"]))
+        elif choice < 0.105:
+            replica.machine.restore(await replica.snapshot())
+        elif choice < 0.11:
+            await replica.restart()
+        else:
+            use.step()
+        room, found = replica.machine.room(), sizes(replica)
+        measured = {one.prefix: one.size for one in replica.state.prefix_usage() if one.quota}
+        assert found == {"": found[""], **measured}
+        least = QUOTA - max(measured.values()) if measured else None
+        assert room in (least, 0) and replica.machine.room() == least
+        if step % 50 == 49:
+            assert found == await recounted(replica, Application)
+
+
+async def test_a_dict_set_makes_few_python_calls(raft_cluster: RaftClusters) -> None:
+    """Counts each entry into a function of the package, from the handle to the node's report of its size."""
+    cluster = await raft_cluster(SharedState, nodes=1, state_quota="100MB")
+    package, counts = kit.__file__.removesuffix("kit/__init__.py"), []
+
+    def count(frame: Any, event: str, _: object) -> None:
+        counts[-1] += event == "call" and frame.f_code.co_filename.startswith(package)
+
+    async with kit.on(cluster.leader.raft) as shared:
+        # Once the history is full, each write also discards a change.
+        await shared.within(60).dict("values").update(dict.fromkeys(map(str, range(10_000)), 0))
+        values = shared.dict("values")
+        for number in range(100):
+            counts.append(0)
+            sys.setprofile(count)
+            try:
+                await values.set(f"new key {number}", number)
+            finally:
+                sys.setprofile(None)
+    # Background tasks add to some of the counts.
+    assert 50 < sorted(counts)[10] <= MAX_CALLS_PER_SET

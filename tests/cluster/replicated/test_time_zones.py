@@ -1,0 +1,21 @@
+"""Times in the state keep their zones across snapshots."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+from cluster import one_node, quick_config
+from helpers.replicated.time_zones import Calendar
+
+from raftify_ffi import Raft
+
+
+@pytest.mark.smoke
+async def test_a_new_cluster_follows_daylight_saving_time_after_a_restart(tmp_path: Path) -> None:
+    async with one_node(tmp_path, Calendar()) as raft:
+        await raft.within(30).call(Calendar.add, datetime(2024, 1, 1, 9), "Europe/Paris")
+        await raft.snapshot()
+    async with Raft.build(1, raft.addr, Calendar(), quick_config(tmp_path)) as again:
+        assert await again.within(30).call(Calendar.in_summer) == "2024-07-01T09:00:00+02:00"

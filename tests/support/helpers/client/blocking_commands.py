@@ -1,0 +1,21 @@
+"""Helpers that the `test_blocking_commands.py` files share."""
+
+from __future__ import annotations
+
+from raftify_ffi import Refused, Replicated, command
+
+PATIENCE = 60.0
+
+
+class Notes(Replicated):
+    texts: list[str]
+
+    def __init__(self) -> None:
+        self.texts = []
+
+    @command
+    def add(self, text: str) -> int:
+        self.texts.append(text)
+        if text.startswith("raftify."):
+            raise Refused("no", code=text)
+        return len(self.texts)

@@ -1,0 +1,49 @@
+"""Helpers that the `test_large_commands.py` files share."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import msgpack
+
+from raftify_ffi import Refused, Replicated
+from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
+from raftify_ffi._model.store import placed
+from raftify_ffi._replicated.formats import NEWEST_FORMAT
+from raftify_ffi._replicated.machine import Machine
+
+MIB = 1 << 20
+
+
+def machine_of(state: Replicated, quota: int | None) -> Machine:
+    machine = Machine(state)
+    machine.apply(machine.first, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
+    machine.size.set_limit(quota, quota is not None)
+    return machine
+
+
+def call(cls: str, method: str, /, *path: str, **arguments: Any) -> bytes:
+    return msgpack.encode([cls, 1, method, arguments, *([path] if path else [])])
+
+
+def write(values: dict[str, bytes | None], name: str = "d", ttl: float = 0) -> bytes:
+    ttls = dict.fromkeys(values, ttl) if ttl else {}
+    return call("Dicts", "write", "dicts", name=name, values=values, versions={}, ttls=ttls)
+
+
+def verdicts(machine: Machine, *commands: bytes, full: bool = False) -> list[Verdict]:
+    batch = PrepareBatch([Proposal(one, None) for one in commands], 0.0, 1, NEWEST_FORMAT, full, 0, lambda: None)
+    return machine.judge(batch, machine.frees_space)
+
+
+def outcomes(machine: Machine, *commands: bytes, full: bool = False) -> list[object]:
+    return [
+        "logged"
+        if isinstance(one, bytes)
+        else one.code
+        if isinstance(one, Refused)
+        else "wait"
+        if one is WAIT
+        else "quota"
+        for one in verdicts(machine, *commands, full=full)
+    ]

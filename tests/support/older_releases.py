@@ -1,0 +1,28 @@
+"""Runs programs on the releases that `make test-older` builds."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+from locations import PROGRAMS
+from processes import run_command
+from skips import not_applicable
+
+from raftify_ffi._ffi.library import PATH_VARIABLE
+
+PATIENCE = 90.0
+
+
+def older_environment(commit: str) -> dict[str, str]:
+    """Returns the environment variables with which a program uses that release."""
+    releases = os.environ.get("RAFTIFY_OLDER")
+    if not releases:
+        not_applicable("make test-older builds the older releases")
+    package = Path(releases, commit, "raftify_ffi")
+    (library,) = package.glob("libraftify_capi.*")
+    older = {**os.environ, "PYTHONPATH": str(package.parent), PATH_VARIABLE: str(library)}
+    imported = run_command([sys.executable, "-c", "import raftify_ffi; print(*raftify_ffi.__path__)"], PROGRAMS, older)
+    assert imported.stdout.strip() == str(package), imported.stderr
+    return older

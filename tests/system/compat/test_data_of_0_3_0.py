@@ -1,0 +1,42 @@
+"""Kit, class, SQL and adapter data that release 0.3.0 wrote opens with every value intact, and keeps working.
+
+It has everything that the data of 0.2.0 has, so these tests extend the checks of `test_data_of_0_2_0.py`.
+"""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+from child_environment import environment
+from locations import PROGRAMS
+from processes import run_command
+from recorded_checks_0_3_0 import PEERS
+from recorded_checks_0_3_0 import data as data
+from recorded_checks_0_3_0 import ports as ports
+from released import TIMEOUT_S, running_in_thread
+
+from raftify_ffi import kit
+
+pytestmark = pytest.mark.xdist_group("recorded members")
+
+
+@pytest.mark.usefixtures("ports")
+def test_the_data_of_the_adapters_opens_intact(data: Path) -> None:
+    from raftify_ffi.contrib.django.db import add_functions
+
+    database = data / "orm/logs/sql-1/data.db"
+    # The node rebuilds its database, which has an index on one of Django's functions.
+    for file in database.parent.glob("data.db*"):
+        file.unlink()
+    with (
+        running_in_thread(data / "adapters/logs", PEERS["adapters"], lambda _: kit.SharedState()),
+        running_in_thread(
+            data / "orm/logs", PEERS["orm"], lambda _: kit.SqliteStore(database, on_connect=add_functions)
+        ),
+    ):
+        urls = [f"raftify://{PEERS[name][1]}" for name in ("adapters", "orm")]
+        program = [sys.executable, str(PROGRAMS / "recorded_adapters.py"), *urls]
+        done = run_command(program, data / "adapters", environment(), timeout=4 * TIMEOUT_S)
+    assert (done.returncode, done.stdout) == (0, "intact\nintact with the additions of 0.3.0\n"), done.stderr

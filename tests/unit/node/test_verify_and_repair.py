@@ -1,0 +1,48 @@
+"""Comparing the states of byte stores (S25, state digests) and repairing them (S26, repair), on real nodes."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raftify_ffi import (
+    ConnectionFailed,
+    MembershipError,
+    RaftTimeout,
+    RepairStatus,
+    Status,
+    Verification,
+)
+from raftify_ffi._client import integrity
+
+DEADLINE_S = 60
+
+
+async def started_at_index_5(timeout: object) -> bytes:
+    return b'{"index": 5}'
+
+
+@pytest.mark.parametrize(
+    ("wait", "status", "said"),
+    [
+        (integrity.repair, {"repair": RepairStatus(6, source=2)}, "superseded by a repair from node 2"),
+        (integrity.verify, {"verification": Verification(waiting_for=(3,))}, r"nodes \[3\] now compute no digests"),
+    ],
+)
+async def test_work_that_cannot_finish_is_an_error(wait: Any, status: dict[str, Any], said: str) -> None:
+    async def poll(timeout: object) -> Any:
+        return SimpleNamespace(commit_index=6, **status)
+
+    with pytest.raises(MembershipError, match=said):
+        await wait(started_at_index_5, poll, None, DEADLINE_S)
+
+
+async def test_a_repair_whose_node_stops_answering_times_out_as_committed() -> None:
+    async def poll(timeout: object) -> Status:
+        raise ConnectionFailed("connection refused")
+
+    with pytest.raises(RaftTimeout, match="the repair at index 5 did not finish") as caught:
+        await integrity.repair(started_at_index_5, poll, None, 0.01)
+    assert caught.value.committed
