@@ -14,7 +14,7 @@ import pytest
 from helpers.replicated.class_evolution import Old, OldNote
 from machines import Replica
 
-from raftify_ffi import Refused, Replicated, Since, command
+from raftify_ffi import Raft, Refused, Replicated, Since, command
 from raftify_ffi._replicated.calls import Path as PartPath
 from raftify_ffi._replicated.calls import beginning_of
 from raftify_ffi._replicated.machine import Machine
@@ -285,4 +285,4 @@ class Random:
 )
 def test_a_wrong_marker_is_rejected_with_the_fix(line: str, message: str) -> None:
     with pytest.raises(TypeError, match=message):
-        exec(f"class A(Replicated, version=2):\n {line}\nRaft.build(1, 'a:1', A())", dict(globals()))
+        exec(f"class A(Replicated, version=2):\n {line}\nRaft.build(1, 'a:1', A())", {**globals(), "Raft": Raft})

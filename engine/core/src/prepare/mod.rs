@@ -255,6 +255,8 @@ impl PrepareStep {
         let config = &local.config;
         config.prepare == PrepareMode::Always
             || room_for(pipeline, count, bytes).for_growth > local.disk_room().for_growth
+            // An inherited entry may set a limit that the state machine has yet to report.
+            || pipeline.applied_index() < self.inherited
             || config.prepare_room.is_some_and(|room| self.may_fill(pipeline, room, count, bytes))
             || config.prepare_command_size.is_some_and(|large| bytes >= large && sizes.any(|size| size >= large))
     }
