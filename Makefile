@@ -53,7 +53,7 @@ demo: $(DEVELOP) ## start: run three nodes with a web page whose buttons kill th
 	@$(BIN)/raftify_cli demo
 
 test: $(SETUP) ## start: run the quick Python tests, and the main flows on three real nodes
-	@echo "==> Running the quick tests (about 3 minutes)"
+	@echo "==> Running the quick tests (about 4 minutes on two cores)"
 	$(BIN)/pytest -n 4 $(PYTEST_OPTIONS)
 
 docs: $(VENV)/docs/.packages $(DEVELOP) ## start: build the documentation site in target/site; a broken link fails the build

@@ -1,9 +1,4 @@
-"""Runs the README and the tutorial. Every fenced block runs as written, except that it gets free
-ports and longer deadlines, so that it also passes on a loaded machine.
-
-A comment before a block says how to run it (`<!-- test: ... -->`). A block that no test here knows
-how to run is a failure.
-"""
+"""The documents' links and make commands exist, and a test runs each block of the README and the tutorial."""
 
 from __future__ import annotations
 
@@ -72,6 +67,6 @@ def test_every_link_between_the_documents_leads_somewhere(document: Path) -> Non
             assert (document.parent / target).exists(), f"{document.name} links to {target}"
 
 
-def test_setup_demo_and_test_are_the_commands_shown_first() -> None:
+def test_demo_and_test_are_the_commands_shown_first() -> None:
     shown = [line for block in blocks(README) if not block.directive for line in block.text.splitlines()]
-    assert [line.partition("#")[0].strip() for line in shown] == ["make setup", "make demo", "make test"]
+    assert [line.partition("#")[0].strip() for line in shown] == ["make demo", "make test"]

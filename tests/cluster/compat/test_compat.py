@@ -14,6 +14,7 @@ from helpers.compat.compat import HashStore, Log, SetCommand
 
 import raftify_ffi
 from raftify_ffi import ApplyError, MachineFailed, RaftServiceClient, compat
+from raftify_ffi._ffi.library import is_development_build
 from raftify_ffi.compat import (
     InitialRole,
     Peer,
@@ -145,7 +146,8 @@ async def test_the_programs_logger_hears_the_log_of_its_node_alone(
     await asyncio.gather(*(raft.close() for raft in rafts))
     await runs
     for raft, log in zip(rafts, logs):
-        assert ("info", f"node 1 is listening on {raft.addr} with a new directory") in log.said
+        build = " (development build)" if is_development_build() else ""
+        assert ("info", f"node 1 is listening on {raft.addr} with a new directory{build}") in log.said
     told = [(level, text) for level, text in logs[0].said if "apply raised" in text]
     assert [level for level, _ in told] == ["info"]
     assert "apply raised" not in str(logs[1].said)

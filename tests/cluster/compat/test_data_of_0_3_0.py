@@ -1,6 +1,6 @@
 """Kit, class, SQL and adapter data that release 0.3.0 wrote opens with every value intact, and keeps working.
 
-It has everything that the data of 0.2.0 has, so these tests extend the checks of `test_data_of_0_2_0.py`.
+It has everything that the data of 0.2.0 has, so these tests extend the checks of `recorded_checks_0_2_0.py`.
 """
 
 from __future__ import annotations

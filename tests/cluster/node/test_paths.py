@@ -34,7 +34,7 @@ async def count_starts(log_dir: str, database: str) -> int:
 
 
 async def test_a_tilde_is_the_home_directory_in_every_path(home: Path) -> None:
-    pytest.importorskip("cryptography", reason="make setup installs it")
+    pytest.importorskip("cryptography")
     assert await asyncio.to_thread(execute, ["tls", "init", "~/tls", "--host", "node=127.0.0.1"]) == 0
     config = quick_config("~/raft", tls=TlsConfig("~/tls/node.pem", "~/tls/node-key.pem", "~/tls/ca.pem"))
     async with Raft.build(1, free_addrs(1)[0], kit.SqliteStore("~/data.db"), config) as raft:

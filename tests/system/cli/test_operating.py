@@ -266,7 +266,7 @@ def test_the_tab_key_completes_a_command(workspace: Workspace, shell: str) -> No
 
 def test_the_web_server_of_the_page_answers_probes_and_metrics(workspace: Workspace) -> None:
     for package in ("fastapi", "uvicorn"):
-        pytest.importorskip(package, reason=f"make setup installs {package}")
+        pytest.importorskip(package)
     (workspace.directory / "monitored.py").write_text(workspace.adapt(PAGE["save monitored.py"]))
     with workspace.start("python monitored.py 1") as server, workspace.start("python kv.py 2"):
         for path, part in (("healthz", "ok"), ("readyz", "ok"), ("metrics", 'raftify_has_leader{node_id="1"} 1')):

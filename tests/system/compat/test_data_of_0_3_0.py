@@ -1,7 +1,4 @@
-"""Kit, class, SQL and adapter data that release 0.3.0 wrote opens with every value intact, and keeps working.
-
-It has everything that the data of 0.2.0 has, so these tests extend the checks of `test_data_of_0_2_0.py`.
-"""
+"""The data that the adapters of release 0.3.0 wrote opens with every value intact."""
 
 from __future__ import annotations
 

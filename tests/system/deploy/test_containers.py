@@ -102,7 +102,7 @@ def test_compose_starts_a_healthy_cluster(sql: str, network: Network) -> None:
 @pytest.mark.hangs_after(600)
 def test_compose_runs_the_example_site(network: Network) -> None:
     need("curl")
-    pytest.importorskip("django_tasks_db", reason="make setup installs django-tasks-db")
+    pytest.importorskip("django_tasks_db")
     compose = Compose(network, DEPLOY / "django")
     compose.up()
     web, (port,) = compose.containers["web"], compose.services["web"]["ports"]

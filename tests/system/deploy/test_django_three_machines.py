@@ -102,7 +102,7 @@ class Machine:
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Network]:
     need("raftify_cli", "curl", "setpriv", "useradd", "systemd-analyze")
-    pytest.importorskip("django_tasks_db", reason="make setup installs django-tasks-db")
+    pytest.importorskip("django_tasks_db")
     with Network(tmp_path) as created:
         (tmp_path / "mnt/backup").mkdir(parents=True)
         (tmp_path / "mnt/backup").chmod(0o777)

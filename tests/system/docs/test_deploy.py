@@ -41,7 +41,7 @@ def test_every_recipe_is_one_that_these_tests_check() -> None:
         "serve web.py",
         "serve wsgi.py",
         "serve live.py",
-    }  # test_live_page.py runs live.py, and tests/deploy pod.py
+    }  # test_live_page.py runs live.py, and tests/system/deploy pod.py
     saved = {"web.py", "wsgi.py", "live.py", "server.py", "kv@.service", "Dockerfile", "pod.py"}
     others = {"run pod.py", "probe with systemd", "probe with Docker"}
     assert {block.directive for block in PAGE} == served | others | {f"save {name}" for name in saved}
@@ -72,7 +72,7 @@ def fetch(method: str, url: str) -> object:
 def test_the_workers_of_a_web_server_are_clients_of_one_cluster(
     workspace: Workspace, program: str, package: str, more: str
 ) -> None:
-    pytest.importorskip(package, reason=f"make setup installs {package}")
+    pytest.importorskip(package)
     (command,) = [block.text.strip() + more for block in PAGE if block.directive == f"serve {program}"]
     pytest.importorskip(command.split()[0])
     save(workspace, program)
@@ -94,7 +94,7 @@ def test_the_workers_of_a_web_server_are_clients_of_one_cluster(
 
 def test_a_web_server_beside_the_node_answers_to_the_end(workspace: Workspace) -> None:
     for package in ("fastapi", "uvicorn"):
-        pytest.importorskip(package, reason=f"make setup installs {package}")
+        pytest.importorskip(package)
     save(workspace, "server.py")
     with (
         workspace.start("python kv.py 2"),
@@ -141,7 +141,7 @@ def test_systemd_takes_the_unit(tmp_path: Path) -> None:
 def test_the_lines_of_the_dockerfile_make_a_node_that_starts(workspace: Workspace) -> None:
     """The image's directories are below `root`, and its Python is a new environment."""
     if not list((ROOT / "dist").glob("raftify_ffi-*.whl")):
-        pytest.skip("there is no wheel in dist/; make setup builds one")
+        pytest.skip("there is no wheel in dist/; make wheel builds one")
     root = workspace.directory / "root"
     made = run_command([sys.executable, "-m", "venv", str(root / "python")], workspace.directory, timeout=PATIENCE * 5)
     assert made.returncode == 0, made.stderr

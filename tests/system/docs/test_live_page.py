@@ -16,7 +16,7 @@ PATIENCE = 60.0
 
 def test_a_page_gets_each_change_and_holds_up_no_end(tmp_path: Path) -> None:
     for package in ("fastapi", "uvicorn"):
-        pytest.importorskip(package, reason=f"make setup installs {package}")
+        pytest.importorskip(package)
     page = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "web-servers.md")}
     workspace = workspace_in(tmp_path)
     (tmp_path / "live.py").write_text(page["save live.py"])

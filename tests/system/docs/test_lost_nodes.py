@@ -1,6 +1,6 @@
 """Runs each documented procedure for a lost node on three nodes of `serve`, for each position in the address list.
 
-The pages show the loss of node 3. `tests/deploy` covers the procedure for Kubernetes.
+The pages show the loss of node 3. `tests/system/deploy` covers the procedure for Kubernetes.
 """
 
 from __future__ import annotations

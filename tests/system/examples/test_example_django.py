@@ -105,7 +105,7 @@ class Site(contextlib.ExitStack):
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    pytest.importorskip("django_tasks_db", reason="make setup installs django-tasks-db")
+    pytest.importorskip("django_tasks_db")
     with Site(tmp_path) as created:
         created.run(created.set_up)
         yield created

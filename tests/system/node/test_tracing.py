@@ -78,7 +78,7 @@ def run(directory: Path, mode: str) -> Any:
 
 @pytest.fixture(scope="module")
 def spans(tmp_path_factory: pytest.TempPathFactory) -> Any:
-    pytest.importorskip("opentelemetry.sdk", reason="make setup installs opentelemetry-sdk")
+    pytest.importorskip("opentelemetry.sdk")
     return run(tmp_path_factory.mktemp("traced"), "traced")
 
 

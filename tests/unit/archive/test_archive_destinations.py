@@ -1,4 +1,4 @@
-"""A directory and S3 behave alike as the destination of an archive."""
+"""The destinations of an archive, without an S3 server."""
 
 import os
 import stat

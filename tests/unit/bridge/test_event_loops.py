@@ -1,5 +1,4 @@
-"""Event loops, threads, forks and exits: a node's home loop ends, other loops make calls, and
-nothing hangs or aborts."""
+"""A node's event loop ends, other loops and threads make calls, and nothing hangs."""
 
 from __future__ import annotations
 

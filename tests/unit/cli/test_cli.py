@@ -1,5 +1,4 @@
-"""raftify_cli: its output, the stream of that output, and its exit code, where nothing runs, for a
-directory, and for a running node."""
+"""The output and exit codes of `raftify_cli` where no node runs, and for a data directory."""
 
 from __future__ import annotations
 

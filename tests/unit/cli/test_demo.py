@@ -1,4 +1,4 @@
-"""Tests `raftify_cli demo` as a user would: the page and its buttons, real process kills, and shutdown."""
+"""The parts of `raftify_cli demo` that need no running demo."""
 
 from __future__ import annotations
 

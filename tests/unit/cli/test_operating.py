@@ -1,5 +1,4 @@
-"""What an operator is promised: the log in an outage, the status, the replacement of a machine,
-probes, and the commands of the operations guides."""
+"""How the CLI presents the state of a cluster to an operator."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Programs that were written for a recorded commit keep working: no name that they use has gone or
-changed its meaning."""
+"""The comparison of recorded interfaces tells a breaking change from an addition."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Programs of raftify-py's users move with the page "Coming from raftify-py" alone, and find
-everything that its compiled module had."""
+"""`raftify_ffi.compat` has everything that raftify-py's compiled module had."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Every call ends, with an error that says what is known: no leader, no majority, a stopped leader,
-a removed or closed node, a full queue, a command that is too large."""
+"""A call that one node cannot accept ends with an error that says why."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Queues and timers with real nodes, whose workers and leaders die (docs/kit/queues.md)."""
+"""Queues and timers on one node (docs/kit/queues.md)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Backups of running clusters, and the clusters that are made from them or from what is left of a
-lost one. All of it with real nodes and files."""
+"""Backups and data directories of one node, and the errors for invalid ones."""
 
 from __future__ import annotations
 

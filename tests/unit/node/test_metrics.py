@@ -1,5 +1,4 @@
-"""The metrics of a node: their text, what they measure, and the page's alerts and dashboard in a real
-Prometheus."""
+"""The metrics of a node: their text, and what they measure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The monitoring port: its probes, the kit's metrics, and the status page in Chromium."""
+"""The monitoring port: its probes, and the kit's metrics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One node, and several in one loop: proposals, status, events, closing, cancelling."""
+"""One node: proposals, status, events, closing and cancellation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SQL nodes on small disks: the write-ahead log, pausing, the reserve, and `VACUUM` at the quota."""
+"""The disk space of an SQL node, without a small file system."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`SqliteStore` on clusters: SQL from members, clients and the command line, nodes that are killed, and a new member."""
+"""`SqliteStore` on one node."""
 
 from __future__ import annotations
 

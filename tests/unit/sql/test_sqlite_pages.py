@@ -1,4 +1,4 @@
-"""Clusters that replicate SQL as pages."""
+"""One node that logs SQL as pages."""
 
 from __future__ import annotations
 
