@@ -16,6 +16,7 @@ from packaging.version import Version
 
 def test_every_declared_lower_bound_is_locked() -> None:
     project = (ROOT / "pyproject.toml").read_text(encoding="utf-8").partition("[project]")[2]
+    project = project.partition("[dependency-groups]")[0]
     bounds: dict[str, Version] = {}
     for name, bound in re.findall(r'"([\w-]+)(?:\[\w+])?>=([\d.]+)', project):
         # If two extras name a package, the higher bound applies.

@@ -21,7 +21,7 @@ lock: | $(VENV)/.uv-options ## maintain: lock the dependencies of the tests and 
 header: $(TOOLS) ## maintain: regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
 	RAFTIFY_WRITE_HEADER=1 cargo test $(RUST) --test header
 
-blocking: $(VENV)/.lint-packages ## maintain: regenerate the blocking methods that only forward to an async one (a test fails while they are stale)
+blocking: $(DEVELOP) $(VENV)/.lint-packages ## maintain: regenerate the blocking methods that only forward to an async one (a test fails while they are stale)
 	$(BIN)/python tools/generate_blocking.py
 
 lines: ## maintain: print the product's lines of code by area, without tests, comments and blanks
