@@ -177,7 +177,6 @@ pub(super) fn directory(options: &NodeOptions) -> PathBuf {
 /// Opens the directory, and pins `log_dir` to it for the rest of the run.
 pub(super) fn open(options: &mut NodeOptions) -> Result<Opened> {
     validate(&options.config)?;
-    options.config.log_dir = paths::resolved(&options.config.log_dir);
     if options.node_id == 0 {
         return Err(Error::config("node_id", "0 is not a node id; use an id above 0"));
     }
@@ -186,8 +185,9 @@ pub(super) fn open(options: &mut NodeOptions) -> Result<Opened> {
         address::split("listen_addr", &options.config.listen_addr)?;
     }
     let tls = Tls::of_node(&options.config.tls, &options.raft_addr)?;
+    reject_unimported_data(options, &directory(options))?;
+    options.config.log_dir = paths::resolved(&options.config.log_dir);
     let dir = directory(options);
-    reject_unimported_data(options, &dir)?;
     let start = random_u64()?;
     let log_options = LogOptions {
         start: Some(start),

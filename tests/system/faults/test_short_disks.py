@@ -71,7 +71,8 @@ async def test_a_full_cluster_names_its_nodes_and_still_deletes_and_backs_up(
 ) -> None:
     async with (
         nodes_on([small_disks(16) for _ in range(3)], SharedState) as nodes,
-        RaftServiceClient(nodes[0].addr) as client,
+        # The node that runs short first may pause while the other two continue, and then serves no backup.
+        RaftServiceClient(*(node.addr for node in nodes)) as client,
         kit.connect(*(node.addr for node in nodes)).within(TIMEOUT_S) as shared,
     ):
         files, keys = shared.dict("files"), []
