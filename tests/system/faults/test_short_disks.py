@@ -86,7 +86,9 @@ async def test_a_full_cluster_names_its_nodes_and_still_deletes_and_backs_up(
             await add_until_rejected()
         assert caught.value.committed is False
         assert len(keys) > 20, "the nodes freed their logs and older snapshots first"
-        assert (await client.backup(tmp_path / "backup")).size > len(keys) * VALUE_BYTES
+        size = (await client.backup(tmp_path / "backup")).size
+        assert size > len(keys) * VALUE_BYTES
+        assert 2 * size <= (16 - 2) << 20, "the next snapshot fits beside this one and the reserve"
         for key in keys:
             assert await files.delete(key)
         await until(lambda: health(nodes[0]), lambda result: result[0])

@@ -179,7 +179,13 @@ impl Estimate {
             true => room(usage.free.saturating_sub(unwritten), 0),
             false => room(usage.free, kept),
         };
-        let mut now = now.less(unmeasured.room(pipeline.is_durable()));
+        // A snapshot can be larger than the files that it replaces, and the one after it must still fit.
+        let mut afterwards = Room::UNLIMITED;
+        if !pipeline.is_durable() {
+            let free = usage.free.saturating_add(usage.snapshots).saturating_add(work.log_bytes);
+            afterwards.for_growth = room(free.saturating_sub(kept), kept).for_growth;
+        }
+        let mut now = now.combine(afterwards, u64::min).less(unmeasured.room(pipeline.is_durable()));
 
         // A durable state machine may need to rewrite all of its state, as SQL's VACUUM does.
         let rewrite = if pipeline.is_durable() { snapshot_bytes } else { 0 };
@@ -209,11 +215,15 @@ impl Estimate {
         }
 
         let replaced = consensus.snapshot().map_or(0, |meta| meta.size).saturating_add(work.log_bytes);
-        let free = match is_writing || is_due {
-            true => free.saturating_add(replaced).saturating_sub(if is_due { least_bytes } else { unwritten }),
-            false => free,
+        let soon = if is_writing || is_due {
+            let free = free.saturating_add(replaced).saturating_sub(if is_due { least_bytes } else { unwritten });
+            room(free, kept.min(least_bytes))
+        } else if dropped > 0 {
+            room(free, kept)
+        } else {
+            room(free, kept).combine(afterwards, u64::min)
         };
-        let soon = room(free, if is_writing || is_due { kept.min(least_bytes) } else { kept }).combine(now, u64::max);
+        let soon = soon.combine(now, u64::max);
         let advice = SnapshotAdvice {
             is_due,
             is_postponed,
