@@ -73,7 +73,7 @@ test-rust: rust-build rust-unit rust-test sim ## gate: run the Rust tests, the s
 
 # Tests with several nodes mostly wait, so they get more workers than there are cores.
 test-cluster: $(SETUP) ## gate: run the Python tests with several nodes, and the slow model tests
-	$(BIN)/pytest -n 8 tests/cluster $(PYTEST_OPTIONS)
+	$(BIN)/pytest -n 6 tests/cluster $(PYTEST_OPTIONS)
 
 test-system: $(OPTIMISED) symbols ## gate: test the optimised wheel with processes, frameworks, the guides and other Pythons
 	$(OPTIMISED_BIN)/pytest -n 6 tests/system $(PYTEST_OPTIONS)
