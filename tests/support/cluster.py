@@ -16,7 +16,7 @@ from raftify_ffi import Config, Raft, RaftConfig, testing
 STABLE_LEADER = RaftConfig(election_tick=100, max_election_tick=130, heartbeat_tick=2)
 #: For a test that waits for many elections, and passes whenever they happen. The timeout is 0.3 s.
 QUICK_ELECTIONS = RaftConfig(election_tick=10, heartbeat_tick=2)
-#: For a test whose leader must stay in office while it is cut off. The timeout is 6 s.
+#: For a test whose leader must not step down while it is cut off. The timeout is 6 s.
 SLOW_ELECTIONS = RaftConfig(election_tick=200, heartbeat_tick=2)
 
 default_elections = STABLE_LEADER
