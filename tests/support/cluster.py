@@ -7,10 +7,11 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from polling import until
+from polling import TIMEOUT, until
 from processes import free_ports
 
 from raftify_ffi import Config, Raft, RaftConfig, testing
+from raftify_ffi._legacy.messages import Message, MessageType
 
 #: The tests' default `raft_config`. A stall must last 3 s to start an election, so load does not change the leader.
 STABLE_LEADER = RaftConfig(election_tick=100, max_election_tick=130, heartbeat_tick=2)
@@ -53,9 +54,23 @@ async def nodes_in_one_loop(
         ]
         for raft in rafts:
             await stack.enter_async_context(raft)
+        if count > 1:
+            await _elect_first(rafts)
         for raft in rafts:
             await raft.wait_for(leader=True, timeout=30)
         yield rafts
+
+
+async def _elect_first(rafts: Sequence[Raft[Any]]) -> None:
+    """Has the first node campaign once all are connected. The timeouts would take seconds, and pick a random leader."""
+
+    def is_connected(raft: Raft[Any]) -> bool:
+        return sum(peer.connected for peer in raft.status.peers.values()) >= len(rafts) - 1
+
+    await until(lambda: all(map(is_connected, rafts)))
+    if (first := rafts[0].status).leader_id is None:
+        message = Message(MessageType.MsgTimeoutNow, to=first.node_id, from_=rafts[1].node_id, term=first.term)
+        await rafts[0]._send_message(message, TIMEOUT)
 
 
 async def leader_of(rafts: Sequence[Raft[Any]]) -> Raft[Any]:

@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from cluster import nodes_in_one_loop, quick_config
+from cluster import nodes_in_one_loop, quick_config, wait_for_successor
 from stores import Rows
 
 from raftify_ffi import MachineFailed, Raft
@@ -26,6 +26,7 @@ async def test_a_store_whose_file_was_locked_for_a_while_has_every_command_in_th
             with pytest.raises(MachineFailed, match="database is locked; fix the cause and restart the node"):
                 await three.wait(timeout=60)
             tool.execute("COMMIT")
+        await wait_for_successor(one, three.node_id)
         await one.propose(b"after")
         again = Raft.build(3, three.addr, three.store, quick_config(tmp_path))
         async with again:
