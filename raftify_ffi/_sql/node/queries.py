@@ -321,12 +321,13 @@ class Queries:
         self._take_transaction(fetch.id)
         check = self._within_wal_limit(reader, lambda: self._stop_reason(fetch.id, deadline, is_cancelled))
         running = asyncio.create_task(self._workers.run(partial(reader.fetch, transfer, fetch.header, check)))
-        running.add_done_callback(partial(self._fetched, fetch.id, reader))
+        running.add_done_callback(lambda _: self._keep(fetch.id, reader))
         try:
             await asyncio.wait([running])
         except asyncio.CancelledError:
             is_cancelled = True
             self._abandoned.add(running)
+            running.add_done_callback(self._forget)
             raise
         return running.result()
 
@@ -334,10 +335,6 @@ class Queries:
         """Returns the most seconds that any transfer has been waiting for the request for its next batch."""
         expiries = (timer.when() for reader, timer in self._transactions.values() if reader.transfer is not None)
         return self._loop.time() + self._limits.idle_timeout - next(expiries, math.inf)
-
-    def _fetched(self, id: bytes, reader: Reader, running: asyncio.Task[bytes]) -> None:
-        self._forget(running)
-        self._keep(id, reader)
 
     # ---- read transactions -------------------------------------------------------------------------------------------
 

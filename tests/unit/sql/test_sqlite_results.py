@@ -325,6 +325,19 @@ async def test_cancelling_stops_the_search_for_the_next_batch(site: Site) -> Non
     await until(lambda: not (site.queries._watchdog._watches or site.queries._abandoned or site.queries._transactions))
 
 
+async def test_a_fetch_that_is_cancelled_as_it_completes_is_forgotten(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    query = format.write_session_query(b"id", "SELECT * FROM t", (), None, header=RequestHeader(40))
+    header, _ = split_batch(await site.queries.answer(query))
+    fetch = asyncio.create_task(site.queries.answer(write_fetch(Fetch(b"id", None, RequestHeader(40, header)))))
+    keep = site.queries._keep
+    monkeypatch.setattr(site.queries, "_keep", lambda *arguments: (keep(*arguments), fetch.cancel()))
+    await asyncio.wait([fetch])
+    assert fetch.cancelled()
+    await until(lambda: not site.queries._abandoned)
+
+
 async def test_the_cursor_of_a_dead_client_expires(tmp_path: Path) -> None:
     async with open_site(tmp_path, idle_timeout=0.05) as site:
         query = format.write_session_query(b"id", "SELECT * FROM t", (), None, header=RequestHeader(40))
