@@ -55,6 +55,7 @@ from .._replicated.machine import Machine
 from .._replicated.state_id import repair_index_of
 from .._telemetry.tracing import ApplySpans
 from .._util.cancel_scope import shielded
+from .._util.latch import Latch
 from .._util.monkey_patching import uses_gevent
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .changed_code import CodeWatch
@@ -143,6 +144,8 @@ class RunningNode(NodeCalls):
         #: Whether shutdown has begun, and the task that completes it.
         self._finishing = False
         self._finisher: asyncio.Task[None] | None = None
+        #: Set when the engine has stopped the node, to None or to the reason.
+        self._engine_stopped: Latch[RaftError | None] = Latch()
         #: The task that takes the final snapshot.
         self._stopper: asyncio.Task[None] | None = None
         #: Whether the directory was released without the home loop. The home loop completes the shutdown if it ever
@@ -339,6 +342,8 @@ class RunningNode(NodeCalls):
         self._queries = Queries(pointer, self._store.query, self.applier, self._log)
         self._applier_task = self.applier.start(self._serve_store(self.applier))
         self.bridge.keep(self._applier_task)
+        self._finisher = self.home.create_task(self._finish())
+        self.bridge.keep(self._finisher)
         if self._store.switch_version and self.directory is not None:
             checks = check_until_switch(self._store, Path(self.directory), self.status_text, self.change_setting)
             self._switch_check = spawn(f"the switch checks of node {self.node_id}", checks)
@@ -498,20 +503,22 @@ class RunningNode(NodeCalls):
             tell(self.home, lambda: self.home.call_later(wait, self._on_closed, None))
 
     def _on_closed(self, error: RaftError | None) -> None:
-        if self._finishing:
-            return
         self._finishing = True
-        self._finisher = self.home.create_task(self._finish(error))
-        self.bridge.keep(self._finisher)
+        self._engine_stopped.set(error)
 
-    async def _finish(self, error: RaftError | None) -> None:
+    async def _finish(self) -> None:
         """Completes the shutdown after the engine's last record: lets the running store method finish, frees the node,
         and notifies the waiters.
+
+        This task lasts as long as the node, because `asyncio.run` waits only for the tasks that it has cancelled.
         """
+        with contextlib.suppress(asyncio.CancelledError):  # `_serve_store` closes the node when the event loop ends
+            await self._engine_stopped.wait()
         applier, pointer = self.applier, self._pointer
         assert applier is not None and pointer is not None
+        error = None
         try:
-            error = self._reason_of_end(applier, error)
+            error = self._reason_of_end(applier, await self._engine_stopped.wait())
             await self._stop_store(applier)
             if self._stopper is not None:
                 self._stopper.cancel()
@@ -558,6 +565,8 @@ class RunningNode(NodeCalls):
             await self._queries.stop(self._grace)
 
     async def _end(self, error: RaftError | None) -> None:
+        if self.home.is_closed():
+            return  # the caller is being garbage collected, and `close_hard` has ended the node
         self._finishing = True
         self.events.end(error)
         if not self._ready.done():
@@ -574,7 +583,8 @@ class RunningNode(NodeCalls):
                 await self.bridge.leave(self, lambda: self.ended.set(error))
             finally:
                 self.ended.set(error)
-            self._progress.set()
+            if not self.home.is_closed():
+                self._progress.set()
 
     # ---- shutdown without the home loop --------------------------------------------------------------------------------
 
@@ -590,10 +600,8 @@ class RunningNode(NodeCalls):
         other = self.bridge.watch(asyncio.get_running_loop())
         if other is None:
             await self.ended.wait()
-            if self._released:
-                self._on_closed(None)
-                if self._finisher is not None:
-                    await asyncio.wait([self._finisher])
+            if self._released and self._finisher is not None:
+                await asyncio.wait([self._finisher])
             return
         while True:
             try:
@@ -616,6 +624,7 @@ class RunningNode(NodeCalls):
         self._log.warning("closed without its event loop, because that loop is blocked or not running")
         if self._pointer is not None:
             self._pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)
+        self._on_closed(None)
         self._over_without_home()
 
     def close_hard(self) -> bool:

@@ -4,7 +4,6 @@ not do."""
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import sys
 import warnings
@@ -29,7 +28,6 @@ from raftify_ffi import (
     SnapshotFailed,
 )
 from raftify_ffi._bridge.bridge import Bridge
-from raftify_ffi._bridge.registry import reap_closed_loops
 from raftify_ffi._ffi.library import lib
 from raftify_ffi._ffi.pointer import Pointer
 
@@ -258,8 +256,6 @@ async def test_an_apply_that_does_not_suspend_takes_no_turn_of_the_loop(
 
 
 @pytest.mark.loop_complains("Task exception was never retrieved")
-# The event loop ends at once, sometimes before the library has released the node.
-@pytest.mark.loop_complains("Task was destroyed but it is pending")
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit])
 @pytest.mark.parametrize("later", [False, True])
 def test_what_ends_the_program_passes_through_apply(tmp_path: Path, kind: type[BaseException], later: bool) -> None:
@@ -284,16 +280,7 @@ def test_what_ends_the_program_passes_through_apply(tmp_path: Path, kind: type[B
         warnings.simplefilter("ignore", ResourceWarning)
         with pytest.raises(kind):
             asyncio.run(body())
-        reap_closed_loops()
-    # The event loop may have ended while the node was being freed on a thread. Callers that wait
-    # are told of its end all the same.
-    asyncio.run(until_ended(rafts[0]))
     assert rafts[0].is_finished()
-
-
-async def until_ended(raft: Raft[Any]) -> None:
-    with contextlib.suppress(RaftError):
-        await raft.wait(timeout=20)
 
 
 async def test_a_batch_that_is_cancelled_before_the_task_takes_it_over_stops_the_node(tmp_path: Path) -> None:
