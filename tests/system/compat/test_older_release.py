@@ -137,8 +137,8 @@ def upgraded_under_load(
     Yields the answers to all writes, by their kind and key, while the upgraded cluster runs.
     """
     releases = {"old": older_environment(commit), "new": environment()}
-    old_format = LIBRARY_FORMATS[commit]
     new_format = requested_format(kit.SharedState) if service == "kit" else SQL_FORMAT
+    old_format = min(LIBRARY_FORMATS[commit], new_format)  # SQL stayed in format 3 on 0.4.0
     keeps_format = old_format == new_format
     with ExitStack() as running:
         nodes: dict[int, Process] = {}
