@@ -104,7 +104,7 @@
  *   Signal handlers therefore run on the application's threads, and a peer that disconnects raises no
  *   SIGPIPE. For this rule, the thread that calls a state machine counts as an application thread.
  * - Compatibility: functions, constants, settings and JSON keys may be added, but never change. "Since"
- *   gives the first ABI version that has a function.
+ *   gives the first release that has a function.
  */
 
 
@@ -115,8 +115,8 @@
 #include <stdint.h>
 
 /**
- * The ABI version. A program compiled against this header works with any library that reports the
- * same ABI version.
+ * The ABI version. A program compiled against this header works with a library that reports the same
+ * ABI version, and is of this release or a later one. Older releases lack some functions; see "Since".
  */
 #define RAFTIFY_ABI_VERSION 1
 
@@ -769,12 +769,12 @@ typedef int32_t (*raftify_query_fn)(void *user_data, const uint8_t *data, size_t
 /**
  * Returns the size of the state. See raftify_machine.
  */
-typedef uint64_t (*StateSizeFn)(void *user_data);
+typedef uint64_t (*raftify_state_size_fn)(void *user_data);
 
 /**
  * Says whether a command frees space. See raftify_machine.
  */
-typedef int32_t (*FreesSpaceFn)(void *user_data, const uint8_t *data, size_t len);
+typedef int32_t (*raftify_frees_space_fn)(void *user_data, const uint8_t *data, size_t len);
 
 /**
  * Hashes a slice of the state. See raftify_machine.
@@ -843,12 +843,12 @@ typedef struct raftify_machine {
    * batch, so it must be cheap. Once every member has it, the cluster activates library format 2, and a
    * node without it can no longer start.
    */
-  StateSizeFn state_size;
+  raftify_state_size_fn state_size;
   /**
    * Optional. Returns nonzero if the command `data` is accepted above the state quota, such as a delete.
    * It is called only on the leader, before the command is logged, and must change nothing.
    */
-  FreesSpaceFn frees_space;
+  raftify_frees_space_fn frees_space;
   /**
    * Optional: with it the members compare their states in the background. Hashes the slice of the state
    * that `cursor` names, and changes nothing. Give the result with raftify_digest_write, and return 0. On
@@ -978,6 +978,16 @@ typedef struct raftify_digest {
   uint32_t reserved;
 } raftify_digest;
 
+/**
+ * The former name of raftify_state_size_fn.
+ */
+typedef raftify_state_size_fn StateSizeFn;
+
+/**
+ * The former name of raftify_frees_space_fn.
+ */
+typedef raftify_frees_space_fn FreesSpaceFn;
+
 #ifdef __cplusplus
 extern "C" {
 #endif // __cplusplus
@@ -986,7 +996,7 @@ extern "C" {
  * Returns the ABI version of the loaded library. Compare it with the header's `RAFTIFY_ABI_VERSION`
  * before any other call.
  *
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 uint32_t raftify_abi_version(void);
 
@@ -994,14 +1004,14 @@ uint32_t raftify_abi_version(void);
  * Returns the version of the loaded library as a human-readable string, such as "0.4.0".
  *
  * Returns: a static, NUL-terminated string; do not free it.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 const char *raftify_version(void);
 
 /**
  * Returns 1 if the loaded library is a development build, which is not optimised, and otherwise 0.
  *
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.5.0.
  */
 uint32_t raftify_is_development_build(void);
 
@@ -1010,14 +1020,14 @@ uint32_t raftify_is_development_build(void);
  * this library does not know.
  *
  * Returns: static text, NUL-terminated; never freed.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 const char *raftify_status_name(int32_t status);
 
 /**
  * Returns the error's status code, or 0 for NULL.
  *
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 int32_t raftify_error_code(const struct raftify_error *error);
 
@@ -1025,7 +1035,7 @@ int32_t raftify_error_code(const struct raftify_error *error);
  * Returns the human-readable message in UTF-8: what failed, why, and what to do about it.
  *
  * Returns: text, NUL-terminated, that lives as long as `error`; "" for NULL.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 const char *raftify_error_message(const struct raftify_error *error);
 
@@ -1035,7 +1045,7 @@ const char *raftify_error_message(const struct raftify_error *error);
  *
  * Returns: 1 if it is permanently committed; 0 if it is not and never will be; -1 if the outcome is
  *   unknown, and for NULL.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 int32_t raftify_error_committed(const struct raftify_error *error);
 
@@ -1044,7 +1054,7 @@ int32_t raftify_error_committed(const struct raftify_error *error);
  * may be temporary.
  *
  * Returns: 1 or 0; 0 for NULL.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 int32_t raftify_error_retryable(const struct raftify_error *error);
 
@@ -1053,7 +1063,7 @@ int32_t raftify_error_retryable(const struct raftify_error *error);
  * could not.
  *
  * Returns: above 0; 0 if no leader is known, and for NULL.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 uint64_t raftify_error_leader_id(const struct raftify_error *error);
 
@@ -1061,7 +1071,7 @@ uint64_t raftify_error_leader_id(const struct raftify_error *error);
  * Returns the address of that leader, host:port.
  *
  * Returns: text, NUL-terminated, that lives as long as `error`; "" if no leader is known, and for NULL.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 const char *raftify_error_leader_addr(const struct raftify_error *error);
 
@@ -1075,7 +1085,7 @@ const char *raftify_error_leader_addr(const struct raftify_error *error);
  * the cause may be temporary. Newer libraries may add keys.
  *
  * Returns: text, NUL-terminated, that lives as long as `error`; "null" for NULL.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 const char *raftify_error_json(const struct raftify_error *error);
 
@@ -1085,21 +1095,21 @@ const char *raftify_error_json(const struct raftify_error *error);
  *
  * event: borrowed for the call; its `data` must still be valid, which it is until the next drain.
  * Returns: owned, free with raftify_error_free; NULL for NULL and for a record without an error.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 struct raftify_error *raftify_event_error(const struct raftify_event *event);
 
 /**
  * Frees an error object, and the strings obtained from it. NULL is ignored.
  *
- * Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any, once. Blocks: no. Errors: none. Since: 0.1.0.
  */
 void raftify_error_free(struct raftify_error *error);
 
 /**
  * Frees a string that this library returned through a `char **` parameter. NULL is ignored.
  *
- * Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any, once. Blocks: no. Errors: none. Since: 0.1.0.
  */
 void raftify_string_free(char *text);
 
@@ -1107,7 +1117,7 @@ void raftify_string_free(char *text);
  * Creates a config with the default settings.
  *
  * Returns: owned, free with raftify_config_free. NULL only if there is a bug in the library.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 struct raftify_config *raftify_config_new(void);
 
@@ -1297,7 +1307,7 @@ struct raftify_config *raftify_config_new(void);
  * name, value: UTF-8, borrowed for the call.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_CONFIG (the error names the field), INVALID_ARGUMENT,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_config_set(struct raftify_config *config,
                                   const char *name,
@@ -1310,14 +1320,14 @@ raftify_status raftify_config_set(struct raftify_config *config,
  * Checks that the settings are consistent with each other.
  *
  * error: optional; receives an error object that names the field, the value and how to fix it.
- * Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_config_validate(const struct raftify_config *config, struct raftify_error **error);
 
 /**
  * Frees the config; NULL is ignored. Nodes that were started with it keep their own copy.
  *
- * Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any, once. Blocks: no. Errors: none. Since: 0.1.0.
  */
 void raftify_config_free(struct raftify_config *config);
 
@@ -1328,7 +1338,7 @@ void raftify_config_free(struct raftify_config *config);
  * out: receives the runtime on success; owned, free with raftify_runtime_free.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (out of threads or file descriptors).
- *   Since: ABI 1.
+ *   Since: 0.1.0.
  */
 raftify_status raftify_runtime_new(struct raftify_runtime **out, struct raftify_error **error);
 
@@ -1340,7 +1350,7 @@ raftify_status raftify_runtime_new(struct raftify_runtime **out, struct raftify_
  * Returns: 0 on success. CLOSED if the runtime was already freed. INVALID_ARGUMENT if a node or client
  *   still uses it, or REENTRANT inside a callback; in both cases the call has no effect. TIMEOUT if the
  *   thread did not exit; the thread is abandoned and the handle is invalid. FORKED in a forked child;
- *   the handle is invalid. Since: ABI 1.
+ *   the handle is invalid. Since: 0.1.0.
  */
 raftify_status raftify_runtime_free(struct raftify_runtime *runtime);
 
@@ -1357,7 +1367,7 @@ raftify_status raftify_runtime_free(struct raftify_runtime *runtime);
  *   fails, `destroy` runs before it returns.
  * out: receives the queue on success; owned, free with raftify_queue_free.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no descriptor is available). Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no descriptor is available). Since: 0.1.0.
  */
 raftify_status raftify_queue_new(int32_t wake_kind,
                                  raftify_wake_fn wake,
@@ -1372,7 +1382,7 @@ raftify_status raftify_queue_new(int32_t wake_kind,
  *
  * Returns: the descriptor, which lives as long as the queue; -1 if the queue does not use RAFTIFY_WAKE_FD,
  *   for NULL, and in a forked child.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 int32_t raftify_queue_fd(const struct raftify_queue *queue);
 
@@ -1383,7 +1393,7 @@ int32_t raftify_queue_fd(const struct raftify_queue *queue);
  * out: receives the records; their `data` is borrowed until the queue is drained again or freed.
  * Returns: the number of records; 0 if the queue is empty, for NULL, for capacity 0, inside a callback,
  *   and in a forked child.
- * Threads: any, but one at a time per queue. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any, but one at a time per queue. Blocks: no. Errors: none. Since: 0.1.0.
  */
 size_t raftify_queue_drain(struct raftify_queue *queue, struct raftify_event *out, size_t capacity);
 
@@ -1391,7 +1401,7 @@ size_t raftify_queue_drain(struct raftify_queue *queue, struct raftify_event *ou
  * Returns the number of queued records.
  *
  * Returns: the count; 0 for NULL and in a forked child.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 size_t raftify_queue_len(const struct raftify_queue *queue);
 
@@ -1402,7 +1412,7 @@ size_t raftify_queue_len(const struct raftify_queue *queue);
  * Threads: any number. Blocks: yes.
  * Returns: 0 when there is a record; RAFTIFY_ERR_TIMEOUT; RAFTIFY_ERR_CLOSED once the queue is freed,
  *   which releases all waiting threads; INVALID_ARGUMENT for NULL; REENTRANT inside a callback; FORKED.
- *   Since: ABI 1.
+ *   Since: 0.1.0.
  */
 raftify_status raftify_queue_wait(struct raftify_queue *queue, int64_t timeout_ms);
 
@@ -1413,7 +1423,7 @@ raftify_status raftify_queue_wait(struct raftify_queue *queue, int64_t timeout_m
  *
  * Threads: any, but not while another thread uses record data. Blocks: no.
  * Returns: 0; CLOSED if it was already freed; REENTRANT inside a callback, where the call has no effect;
- *   FORKED in a forked child, where the handle is invalid. Since: ABI 1.
+ *   FORKED in a forked child, where the handle is invalid. Since: 0.1.0.
  */
 raftify_status raftify_queue_free(struct raftify_queue *queue);
 
@@ -1423,7 +1433,7 @@ raftify_status raftify_queue_free(struct raftify_queue *queue);
  *
  * event: borrowed for the call.
  * Returns: 1 or higher; 0 if the application declares no versions, for other records, and for NULL.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 uint32_t raftify_event_version(const struct raftify_event *event);
 
@@ -1431,7 +1441,7 @@ uint32_t raftify_event_version(const struct raftify_event *event);
  * Opens and checks the node's data directory, `<log_dir>/node-<id>`, and starts the node. The node
  * then restores its own snapshot, starts listening, and reports that it is ready with a COMPLETION for
  * token 0. Requests that are submitted earlier wait until then. The directory and `peers` determine
- * which cluster the node joins or bootstraps; see settings.md.
+ * which cluster the node joins or bootstraps; see membership.md.
  *
  * The node's records may reach the queue before this call returns. A thread that answers them must
  * wait until `out` is set.
@@ -1457,7 +1467,7 @@ uint32_t raftify_event_version(const struct raftify_event *event);
  * Errors: INVALID_CONFIG, INVALID_ARGUMENT, STORAGE, DISK_FULL, CORRUPT_DATA, WRONG_DIRECTORY,
  *   DIRECTORY_IN_USE, FORMAT_TOO_NEW, STATE_DIVERGED (the state machine's own state includes a command
  *   whose outcome here differed from the majority's; the message explains how to replace that state),
- *   TLS, CLOSED (the runtime has shut down), REENTRANT, FORKED, INTERNAL. Since: ABI 1.
+ *   TLS, CLOSED (the runtime has shut down), REENTRANT, FORKED, INTERNAL. Since: 0.1.0.
  */
 raftify_status raftify_node_start(struct raftify_runtime *runtime,
                                   struct raftify_queue *queue,
@@ -1477,7 +1487,7 @@ raftify_status raftify_node_start(struct raftify_runtime *runtime,
  * among all nodes and clients in this process.
  *
  * Returns: a number greater than 0, or 0 for NULL.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 uint64_t raftify_node_number(const struct raftify_node *node);
 
@@ -1542,7 +1552,7 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * len: optional; receives its length without the NUL.
  * error: optional; receives an error object on failure.
  * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, FORKED, INTERNAL.
- *   Since: ABI 1.
+ *   Since: 0.1.0.
  */
 raftify_status raftify_node_status(struct raftify_node *node, char **out, size_t *len, struct raftify_error **error);
 
@@ -1552,7 +1562,7 @@ raftify_status raftify_node_status(struct raftify_node *node, char **out, size_t
  *
  * level: UTF-8, borrowed for the call.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_node_set_log_level(struct raftify_node *node,
                                           const char *level,
@@ -1566,7 +1576,7 @@ raftify_status raftify_node_set_log_level(struct raftify_node *node,
  *
  * name, value: UTF-8, borrowed for the call.
  * error: optional; receives an error object that names the field, the value and how to fix it.
- * Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_node_set(struct raftify_node *node,
                                 const char *name,
@@ -1582,7 +1592,7 @@ raftify_status raftify_node_set(struct raftify_node *node,
  * timeout_ms: the time allowed for a graceful shutdown (finishing a transaction or a write, transferring
  *   leadership). After that, the node is stopped forcibly. -1 means no limit, and -2 means 5 s.
  * Threads: any; not inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, REENTRANT, FORKED.
- *   Since: ABI 1.
+ *   Since: 0.1.0.
  */
 raftify_status raftify_node_close(struct raftify_node *node, int64_t timeout_ms);
 
@@ -1595,7 +1605,7 @@ raftify_status raftify_node_close(struct raftify_node *node, int64_t timeout_ms)
  * Returns: 0 on success. CLOSED if the node was already freed. TIMEOUT if a thread did not exit (a write
  *   to a hung disk, or a callback that does not return); the thread is abandoned and the handle is
  *   invalid. REENTRANT inside a callback; the call has no effect. FORKED in a forked child; the handle
- *   is invalid. Since: ABI 1.
+ *   is invalid. Since: 0.1.0.
  */
 raftify_status raftify_node_free(struct raftify_node *node);
 
@@ -1609,7 +1619,7 @@ raftify_status raftify_node_free(struct raftify_node *node);
  * error: optional; receives an error object on failure.
  * Threads: any, also inside a callback. Blocks: no.
  * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_propose(struct raftify_node *node,
                                uint64_t token,
@@ -1625,7 +1635,7 @@ raftify_status raftify_propose(struct raftify_node *node,
  * timeout_ms, error: as for raftify_propose; they apply to the whole batch.
  * Threads: any, also inside a callback. Blocks: no.
  * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_propose_many(struct raftify_node *node,
                                     const struct raftify_proposal *proposals,
@@ -1643,7 +1653,7 @@ raftify_status raftify_propose_many(struct raftify_node *node,
  * timeout_ms, error: as for raftify_propose; they apply to the whole batch.
  * Threads: any, also inside a callback. Blocks: no.
  * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_propose_row(struct raftify_node *node,
                                    uint64_t first_token,
@@ -1668,7 +1678,7 @@ raftify_status raftify_propose_row(struct raftify_node *node,
  * token, data, len, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no.
  * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_propose_in_session(struct raftify_node *node,
                                           uint64_t token,
@@ -1684,7 +1694,7 @@ raftify_status raftify_propose_in_session(struct raftify_node *node,
  * first_token, data, len, lens, count, timeout_ms, error: as for raftify_propose_row.
  * Threads: any, also inside a callback. Blocks: no.
  * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_propose_in_session_row(struct raftify_node *node,
                                               uint64_t first_token,
@@ -1704,7 +1714,7 @@ raftify_status raftify_propose_in_session_row(struct raftify_node *node,
  * tokens, count: the tokens of the requests; copied. Tokens that are not pending are ignored.
  * error: optional; receives an error object on failure.
  * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
- *   Since: ABI 1.
+ *   Since: 0.1.0.
  */
 raftify_status raftify_withdraw(struct raftify_node *node,
                                 const uint64_t *tokens,
@@ -1718,7 +1728,7 @@ raftify_status raftify_withdraw(struct raftify_node *node,
  *
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_read(struct raftify_node *node,
                             uint64_t token,
@@ -1731,7 +1741,7 @@ raftify_status raftify_read(struct raftify_node *node,
  * tokens, count: copied; each as for raftify_propose.
  * timeout_ms, error: as for raftify_propose; they apply to the whole batch.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_read_many(struct raftify_node *node,
                                  const uint64_t *tokens,
@@ -1759,7 +1769,7 @@ raftify_status raftify_read_many(struct raftify_node *node,
  * Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED, FORKED.
  * Errors in the COMPLETION include: APPLY_FAILED, with the state machine's error message; TIMEOUT, also
  *   if the application did not answer; INVALID_ARGUMENT if it does not answer queries; RESULT_LOST if
- *   the answer is too large. Since: ABI 1.
+ *   the answer is too large. Since: 0.1.0.
  */
 raftify_status raftify_query(struct raftify_node *node,
                              uint64_t token,
@@ -1780,7 +1790,7 @@ raftify_status raftify_query(struct raftify_node *node,
  * addr: host:port of the joining node, or empty if it is not known yet; UTF-8, copied.
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_reserve_id(struct raftify_node *node,
                                   uint64_t token,
@@ -1799,7 +1809,7 @@ raftify_status raftify_reserve_id(struct raftify_node *node,
  *   a leader is serving the node, the request continues for up to 600 s, to allow for a large state.
  * token, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_join(struct raftify_node *node,
                             uint64_t token,
@@ -1816,7 +1826,7 @@ raftify_status raftify_join(struct raftify_node *node,
  * changes, count: at least one change; copied, including the addresses.
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_change_members(struct raftify_node *node,
                                       uint64_t token,
@@ -1831,7 +1841,7 @@ raftify_status raftify_change_members(struct raftify_node *node,
  *
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_leave(struct raftify_node *node,
                              uint64_t token,
@@ -1844,7 +1854,7 @@ raftify_status raftify_leave(struct raftify_node *node,
  * to: the id of the next leader, or 0 for the most up-to-date member.
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_transfer_leader(struct raftify_node *node,
                                        uint64_t token,
@@ -1858,7 +1868,7 @@ raftify_status raftify_transfer_leader(struct raftify_node *node,
  *
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_step_down(struct raftify_node *node,
                                  uint64_t token,
@@ -1871,7 +1881,7 @@ raftify_status raftify_step_down(struct raftify_node *node,
  *
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_snapshot(struct raftify_node *node,
                                 uint64_t token,
@@ -1886,7 +1896,7 @@ raftify_status raftify_snapshot(struct raftify_node *node,
  * message: an encoded eraftpb.Message of len bytes.
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED; in the COMPLETION: INVALID_ARGUMENT if it cannot be decoded. Since: ABI 1.
+ *   CLOSED, FORKED; in the COMPLETION: INVALID_ARGUMENT if it cannot be decoded. Since: 0.1.0.
  */
 raftify_status raftify_send_message(struct raftify_node *node,
                                     uint64_t token,
@@ -1903,7 +1913,7 @@ raftify_status raftify_send_message(struct raftify_node *node,
  *   copied, including the data that they point to.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_apply_done(struct raftify_node *node,
                                   uint64_t request,
@@ -1918,7 +1928,7 @@ raftify_status raftify_apply_done(struct raftify_node *node,
  * outcomes, len: copied.
  * request, error: as for raftify_apply_done.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_apply_done_packed(struct raftify_node *node,
                                          uint64_t request,
@@ -1936,7 +1946,7 @@ raftify_status raftify_apply_done_packed(struct raftify_node *node,
  * outcomes, len: copied.
  * request, error: as for raftify_apply_done.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_apply_told_packed(struct raftify_node *node,
                                          uint64_t request,
@@ -1955,7 +1965,7 @@ raftify_status raftify_apply_told_packed(struct raftify_node *node,
  *   query is repeated later with a new token.
  * error: optional; receives an error object on failure.
  * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
- *   Since: ABI 1.
+ *   Since: 0.1.0.
  */
 raftify_status raftify_answer(struct raftify_node *node,
                               uint64_t token,
@@ -1974,7 +1984,7 @@ raftify_status raftify_answer(struct raftify_node *node,
  *   command's caller gets RAFTIFY_ERR_RESULT_LOST.
  * error: optional; receives an error object on failure.
  * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
- *   Since: ABI 1.
+ *   Since: 0.3.0.
  */
 raftify_status raftify_apply_result(struct raftify_node *node,
                                     uint64_t request,
@@ -1992,7 +2002,7 @@ raftify_status raftify_apply_result(struct raftify_node *node,
  * error: optional; receives an error object on failure.
  * Threads: any, one at a time per request. Blocks: may wait for the disk.
  * Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also if no such request is open), CLOSED, FORKED.
- *   After an error, call raftify_snapshot_done with `failed` set. Since: ABI 1.
+ *   After an error, call raftify_snapshot_done with `failed` set. Since: 0.1.0.
  */
 raftify_status raftify_snapshot_chunk(struct raftify_node *node,
                                       uint64_t request,
@@ -2009,7 +2019,7 @@ raftify_status raftify_snapshot_chunk(struct raftify_node *node,
  * reason: UTF-8, copied; invalid bytes are replaced.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: may wait for the disk. Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also
- *   if no such request is open), CLOSED, FORKED. Since: ABI 1.
+ *   if no such request is open), CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_snapshot_done(struct raftify_node *node,
                                      uint64_t request,
@@ -2027,7 +2037,7 @@ raftify_status raftify_snapshot_done(struct raftify_node *node,
  * n: receives the number of bytes read, or 0 at the end. Short reads can occur before the end.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: on disk I/O. Errors: CORRUPT_DATA, STORAGE, INVALID_ARGUMENT (also if no
- *   such request is open), CLOSED, FORKED. Since: ABI 1.
+ *   such request is open), CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_restore_read(struct raftify_node *node,
                                     uint64_t request,
@@ -2043,7 +2053,7 @@ raftify_status raftify_restore_read(struct raftify_node *node,
  * request: the record's token.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_restore_done(struct raftify_node *node, uint64_t request, struct raftify_error **error);
 
@@ -2060,7 +2070,7 @@ raftify_status raftify_restore_done(struct raftify_node *node, uint64_t request,
  * reason: UTF-8, copied; invalid bytes are replaced.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.1.0.
  */
 raftify_status raftify_machine_failed(struct raftify_node *node,
                                       uint64_t request,
@@ -2077,7 +2087,7 @@ raftify_status raftify_machine_failed(struct raftify_node *node,
  *   padding; copied. `verdict` is one of RAFTIFY_VERDICT_*.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.2.0.
  */
 raftify_status raftify_prepare_done(struct raftify_node *node,
                                     uint64_t request,
@@ -2092,7 +2102,7 @@ raftify_status raftify_prepare_done(struct raftify_node *node,
  * RAFTIFY_VERDICT_WAIT. It needs prepare = always.
  *
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.3.0.
  */
 raftify_status raftify_prepare_done_in_transaction(struct raftify_node *node,
                                                    uint64_t request,
@@ -2105,7 +2115,7 @@ raftify_status raftify_prepare_done_in_transaction(struct raftify_node *node,
  * of a PREPARE that is still open.
  *
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.2.0.
  */
 raftify_status raftify_prepare_wake(struct raftify_node *node, struct raftify_error **error);
 
@@ -2115,7 +2125,7 @@ raftify_status raftify_prepare_wake(struct raftify_node *node, struct raftify_er
  * callback of raftify_machine instead.
  *
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.2.0.
  */
 raftify_status raftify_report_state_size(struct raftify_node *node, uint64_t bytes, struct raftify_error **error);
 
@@ -2126,7 +2136,7 @@ raftify_status raftify_report_state_size(struct raftify_node *node, uint64_t byt
  * failed: if 0, `data` is the result for the proposer; otherwise it is the command's error message, in UTF-8.
  * data: copied; may be NULL if len is 0.
  * Threads: the one that runs the function, until it returns. Blocks: no. Errors: INVALID_ARGUMENT (also
- *   for an `i` beyond the batch). Since: ABI 1.
+ *   for an `i` beyond the batch). Since: 0.1.0.
  */
 raftify_status raftify_results_set(struct raftify_results *results,
                                    size_t i,
@@ -2141,7 +2151,7 @@ raftify_status raftify_results_set(struct raftify_results *results,
  *
  * Returns: 1 or higher; 0 if the application declares no versions ("versions" of raftify_config_set), and for
  *   NULL.
- * Threads: the one that runs `apply`, until it returns. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: the one that runs `apply`, until it returns. Blocks: no. Errors: none. Since: 0.1.0.
  */
 uint32_t raftify_results_version(const struct raftify_results *results);
 
@@ -2151,7 +2161,7 @@ uint32_t raftify_results_version(const struct raftify_results *results);
  * data: copied; may be NULL if len is 0.
  * Threads: the one that runs `snapshot`, until it returns. Blocks: on the disk.
  * Errors: disk errors (STORAGE, DISK_FULL), CLOSED; after an error the snapshot is discarded, whatever `snapshot`
- *   returns. Since: ABI 1.
+ *   returns. Since: 0.1.0.
  */
 raftify_status raftify_snapshot_write(struct raftify_snapshot_writer *writer, const uint8_t *data, size_t len);
 
@@ -2162,7 +2172,7 @@ raftify_status raftify_snapshot_write(struct raftify_snapshot_writer *writer, co
  * n: receives the number of bytes read, or 0 at the end. It may be less than `capacity` before the end.
  * Threads: the one that runs `restore`, until it returns. Blocks: on the disk.
  * Errors: CORRUPT_DATA, STORAGE, CLOSED; after an error the node stops, whatever `restore`
- *   returns. Since: ABI 1.
+ *   returns. Since: 0.1.0.
  */
 raftify_status raftify_snapshot_read(struct raftify_snapshot_reader *reader, uint8_t *out, size_t capacity, size_t *n);
 
@@ -2175,7 +2185,7 @@ raftify_status raftify_snapshot_read(struct raftify_snapshot_reader *reader, uin
  * out: receives the client on success; owned, free with raftify_client_free.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INVALID_CONFIG, CLOSED (the runtime has
- *   shut down), FORKED, INTERNAL. Since: ABI 1.
+ *   shut down), FORKED, INTERNAL. Since: 0.1.0.
  */
 raftify_status raftify_client_new(struct raftify_runtime *runtime,
                                   struct raftify_queue *queue,
@@ -2200,7 +2210,7 @@ raftify_status raftify_client_new(struct raftify_runtime *runtime,
  * config: borrowed for the call; the client keeps a copy. Other arguments: as for raftify_client_new.
  * Threads: any. Blocks: while it reads the certificate files. Errors: those of raftify_client_new,
  *   plus INVALID_CONFIG (a timeout of 0) and TLS (an unusable file), which both name the field.
- *   Since: ABI 1.
+ *   Since: 0.1.0.
  */
 raftify_status raftify_client_new_with(struct raftify_runtime *runtime,
                                        struct raftify_queue *queue,
@@ -2215,7 +2225,7 @@ raftify_status raftify_client_new_with(struct raftify_runtime *runtime,
  * among all nodes and clients in this process.
  *
  * Returns: a number greater than 0, or 0 for NULL.
- * Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
  */
 uint64_t raftify_client_number(const struct raftify_client *client);
 
@@ -2234,7 +2244,7 @@ uint64_t raftify_client_number(const struct raftify_client *client);
  * timeout_ms: milliseconds, RAFTIFY_TIMEOUT_NONE or RAFTIFY_TIMEOUT_DEFAULT (5 s).
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_propose(struct raftify_client *client,
                                       uint64_t token,
@@ -2250,7 +2260,7 @@ raftify_status raftify_client_propose(struct raftify_client *client,
  * first_token, data, len, lens, count: as for raftify_propose_row.
  * timeout_ms, error: as for raftify_client_propose; they apply to the whole batch.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_propose_row(struct raftify_client *client,
                                           uint64_t first_token,
@@ -2268,7 +2278,7 @@ raftify_status raftify_client_propose_row(struct raftify_client *client,
  *
  * token, data, len, timeout_ms, error: as for raftify_client_propose.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_propose_in_session(struct raftify_client *client,
                                                  uint64_t token,
@@ -2283,7 +2293,7 @@ raftify_status raftify_client_propose_in_session(struct raftify_client *client,
  *
  * first_token, data, len, lens, count, timeout_ms, error: as for raftify_client_propose_row.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_propose_in_session_row(struct raftify_client *client,
                                                      uint64_t first_token,
@@ -2301,7 +2311,7 @@ raftify_status raftify_client_propose_in_session_row(struct raftify_client *clie
  * data, len, not_before, seen: as for raftify_query.
  * token, timeout_ms, error: as for raftify_client_propose.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: ABI 1.
+ *   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: 0.1.0.
  */
 raftify_status raftify_client_query(struct raftify_client *client,
                                     uint64_t token,
@@ -2320,7 +2330,7 @@ raftify_status raftify_client_query(struct raftify_client *client,
  * data, len: as for raftify_query.
  * token, timeout_ms, error: as for raftify_client_propose.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: ABI 1.
+ *   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: 0.4.0.
  */
 raftify_status raftify_client_query_stale(struct raftify_client *client,
                                           uint64_t token,
@@ -2336,7 +2346,7 @@ raftify_status raftify_client_query_stale(struct raftify_client *client,
  * addr: UTF-8, copied; empty if it is not known yet.
  * token, timeout_ms, error: as for raftify_client_propose.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_reserve_id(struct raftify_client *client,
                                          uint64_t token,
@@ -2352,7 +2362,7 @@ raftify_status raftify_client_reserve_id(struct raftify_client *client,
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   30 s.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_change_members(struct raftify_client *client,
                                              uint64_t token,
@@ -2368,7 +2378,7 @@ raftify_status raftify_client_change_members(struct raftify_client *client,
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   30 s.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_transfer_leader(struct raftify_client *client,
                                               uint64_t token,
@@ -2383,7 +2393,7 @@ raftify_status raftify_client_transfer_leader(struct raftify_client *client,
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   600 s.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_snapshot(struct raftify_client *client,
                                        uint64_t token,
@@ -2401,7 +2411,7 @@ raftify_status raftify_client_snapshot(struct raftify_client *client,
  *   request fails after 30 s without progress.
  * token, error: as for raftify_client_propose.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, CLOSED, FORKED.
- *   Since: ABI 1.
+ *   Since: 0.1.0.
  */
 raftify_status raftify_client_backup(struct raftify_client *client,
                                      uint64_t token,
@@ -2422,7 +2432,7 @@ raftify_status raftify_client_backup(struct raftify_client *client,
  * first_index: the index of the first entry, or 0 to begin after all entries that are committed now.
  * token, timeout_ms, error: as for raftify_client_backup.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, CLOSED, FORKED.
- *   Since: ABI 1.
+ *   Since: 0.4.0.
  */
 raftify_status raftify_client_read_log(struct raftify_client *client,
                                        uint64_t token,
@@ -2437,7 +2447,7 @@ raftify_status raftify_client_read_log(struct raftify_client *client,
  *
  * token, timeout_ms, error: as for raftify_client_propose.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_status(struct raftify_client *client,
                                      uint64_t token,
@@ -2450,7 +2460,7 @@ raftify_status raftify_client_status(struct raftify_client *client,
  * message: an encoded eraftpb.Message of len bytes.
  * token, timeout_ms, error: as for raftify_client_propose.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_send_message(struct raftify_client *client,
                                            uint64_t token,
@@ -2466,7 +2476,7 @@ raftify_status raftify_client_send_message(struct raftify_client *client,
  *
  * token: the request's token; ignored if it is not pending.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, FORKED. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_withdraw(struct raftify_client *client, uint64_t token, struct raftify_error **error);
 
@@ -2477,7 +2487,7 @@ raftify_status raftify_client_withdraw(struct raftify_client *client, uint64_t t
  * Threads: any; not inside a callback. Blocks: until CLOSED is in the queue, for at most 2 s.
  * Returns: 0 on success. CLOSED if the client was already freed. TIMEOUT if the CLOSED record did not
  *   arrive in time; the handle is invalid. REENTRANT inside a callback; the call has no effect. FORKED
- *   in a forked child; the handle is invalid. Since: ABI 1.
+ *   in a forked child; the handle is invalid. Since: 0.1.0.
  */
 raftify_status raftify_client_free(struct raftify_client *client);
 
@@ -2494,7 +2504,7 @@ raftify_status raftify_client_free(struct raftify_client *client);
  * duration_ms: the time from now after which nothing more is sent.
  * out: receives the handle on success; owned, free with raftify_repeat_free.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.3.0.
  */
 raftify_status raftify_repeat_new(struct raftify_client *client,
                                   const uint8_t *data,
@@ -2513,7 +2523,7 @@ raftify_status raftify_repeat_new(struct raftify_client *client,
  * buffer, capacity: receives the start of the state machine's result; may be NULL if capacity is 0.
  * len: receives the length of the whole result, which may exceed capacity.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.3.0.
  */
 raftify_status raftify_repeat_latest(const struct raftify_repeat *repeat,
                                      int64_t *sent_after_ms,
@@ -2528,7 +2538,7 @@ raftify_status raftify_repeat_latest(const struct raftify_repeat *repeat,
  *
  * Threads: any; not inside a callback. Blocks: no.
  * Returns: 0 on success. CLOSED if the handle was already freed. REENTRANT inside a callback; the call
- *   has no effect. FORKED in a forked child; the handle is invalid. Since: ABI 1.
+ *   has no effect. FORKED in a forked child; the handle is invalid. Since: 0.3.0.
  */
 raftify_status raftify_repeat_free(struct raftify_repeat *repeat);
 
@@ -2536,7 +2546,7 @@ raftify_status raftify_repeat_free(struct raftify_repeat *repeat);
  * Sets the result of the `digest` callback; to be called inside it.
  *
  * digest: copied, including the data that it points to.
- * Threads: the one that runs `digest`, until it returns. Blocks: no. Errors: INVALID_ARGUMENT. Since: ABI 1.
+ * Threads: the one that runs `digest`, until it returns. Blocks: no. Errors: INVALID_ARGUMENT. Since: 0.2.0.
  */
 raftify_status raftify_digest_write(struct raftify_digest_writer *writer, const struct raftify_digest *digest);
 
@@ -2547,7 +2557,7 @@ raftify_status raftify_digest_write(struct raftify_digest_writer *writer, const 
  * digest: copied, including the data that it points to.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
- *   FORKED. Since: ABI 1.
+ *   FORKED. Since: 0.2.0.
  */
 raftify_status raftify_digest_done(struct raftify_node *node,
                                    uint64_t request,
@@ -2566,7 +2576,7 @@ raftify_status raftify_digest_done(struct raftify_node *node,
  *
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_set_machine_version(struct raftify_node *node,
                                            uint64_t token,
@@ -2580,7 +2590,7 @@ raftify_status raftify_set_machine_version(struct raftify_node *node,
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   30 s.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.1.0.
  */
 raftify_status raftify_client_set_machine_version(struct raftify_client *client,
                                                   uint64_t token,
@@ -2596,7 +2606,7 @@ raftify_status raftify_client_set_machine_version(struct raftify_client *client,
  *
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.2.0.
  */
 raftify_status raftify_set_state_quota(struct raftify_node *node,
                                        uint64_t token,
@@ -2610,7 +2620,7 @@ raftify_status raftify_set_state_quota(struct raftify_node *node,
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   30 s.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.2.0.
  */
 raftify_status raftify_client_set_state_quota(struct raftify_client *client,
                                               uint64_t token,
@@ -2626,7 +2636,7 @@ raftify_status raftify_client_set_state_quota(struct raftify_client *client,
  *
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.2.0.
  */
 raftify_status raftify_verify(struct raftify_node *node,
                               uint64_t token,
@@ -2639,7 +2649,7 @@ raftify_status raftify_verify(struct raftify_node *node,
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   30 s.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.2.0.
  */
 raftify_status raftify_client_verify(struct raftify_client *client,
                                      uint64_t token,
@@ -2656,7 +2666,7 @@ raftify_status raftify_client_verify(struct raftify_client *client,
  *
  * token, timeout_ms, error: as for raftify_propose, but without a timeout "conf_change_request_timeout" applies.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.2.0.
  */
 raftify_status raftify_repair(struct raftify_node *node,
                               uint64_t token,
@@ -2670,7 +2680,7 @@ raftify_status raftify_repair(struct raftify_node *node,
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   30 s.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.2.0.
  */
 raftify_status raftify_client_repair(struct raftify_client *client,
                                      uint64_t token,
@@ -2686,7 +2696,7 @@ raftify_status raftify_client_repair(struct raftify_client *client,
  *
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
- *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.3.0.
  */
 raftify_status raftify_acknowledge_replaced_states(struct raftify_node *node,
                                                    uint64_t token,
@@ -2698,7 +2708,7 @@ raftify_status raftify_acknowledge_replaced_states(struct raftify_node *node,
  *
  * token, timeout_ms, error: as for raftify_client_propose.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
- *   CLOSED, FORKED. Since: ABI 1.
+ *   CLOSED, FORKED. Since: 0.3.0.
  */
 raftify_status raftify_client_acknowledge_replaced_states(struct raftify_client *client,
                                                           uint64_t token,
@@ -2709,7 +2719,8 @@ raftify_status raftify_client_acknowledge_replaced_states(struct raftify_client 
  * Returns the contents of the log in a data directory, as JSON: {"identity",
  * "hard_state":{"term","vote","commit"}, "snapshot", "membership", "version_hash", "first_index", "last_index",
  * "entries":[{"index","term","type","kind","time_us","proposer",
- * "session","size","data","context"}], "next_index"}. Bytes are in hexadecimal.
+ * "session","size","data","context","description"}], "next_index"}. Bytes are in hexadecimal.
+ * "description" says in words what one of the library's own entries does, and is otherwise null.
  *
  * "kind" is "command" for the application's own entries, otherwise "founding", "record_directory",
  * "reserve_id", "open_session", "close_session", "roll_call", "membership", "empty" or "unknown".
@@ -2725,7 +2736,7 @@ raftify_status raftify_client_acknowledge_replaced_states(struct raftify_client 
  * out_len: optional; receives its length without the NUL.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY,
- *   CORRUPT_DATA, FORMAT_TOO_NEW. Since: ABI 1.
+ *   CORRUPT_DATA, FORMAT_TOO_NEW. Since: 0.1.0.
  */
 raftify_status raftify_inspect(const char *dir,
                                size_t len,
@@ -2752,7 +2763,7 @@ raftify_status raftify_inspect(const char *dir,
  * out_len: optional; receives its length without the NUL.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY (the path is
- *   none of these), FORMAT_TOO_NEW. Since: ABI 1.
+ *   none of these), FORMAT_TOO_NEW. Since: 0.1.0.
  */
 raftify_status raftify_check(const char *path, size_t len, char **out, size_t *out_len, struct raftify_error **error);
 
@@ -2763,7 +2774,7 @@ raftify_status raftify_check(const char *path, size_t len, char **out, size_t *o
  * into: the path of a file that does not exist yet; UTF-8.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, WRONG_DIRECTORY (it is not a backup),
- *   CORRUPT_DATA, FORMAT_TOO_NEW, DISK_FULL, STORAGE. A failed call leaves no file behind. Since: ABI 1.
+ *   CORRUPT_DATA, FORMAT_TOO_NEW, DISK_FULL, STORAGE. A failed call leaves no file behind. Since: 0.3.0.
  */
 raftify_status raftify_extract_state(const char *backup,
                                      size_t backup_len,
@@ -2797,7 +2808,7 @@ raftify_status raftify_extract_state(const char *backup,
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
  *   DIRECTORY_IN_USE, CORRUPT_DATA, FORMAT_TOO_NEW, STATE_DIVERGED, DISK_FULL, STORAGE. A failed call
- *   leaves no files behind. Since: ABI 1.
+ *   leaves no files behind. Since: 0.1.0.
  */
 raftify_status raftify_rebuild(const char *from,
                                size_t from_len,
@@ -2828,7 +2839,7 @@ raftify_status raftify_rebuild(const char *from,
  * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
  * out_len: optional; receives its length without the NUL.
  * error: optional; receives an error object on failure.
- * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CORRUPT_DATA, FORMAT_TOO_NEW. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CORRUPT_DATA, FORMAT_TOO_NEW. Since: 0.4.0.
  */
 raftify_status raftify_inspect_chunk(const uint8_t *data,
                                      size_t len,
@@ -2856,7 +2867,7 @@ raftify_status raftify_inspect_chunk(const uint8_t *data,
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: on disk I/O. Errors: as for raftify_rebuild, and CLUSTER_MISMATCH and CLOSED.
  *   CORRUPT_DATA names missing entries. INVALID_CONFIG reports a target before the backup, after the last
- *   index or after a repair. Since: ABI 1.
+ *   index or after a repair. Since: 0.4.0.
  */
 raftify_status raftify_restore_log(const char *base,
                                    size_t base_len,
@@ -2898,7 +2909,7 @@ raftify_status raftify_restore_log(const char *base,
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
  *   DIRECTORY_IN_USE, CORRUPT_DATA, DISK_FULL, STORAGE. A failed call leaves no files behind.
- *   Since: ABI 1.
+ *   Since: 0.1.0.
  */
 raftify_status raftify_import(const char *old,
                               size_t old_len,
@@ -2929,7 +2940,7 @@ raftify_status raftify_import(const char *old,
  * thread.
  *
  * Threads: the thread that forked, which is the child's only thread. Blocks: no; waits for no lock.
- *   Errors: none. Since: ABI 1.
+ *   Errors: none. Since: 0.1.0.
  */
 void raftify_after_fork_in_child(void);
 
@@ -2942,7 +2953,7 @@ void raftify_after_fork_in_child(void);
  * out: borrowed for the call; receives up to `capacity` numbers: the size, then the offset of each
  *   field in declaration order.
  * Returns: the total count of numbers, or 0 if there is no such struct.
- * Threads: any. Blocks: no. Errors: none; if `out` is NULL, nothing is written. Since: ABI 1.
+ * Threads: any. Blocks: no. Errors: none; if `out` is NULL, nothing is written. Since: 0.1.0.
  */
 size_t raftify_struct_layout(uint32_t which, size_t *out, size_t capacity);
 

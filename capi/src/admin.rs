@@ -18,7 +18,7 @@ use crate::requests;
 ///
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_set_machine_version(
     node: *mut NodeHandle,
@@ -38,7 +38,7 @@ pub unsafe extern "C" fn raftify_set_machine_version(
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_set_machine_version(
     client: *mut ClientHandle,
@@ -60,7 +60,7 @@ pub unsafe extern "C" fn raftify_client_set_machine_version(
 ///
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_set_state_quota(
     node: *mut NodeHandle,
@@ -78,7 +78,7 @@ pub unsafe extern "C" fn raftify_set_state_quota(
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_set_state_quota(
     client: *mut ClientHandle,
@@ -98,7 +98,7 @@ pub unsafe extern "C" fn raftify_client_set_state_quota(
 ///
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_verify(
     node: *mut NodeHandle,
@@ -115,7 +115,7 @@ pub unsafe extern "C" fn raftify_verify(
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_verify(
     client: *mut ClientHandle,
@@ -136,7 +136,7 @@ pub unsafe extern "C" fn raftify_client_verify(
 ///
 /// token, timeout_ms, error: as for raftify_propose, but without a timeout "conf_change_request_timeout" applies.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_repair(
     node: *mut NodeHandle,
@@ -154,7 +154,7 @@ pub unsafe extern "C" fn raftify_repair(
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_repair(
     client: *mut ClientHandle,
@@ -174,7 +174,7 @@ pub unsafe extern "C" fn raftify_client_repair(
 ///
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.3.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_acknowledge_replaced_states(
     node: *mut NodeHandle,
@@ -190,7 +190,7 @@ pub unsafe extern "C" fn raftify_acknowledge_replaced_states(
 ///
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.3.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_acknowledge_replaced_states(
     client: *mut ClientHandle,

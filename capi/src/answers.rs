@@ -34,7 +34,7 @@ pub struct MachineOutcome {
 ///   copied, including the data that they point to.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_apply_done(
     node: *mut NodeHandle,
@@ -103,7 +103,7 @@ unsafe fn answer_packed(
 /// outcomes, len: copied.
 /// request, error: as for raftify_apply_done.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_apply_done_packed(
     node: *mut NodeHandle,
@@ -127,7 +127,7 @@ pub unsafe extern "C" fn raftify_apply_done_packed(
 /// outcomes, len: copied.
 /// request, error: as for raftify_apply_done.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_apply_told_packed(
     node: *mut NodeHandle,
@@ -155,7 +155,7 @@ pub unsafe extern "C" fn raftify_apply_told_packed(
 ///   query is repeated later with a new token.
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
-///   Since: ABI 1.
+///   Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_answer(
     node: *mut NodeHandle,
@@ -183,7 +183,7 @@ pub unsafe extern "C" fn raftify_answer(
 ///   command's caller gets RAFTIFY_ERR_RESULT_LOST.
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
-///   Since: ABI 1.
+///   Since: 0.3.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_apply_result(
     node: *mut NodeHandle,
@@ -211,7 +211,7 @@ pub unsafe extern "C" fn raftify_apply_result(
 /// error: optional; receives an error object on failure.
 /// Threads: any, one at a time per request. Blocks: may wait for the disk.
 /// Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also if no such request is open), CLOSED, FORKED.
-///   After an error, call raftify_snapshot_done with `failed` set. Since: ABI 1.
+///   After an error, call raftify_snapshot_done with `failed` set. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_snapshot_chunk(
     node: *mut NodeHandle,
@@ -238,7 +238,7 @@ pub unsafe extern "C" fn raftify_snapshot_chunk(
 /// reason: UTF-8, copied; invalid bytes are replaced.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: may wait for the disk. Errors: STORAGE, DISK_FULL, INVALID_ARGUMENT (also
-///   if no such request is open), CLOSED, FORKED. Since: ABI 1.
+///   if no such request is open), CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_snapshot_done(
     node: *mut NodeHandle,
@@ -267,7 +267,7 @@ pub unsafe extern "C" fn raftify_snapshot_done(
 /// n: receives the number of bytes read, or 0 at the end. Short reads can occur before the end.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: CORRUPT_DATA, STORAGE, INVALID_ARGUMENT (also if no
-///   such request is open), CLOSED, FORKED. Since: ABI 1.
+///   such request is open), CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_restore_read(
     node: *mut NodeHandle,
@@ -298,7 +298,7 @@ pub unsafe extern "C" fn raftify_restore_read(
 /// request: the record's token.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_restore_done(
     node: *mut NodeHandle,
@@ -326,7 +326,7 @@ pub unsafe extern "C" fn raftify_restore_done(
 /// reason: UTF-8, copied; invalid bytes are replaced.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_machine_failed(
     node: *mut NodeHandle,

@@ -68,7 +68,7 @@ pub(crate) unsafe fn submit(
 /// out: receives the client on success; owned, free with raftify_client_free.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INVALID_CONFIG, CLOSED (the runtime has
-///   shut down), FORKED, INTERNAL. Since: ABI 1.
+///   shut down), FORKED, INTERNAL. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_new(
     runtime: *mut RuntimeHandle,
@@ -99,7 +99,7 @@ pub unsafe extern "C" fn raftify_client_new(
 /// config: borrowed for the call; the client keeps a copy. Other arguments: as for raftify_client_new.
 /// Threads: any. Blocks: while it reads the certificate files. Errors: those of raftify_client_new,
 ///   plus INVALID_CONFIG (a timeout of 0) and TLS (an unusable file), which both name the field.
-///   Since: ABI 1.
+///   Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_new_with(
     runtime: *mut RuntimeHandle,
@@ -158,7 +158,7 @@ unsafe fn make(
 /// among all nodes and clients in this process.
 ///
 /// Returns: a number greater than 0, or 0 for NULL.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_number(client: *const ClientHandle) -> u64 {
     // SAFETY: NULL or a live client (preface of the header).
@@ -179,7 +179,7 @@ pub unsafe extern "C" fn raftify_client_number(client: *const ClientHandle) -> u
 /// timeout_ms: milliseconds, RAFTIFY_TIMEOUT_NONE or RAFTIFY_TIMEOUT_DEFAULT (5 s).
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_propose(
     client: *mut ClientHandle,
@@ -203,7 +203,7 @@ pub unsafe extern "C" fn raftify_client_propose(
 /// first_token, data, len, lens, count: as for raftify_propose_row.
 /// timeout_ms, error: as for raftify_client_propose; they apply to the whole batch.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_propose_row(
     client: *mut ClientHandle,
@@ -231,7 +231,7 @@ pub unsafe extern "C" fn raftify_client_propose_row(
 ///
 /// token, data, len, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_propose_in_session(
     client: *mut ClientHandle,
@@ -255,7 +255,7 @@ pub unsafe extern "C" fn raftify_client_propose_in_session(
 ///
 /// first_token, data, len, lens, count, timeout_ms, error: as for raftify_client_propose_row.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_propose_in_session_row(
     client: *mut ClientHandle,
@@ -283,7 +283,7 @@ pub unsafe extern "C" fn raftify_client_propose_in_session_row(
 /// data, len, not_before, seen: as for raftify_query.
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: ABI 1.
+///   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_query(
     client: *mut ClientHandle,
@@ -306,7 +306,7 @@ pub unsafe extern "C" fn raftify_client_query(
 /// data, len: as for raftify_query.
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: ABI 1.
+///   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: 0.4.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_query_stale(
     client: *mut ClientHandle,
@@ -331,7 +331,7 @@ pub unsafe extern "C" fn raftify_client_query_stale(
 /// addr: UTF-8, copied; empty if it is not known yet.
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_reserve_id(
     client: *mut ClientHandle,
@@ -355,7 +355,7 @@ pub unsafe extern "C" fn raftify_client_reserve_id(
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_change_members(
     client: *mut ClientHandle,
@@ -376,7 +376,7 @@ pub unsafe extern "C" fn raftify_client_change_members(
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_transfer_leader(
     client: *mut ClientHandle,
@@ -395,7 +395,7 @@ pub unsafe extern "C" fn raftify_client_transfer_leader(
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   600 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_snapshot(
     client: *mut ClientHandle,
@@ -417,7 +417,7 @@ pub unsafe extern "C" fn raftify_client_snapshot(
 ///   request fails after 30 s without progress.
 /// token, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, CLOSED, FORKED.
-///   Since: ABI 1.
+///   Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_backup(
     client: *mut ClientHandle,
@@ -447,7 +447,7 @@ pub unsafe extern "C" fn raftify_client_backup(
 /// first_index: the index of the first entry, or 0 to begin after all entries that are committed now.
 /// token, timeout_ms, error: as for raftify_client_backup.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, CLOSED, FORKED.
-///   Since: ABI 1.
+///   Since: 0.4.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_read_log(
     client: *mut ClientHandle,
@@ -467,7 +467,7 @@ pub unsafe extern "C" fn raftify_client_read_log(
 ///
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_status(
     client: *mut ClientHandle,
@@ -484,7 +484,7 @@ pub unsafe extern "C" fn raftify_client_status(
 /// message: an encoded eraftpb.Message of len bytes.
 /// token, timeout_ms, error: as for raftify_client_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED. Since: ABI 1.
+///   CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_send_message(
     client: *mut ClientHandle,
@@ -506,7 +506,7 @@ pub unsafe extern "C" fn raftify_client_send_message(
 ///
 /// token: the request's token; ignored if it is not pending.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, FORKED. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_withdraw(
     client: *mut ClientHandle,
@@ -527,7 +527,7 @@ pub unsafe extern "C" fn raftify_client_withdraw(
 /// Threads: any; not inside a callback. Blocks: until CLOSED is in the queue, for at most 2 s.
 /// Returns: 0 on success. CLOSED if the client was already freed. TIMEOUT if the CLOSED record did not
 ///   arrive in time; the handle is invalid. REENTRANT inside a callback; the call has no effect. FORKED
-///   in a forked child; the handle is invalid. Since: ABI 1.
+///   in a forked child; the handle is invalid. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_client_free(client: *mut ClientHandle) -> raftify_status {
     let end = |handle: &OpenClient| {

@@ -66,7 +66,7 @@ fn session(value: &str) -> Result<bool> {
 /// Creates a config with the default settings.
 ///
 /// Returns: owned, free with raftify_config_free. NULL only if there is a bug in the library.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
     let settings =
@@ -259,7 +259,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// name, value: UTF-8, borrowed for the call.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_CONFIG (the error names the field), INVALID_ARGUMENT,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_config_set(
     config: *mut ConfigHandle,
@@ -288,7 +288,7 @@ pub unsafe extern "C" fn raftify_config_set(
 /// Checks that the settings are consistent with each other.
 ///
 /// error: optional; receives an error object that names the field, the value and how to fix it.
-/// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_config_validate(
     config: *const ConfigHandle,
@@ -300,7 +300,7 @@ pub unsafe extern "C" fn raftify_config_validate(
 
 /// Frees the config; NULL is ignored. Nodes that were started with it keep their own copy.
 ///
-/// Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any, once. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_config_free(config: *mut ConfigHandle) {
     // SAFETY: NULL or settings (preface of the header).

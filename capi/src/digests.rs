@@ -91,7 +91,7 @@ pub(crate) unsafe fn copied(digest: *const MachineDigest) -> Result<SliceDigest>
 /// Sets the result of the `digest` callback; to be called inside it.
 ///
 /// digest: copied, including the data that it points to.
-/// Threads: the one that runs `digest`, until it returns. Blocks: no. Errors: INVALID_ARGUMENT. Since: ABI 1.
+/// Threads: the one that runs `digest`, until it returns. Blocks: no. Errors: INVALID_ARGUMENT. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_digest_write(
     writer: *mut DigestWriter,
@@ -113,7 +113,7 @@ pub unsafe extern "C" fn raftify_digest_write(
 /// digest: copied, including the data that it points to.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_digest_done(
     node: *mut NodeHandle,

@@ -133,7 +133,7 @@ pub(crate) fn left_behind(what: &str) -> Error {
 /// this library does not know.
 ///
 /// Returns: static text, NUL-terminated; never freed.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub extern "C" fn raftify_status_name(status: i32) -> *const c_char {
     let name = match ErrorCode::from_i32(status) {
@@ -146,7 +146,7 @@ pub extern "C" fn raftify_status_name(status: i32) -> *const c_char {
 
 /// Returns the error's status code, or 0 for NULL.
 ///
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_error_code(error: *const ErrorObject) -> i32 {
     // SAFETY: NULL or a live error object (preface of the header).
@@ -156,7 +156,7 @@ pub unsafe extern "C" fn raftify_error_code(error: *const ErrorObject) -> i32 {
 /// Returns the human-readable message in UTF-8: what failed, why, and what to do about it.
 ///
 /// Returns: text, NUL-terminated, that lives as long as `error`; "" for NULL.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_error_message(error: *const ErrorObject) -> *const c_char {
     // SAFETY: NULL or a live error object (preface of the header).
@@ -168,7 +168,7 @@ pub unsafe extern "C" fn raftify_error_message(error: *const ErrorObject) -> *co
 ///
 /// Returns: 1 if it is permanently committed; 0 if it is not and never will be; -1 if the outcome is
 ///   unknown, and for NULL.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_error_committed(error: *const ErrorObject) -> i32 {
     // SAFETY: NULL or a live error object (preface of the header).
@@ -179,7 +179,7 @@ pub unsafe extern "C" fn raftify_error_committed(error: *const ErrorObject) -> i
 /// may be temporary.
 ///
 /// Returns: 1 or 0; 0 for NULL.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_error_retryable(error: *const ErrorObject) -> i32 {
     // SAFETY: NULL or a live error object (preface of the header).
@@ -190,7 +190,7 @@ pub unsafe extern "C" fn raftify_error_retryable(error: *const ErrorObject) -> i
 /// could not.
 ///
 /// Returns: above 0; 0 if no leader is known, and for NULL.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_error_leader_id(error: *const ErrorObject) -> u64 {
     // SAFETY: NULL or a live error object (preface of the header).
@@ -200,7 +200,7 @@ pub unsafe extern "C" fn raftify_error_leader_id(error: *const ErrorObject) -> u
 /// Returns the address of that leader, host:port.
 ///
 /// Returns: text, NUL-terminated, that lives as long as `error`; "" if no leader is known, and for NULL.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_error_leader_addr(error: *const ErrorObject) -> *const c_char {
     // SAFETY: NULL or a live error object (preface of the header).
@@ -216,7 +216,7 @@ pub unsafe extern "C" fn raftify_error_leader_addr(error: *const ErrorObject) ->
 /// the cause may be temporary. Newer libraries may add keys.
 ///
 /// Returns: text, NUL-terminated, that lives as long as `error`; "null" for NULL.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_error_json(error: *const ErrorObject) -> *const c_char {
     // SAFETY: NULL or a live error object (preface of the header).
@@ -228,7 +228,7 @@ pub unsafe extern "C" fn raftify_error_json(error: *const ErrorObject) -> *const
 ///
 /// event: borrowed for the call; its `data` must still be valid, which it is until the next drain.
 /// Returns: owned, free with raftify_error_free; NULL for NULL and for a record without an error.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_event_error(event: *const Event) -> *mut ErrorObject {
     // SAFETY: NULL or a record that a drain has written (preface of the header).
@@ -243,7 +243,7 @@ pub unsafe extern "C" fn raftify_event_error(event: *const Event) -> *mut ErrorO
 
 /// Frees an error object, and the strings obtained from it. NULL is ignored.
 ///
-/// Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any, once. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_error_free(error: *mut ErrorObject) {
     if !error.is_null() {
@@ -255,7 +255,7 @@ pub unsafe extern "C" fn raftify_error_free(error: *mut ErrorObject) {
 
 /// Frees a string that this library returned through a `char **` parameter. NULL is ignored.
 ///
-/// Threads: any, once. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any, once. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_string_free(text: *mut c_char) {
     if !text.is_null() {

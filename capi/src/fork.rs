@@ -53,7 +53,7 @@ fn close_raw(descriptor: i32) {
 /// thread.
 ///
 /// Threads: the thread that forked, which is the child's only thread. Blocks: no; waits for no lock.
-///   Errors: none. Since: ABI 1.
+///   Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub extern "C" fn raftify_after_fork_in_child() {
     let here = std::process::id();

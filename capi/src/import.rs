@@ -31,7 +31,7 @@ use crate::pointer::{finish, hand_out_json, text};
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
 ///   DIRECTORY_IN_USE, CORRUPT_DATA, DISK_FULL, STORAGE. A failed call leaves no files behind.
-///   Since: ABI 1.
+///   Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_import(
     old: *const c_char,

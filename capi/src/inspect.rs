@@ -12,7 +12,8 @@ use crate::pointer::{finish, hand_out_json, text};
 /// Returns the contents of the log in a data directory, as JSON: {"identity",
 /// "hard_state":{"term","vote","commit"}, "snapshot", "membership", "version_hash", "first_index", "last_index",
 /// "entries":[{"index","term","type","kind","time_us","proposer",
-/// "session","size","data","context"}], "next_index"}. Bytes are in hexadecimal.
+/// "session","size","data","context","description"}], "next_index"}. Bytes are in hexadecimal.
+/// "description" says in words what one of the library's own entries does, and is otherwise null.
 ///
 /// "kind" is "command" for the application's own entries, otherwise "founding", "record_directory",
 /// "reserve_id", "open_session", "close_session", "roll_call", "membership", "empty" or "unknown".
@@ -28,7 +29,7 @@ use crate::pointer::{finish, hand_out_json, text};
 /// out_len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY,
-///   CORRUPT_DATA, FORMAT_TOO_NEW. Since: ABI 1.
+///   CORRUPT_DATA, FORMAT_TOO_NEW. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_inspect(
     dir: *const c_char,

@@ -59,6 +59,10 @@ pub type QueryFn = Option<
 pub type StateSizeFn = Option<unsafe extern "C" fn(user_data: *mut c_void) -> u64>;
 /// Says whether a command frees space. See raftify_machine.
 pub type FreesSpaceFn = Option<unsafe extern "C" fn(user_data: *mut c_void, data: *const u8, len: usize) -> i32>;
+/// The former name of raftify_state_size_fn.
+pub type OldStateSizeFn = StateSizeFn;
+/// The former name of raftify_frees_space_fn.
+pub type OldFreesSpaceFn = FreesSpaceFn;
 /// Hashes a slice of the state. See raftify_machine.
 pub type DigestFn = Option<
     unsafe extern "C" fn(user_data: *mut c_void, cursor: *const u8, len: usize, writer: *mut DigestWriter) -> i32,
@@ -270,7 +274,7 @@ impl StateMachine for CMachine {
 /// failed: if 0, `data` is the result for the proposer; otherwise it is the command's error message, in UTF-8.
 /// data: copied; may be NULL if len is 0.
 /// Threads: the one that runs the function, until it returns. Blocks: no. Errors: INVALID_ARGUMENT (also
-///   for an `i` beyond the batch). Since: ABI 1.
+///   for an `i` beyond the batch). Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_results_set(
     results: *mut ResultsHandle,
@@ -297,7 +301,7 @@ pub unsafe extern "C" fn raftify_results_set(
 ///
 /// Returns: 1 or higher; 0 if the application declares no versions ("versions" of raftify_config_set), and for
 ///   NULL.
-/// Threads: the one that runs `apply`, until it returns. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: the one that runs `apply`, until it returns. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_results_version(results: *const ResultsHandle) -> u32 {
     // SAFETY: NULL, or the pointer passed to the running `apply`.
@@ -317,7 +321,7 @@ pub(crate) fn outcome(failed: i32, data: &[u8]) -> raftify_engine::machine::Outc
 /// data: copied; may be NULL if len is 0.
 /// Threads: the one that runs `snapshot`, until it returns. Blocks: on the disk.
 /// Errors: disk errors (STORAGE, DISK_FULL), CLOSED; after an error the snapshot is discarded, whatever `snapshot`
-///   returns. Since: ABI 1.
+///   returns. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_snapshot_write(
     writer: *mut SnapshotWriter,
@@ -341,7 +345,7 @@ pub unsafe extern "C" fn raftify_snapshot_write(
 /// n: receives the number of bytes read, or 0 at the end. It may be less than `capacity` before the end.
 /// Threads: the one that runs `restore`, until it returns. Blocks: on the disk.
 /// Errors: CORRUPT_DATA, STORAGE, CLOSED; after an error the node stops, whatever `restore`
-///   returns. Since: ABI 1.
+///   returns. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_snapshot_read(
     reader: *mut SnapshotReader,

@@ -89,7 +89,7 @@ pub(crate) unsafe fn peers(peers: *const Peer, count: usize) -> Result<BTreeMap<
 /// Opens and checks the node's data directory, `<log_dir>/node-<id>`, and starts the node. The node
 /// then restores its own snapshot, starts listening, and reports that it is ready with a COMPLETION for
 /// token 0. Requests that are submitted earlier wait until then. The directory and `peers` determine
-/// which cluster the node joins or bootstraps; see settings.md.
+/// which cluster the node joins or bootstraps; see membership.md.
 ///
 /// The node's records may reach the queue before this call returns. A thread that answers them must
 /// wait until `out` is set.
@@ -115,7 +115,7 @@ pub(crate) unsafe fn peers(peers: *const Peer, count: usize) -> Result<BTreeMap<
 /// Errors: INVALID_CONFIG, INVALID_ARGUMENT, STORAGE, DISK_FULL, CORRUPT_DATA, WRONG_DIRECTORY,
 ///   DIRECTORY_IN_USE, FORMAT_TOO_NEW, STATE_DIVERGED (the state machine's own state includes a command
 ///   whose outcome here differed from the majority's; the message explains how to replace that state),
-///   TLS, CLOSED (the runtime has shut down), REENTRANT, FORKED, INTERNAL. Since: ABI 1.
+///   TLS, CLOSED (the runtime has shut down), REENTRANT, FORKED, INTERNAL. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_start(
     runtime: *mut RuntimeHandle,
@@ -216,7 +216,7 @@ fn open(
 /// among all nodes and clients in this process.
 ///
 /// Returns: a number greater than 0, or 0 for NULL.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
     // SAFETY: NULL or a live node (preface of the header).
@@ -283,7 +283,7 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, FORKED, INTERNAL.
-///   Since: ABI 1.
+///   Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_status(
     node: *mut NodeHandle,
@@ -312,7 +312,7 @@ pub unsafe extern "C" fn raftify_node_status(
 ///
 /// level: UTF-8, borrowed for the call.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_set_log_level(
     node: *mut NodeHandle,
@@ -335,7 +335,7 @@ pub unsafe extern "C" fn raftify_node_set_log_level(
 ///
 /// name, value: UTF-8, borrowed for the call.
 /// error: optional; receives an error object that names the field, the value and how to fix it.
-/// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_CONFIG, INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_set(
     node: *mut NodeHandle,
@@ -359,7 +359,7 @@ pub unsafe extern "C" fn raftify_node_set(
 /// timeout_ms: the time allowed for a graceful shutdown (finishing a transaction or a write, transferring
 ///   leadership). After that, the node is stopped forcibly. -1 means no limit, and -2 means 5 s.
 /// Threads: any; not inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, REENTRANT, FORKED.
-///   Since: ABI 1.
+///   Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_close(node: *mut NodeHandle, timeout_ms: i64) -> raftify_status {
     // SAFETY: NULL or a live node (preface of the header); no error slot.
@@ -387,7 +387,7 @@ pub unsafe extern "C" fn raftify_node_close(node: *mut NodeHandle, timeout_ms: i
 /// Returns: 0 on success. CLOSED if the node was already freed. TIMEOUT if a thread did not exit (a write
 ///   to a hung disk, or a callback that does not return); the thread is abandoned and the handle is
 ///   invalid. REENTRANT inside a callback; the call has no effect. FORKED in a forked child; the handle
-///   is invalid. Since: ABI 1.
+///   is invalid. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_node_free(node: *mut NodeHandle) -> raftify_status {
     let end = |handle: &OpenNode| {

@@ -30,7 +30,7 @@ use crate::pointer::{finish, hand_out_json, invalid, slice, text};
 /// out_len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, STORAGE, WRONG_DIRECTORY (the path is
-///   none of these), FORMAT_TOO_NEW. Since: ABI 1.
+///   none of these), FORMAT_TOO_NEW. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_check(
     path: *const c_char,
@@ -51,7 +51,7 @@ pub unsafe extern "C" fn raftify_check(
 /// into: the path of a file that does not exist yet; UTF-8.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, WRONG_DIRECTORY (it is not a backup),
-///   CORRUPT_DATA, FORMAT_TOO_NEW, DISK_FULL, STORAGE. A failed call leaves no file behind. Since: ABI 1.
+///   CORRUPT_DATA, FORMAT_TOO_NEW, DISK_FULL, STORAGE. A failed call leaves no file behind. Since: 0.3.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_extract_state(
     backup: *const c_char,
@@ -94,7 +94,7 @@ pub unsafe extern "C" fn raftify_extract_state(
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: INVALID_ARGUMENT, INVALID_CONFIG, WRONG_DIRECTORY,
 ///   DIRECTORY_IN_USE, CORRUPT_DATA, FORMAT_TOO_NEW, STATE_DIVERGED, DISK_FULL, STORAGE. A failed call
-///   leaves no files behind. Since: ABI 1.
+///   leaves no files behind. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_rebuild(
     from: *const c_char,
@@ -147,7 +147,7 @@ pub unsafe extern "C" fn raftify_rebuild(
 /// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
 /// out_len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CORRUPT_DATA, FORMAT_TOO_NEW. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CORRUPT_DATA, FORMAT_TOO_NEW. Since: 0.4.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_inspect_chunk(
     data: *const u8,
@@ -184,7 +184,7 @@ pub unsafe extern "C" fn raftify_inspect_chunk(
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: as for raftify_rebuild, and CLUSTER_MISMATCH and CLOSED.
 ///   CORRUPT_DATA names missing entries. INVALID_CONFIG reports a target before the backup, after the last
-///   index or after a repair. Since: ABI 1.
+///   index or after a repair. Since: 0.4.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_restore_log(
     base: *const c_char,

@@ -80,7 +80,7 @@ fn answer(node: &OpenNode, request: u64, verdicts: &[u8], in_transaction: bool) 
 ///   padding; copied. `verdict` is one of RAFTIFY_VERDICT_*.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_prepare_done(
     node: *mut NodeHandle,
@@ -99,7 +99,7 @@ pub unsafe extern "C" fn raftify_prepare_done(
 /// RAFTIFY_VERDICT_WAIT. It needs prepare = always.
 ///
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT (also if no such request is open), CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.3.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_prepare_done_in_transaction(
     node: *mut NodeHandle,
@@ -116,7 +116,7 @@ pub unsafe extern "C" fn raftify_prepare_done_in_transaction(
 /// of a PREPARE that is still open.
 ///
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_prepare_wake(node: *mut NodeHandle, error: *mut *mut ErrorObject) -> raftify_status {
     // SAFETY: every pointer is NULL or as the preface of the header demands.
@@ -128,7 +128,7 @@ pub unsafe extern "C" fn raftify_prepare_wake(node: *mut NodeHandle, error: *mut
 /// callback of raftify_machine instead.
 ///
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.2.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_report_state_size(
     node: *mut NodeHandle,

@@ -228,7 +228,7 @@ impl Handle for QueueHandle {
 ///   fails, `destroy` runs before it returns.
 /// out: receives the queue on success; owned, free with raftify_queue_free.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no descriptor is available). Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (no descriptor is available). Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_new(
     wake_kind: i32,
@@ -264,7 +264,7 @@ pub unsafe extern "C" fn raftify_queue_new(
 ///
 /// Returns: the descriptor, which lives as long as the queue; -1 if the queue does not use RAFTIFY_WAKE_FD,
 ///   for NULL, and in a forked child.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_fd(queue: *const QueueHandle) -> i32 {
     // SAFETY: NULL or a live queue (preface of the header).
@@ -280,7 +280,7 @@ pub unsafe extern "C" fn raftify_queue_fd(queue: *const QueueHandle) -> i32 {
 /// out: receives the records; their `data` is borrowed until the queue is drained again or freed.
 /// Returns: the number of records; 0 if the queue is empty, for NULL, for capacity 0, inside a callback,
 ///   and in a forked child.
-/// Threads: any, but one at a time per queue. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any, but one at a time per queue. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_drain(queue: *mut QueueHandle, out: *mut Event, capacity: usize) -> usize {
     if out.is_null() || in_callback() {
@@ -305,7 +305,7 @@ pub unsafe extern "C" fn raftify_queue_drain(queue: *mut QueueHandle, out: *mut 
 /// Returns the number of queued records.
 ///
 /// Returns: the count; 0 for NULL and in a forked child.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_len(queue: *const QueueHandle) -> usize {
     // SAFETY: NULL or a live queue (preface of the header).
@@ -318,7 +318,7 @@ pub unsafe extern "C" fn raftify_queue_len(queue: *const QueueHandle) -> usize {
 /// Threads: any number. Blocks: yes.
 /// Returns: 0 when there is a record; RAFTIFY_ERR_TIMEOUT; RAFTIFY_ERR_CLOSED once the queue is freed,
 ///   which releases all waiting threads; INVALID_ARGUMENT for NULL; REENTRANT inside a callback; FORKED.
-///   Since: ABI 1.
+///   Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_wait(queue: *mut QueueHandle, timeout_ms: i64) -> raftify_status {
     // SAFETY: NULL or a live queue (preface of the header); no error slot.
@@ -336,7 +336,7 @@ pub unsafe extern "C" fn raftify_queue_wait(queue: *mut QueueHandle, timeout_ms:
 ///
 /// Threads: any, but not while another thread uses record data. Blocks: no.
 /// Returns: 0; CLOSED if it was already freed; REENTRANT inside a callback, where the call has no effect;
-///   FORKED in a forked child, where the handle is invalid. Since: ABI 1.
+///   FORKED in a forked child, where the handle is invalid. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_queue_free(queue: *mut QueueHandle) -> raftify_status {
     let end = |queue: &Arc<Queue>| {

@@ -30,7 +30,7 @@ impl Handle for RepeatHandle {
 /// duration_ms: the time from now after which nothing more is sent.
 /// out: receives the handle on success; owned, free with raftify_repeat_free.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.3.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_repeat_new(
     client: *mut ClientHandle,
@@ -63,7 +63,7 @@ pub unsafe extern "C" fn raftify_repeat_new(
 /// buffer, capacity: receives the start of the state machine's result; may be NULL if capacity is 0.
 /// len: receives the length of the whole result, which may exceed capacity.
 /// error: optional; receives an error object on failure.
-/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.3.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_repeat_latest(
     repeat: *const RepeatHandle,
@@ -95,7 +95,7 @@ pub unsafe extern "C" fn raftify_repeat_latest(
 ///
 /// Threads: any; not inside a callback. Blocks: no.
 /// Returns: 0 on success. CLOSED if the handle was already freed. REENTRANT inside a callback; the call
-///   has no effect. FORKED in a forked child; the handle is invalid. Since: ABI 1.
+///   has no effect. FORKED in a forked child; the handle is invalid. Since: 0.3.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_repeat_free(repeat: *mut RepeatHandle) -> raftify_status {
     // SAFETY: NULL or a live handle, given back once (preface of the header).

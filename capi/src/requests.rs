@@ -107,7 +107,7 @@ pub(crate) unsafe fn submit(
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_propose(
     node: *mut NodeHandle,
@@ -131,7 +131,7 @@ pub unsafe extern "C" fn raftify_propose(
 /// timeout_ms, error: as for raftify_propose; they apply to the whole batch.
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_propose_many(
     node: *mut NodeHandle,
@@ -168,7 +168,7 @@ pub unsafe extern "C" fn raftify_propose_many(
 /// timeout_ms, error: as for raftify_propose; they apply to the whole batch.
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_propose_row(
     node: *mut NodeHandle,
@@ -219,7 +219,7 @@ pub(crate) fn row(first_token: u64, data: &[u8], lens: &[u64]) -> Result<Vec<(u6
 /// token, data, len, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_propose_in_session(
     node: *mut NodeHandle,
@@ -244,7 +244,7 @@ pub unsafe extern "C" fn raftify_propose_in_session(
 /// first_token, data, len, lens, count, timeout_ms, error: as for raftify_propose_row.
 /// Threads: any, also inside a callback. Blocks: no.
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED,
-///   FORKED. Since: ABI 1.
+///   FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_propose_in_session_row(
     node: *mut NodeHandle,
@@ -274,7 +274,7 @@ pub unsafe extern "C" fn raftify_propose_in_session_row(
 /// tokens, count: the tokens of the requests; copied. Tokens that are not pending are ignored.
 /// error: optional; receives an error object on failure.
 /// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
-///   Since: ABI 1.
+///   Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_withdraw(
     node: *mut NodeHandle,
@@ -292,7 +292,7 @@ pub unsafe extern "C" fn raftify_withdraw(
 ///
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_read(
     node: *mut NodeHandle,
@@ -309,7 +309,7 @@ pub unsafe extern "C" fn raftify_read(
 /// tokens, count: copied; each as for raftify_propose.
 /// timeout_ms, error: as for raftify_propose; they apply to the whole batch.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_read_many(
     node: *mut NodeHandle,
@@ -347,7 +347,7 @@ pub unsafe extern "C" fn raftify_read_many(
 /// Immediate errors (no COMPLETION): INVALID_ARGUMENT, PROPOSAL_TOO_LARGE, OVERLOADED, CLOSED, FORKED.
 /// Errors in the COMPLETION include: APPLY_FAILED, with the state machine's error message; TIMEOUT, also
 ///   if the application did not answer; INVALID_ARGUMENT if it does not answer queries; RESULT_LOST if
-///   the answer is too large. Since: ABI 1.
+///   the answer is too large. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_query(
     node: *mut NodeHandle,
@@ -379,7 +379,7 @@ pub(crate) unsafe fn query(data: *const u8, len: usize, not_before: u64, seen: *
 /// addr: host:port of the joining node, or empty if it is not known yet; UTF-8, copied.
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_reserve_id(
     node: *mut NodeHandle,
@@ -406,7 +406,7 @@ pub unsafe extern "C" fn raftify_reserve_id(
 ///   a leader is serving the node, the request continues for up to 600 s, to allow for a large state.
 /// token, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_join(
     node: *mut NodeHandle,
@@ -433,7 +433,7 @@ pub unsafe extern "C" fn raftify_join(
 /// changes, count: at least one change; copied, including the addresses.
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_change_members(
     node: *mut NodeHandle,
@@ -453,7 +453,7 @@ pub unsafe extern "C" fn raftify_change_members(
 ///
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_leave(
     node: *mut NodeHandle,
@@ -470,7 +470,7 @@ pub unsafe extern "C" fn raftify_leave(
 /// to: the id of the next leader, or 0 for the most up-to-date member.
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_transfer_leader(
     node: *mut NodeHandle,
@@ -488,7 +488,7 @@ pub unsafe extern "C" fn raftify_transfer_leader(
 ///
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_step_down(
     node: *mut NodeHandle,
@@ -505,7 +505,7 @@ pub unsafe extern "C" fn raftify_step_down(
 ///
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
-///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: ABI 1.
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_snapshot(
     node: *mut NodeHandle,
@@ -524,7 +524,7 @@ pub unsafe extern "C" fn raftify_snapshot(
 /// message: an encoded eraftpb.Message of len bytes.
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
-///   CLOSED, FORKED; in the COMPLETION: INVALID_ARGUMENT if it cannot be decoded. Since: ABI 1.
+///   CLOSED, FORKED; in the COMPLETION: INVALID_ARGUMENT if it cannot be decoded. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_send_message(
     node: *mut NodeHandle,

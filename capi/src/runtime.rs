@@ -36,7 +36,7 @@ impl Handle for RuntimeHandle {
 /// out: receives the runtime on success; owned, free with raftify_runtime_free.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, INTERNAL (out of threads or file descriptors).
-///   Since: ABI 1.
+///   Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_runtime_new(
     out: *mut *mut RuntimeHandle,
@@ -59,7 +59,7 @@ pub unsafe extern "C" fn raftify_runtime_new(
 /// Returns: 0 on success. CLOSED if the runtime was already freed. INVALID_ARGUMENT if a node or client
 ///   still uses it, or REENTRANT inside a callback; in both cases the call has no effect. TIMEOUT if the
 ///   thread did not exit; the thread is abandoned and the handle is invalid. FORKED in a forked child;
-///   the handle is invalid. Since: ABI 1.
+///   the handle is invalid. Since: 0.1.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_runtime_free(runtime: *mut RuntimeHandle) -> raftify_status {
     let end = |runtime: &Arc<Runtime>| {

@@ -2,8 +2,8 @@
 
 use std::ffi::c_char;
 
-/// The ABI version. A program compiled against this header works with any library that reports the
-/// same ABI version.
+/// The ABI version. A program compiled against this header works with a library that reports the same
+/// ABI version, and is of this release or a later one. Older releases lack some functions; see "Since".
 pub const RAFTIFY_ABI_VERSION: u32 = 1;
 
 /// The major version of this header. Use the three version numbers to check at compile time which
@@ -17,7 +17,7 @@ pub const RAFTIFY_VERSION_PATCH: u32 = 0;
 /// Returns the ABI version of the loaded library. Compare it with the header's `RAFTIFY_ABI_VERSION`
 /// before any other call.
 ///
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub extern "C" fn raftify_abi_version() -> u32 {
     RAFTIFY_ABI_VERSION
@@ -26,7 +26,7 @@ pub extern "C" fn raftify_abi_version() -> u32 {
 /// Returns the version of the loaded library as a human-readable string, such as "0.4.0".
 ///
 /// Returns: a static, NUL-terminated string; do not free it.
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub extern "C" fn raftify_version() -> *const c_char {
     concat!(env!("CARGO_PKG_VERSION"), "\0").as_ptr().cast()
@@ -34,7 +34,7 @@ pub extern "C" fn raftify_version() -> *const c_char {
 
 /// Returns 1 if the loaded library is a development build, which is not optimised, and otherwise 0.
 ///
-/// Threads: any. Blocks: no. Errors: none. Since: ABI 1.
+/// Threads: any. Blocks: no. Errors: none. Since: 0.5.0.
 #[no_mangle]
 pub extern "C" fn raftify_is_development_build() -> u32 {
     cfg!(debug_assertions).into()

@@ -521,3 +521,22 @@ fn a_failure_that_is_told_in_other_bytes_than_utf_8_is_told_all_the_same() {
     assert_eq!(closed.status, RAFTIFY_ERR_MACHINE_FAILED);
     assert!(closed.text().contains("no r\u{fffd}om"), "{}", closed.text());
 }
+
+/// The other tests of this program use absolute paths only.
+#[test]
+fn a_node_keeps_its_directory_when_the_working_directory_changes() {
+    let (mut rig, other, before) = (Rig::new(), tempfile::tempdir().unwrap(), std::env::current_dir().unwrap());
+    set(rig.config, "log_dir", "logs");
+    std::env::set_current_dir(rig.dir.path()).unwrap();
+    rig.start(null());
+    std::env::set_current_dir(other.path()).unwrap();
+    rig.propose(1, b"x");
+    assert_eq!(rig.completion(1).status, 0);
+    let mut error = null_mut();
+    ok(unsafe { raftify_snapshot(rig.node, 2, -1, &mut error) }, error);
+    assert_eq!(rig.completion(2).status, 0);
+    rig.stop();
+    std::env::set_current_dir(before).unwrap();
+    assert_eq!(std::fs::read_dir(other.path()).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(rig.dir.path().join("logs/node-1/snapshots")).unwrap().count(), 1);
+}
