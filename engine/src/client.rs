@@ -54,6 +54,7 @@ use crate::address;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::node::LogRecord;
 use crate::request::{Completion, InSession, Reply, Request, Timeout, Token};
+use crate::sys::paths;
 use crate::sys::runtime::Runtime;
 use crate::transport::connect::{connect, DialTimeouts};
 use crate::transport::host_names::HostNames;
@@ -226,7 +227,7 @@ impl Client {
     /// The completion can fail with `WrongDirectory` (the path already exists), `DiskFull`, `Storage`, or an error
     /// from a node. A failed backup leaves no partial file.
     pub fn backup(&self, token: Token, path: PathBuf, timeout: Timeout) -> Result<()> {
-        self.transfer(token, Transfer::Backup(path), timeout)
+        self.transfer(token, Transfer::Backup { path: paths::absolute(&path), given: path }, timeout)
     }
 
     /// Reads the committed entries from `first_index` on, or with 0, from the end of the log. The data of

@@ -19,7 +19,11 @@ use crate::transport::rpc::backup::{fetch, NoBackup};
 /// A request that has a connection of its own.
 pub(super) enum Transfer {
     /// Writes a backup to this file.
-    Backup(PathBuf),
+    /// `path` is absolute. The reply repeats the caller's own spelling, `given`.
+    Backup {
+        path: PathBuf,
+        given: PathBuf,
+    },
     Log {
         first_index: u64,
     },
@@ -42,7 +46,7 @@ pub(super) async fn run_transfer(
     };
     let work = async {
         match transfer {
-            Transfer::Backup(path) => from_any(cluster, &path, limit).await,
+            Transfer::Backup { path, given } => from_any(cluster, &path, &given, limit).await,
             Transfer::Log { first_index } => read_log(cluster, first_index).await,
         }
     };
@@ -57,7 +61,7 @@ pub(super) async fn run_transfer(
 }
 
 /// Writes a backup of the cluster to a new file, from the first configured address that provides one.
-async fn from_any(cluster: &Arc<Cluster>, path: &Path, limit: Option<Duration>) -> Result<Reply> {
+async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Option<Duration>) -> Result<Reply> {
     let mut reasons: Vec<Error> = Vec::new();
     let mut addrs: VecDeque<(&String, bool)> = cluster.addrs.iter().map(|addr| (addr, false)).collect();
     while let Some((addr, is_postponed)) = addrs.pop_front() {
@@ -85,7 +89,7 @@ async fn from_any(cluster: &Arc<Cluster>, path: &Path, limit: Option<Duration>) 
         match fetched {
             Ok(meta) => {
                 let (index, term, size) = (meta.index, meta.term, meta.state_size());
-                return Ok(Reply::Snapshot(SnapshotInfo { index, term, size, path: path.display().to_string() }));
+                return Ok(Reply::Snapshot(SnapshotInfo { index, term, size, path: given.display().to_string() }));
             }
             Err(NoBackup::Here(error)) => return Err(error),
             Err(NoBackup::There(error)) => reasons.push(error),

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use raft::eraftpb::EntryType;
 use serde_json::{json, Value as Json};
 
+use super::describe::describe;
 use super::files;
 use super::lmdb::view::LmdbView;
 use super::segment::{is_segment_log, SegmentView};
@@ -37,8 +38,8 @@ const MAX_DATA: u64 = 64 << 20;
 /// - `membership {index, voters, learners, members {id: addr}}`
 /// - `version_hash`: the hash of the active state machine version in hex, or 0 if it has none
 /// - `first_index` and `last_index`
-/// - `entries`, each `{index, term, type, kind, time_us, proposer, session, size, data, context}`, with bytes in
-///   hex. See [`entry_json`].
+/// - `entries`, each `{index, term, type, kind, time_us, proposer, session, size, data, context, description}`,
+///   with bytes in hex. See [`entry_json`].
 /// - `next_index`: the index to continue from, or null.
 pub fn inspect(directory: &Path, from: u64, limit: u64) -> Result<Json> {
     let mut view = open_view(&find(directory)?)?;
@@ -142,7 +143,8 @@ fn membership_json(index: u64, cluster: &ClusterState) -> Json {
 }
 
 fn entry_json(entry: &Entry) -> Json {
-    entry_json_with(entry, [("data", json!(hex(&entry.data))), ("context", json!(hex(&entry.context)))])
+    let (data, context) = (json!(hex(&entry.data)), json!(hex(&entry.context)));
+    entry_json_with(entry, [("data", data), ("context", context), ("description", json!(describe(entry)))])
 }
 
 /// Renders an entry's metadata and `more` fields as JSON.

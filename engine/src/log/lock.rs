@@ -40,7 +40,8 @@ impl DirectoryLock {
         let path = directory.join(LOCK_FILE);
         let mut turn = turn();
         if turn.holds(key) {
-            return Err(in_use(directory, "by another node of this process"));
+            let advice = "close that node first, or restart the process if you have no reference to it";
+            return Err(in_use(directory, "another node of this process", advice));
         }
         let file = private::file()
             .read(true)
@@ -98,20 +99,19 @@ fn take(file: &File, directory: &Path) -> Result<()> {
         Ok(()) => Ok(()),
         Err(rustix::io::Errno::AGAIN | rustix::io::Errno::ACCESS) => {
             let holder = fcntl_getlk(file, &Flock::from(FlockType::WriteLock)).ok().flatten().and_then(|l| l.pid);
-            Err(match holder {
-                Some(pid) => in_use(directory, &format!("by process {}", pid.as_raw_nonzero())),
-                None => in_use(directory, "by another process"),
-            })
+            let by = holder.map_or("another process".into(), |pid| format!("process {}", pid.as_raw_nonzero()));
+            let advice = "stop that node first, or connect to it as a client, as the workers of a web server must";
+            Err(in_use(directory, &by, advice))
         }
         Err(errno) => Err(Error::io(&directory.join(LOCK_FILE), "lock the directory", &errno.into())),
     }
 }
 
-fn in_use(directory: &Path, by: &str) -> Error {
+fn in_use(directory: &Path, by: &str, advice: &str) -> Error {
     Error::storage(
         ErrorCode::DirectoryInUse,
         directory,
-        format_args!("the directory is in use {by}; stop that node, or give this one its own log_dir or id"),
+        format_args!("the directory is in use by {by}; {advice}. A separate node needs its own log_dir or id"),
     )
 }
 

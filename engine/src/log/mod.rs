@@ -11,6 +11,7 @@
 pub mod chunk;
 #[cfg(test)]
 mod crash_tests;
+mod describe;
 mod fail_stop;
 pub(crate) mod files;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -15,6 +15,7 @@ mod tests;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::Future;
 use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -24,7 +25,7 @@ use tokio::time::Instant;
 
 use super::commit_timer::CommitTimer;
 use super::inbox::{last, Input};
-use super::open::{directory, Opened};
+use super::open::{peers_notice, Opened};
 use super::options::{LogRecord, NodeOptions, Sink};
 use super::shared::NodeShared;
 use super::threads::{self, Threads, Work};
@@ -74,6 +75,7 @@ struct Driver {
     sink: Arc<dyn Sink>,
     inbox: mpsc::UnboundedSender<Input>,
     options: NodeOptions,
+    directory: PathBuf,
     addr: String,
     origin: Instant,
     next_tick: Instant,
@@ -158,13 +160,12 @@ pub(super) async fn run(parts: Parts, tell: std::sync::mpsc::Sender<Result<()>>)
 }
 
 /// Adds the directory's path to an error that the core found in the log.
-fn of_directory(options: &NodeOptions, error: Error) -> Error {
+fn of_directory(path: &Path, error: Error) -> Error {
     match error.code {
         ErrorCode::CorruptData | ErrorCode::WrongDirectory | ErrorCode::StateDiverged | ErrorCode::HistoryLost
             if error.path.is_none() =>
         {
-            let path = directory(options);
-            Error { message: format!("{}: {}", path.display(), error.message), path: Some(path), ..error }
+            Error { message: format!("{}: {}", path.display(), error.message), path: Some(path.into()), ..error }
         }
         _ => error,
     }
@@ -175,6 +176,7 @@ impl Driver {
         parts: Parts,
     ) -> Result<(Driver, mpsc::UnboundedReceiver<Input>, mpsc::UnboundedReceiver<Incoming>)> {
         let Parts { options, opened, blocking_jobs, inbox, outbox, shared, sink } = parts;
+        let notice = peers_notice(&options, &opened);
         let (net, incoming) = mpsc::unbounded_channel();
         let config = TransportConfig {
             tls: opened.tls.clone(),
@@ -216,11 +218,11 @@ impl Driver {
             digest_notes: opened.digest_notes,
             now: 0,
         })
-        .map_err(|error| of_directory(&options, error))?;
+        .map_err(|error| of_directory(&opened.directory, error))?;
         core.disk.measured(opened.disk_usage);
         core.budget = Some(shared.budget.clone());
         let local_account = shared.budget.local_account();
-        let (log_dir, lock) = (directory(&options).join(LOG_DIR), opened.lock.upgrade());
+        let (log_dir, lock) = (opened.directory.join(LOG_DIR), opened.lock.upgrade());
         divergence::record_restart(log_dir, lock, opened.diverged_at, opened.outcomes.clone(), core.digest_notes())
             .await?;
         let name = format!("raft-{}", options.node_id);
@@ -245,6 +247,7 @@ impl Driver {
             addr,
             origin,
             options,
+            directory: opened.directory,
             waiters: HashMap::new(),
             next_token: FIRST_INTERNAL_TOKEN,
             local_account,
@@ -276,6 +279,9 @@ impl Driver {
         driver.log(slog::Level::Info, "raft", || {
             format!("node {} is listening on {} with {born}{build}", driver.options.node_id, driver.addr)
         });
+        if let Some((level, text)) = notice {
+            driver.log(level, "raft", || text);
+        }
         if driver.options.config.accept_older_copy {
             driver.log(slog::Level::Warning, "raft", || {
                 "accept_older_copy is set: this node participates even if its directory is an older copy. If \
@@ -550,13 +556,13 @@ impl Driver {
             let _ = self.threads.work.send(Work::Prune { keep, first_index });
         }
         if actions.measure_disk {
-            let _ = self.threads.work.send(Work::Measure(directory(&self.options)));
+            let _ = self.threads.work.send(Work::Measure(self.directory.clone()));
         }
         if let Some(notes) = actions.digest_notes {
             let _ = self.threads.work.send(Work::Note(notes));
         }
         if actions.suspicion_ended {
-            let _ = self.threads.work.send(Work::ClearSuspect(directory(&self.options).join(LOG_DIR)));
+            let _ = self.threads.work.send(Work::ClearSuspect(self.directory.join(LOG_DIR)));
         }
         for backup in actions.acknowledged {
             self.status_due = true;
@@ -580,7 +586,7 @@ impl Driver {
             self.sink.started(&self.addr);
         }
         if let Some(why) = actions.stop {
-            let why = why.map_err(|error| of_directory(&self.options, error));
+            let why = why.map_err(|error| of_directory(&self.directory, error));
             self.stop.get_or_insert((why, Duration::from_secs(5)));
         }
     }
@@ -608,7 +614,7 @@ impl Driver {
     async fn end(mut self, unseen: Vec<Input>, outbox: mpsc::UnboundedReceiver<Input>) -> Option<StillRunning> {
         let (mut why, patience) = self.stop.take().unwrap_or((Ok(()), Duration::ZERO));
         if let (Some(events), Err(error)) = (self.held_back.take(), &mut why) {
-            let log_dir = directory(&self.options).join(LOG_DIR);
+            let log_dir = self.directory.join(LOG_DIR);
             divergence::record_divergence(error, log_dir, self.lock.upgrade(), patience).await;
             self.status_due = true;
             self.publish();

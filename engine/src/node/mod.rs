@@ -73,8 +73,8 @@ impl Node {
     /// Errors: `InvalidConfig` (with field, value and remedy), and those of the directory:
     /// `WrongDirectory`, `DirectoryInUse`, `CorruptData`, `FormatTooNew`, `DiskFull`, `Storage`.
     /// After an error no thread runs, and no file or port is held.
-    pub fn start(runtime: &Runtime, mut options: NodeOptions, sink: Arc<dyn Sink>) -> Result<Node> {
-        Self::start_with(runtime, open::open(&mut options)?, options, sink)
+    pub fn start(runtime: &Runtime, options: NodeOptions, sink: Arc<dyn Sink>) -> Result<Node> {
+        Self::start_with(runtime, open::open(&options)?, options, sink)
     }
 
     fn start_with(runtime: &Runtime, opened: Opened, options: NodeOptions, sink: Arc<dyn Sink>) -> Result<Node> {

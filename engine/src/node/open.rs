@@ -28,6 +28,8 @@ use crate::verification::ReplacedState;
 
 /// The opened directory of a node, and the data that was read from it.
 pub(super) struct Opened {
+    /// Its real path, which neither a new working directory nor a swapped symlink can move.
+    pub directory: PathBuf,
     /// The random number that identifies this run of the node. It is already stored in the directory.
     pub start: u64,
     pub log: LogState,
@@ -174,8 +176,33 @@ pub(super) fn directory(options: &NodeOptions) -> PathBuf {
     options.config.log_dir.join(format!("node-{}", options.node_id))
 }
 
-/// Opens the directory, and pins `log_dir` to it for the rest of the run.
-pub(super) fn open(options: &mut NodeOptions) -> Result<Opened> {
+/// Explains why the node is not in the cluster that its `peers` suggest, if that is so.
+pub(super) fn peers_notice(options: &NodeOptions, opened: &Opened) -> Option<(slog::Level, String)> {
+    let (id, cluster) = (options.node_id, &opened.log.cluster.cluster);
+    if cluster.members().is_empty() {
+        // Other nodes without peers are usually about to join.
+        let is_mistake = id == 1 && options.peers.as_ref().is_some_and(BTreeMap::is_empty);
+        let text = format!(
+            "node {id} is not in its own peers, so it is waiting to join a cluster or to be added to one; to \
+             bootstrap a new cluster instead, list it in peers and start it with an empty directory"
+        );
+        return Some((if is_mistake { slog::Level::Warning } else { slog::Level::Info }, text));
+    }
+    let is_unknown = |peer: NodeId| cluster.member(peer).is_none() && !cluster.is_removed(peer);
+    let (peer, addr) = options.peers.iter().flatten().find(|(peer, _)| **peer != id && is_unknown(**peer))?;
+    let members: Vec<String> = cluster.members().iter().map(|member| member.id.to_string()).collect();
+    let text = format!(
+        "node {peer} is in peers, but not in the cluster that {} holds (members: {}), and peers only applies to an \
+         empty directory. Unless it has joined since, start it and run: raftify_cli member add {} {peer} {addr}. \
+         During development, you can delete the directories of all nodes instead",
+        opened.directory.display(),
+        members.join(", "),
+        options.raft_addr
+    );
+    Some((slog::Level::Warning, text))
+}
+
+pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
     validate(&options.config)?;
     if options.node_id == 0 {
         return Err(Error::config("node_id", "0 is not a node id; use an id above 0"));
@@ -186,8 +213,7 @@ pub(super) fn open(options: &mut NodeOptions) -> Result<Opened> {
     }
     let tls = Tls::of_node(&options.config.tls, &options.raft_addr)?;
     reject_unimported_data(options, &directory(options))?;
-    options.config.log_dir = paths::resolved(&options.config.log_dir);
-    let dir = directory(options);
+    let dir = paths::resolved(&directory(options));
     let start = random_u64()?;
     let log_options = LogOptions {
         start: Some(start),
@@ -299,6 +325,7 @@ pub(super) fn open(options: &mut NodeOptions) -> Result<Opened> {
         outcomes,
         replaced_states: replaced::list(&dir)?,
         disk_usage: super::disk_usage::measure(&dir),
+        directory: dir,
     })
 }
 
@@ -371,7 +398,7 @@ mod tests {
         let start = |last: NodeId| {
             let peers = BTreeMap::from([(1, "h:1".into()), (last, "h:2".into())]);
             let config = crate::Config { log_dir: root.path().into(), ..Default::default() };
-            open(&mut NodeOptions {
+            open(&NodeOptions {
                 config,
                 node_id: 1,
                 raft_addr: "h:1".into(),

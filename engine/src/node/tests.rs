@@ -157,7 +157,7 @@ impl Member {
         addrs: &[String],
         dir: &std::path::Path,
     ) -> Member {
-        let mut options = NodeOptions {
+        let options = NodeOptions {
             config: Config { log_dir: dir.join(id.to_string()), tick_interval: Duration::from_millis(20), ..config },
             node_id: id,
             raft_addr: addrs[id as usize - 1].clone(),
@@ -166,7 +166,7 @@ impl Member {
         };
         let runtime = Runtime::new().unwrap();
         let disk = Arc::new(Mutex::new(None));
-        let mut opened = open::open(&mut options).unwrap();
+        let mut opened = open::open(&options).unwrap();
         opened.writer = Box::new(Hangs { log: opened.writer, disk: Arc::clone(&disk) });
         let (to_machine, requests) = mpsc::channel();
         let (to_caller, completions) = mpsc::channel();

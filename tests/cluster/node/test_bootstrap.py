@@ -58,7 +58,7 @@ async def test_nodes_whose_peers_have_a_cluster_already_found_no_other_and_say_h
             assert remedy in str(told.value)
             judged = await asyncio.to_thread(raftify_cli, tmp_path, "health", raft.addr)
             assert (judged.returncode, remedy in judged.stderr) == (5, True), judged.stderr
-            said = [record for record in caplog.records if remedy in record.getMessage()]
+            said = [record for record in caplog.records if remedy in record.getMessage() and record.node_id != 1]
             assert [record.levelno for record in said] == [logging.WARNING]
             await first.members.add(raft.node_id, raft.addr, timeout=PATIENCE)
             assert await raft.propose(b"a=1", timeout=PATIENCE) == b"1"

@@ -107,6 +107,8 @@ impl Driver {
         let is_routine = matches!(
             name,
             "activate_format"
+                | "code_error"
+                | "code_notice"
                 | "machine_paused"
                 | "prepare_command_size"
                 | "prepare_room"

@@ -36,6 +36,9 @@ fn log_line(event: &Event) -> Option<(slog::Level, &'static str, String)> {
             (Info, "raft", format!("node {leader} is the leader in term {term}"))
         }
         Event::LeaderChanged { term, leader_id: None } => (Info, "raft", format!("no leader in term {term}")),
+        Event::PeerRefused { reason, .. } if reason.starts_with("a cluster already exists") => {
+            (Warning, "transport", reason.clone()) // it is about this node, and not about the peer
+        }
         Event::PeerRefused { peer, reason } => (Warning, "transport", format!("node {peer}: {reason}")),
         Event::HeldBack { reason, .. } => {
             let text = format!("this node keeps replicating and voting, but has stopped applying commands: {reason}");

@@ -42,14 +42,14 @@ impl Sink for Caller {
 
 /// Makes a driver with this core, and its inbox.
 async fn driver(core: Core, dir: &tempfile::TempDir) -> (Driver, mpsc::UnboundedReceiver<Input>) {
-    let mut options = NodeOptions {
+    let options = NodeOptions {
         config: Config { log_dir: dir.path().into(), ..Config::default() },
         node_id: 1,
         raft_addr: "127.0.0.1:0".into(),
         peers: None,
         machine_applied: None,
     };
-    let opened = open::open(&mut options).unwrap();
+    let opened = open::open(&options).unwrap();
     let (inbox, outbox) = mpsc::unbounded_channel();
     let shared = Arc::new(NodeShared::new(&options, &opened, inbox.clone()));
     let blocking_jobs = Runtime::new().unwrap().blocking_jobs();
