@@ -309,13 +309,13 @@ def _value(method: MethodDescription, parameter: ParameterDescription, text: str
     try:
         return _decoded(parameter, text)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-        try:
-            return msgspec.convert(text, kind)
-        except msgspec.ValidationError:
-            reason = f": {error}" if text[:1] in ("[", "{") else ""
-            raise _wrong(
-                method, f"{parameter.name} must be {parameter.type}, not {_render.short(repr(text))}{reason}"
-            ) from None
+        reason = f": {error}" if text[:1] in ("[", "{") else ""
+        if not (reason and inspect.CustomType in parts):  # `Json` would take a malformed object for a string
+            with suppress(msgspec.ValidationError):
+                return msgspec.convert(text, kind)
+        raise _wrong(
+            method, f"{parameter.name} must be {parameter.type}, not {_render.short(repr(text))}{reason}"
+        ) from None
 
 
 def _parts(kind: Any) -> list[inspect.Type]:

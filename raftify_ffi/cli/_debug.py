@@ -26,11 +26,12 @@ def _node(addr: str, timeout: float, output: str | None) -> None:
         _render.print_json(status)
         return
     console = _render.console()
-    plain = {key: value for key, value in status.items() if key not in ("peers", "shares")}
+    # The histograms and the fingerprints of code are only of use to programs.
+    plain = {key: value for key, value in status.items() if key not in ("peers", "shares", "durations", "other_code")}
     console.print(_render.fields(f"node {status.get('node_id')} at {first}", plain))
-    console.print(
-        _render.table("peers", ("id", "addr", "kind", "connected", "match", "lag", "seen"), peer_rows(status))
-    )
+    if peers := peer_rows(status):
+        columns = ("peer", "addr", "kind", "connected", "match", "lag", "seen")
+        console.print(_render.table(None, columns, peers, narrow=True))
     if (shares := shares_table([status])) is not None:
         console.print(shares)
 

@@ -23,9 +23,10 @@ _STATUS_CATCH_UP_S: Final = 2.0
     is_flag=True,
     help="Refresh every second, with rates and changes. Press t to transfer leadership, or q to quit.",
 )
+@click.option("--shares", is_flag=True, help="Show every share of memory and disk, and not only the nearly full ones.")
 @_options.online
-def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | None) -> None:
-    """Show the status of every member, and how it uses its memory and disk.
+def status(addrs: tuple[str, ...], watch: bool, shares: bool, timeout: float, output: str | None) -> None:
+    """Show the cluster's health, its leader, and the status of every member.
 
     Contacts the nodes at ADDR, and every member that they report.
     """
@@ -43,12 +44,14 @@ def status(addrs: tuple[str, ...], watch: bool, timeout: float, output: str | No
         _render.print_json({**told, "nodes": view.statuses, "unreachable": view.failures()})
         return
     console = _render.console()
-    if (shares := shares_table(view.statuses)) is not None:
-        console.print(shares)
+    console.print(_status.headline(view))
     console.print(_status.status_table(view))
+    if details := _status.explained(view):
+        console.print(details)
     if (newest := view.newest()) is not None and newest.get("format"):
         console.print(_render.styled(describe_format(newest)))
-    console.print(_status.explained(view))
+    if (table := shares_table(view.statuses, only_full=not shares)) is not None:
+        console.print(table)
 
 
 @click.command(short_help="Check that there is a leader and all members are up to date.")

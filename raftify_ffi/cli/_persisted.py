@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import reprlib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -17,9 +18,8 @@ from ._exit import CliError, InvalidUsage
 
 #: The keys of a report that are about its entries. The others are its metadata.
 _ENTRY_KEYS = ("entries", "next_index")
-#: The columns of an entry in the order in which people read them. The payload is last, because its
-#: width has no limit.
-_ENTRY_COLUMNS = ("index", "term", "kind", "type", "size", "data")
+#: The first bytes of the commands that `SqliteStore` logs (docs/internals/sql-pages.md).
+_SQL_ENTRIES = {b"\xc1P": "SQL: write changed pages", b"\xc1E": "SQL: run statements"}
 _METADATA_ORDER = ("identity", "hard_state", "snapshot", "membership")
 
 
@@ -55,7 +55,7 @@ def is_command(entry: Mapping[str, Any]) -> bool:
 def entry_view(entry: Mapping[str, Any], decoder: _decode.Decoder | None, raw: bool) -> dict[str, Any]:
     """Returns an entry with a readable payload; calls of a `Replicated` class have their names.
     With `raw` the payload stays in hex, as the library gives it."""
-    shown = dict(entry)
+    shown = {key: value for key, value in entry.items() if key != "description"}
     if not raw:
         payload = bytes.fromhex(shown["data"])
         decoder = decoder if payload and is_command(entry) else None
@@ -64,12 +64,31 @@ def entry_view(entry: Mapping[str, Any], decoder: _decode.Decoder | None, raw: b
     return shown
 
 
+def _entry_row(entry: Mapping[str, Any], decoder: _decode.Decoder | None, raw: bool) -> list[object]:
+    """Returns an entry's line of the table. The library's own entries are described in words."""
+    text = None if raw else entry.get("description")
+    if not raw and decoder is None and is_command(entry):
+        payload = bytes.fromhex(entry["data"])
+        text = _SQL_ENTRIES.get(payload[:2]) or _call_text(objects_entry(payload))
+    text = _render.short(text or entry_view(entry, decoder, raw)["data"])
+    return [entry["index"], entry["term"], entry.get("kind", entry.get("type")), entry.get("size"), text]
+
+
+def _call_text(call: Mapping[str, Any] | None) -> str | None:
+    if call is None:
+        return None
+    if "state" in call:
+        return f"the initial state of {call['state']}"
+    arguments = ", ".join(f"{name}={reprlib.repr(value)}" for name, value in call["arguments"].items())
+    return f"{call['call']}({arguments})" + (f" at {reprlib.repr(call['at'])}" if "at" in call else "")
+
+
 def show(
     directory: str, *, start: int, limit: int, what: str, decode: str | None, raw: bool, output: str | None
 ) -> None:
     """Shows what one directory holds. `what` is "all", "logs" (entries only) or "metadata" (all but
     the entries)."""
-    found = _read(directory, start, 0 if what == "metadata" else limit, decode, raw)
+    found = _read(directory, start, 0 if what == "metadata" else limit, decode, raw, output)
     if _render.wants_json(output):
         _render.print_json(
             {key: value for key, value in found.items() if what == "all" or (key in _ENTRY_KEYS) == (what == "logs")}
@@ -83,7 +102,7 @@ def show_all(parent: str, *, start: int, limit: int, decode: str | None, raw: bo
     nodes = {int(path.name[5:]): path for path in Path(parent).glob("node-*") if path.name[5:].isdecimal()}
     if not nodes:
         raise InvalidUsage(f"{parent}: contains no node directories; pass the nodes' log_dir, such as ./logs")
-    found = {path.name: _read(str(path), start, limit, decode, raw) for _, path in sorted(nodes.items())}
+    found = {path.name: _read(str(path), start, limit, decode, raw, output) for _, path in sorted(nodes.items())}
     if _render.wants_json(output):
         _render.print_json(found)
         return
@@ -92,14 +111,14 @@ def show_all(parent: str, *, start: int, limit: int, decode: str | None, raw: bo
         _print(one, "all")
 
 
-def _read(directory: str, start: int, limit: int, decode: str | None, raw: bool) -> dict[str, Any]:
-    """Returns what the directory holds: its metadata first, then its entries with readable
-    payloads."""
+def _read(directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None) -> dict[str, Any]:
+    """Returns what the directory holds: its metadata first, then its entries for JSON or for the table."""
     # Without --decode the decoder is the one that the program has set (`cli_main`).
     decoder = _decode.load(decode) if decode else get_deserializer("log_entry", "entry_data")
     found = report(directory, start, limit)
     metadata = {key: value for key, value in found.items() if key not in _ENTRY_KEYS}
-    entries = [entry_view(entry, decoder, raw) for entry in found["entries"]]
+    view = entry_view if _render.wants_json(output) else _entry_row
+    entries = [view(entry, decoder, raw) for entry in found["entries"]]
     return {**metadata, "entries": entries, "next_index": found.get("next_index")}
 
 
@@ -121,11 +140,12 @@ def _print(found: Mapping[str, Any], what: str) -> None:
         if not entries:
             console.print("No entries in this range: a snapshot may cover them (describe metadata shows its index).")
             return
-        columns = [column for column in _ENTRY_COLUMNS if column in entries[0]]
-        # The payload is always cut, because one large value would push everything else off the
-        # screen.
-        rows = [[_render.short(v) if c == "data" else v for c in columns for v in [entry.get(c)]] for entry in entries]
-        console.print(_render.table("entries", columns, rows))
+        rows = [list(map(str, row)) for row in (("index", "term", "kind", "size", "entry"), *entries)]
+        widths = [max(len(row[at]) for row in rows) for at in range(4)]
+        for row in rows:
+            line = "  ".join([*map(str.ljust, row, widths), row[-1]])
+            console.print(line, style="bold" if row is rows[0] else "", no_wrap=True, overflow="ellipsis")
+        console.print("\nTo decode your commands, use --decode MODULE:CLASS. -o json shows whole entries.")
         if found.get("next_index") is not None:
             console.print(f"For more entries, use --from {found['next_index']}")
 

@@ -10,7 +10,7 @@ import json
 import shutil
 import sys
 import textwrap
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -179,9 +179,21 @@ class Fitted:
 
 
 def fields(title: str, values: Mapping[str, object]) -> Table:
-    """Returns a table with one name and value in each line. Nothing is cut, because the addresses
-    of members are shown here."""
-    rows = [
-        (name, value if value is None or isinstance(value, str) else whole(value)) for name, value in values.items()
-    ]
-    return table(title, ("field", "value"), rows)
+    """Returns a table with one name and value in each line, and dotted names for nested values. Nothing is cut,
+    because the addresses of members are shown here."""
+    rows = [row for name, value in values.items() for row in _flattened(name, value)]
+    return table(None, (title, ""), rows, narrow=True)
+
+
+def _flattened(name: str, value: object) -> Iterator[tuple[str, str]]:
+    if isinstance(value, list) and any(isinstance(item, (Mapping, list)) for item in value):
+        value = dict(enumerate(value, 1))
+    if isinstance(value, Mapping):
+        for key, inner in value.items():
+            yield from _flattened(f"{name}.{key}", inner)
+    elif isinstance(value, list):
+        yield name, ", ".join(map(whole, value)) or "-"
+    elif isinstance(value, bool):
+        yield name, "yes" if value else "no"
+    else:
+        yield name, "-" if value is None else str(value)

@@ -3,31 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 from .._model.quota import format_size
 from . import _render
 
+if TYPE_CHECKING:
+    from rich.table import Table
 
-def shares_table(statuses: Sequence[Mapping[str, Any]]) -> _render.Fitted | None:
-    """Returns a row for each share and a column for each node, or None if no node reports shares.
+_NEARLY_FULL_FRACTION: Final = 0.8
+#: These are full in normal operation: they are caches, or their limit is an estimate of their use.
+_NORMALLY_FULL: Final = frozenset(("runtime", "log_cache", "cached_results", "histories", "snapshots"))
 
-    A narrow terminal loses the last nodes first, and the leader last.
-    """
-    nodes = {
-        f"node {one['node_id']}": one for one in sorted(statuses, key=lambda one: one["node_id"]) if one.get("shares")
-    }
-    cells: dict[tuple[str, str], dict[str, str]] = {}
-    for node, status in nodes.items():
-        for share in status["shares"]:
-            name = f"  {share['name']}" if share["within"] else share["name"]
-            used = "-" if share["used"] is None else format_size(share["used"])
-            cells.setdefault((share["resource"], name), {})[node] = f"{used} / {format_size(share['limit'])}"
-    if not cells:
-        return None
+
+def shares_table(statuses: Sequence[Mapping[str, Any]], *, only_full: bool = False) -> Table | None:
+    """Returns a row for each share of each node, or None if there are none."""
     rows = [
-        [f"{resource:6} {name}", *map(cells[resource, name].get, nodes)]
-        for resource, name in sorted(cells, key=lambda key: key[0] != "memory")
+        [
+            status["node_id"],
+            share["resource"],
+            f"  {share['name']}" if share["within"] else share["name"],
+            f"{'-' if share['used'] is None else format_size(share['used'])} / {format_size(share['limit'])}",
+        ]
+        for status in sorted(statuses, key=lambda status: status["node_id"])
+        for share in sorted(status.get("shares", ()), key=lambda share: share["resource"] != "memory")
+        if not only_full or _is_nearly_full(share)
     ]
-    spare = sorted(nodes, key=lambda node: (nodes[node]["role"] == "leader", -nodes[node]["node_id"]))
-    return _render.Fitted(("share (used / limit)", *nodes), rows, spare[:-1])
+    columns = ("node", "resource", "nearly full share" if only_full else "share", "used / limit")
+    return _render.table(None, columns, rows, narrow=True) if rows else None
+
+
+def _is_nearly_full(share: Mapping[str, Any]) -> bool:
+    return share["name"] not in _NORMALLY_FULL and (share["used"] or 0) > _NEARLY_FULL_FRACTION * share["limit"]

@@ -263,6 +263,10 @@ class View:
         mismatch = [reason for reason in refused if STORE_MISMATCH_ADVICE in reason]
         errors, refused = [*mismatch, *errors], [] if mismatch else refused
         wrong = [reason for reason in (*errors, *diverged, *refused, *missing, *self.behind.values()) if reason]
+        if not voters:
+            node = f"{newest['node_id']} {newest['addr']}"
+            advice = f"call raft.join() in its program, or run: raftify_cli member add MEMBER-ADDR {node}"
+            return Verdict(False, f"node {newest['node_id']} is waiting to join a cluster", wrong or [advice])
         if newest["leader_id"] is None:
             # Candidates do not count as up, because a majority cannot rely on them. They are running, though, so
             # they count as answering.
@@ -325,7 +329,7 @@ class View:
         missing = sorted(voters - self.up())
         silent = {node: since for node in missing if (since := self._silence(node)) >= REPLACE_AFTER_S}
         if newest["leader_id"] is None or self._lacks_majority():
-            return _without_majority(silent) if 2 * len(silent) >= len(voters) else []
+            return _without_majority(silent) if silent and 2 * len(silent) >= len(voters) else []
         # An alarm is among the verdict's reasons. The notice repeats it for older clients.
         found = (
             [Advice(newest["store_notice"], ())] if newest.get("store_notice") and "store_alarm" not in newest else []
@@ -483,10 +487,20 @@ def rows_of(view: View, facts: Callable[[dict[str, Any], int], list[object]]) ->
     return sorted(rows, key=lambda row: (row[0] is None, row[0] or 0))
 
 
+def headline(view: View) -> Text:
+    """Returns the line above a table of nodes: the health, the leader and the counts."""
+    healthy, summary, _ = view.verdict()
+    leader = (view.newest() or {}).get("leader_id")
+    leads = "" if leader is None else f"; node {leader} is the leader"
+    text = f"{'healthy' if healthy else 'unhealthy'}: {summary.partition('; ')[0]}{leads}"
+    return _render.styled(text, style="green" if healthy else "yellow")
+
+
 def explained(view: View) -> Text:
-    """Returns the lines below a table of nodes: the counts, each reason, and what to do."""
+    """Returns the lines below a table of nodes: what the headline omits, each reason, and what to do."""
     healthy, summary, reasons = view.verdict()
-    text = _render.styled(summary, style="green" if healthy else "yellow")
+    notes = [note for note in summary.split("; ")[1:] if not note.startswith("leader ")]
+    text = _render.styled("; ".join(notes), style="yellow")
     for reason in (*reasons, *view.hints()):
         text.append(f"\n{_render.printable(reason)}", style="default")
     if (quota := (view.newest() or {}).get("quota")) and not (view.is_full() or (healthy and view.quota_warning())):
@@ -495,4 +509,4 @@ def explained(view: View) -> Text:
         text.append(f"\n{_render.printable(reason)}{':' if commands else ''}", style="default")
         for command in commands:
             text.append(f"\n  {command}", style="bold")
-    return text
+    return text if notes else text[1:]

@@ -19,7 +19,7 @@ from rich.text import Text
 from . import _render
 from ._cluster import connected, transfer_leader
 from ._exit import InvalidUsage
-from ._status import View, explained, look, rows_of
+from ._status import View, explained, headline, look, rows_of
 from ._watch_keys import Keys
 
 #: The seconds between two looks. A node that takes longer to answer is shown as unreachable.
@@ -84,6 +84,7 @@ def frame(view: View, history: History, clock: str) -> Group:
     committed = "" if history.committed is None else f", {history.committed:,.0f} entries committed per second"
     return Group(
         Text(f"{clock}{committed}", style="dim"),
+        headline(view),
         _render.Fitted(columns, rows_of(view, facts), spare=("snapshot", "term", "release")),
         explained(view),
         Text("\n".join(["", *history.changes])),

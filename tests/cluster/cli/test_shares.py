@@ -44,7 +44,7 @@ async def test_every_share_is_shown_with_its_use(raft_cluster, tmp_path, monkeyp
     assert disk == ({*DiskPlan(1).shares(), "temporary_files"} if holds_sql else {"log", "snapshots", "reserve"})
 
     printed, metrics = (
-        (await asyncio.to_thread(raftify_cli, tmp_path, "status", raft.addr, "--output", "table")).stdout,
+        (await asyncio.to_thread(raftify_cli, tmp_path, "status", "--shares", raft.addr, "--output", "table")).stdout,
         raft.metrics(),
     )
     for name, share in shares().items():
