@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -11,7 +12,8 @@ from msgspec import msgpack
 
 from .._util.canonical import ordered
 from .codec.annotations import Kind
-from .codec.compare import identical, loss
+from .codec.compare import encode_numpy, identical, loss
+from .codec.json_type import check_argument_depth
 from .codec.validation import check_shape
 from .codec.values import has_offsets, is_exact
 
@@ -19,7 +21,7 @@ from .codec.values import has_offsets, is_exact
 #: take long enough for the leader to count as hung.
 MAX_COMMAND_ITEMS: Final = 250_000
 
-_encode: Final = msgpack.Encoder().encode
+_encode: Final = msgpack.Encoder(enc_hook=encode_numpy).encode
 _values_of: Final = msgspec.structs.astuple
 _Parameter: Final = inspect.Parameter
 
@@ -41,7 +43,9 @@ class ArgumentCodec:
             self._call = msgspec.defstruct(
                 "Call", [_with_default(one, kinds[one.name].annotation) for one in parameters]
             )
-        self._decode = msgpack.Decoder(self._arguments).decode
+        self._decode: Callable[[Any], Any] = msgpack.Decoder(self._arguments).decode
+        if any(kind.json for kind in kinds.values()):
+            self._decode = partial(_decode_with_json, self._decode)
         #: Whether the codec may accept arguments that are encoded differently than Python would encode them.
         self.is_ambiguous = any(kind.loose or kind.dates for kind in kinds.values())
         #: Whether the decoded arguments may differ even if they are encoded as Python would encode them.
@@ -103,6 +107,11 @@ class ArgumentCodec:
                 if not is_exact(state):
                     read = self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
         return _values_of(read)
+
+
+def _decode_with_json(decode: Callable[[Any], Any], data: Any) -> Any:
+    check_argument_depth(msgpack.decode(data, type=dict))
+    return decode(data)
 
 
 def _with_default(parameter: inspect.Parameter, annotation: Any) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import inspect
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -125,6 +126,12 @@ def check_method(method: object, of: str) -> None:
     if not isinstance(method, Method):
         name = method if isinstance(method, str) else getattr(method, "__name__", "")
         full = getattr(method, "__qualname__", "")
+        if inspect.isfunction(inspect.unwrap(method) if callable(method) else None) and full.rpartition("<locals>.")[
+            2
+        ].count("."):
+            raise InvalidArgument(
+                f"call({full}): this is a plain method; decorate it with @command if it changes the state, or else @query"
+            )
         one = full if full.count(".") == 1 else f"{of}{name or '…'}"
         raise InvalidArgument(
             f"call({method!r}): expected a @command or @query method, accessed on its class, such as {one}"

@@ -39,7 +39,7 @@ CLASS_FORMAT: Final = 2
 #: The newest format that changed `SqliteStore`.
 SQL_FORMAT: Final = 3
 #: The newest format that this release supports.
-NEWEST_FORMAT: Final = 4
+NEWEST_FORMAT: Final = 5
 #: The format of a field that no library format has.
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
@@ -65,6 +65,8 @@ EXTRA_TYPES_UPGRADE_FORMAT: Final = 3
 EMPTY_PART_FORMAT: Final = 2
 #: A snapshot may split the value of one dict key across rows.
 SPLIT_VALUE_FORMAT: Final = 2
+#: A call that creates a part in a dict of parts uses the defaults in its class body. Only such classes request this.
+CLASS_DEFAULT_FORMAT: Final = 5
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

@@ -22,7 +22,7 @@ from .codec.shapes import Shape
 from .codec.validation import check_shape
 from .codec.values import Codec
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment
-from .formats import NO_FORMAT, Added
+from .formats import CLASS_DEFAULT_FORMAT, NO_FORMAT, Added
 from .signature import Signature, look_at
 from .table.field import TableType
 
@@ -59,6 +59,8 @@ class Layout:
     derived: dict[str, Callable[[], Any]]
     #: The fields that hold a table. `fields` describes them as dicts.
     tables: dict[str, TableType]
+    #: The immutable values that the class body gives its fields.
+    initial: dict[str, Any]
     #: The names of an object's attributes, in every version.
     attributes: frozenset[str] = field(init=False)
 
@@ -94,6 +96,12 @@ class Layout:
             for name, one in self.commands.items()
             if self.since.get(name, 0) <= version and (format is None or format in self.formats.get(name, (format,)))
         }
+
+    def class_defaults(self, cls: type[Any]) -> dict[str, Any]:
+        """Returns the values that a new object gets before `__init__`. A dataclass sets its own, and is decorated only
+        after its layout exists."""
+        own = getattr(cls, "__dataclass_fields__", ())
+        return {name: value for name, value in self.initial.items() if name not in own}
 
     def stores(self, name: str, format: int) -> bool:
         """Returns whether snapshots in this library format contain a field or a part."""
@@ -199,7 +207,13 @@ class Part:
         """Creates a part by calling `__init__`."""
         before, RUNNING.moment = RUNNING.moment, moment
         try:
-            one = self.cls()
+            if moment._format < CLASS_DEFAULT_FORMAT and (defaults := self.layout.class_defaults(self.cls)):
+                one = self.cls.__new__(self.cls)  # type: ignore[call-overload]
+                for name in defaults:
+                    del one.__dict__[name]
+                one.__init__()
+            else:
+                one = self.cls()
         finally:
             RUNNING.moment = before
         if missing := sorted(self.layout.attributes - one.__dict__.keys()):

@@ -366,7 +366,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._moment._strict, self._moment.version = self.versions.strict, interface.version
         self._has_inactive = guard_fields(interface)
         for warning in warnings_of(interface):
-            self._warn_once(warning, warning)
+            self.warn_once(warning, warning)
         self.alarmed.set()  # the state may have alarms that no command has set on this node
         self._attributes = len(state.__dict__)
         self._dispatcher = Dispatcher(interface, self.versions, self._moment, self.part_methods)
@@ -407,9 +407,9 @@ class Machine(Store, Digests, Quota, ShareOwner):
             )
         if not self.has_begun:
             return b""
-        return await snapshot_of(self.interface, self.state, self._moment, self.versions, self._warn_once)
+        return await snapshot_of(self.interface, self.state, self._moment, self.versions, self.warn_once)
 
-    def _warn_once(self, key: str, text: str) -> None:
+    def warn_once(self, key: str, text: str) -> None:
         if key not in self._warned:
             self._warned.add(key)
             raft_log.warning("%s", text)
@@ -444,7 +444,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         if versions.enums is None and enums_of(interface):
             self.snapshot_is_due.set()
         for problem in self.problems:
-            self._warn_once(problem, f"{problem}. A new cluster would be rejected for this")
+            self.warn_once(problem, f"{problem}. A new cluster would be rejected for this")
         self.begun.set(None)
         self.size.reset(reading.size)
 

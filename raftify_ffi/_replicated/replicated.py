@@ -18,7 +18,8 @@ from msgspec import msgpack
 
 from .._legacy.format_1_messages import message_in
 from .codec import additions
-from .codec.annotations import Kind
+from .codec.annotations import NOT_STATE_ADVICE, Kind
+from .codec.compare import is_immutable
 from .codec.generics import filled, home_of, open_parameters, types_given
 from .codec.hints import enclosing_names, field_hints, method_hints
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone
@@ -239,7 +240,15 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 since[method.name] = method.since
             if method.formats is not None:
                 formats[method.name] = method.formats
-    return Layout(fields, parts, commands, since, added, formats, marked, marks, removed, derived, tables)
+    special = {*marked, *added, *removed, *tables}
+    initial = _class_defaults(cls, [name for name in fields if name not in special])
+    return Layout(fields, parts, commands, since, added, formats, marked, marks, removed, derived, tables, initial)
+
+
+def _class_defaults(cls: type[Any], names: list[str]) -> dict[str, Any]:
+    """Returns the immutable values that the class body gives these fields."""
+    values = {name: inspect.getattr_static(cls, name, dataclasses.MISSING) for name in names}
+    return {name: value for name, value in values.items() if is_immutable(value)}
 
 
 def _default_of(cls: type[Any], name: str, version: int, kind: Kind) -> Callable[[], Any]:
@@ -309,7 +318,9 @@ def _set_declared(part: Any, name: str, value: Any) -> None:
         layout = layout_of(type(part))
         if name not in layout.attributes:
             text = "{kind}.{name} is set but not declared; add `{name}: <type>` to {kind}"
-            raise AttributeError(message_in(part.raft._format, text, kind=type(part).__name__, name=name))
+            text = message_in(part.raft._format, text, kind=type(part).__name__, name=name)
+            # The outcome of a command must have the same text in every release.
+            raise AttributeError(f"{text}. {NOT_STATE_ADVICE}" if type(part.raft) is MomentAlone else text)
         if name in layout.tables:
             old = None if is_lost(part.raft, ORDERED_TABLE_FORMAT) else part.__dict__.get(name)
             value = layout.tables[name].replacement(old, value)
@@ -345,7 +356,9 @@ def _methods_of(cls: type[Any]) -> dict[str, Method[Any, Any, Any]]:
 class Replicated:
     """The base class for a replicated state machine.
 
-    Annotated fields are the replicated state. `@command` methods change it, and `@query` methods read it. Commands
+    Annotated fields are the replicated state. Give each an immutable default, or set it in `__init__`.
+
+    `@command` methods change the state, and `@query` methods read it. Commands
     run on every node in the same order, so they must be deterministic. Use `self.raft.now` and `self.raft.random`
     instead of the system's clock and random numbers.
 
@@ -445,14 +458,13 @@ class Replicated:
 
 
 def _set_defaults(state: Any) -> None:
-    """Gives a new object the defaults of its `Since`, `Added` and `Derived` fields, so that `__init__` need not set
-    them.
-    """
+    """Gives a new object the defaults of its fields, so that `__init__` need not set them."""
     declared: Declared = state.__raftify__
     if not declared.layouts:
         with suppress(TypeError):  # reported when the class is used on a node
             layout_of(type(state))
     for layout in declared.layouts:
+        state.__dict__.update(layout.class_defaults(type(state)))
         for name, marked in layout.marked.items():
             state.__dict__[name] = marked.default()
         if layout.added or layout.derived:
@@ -557,7 +569,7 @@ def check_fields(state: Any, interface: Interface) -> None:
     if more := sorted(have - want):
         raise TypeError(
             f"{kind}.{more[0]} is set but not declared, so snapshots would not include it; add `{more[0]}: <type>` to "
-            "the class"
+            f"the class. {NOT_STATE_ADVICE}"
         )
     if missing := sorted(want - have):
         shared = getattr(interface.cls, missing[0], None)

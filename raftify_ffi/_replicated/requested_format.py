@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
 
-from .formats import CLASS_FORMAT, EXTRA_TYPES_UPGRADE_FORMAT, NO_FORMAT
+from .formats import CLASS_DEFAULT_FORMAT, CLASS_FORMAT, EXTRA_TYPES_UPGRADE_FORMAT, NO_FORMAT
 from .layout import Layout
 from .replicated import Interface, layout_of, versions_of
 from .versions.class_checks import warnings_of
@@ -43,4 +43,6 @@ def _marked_formats(cls: type[Any], layout: Layout) -> Iterator[int]:
     for formats in (*layout.removed.values(), *layout.formats.values()):
         yield from (formats.start, formats.stop)
     for part in layout.parts.values():
+        if part.key is not None and part.layout.class_defaults(part.cls):
+            yield CLASS_DEFAULT_FORMAT
         yield from _marked_formats(part.cls, part.layout)

@@ -19,13 +19,15 @@ from msgspec import inspect as seen
 from ..table.byte_table import TableBacked
 from .additions import Addition, additions_in, marked_fields, reject_misplaced
 from .generics import open_parameters
+from .json_type import JsonType
 from .type_text import SCALARS
 
 #: The supported types, for messages.
 SUPPORTED_TYPES: Final = (
     "bool, int, float, str, bytes, None, datetime, date, time, timedelta, Decimal, UUID, Enum, Literal, list, set, frozenset, tuple, dict, "
-    "dataclasses, NamedTuple, TypedDict and msgspec.Struct"
+    "dataclasses, NamedTuple, TypedDict, msgspec.Struct and raftify_ffi.Json"
 )
+NOT_STATE_ADVICE: Final = "Keep what is not replicated state, such as a logger, at module level or in a ClassVar"
 
 _SCALAR_NAMES: Final = {type(seen.type_info(scalar)): name for name, scalar in SCALARS.items()}
 _COLLECTION_TYPES: Final[dict[type[seen.Type], Any]] = {
@@ -72,6 +74,8 @@ class Kind(NamedTuple):
     unassigned: bool
     #: Whether it contains a NamedTuple, whose decoder rejects the fields of a later version.
     named_tuples: bool
+    #: Whether it contains `Json`.
+    json: bool
     #: The enums in it, by their path within the type. Each maps member names to values as JSON.
     enums: dict[str, dict[str, str]]
     #: What a node logs about the type when it starts. A rejected activation logs this text, so it must not change.
@@ -99,7 +103,7 @@ class _Look:
 
     def __init__(self, version: int | None = None) -> None:
         self._version = version
-        self.has_additions = self.named_tuples = self.times = False
+        self.has_additions = self.named_tuples = self.times = self.json = False
         self.fixed = True
         self.sets = self.ints = self.floats = self.nans = self.loose = self.sparse = self.dates = self.hooks = (
             self.unassigned
@@ -122,7 +126,8 @@ class _Look:
             self.sets |= not isinstance(kind, seen.ListType)
             self.fixed &= isinstance(kind, seen.FrozenSetType)
             item: seen.Type = kind.item_type  # type: ignore[attr-defined]
-            return f"{collection.__name__}[{self.text(item, path)}]{_limits(kind)}"
+            text = self.text(item, path) if collection is list else self._hashable(item, path)
+            return f"{collection.__name__}[{text}]{_limits(kind)}"
         if isinstance(kind, seen.VarTupleType):
             return f"tuple[{self.text(kind.item_type, path)}, ...]{_limits(kind)}"
         if isinstance(kind, seen.TupleType):
@@ -135,7 +140,7 @@ class _Look:
                     "make the key's class a NamedTuple"
                 )
             self.fixed = False
-            key, value = self.text(kind.key_type, f"{path}[key]"), self.text(kind.value_type, f"{path}[value]")
+            key, value = self._hashable(kind.key_type, f"{path}[key]"), self.text(kind.value_type, f"{path}[value]")
             return f"dict[{key}, {value}]{_limits(kind)}"
         if isinstance(kind, seen.UnionType):
             return " | ".join(sorted(self.text(one, path + _member_path(one)) for one in kind.types))
@@ -149,9 +154,13 @@ class _Look:
         if isinstance(kind, seen.AnyType):
             raise TypeError(
                 "Any is not supported, nor is a list or dict without item types; write list[int], for example. "
+                "For any JSON value, use raftify_ffi.Json, as in `dict[str, Json]`. "
                 f"Supported types: {SUPPORTED_TYPES}"
             )
         named = getattr(kind, "cls", None)
+        if isinstance(named, JsonType):
+            self.json, self.fixed = True, False
+            return "Json"
         name = named.__name__ if isinstance(named, type) else type(kind).__name__.removesuffix("Type")
         if isinstance(origin := typing.get_origin(named) or named, type) and issubclass(origin, TableBacked):
             raise TypeError("a Table can only be the type of a field; use a dict here")
@@ -165,9 +174,23 @@ class _Look:
                 f"{name} derives from Replicated, so it can only be the type of a field or of a dict's values: "
                 f"`one: {name}`, `many: dict[str, {name}]`"
             )
+        if hasattr(named, "model_dump"):
+            raise TypeError(
+                f"{name} is not supported, because it is a pydantic model; annotate it as raftify_ffi.Json, pass "
+                f'`model.model_dump(mode="json")`, and read it back with `{name}.model_validate(value)`'
+            )
         raise TypeError(
-            f"{name} is not supported, because it cannot be serialized and restored unchanged. Supported types: {SUPPORTED_TYPES}"
+            f"{name} is not supported, because it cannot be serialized and restored unchanged. {NOT_STATE_ADVICE}. "
+            f"Supported types: {SUPPORTED_TYPES}"
         )
+
+    def _hashable(self, kind: seen.Type, path: str) -> str:
+        had_json, self.json = self.json, False
+        text = self.text(kind, path)
+        if self.json:
+            raise TypeError("Json cannot be a dict key or a set item, because it may be a list or a dict; use str")
+        self.json = had_json
+        return text
 
     def _class(
         self, kind: seen.StructType | seen.DataclassType | seen.TypedDictType | seen.NamedTupleType, path: str
@@ -322,6 +345,7 @@ def look(annotation: Any, version: int | None = None) -> Kind:
         hooks=found.hooks,
         unassigned=found.unassigned,
         named_tuples=found.named_tuples,
+        json=found.json,
         enums=found.enums,
         warnings=tuple(found.warnings),
         scalar=all(type(bare(part)) in _LOSSLESS_TYPES for part in parts),

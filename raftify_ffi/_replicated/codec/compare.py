@@ -25,7 +25,26 @@ from msgspec import msgpack
 from ..._util.canonical import SETS, ordered
 from ..table.table_dict import TableDict
 
-_encode: Final = msgpack.Encoder().encode
+#: By the `dtype.kind` of a numpy scalar.
+_NUMPY_TYPES: Final = {"b": bool, "i": int, "u": int, "f": float}
+
+
+def _without_numpy(value: Any) -> Any:
+    """Converts a numpy number to Python's. Returns any other value unchanged."""
+    if type(value).__module__ == "numpy" and getattr(value, "shape", None) == () and hasattr(value, "dtype"):
+        return _NUMPY_TYPES.get(value.dtype.kind, lambda same: same)(value)
+    return value
+
+
+def encode_numpy(value: Any) -> Any:
+    """The `enc_hook` for arguments."""
+    if (number := _without_numpy(value)) is value:
+        advice = "; convert it with .tolist()" if hasattr(value, "tolist") else ""
+        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported{advice}")
+    return number
+
+
+_encode: Final = msgpack.Encoder(enc_hook=encode_numpy).encode
 
 #: Two values of one of these types are indistinguishable if they are equal.
 _EXACT_EQUALITY_TYPES: Final = frozenset((type(None), bool, int, str, bytes, date, timedelta, UUID))
@@ -56,6 +75,16 @@ def field_names(cls: type[Any]) -> tuple[str, ...] | None:
     if issubclass(cls, msgspec.Struct):
         return cls.__struct_fields__
     return tuple(field.name for field in dataclasses.fields(cls)) if dataclasses.is_dataclass(cls) else None
+
+
+def is_immutable(value: Any) -> bool:
+    """Returns whether a value of a supported type, and everything in it, can never change."""
+    if isinstance(value, (tuple, frozenset)):
+        return all(map(is_immutable, value))
+    if (names := field_names(type(value))) is None:
+        return type(value) in _SCALARS or isinstance(value, (datetime, time, enum.Enum))
+    options = value.__struct_config__ if isinstance(value, msgspec.Struct) else value.__dataclass_params__
+    return bool(options.frozen) and all(is_immutable(getattr(value, name)) for name in names)
 
 
 def identical(value: Any, decoded: Any) -> bool:
@@ -173,8 +202,7 @@ class _Walk:
         self._exact = exact
 
     def compare(self, value: Any, decoded: Any) -> Iterator[str]:
-        if type(value) is TableDict:
-            value = value.copy()
+        value = value.copy() if type(value) is TableDict else _without_numpy(value)
         if type(value) is not type(decoded) and (self._exact or _loses_its_class(value, decoded)):
             yield _changed(value, decoded)
         elif (decoded_entries := _entries(decoded)) is not None and (entries := _entries(value)) is not None:

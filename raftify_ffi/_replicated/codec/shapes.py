@@ -12,6 +12,7 @@ from msgspec import msgpack
 
 from .annotations import Kind, bare, constraints, look, rebuilt
 from .compare import has_extra_attributes
+from .json_type import JsonType, json_type
 from .values import Codec
 
 _PYTHON_TYPES: Final[dict[type[seen.Type], Any]] = {
@@ -68,6 +69,11 @@ class Shape:
         """The members of the union, or the type itself, by the class of their values."""
         info = bare(seen.type_info(self.kind.annotation))
         members: list[Any] = [bare(one) for one in info.types] if isinstance(info, seen.UnionType) else [info]
+        for cls in [getattr(one, "cls", None) for one in members]:
+            if isinstance(cls, JsonType) and cls.depth:
+                # The pieces are verified one by one, so their type must know how deep they are.
+                item = seen.CustomType(json_type(cls.depth - 1))
+                members += seen.StrType(), seen.ListType(item), seen.DictType(seen.StrType(), item)
         classes = (_PYTHON_TYPES.get(type(one)) or getattr(one, "cls", None) for one in members)
         return {typing.get_origin(cls) or cls: one for cls, one in zip(classes, members) if cls is not None}
 

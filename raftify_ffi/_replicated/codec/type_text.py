@@ -12,6 +12,8 @@ from typing import Annotated, Any, Final, Literal, Union
 
 import msgspec
 
+from .json_type import Json
+
 #: `TypedDict` as an untyped function, so that type checkers accept dynamic arguments.
 typed_dict: Final[Any] = typing.TypedDict
 
@@ -84,6 +86,8 @@ class _Reader:
         if self.next_is("("):
             return self.record(")")
         name = self.word()
+        if name == "Json":
+            return Json
         if name in SCALARS:
             return self.limited(SCALARS[name])
         if name not in _COLLECTION_BY_NAME:

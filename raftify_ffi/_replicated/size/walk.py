@@ -19,6 +19,7 @@ from typing import Any, Final
 from ..._capacity.ledger import Measured
 from ..._util.collector import untracked
 from ..accounts import unmeasured
+from ..codec import json_type
 from ..codec.compare import field_names
 from ..context import RESERVED_ATTRIBUTE
 from ..replicated import Replicated
@@ -38,7 +39,7 @@ _SHARING_SAMPLES: Final = 32
 #: A shared value of this length is counted once in the whole state. A shorter one is counted once in each block.
 _LARGE_VALUE_LENGTH: Final = 2048
 #: Only a value that contains itself is nested more deeply.
-_MAX_DEPTH: Final = 40
+_MAX_DEPTH: Final = 40 + json_type.MAX_DEPTH
 _MAX_WATCHED_CONTAINERS: Final = 128
 _DELETED: Final = object()
 #: The average space that the allocator adds to an object.

@@ -193,12 +193,16 @@ class _Application:
         return found | dict(self._defaults())
 
     def _defaults(self) -> Iterator[tuple[str, Body]]:
-        """Yields the defaults of the added fields and arguments, on which the members must agree too."""
+        """Yields the defaults of added fields and arguments, and of new parts, on which the members must agree too."""
         interface = self._interface
         for name, field in interface.fields.items():
             marked = (field.above[-1].layout if field.above else interface.layout).marked.get(field.attribute)
             if marked is not None:
                 yield _default(name, _constant(marked.default()) or "")
+            if field.depth and field.attribute in (
+                initial := field.above[-1].layout.class_defaults(field.above[-1].cls)
+            ):
+                yield _default(name, _constant(initial[field.attribute]) or "")
             for one in field.own.additions:
                 yield _default(f"{name}.{one.name}", one.default.data.hex())
         for name, signature in (interface.commands | interface.part_commands).items():

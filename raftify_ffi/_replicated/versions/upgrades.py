@@ -90,17 +90,18 @@ def cure(kind: str, mine: dict[str, Any], theirs: dict[str, Any], version: int) 
         return f". If you renamed the class, keep its name in the log: `class {kind}(Replicated, name={theirs['class']!r})`"
     fields, commands = theirs.get("fields", {}), theirs.get("commands", {})
     statement = f"class {kind}(Replicated, version={version}"
+    then = f"; then start every node, and call `raft.set_version({version})`"
     new = sorted(mine["commands"].keys() - commands.keys())
     if mine["fields"] == fields and commands.items() <= mine["commands"].items():
-        return f". To add commands, write `{statement})`, and `@command(since={version})` above {', '.join(new)}"
+        return f". To add commands, write `{statement})`, and `@command(since={version})` above {', '.join(new)}{then}"
     other = f"keep the old class in the application, and write `{statement}, before=…)` for the new one"
     pairs = [(text, mine[what].get(name, "")) for what in ("fields", "commands") for name, text in theirs[what].items()]
     if not all(_only_grew(old, now) for old, now in pairs):
-        return f". To remove, rename or retype a field, argument or command, {other}"
+        return f". To remove, rename or retype a field, argument or command, {other}{then}"
     return (
         f". To add a field or an optional argument, write `{statement})`, and declare it as "
         f"`name: Annotated[type, Since({version})] = default`"
-        f"{f', with `@command(since={version})` above new commands' if new else ''}. For other changes, {other}"
+        f"{f', with `@command(since={version})` above new commands' if new else ''}. For other changes, {other}{then}"
     )
 
 

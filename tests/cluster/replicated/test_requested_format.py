@@ -24,7 +24,7 @@ from raftify_ffi._replicated.requested_format import requested_format
 from raftify_ffi.kit import SharedState
 
 #: Behaviours that are not worth the ability to roll back, so that only some classes get them.
-OPTIONAL = ("EXTRA_TYPES_UPGRADE_FORMAT", "HEADROOM_FORMAT", "STRICT_DURATION_FORMAT")
+OPTIONAL = ("CLASS_DEFAULT_FORMAT", "EXTRA_TYPES_UPGRADE_FORMAT", "HEADROOM_FORMAT", "STRICT_DURATION_FORMAT")
 PACKAGE = Path(raftify_ffi.__file__).parent
 
 

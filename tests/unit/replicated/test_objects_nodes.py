@@ -79,7 +79,7 @@ async def test_a_wrong_argument_is_refused_before_anything_is_proposed(tmp_path:
             (Accounts.withdraw, ("ann", 5), {"to": 1}, "Unexpected keyword argument 'to'"),
             (Accounts.total, ("5",), {}, "Expected `int`, got `str`"),
             (Accounts.put, ({"ann": object()},), {}, "object"),
-            (KeyValue.apply, (b"",), {}, r"expected a @command or @query method, .* such as KeyValue\.apply"),
+            (KeyValue.apply, (b"",), {}, "this is a plain method"),
             ([], (), {}, "expected a @command or @query method"),
         ]
         for method, arguments, named, said in calls:

@@ -75,5 +75,5 @@ async def test_a_method_that_cannot_be_called_is_named_with_the_one_that_can(tmp
                 await raft.call(wrong)  # type: ignore[arg-type]
         with pytest.raises(InvalidArgument, match=r"'timeout'; to set a timeout, write within\(2\)\.call"):
             await raft.call(Ticket.take, timeout=2)  # type: ignore[call-arg]
-        with pytest.raises(InvalidArgument, match=r"expected a @command or @query method, .* such as Ticket\.plain"):
+        with pytest.raises(InvalidArgument, match="decorate it with @command"):
             await raft.call(Ticket.plain)  # type: ignore[arg-type]
