@@ -163,10 +163,12 @@ if TYPE_CHECKING:
     from ._model.store import Applied, StateMachine
     from ._model.ticket import ClusterJoinTicket
     from ._model.tls import TlsConfig
+    from ._node.blocking import BlockingRaft
     from ._node.leadership import Leadership
     from ._node.legacy_handle import RaftNode
     from ._node.raft import Raft, wait_for_termination
     from ._replicated.codec.additions import Since
+    from ._replicated.codec.json_type import Json
     from ._replicated.methods import Command, Query, command, query
     from ._replicated.replicated import Replicated
     from ._replicated.table.typed import Table
@@ -260,8 +262,10 @@ _EXPORTS: Final = {
     "_model.tls": ("TlsConfig",),
     "_node.leadership": ("Leadership",),
     "_node.legacy_handle": ("RaftNode",),
+    "_node.blocking": ("BlockingRaft",),
     "_node.raft": ("Raft", "wait_for_termination"),
     "_replicated.codec.additions": ("Since",),
+    "_replicated.codec.json_type": ("Json",),
     "_replicated.methods": ("Command", "Query", "command", "query"),
     "_replicated.replicated": ("Replicated",),
     "_replicated.table.typed": ("Table",),
@@ -285,6 +289,7 @@ __all__ = [
     "ApplyError",
     "BackupSaved",
     "BlockingClient",
+    "BlockingRaft",
     "BlockingWatch",
     "CheckProgress",
     "CheckResult",
@@ -320,6 +325,7 @@ __all__ = [
     "InternalError",
     "InvalidArgument",
     "InvalidConfig",
+    "Json",
     "LeaderChanged",
     "Leadership",
     "LeadershipLost",

@@ -285,12 +285,13 @@ async def _ready(raft: Raft[Any], nodes: Peers) -> None:
                 ready = asyncio.ensure_future(raft.wait_for(ready=True, timeout=None))
             if reason == seen and reason != told:
                 told = reason
-                # The engine has already logged a warning about a rejected peer.
+                # The engine has already warned about a rejected peer, and about a cluster that this node must join.
                 status = raft.status
-                logged = status.error is not None and any(
-                    peer.refused == status.error for peer in status.peers.values()
-                )
-                _tell(raft, reason, urgent=not logged)
+                is_logged = status.error is not None and status.error in [
+                    peer.refused for peer in status.peers.values()
+                ]
+                if not is_logged and "a cluster already exists" not in reason:
+                    _tell(raft, reason, urgent=True)
             seen = reason
     finally:
         ready.cancel()

@@ -59,7 +59,7 @@ from .._telemetry.tracing import ApplySpans
 from .._util.eager_step import EagerStep
 from .digests import Digester
 from .error_log import ErrorLog
-from .faults import is_of_this_node
+from .faults import WRONG_DATA, is_of_this_node
 from .preparer import Preparer
 from .replies import OUTCOME, Replies, text_of
 from .scheduler import TURN_ENTRIES, TURN_SECONDS, Scheduler
@@ -146,6 +146,8 @@ class Applier:
         #: The exception from a failure of the store or of the code that calls it, and whether the library knows.
         self.fault: BaseException | None = None
         self.fault_told = False
+        #: False while the node starts. A failure is then raised by its `run()`, and is not logged as well.
+        self.has_started = True
 
     def start(self, body: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Starts the task that runs `body`, which awaits `run`. Called on the home loop."""
@@ -534,11 +536,15 @@ class Applier:
         if isinstance(error, MemoryError) and not error.args:
             cause, remedy = f"{cause}the node has run out of memory", "give it more memory"
         then = f"; {remedy} and restart the node, which then applies the command again" if method == "apply" else ""
+        if isinstance(error, WRONG_DATA):
+            then = ""  # it has its own advice
         reason = f"{method} failed at index {index}: {cause}{then}".encode("utf-8", "replace")
         if not self._replies.machine_failed(request, index, reason) and isinstance(error, Closed):
             raise MachineStopped from error  # the store failed only because the node had already stopped
         self.fault, self.fault_told = error, True
-        self._log.critical("stopped, the store's %s", reason.decode(), exc_info=error, extra={"index": index})
+        if self.has_started:
+            trace = None if isinstance(error, WRONG_DATA) else error
+            self._log.critical("stopped, the store's %s", reason.decode(), exc_info=trace, extra={"index": index})
         if isinstance(error, (KeyboardInterrupt, SystemExit)):
             raise error
         raise MachineStopped from error

@@ -28,6 +28,8 @@ class ByteStore(Store, Digests, Quota):
     """Calls the methods of the application's store, which are looked up once."""
 
     def __init__(self, store: object) -> None:
+        #: The application's object.
+        self.original = store
         self._apply, self._snapshot, self._restore = (_method(store, one) for one in ("apply", "snapshot", "restore"))
         self._restore_chunks = _optional_method(store, "restore_chunks")
         self._applied_index = _optional_method(store, "applied_index")

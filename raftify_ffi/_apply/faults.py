@@ -56,6 +56,8 @@ _SQLITE_FAULT_MESSAGES: Final = (
     "locking protocol",
     "unable to open database file",
 )
+#: Raised by a store that finds the data of a newer release or of another application. A traceback adds nothing to them.
+WRONG_DATA: Final = (FormatTooNew, WrongDirectory)
 
 
 class LocalFault(Exception):
@@ -94,10 +96,8 @@ def _says_the_system(error: BaseException) -> bool:
 def _no_command_does_that(error: BaseException) -> bool:
     if isinstance(error, asyncio.TimeoutError) and isinstance(_came_from(error), asyncio.CancelledError):
         return True  # an asyncio timeout, which depends on this node's clock
-    if isinstance(error, LocalFault):
+    if isinstance(error, (LocalFault, *WRONG_DATA)):
         return True
-    if isinstance(error, (FormatTooNew, WrongDirectory)):
-        return True  # a `Replicated` store found a log from a newer release or another application
     if isinstance(error, OSError):
         return isinstance(error.errno, int) and error.errno in _RESOURCE_ERRNOS
     code = getattr(error, "sqlite_errorcode", None)

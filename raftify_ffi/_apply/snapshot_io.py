@@ -101,6 +101,22 @@ async def write(node: Pointer, request: int, chunks: Chunks) -> None:
     await pass_on(1)
 
 
+async def joined(chunks: Chunks, max_bytes: int) -> bytes | None:
+    """Returns a whole snapshot, or None if it is longer than `max_bytes`."""
+    if isinstance(chunks, bytes):
+        return chunks if len(chunks) <= max_bytes else None
+    data, end = bytearray(), object()
+    try:
+        while len(data) <= max_bytes:
+            if (part := await anext(chunks, end) if isinstance(chunks, AsyncIterator) else next(chunks, end)) is end:
+                return bytes(data)
+            data += _chunk(part)
+            await asyncio.sleep(0)
+        return None
+    finally:
+        await close(chunks)
+
+
 def _read_at(node: Pointer, request: int, offset: int, buffer: Any) -> int:
     count = ffi.new("size_t *")
     with node as raw:

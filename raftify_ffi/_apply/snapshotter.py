@@ -47,7 +47,7 @@ class Snapshotter:
                 chunks = snapshot_io.captured(await self._scheduler.call(self._store.snapshot))
         except BaseException as error:
             self._done(request, error)
-            if isinstance(error, Exception) or _is_of_the_store(error):
+            if isinstance(error, Exception) or is_of_the_store(error):
                 return
             raise
         writing = asyncio.get_running_loop().create_task(self._write(request, chunks))
@@ -107,7 +107,7 @@ class Snapshotter:
             await asyncio.wait(list(self._writing), timeout=seconds)
 
 
-def _is_of_the_store(error: BaseException) -> bool:
+def is_of_the_store(error: BaseException) -> bool:
     """Returns whether a `CancelledError` came from something the store awaited, rather than from cancelling this task.
 
     Before Python 3.11 the two are indistinguishable, and the error is assumed to be meant for this task.

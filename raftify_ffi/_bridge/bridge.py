@@ -66,7 +66,7 @@ class Bridge:
 
         # Users of the bridge.
         #: Every node and client that has entered, including any that has no source number yet.
-        self._users: set[Source] = set()
+        self.users: set[Source] = set()
         #: Start calls in progress. Nothing they use is freed until they return.
         self._openings: set[Opening] = set()
         #: Strong references to this package's background tasks, so that they are not garbage collected.
@@ -196,7 +196,7 @@ class Bridge:
         """Registers a node or client as a user until it leaves. Call on the home loop, right after getting the
         bridge.
         """
-        self._users.add(user)
+        self.users.add(user)
 
     async def open(self, opening: Opening) -> Any:
         """Starts a node on a worker thread and returns the node pointer."""
@@ -232,8 +232,8 @@ class Bridge:
 
     def _was_last(self, user: Source) -> bool:
         """Removes `user` and returns whether it was the last one. If so, the caller must free the bridge."""
-        self._users.discard(user)
-        if self._users or not self._end_once():
+        self.users.discard(user)
+        if self.users or not self._end_once():
             return False
         self.queue.unwatch()
         self._end_waiters()
@@ -268,7 +268,7 @@ class Bridge:
         """
         if not self._end_once():
             return None
-        users = list(self._users)
+        users = list(self.users)
         self.sources.detach_all()
         freed = [user.close_hard() for user in users]  # close all of them, even if one cannot be freed
         if self.loop.is_closed():
@@ -307,5 +307,5 @@ class Bridge:
     def forked(self) -> None:
         """Called in a forked child. Does not touch the event loop or the queue."""
         self.closed = self._forked = True
-        for user in list(self._users):
+        for user in list(self.users):
             user.forked()

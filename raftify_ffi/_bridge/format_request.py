@@ -8,10 +8,10 @@ from .._ffi.log_inspection import inspect
 from .._model.store_interface import Store
 
 
-def format_to_request(store: Store, directory: str | None) -> int:
+def format_to_request(store: Store, directory: str) -> int:
     """Returns the format for the store's commands, and for the versions that are not active yet. Blocks on disk I/O."""
     requested = store.requested_format or store.format
-    if not store.activation_formats or directory is None or (active := _stored_version(store, directory)) is None:
+    if not store.activation_formats or (active := _stored_version(store, directory)) is None:
         return requested
     return max([requested, *(format for version, format in store.activation_formats.items() if version > active)])
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
 import platform
 import threading
 from collections.abc import Mapping
@@ -15,7 +13,6 @@ from .._ffi.library import call, ffi, lib
 from .._ffi.peer_table import peer_table
 from .._model.config import Config
 from .._model.native_config import NativeConfig
-from .._model.paths import expand_path, resolved
 from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
 from .._model.store_interface import Store
@@ -47,6 +44,7 @@ class Opening:
         peers: Mapping[int, str] | None,
         store: Store,
         plan: NodePlan,
+        directory: Path,
         settings: Mapping[str, object],
     ) -> None:
         """`settings` holds the engine settings that come from neither `config` nor `store`."""
@@ -64,8 +62,7 @@ class Opening:
         self._abandoned = False
         self._raw: Any = None
         self._back = threading.Event()
-        #: The absolute path of the node's directory, once the node has opened.
-        self.directory: str | None = None
+        self._directory = directory
 
     def open(self) -> Any:
         try:
@@ -103,14 +100,9 @@ class Opening:
             settings["switch_blocker"] = "the checks for the switch to pages have not finished yet"
         if learners := learners_of(self._peers or {}):
             settings["initial_learners"] = ",".join(map(str, learners))
-        if "log_dir" in settings:
-            settings["log_dir"] = expand_path("log_dir", settings["log_dir"], holding=f"node-{self._node_id}")
-            with contextlib.suppress(OSError):  # without a working directory, the engine reports the error
-                self.directory = os.path.abspath(resolved(settings["log_dir"]) / f"node-{self._node_id}")
-        if self.directory is not None:
-            check_directory(Path(self.directory), store.kind)
-            settings.setdefault("disk_reserve", self._plan.disk(Path(self.directory)).reserve)
-        if (requested := format_to_request(store, self.directory)) < store.format:
+        check_directory(self._directory, store.kind)
+        settings.setdefault("disk_reserve", self._plan.disk(self._directory).reserve)
+        if (requested := format_to_request(store, str(self._directory))) < store.format:
             settings["requested_format"] = requested
         config = NativeConfig(settings)
         addr = self._addr.encode()

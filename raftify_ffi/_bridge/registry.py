@@ -13,6 +13,7 @@ from .._util.process_hooks import after_fork_in_child, at_exit
 from .._util.threads import EXIT_TIMEOUT_S, forget_all, join_all
 from .bridge import Bridge
 from .completions import TOKENS
+from .routing import Source
 
 _bridges: dict[asyncio.AbstractEventLoop, Bridge] = {}
 #: Whether this process ever had a bridge.
@@ -29,6 +30,11 @@ def bridge_of_running_loop() -> Bridge:
         bridge = _bridges[loop] = Bridge(loop, lambda: _bridges.pop(loop, None))
         _used = True
     return bridge
+
+
+def nodes_and_clients(loop: asyncio.AbstractEventLoop | None = None) -> list[Source]:
+    """Returns the open nodes and clients of one event loop, or of all."""
+    return [user for home, bridge in _bridges.copy().items() if loop in (None, home) for user in bridge.users.copy()]
 
 
 def reap_closed_loops() -> None:

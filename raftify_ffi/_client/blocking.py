@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable, Iterable
+from copy import copy
 from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Protocol, TypeVar, overload
@@ -52,12 +53,13 @@ class BlockingClient:
         self, *addrs: str, tls: TlsConfig | None = None, session: bool = False, allow_in_event_loop: bool = False
     ) -> None:
         checked("allow_in_event_loop", "flag", allow_in_event_loop)
-        self._threads = ClientThreads(partial(RaftServiceClient, *addrs, tls=tls, session=session), allow_in_event_loop)
+        template = RaftServiceClient(*addrs, tls=tls, session=session)
+        self._threads = ClientThreads(partial(copy, template), allow_in_event_loop)
         self._run = self._threads.run
         self._remake = partial(
             BlockingClient, *addrs, tls=tls, session=session, allow_in_event_loop=allow_in_event_loop
         )
-        self._shown = repr(self._threads.make())  # also validates the arguments
+        self._shown = repr(template)
 
     # ---- shutdown ------------------------------------------------------------------------------------------------------
 

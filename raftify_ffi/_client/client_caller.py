@@ -15,6 +15,7 @@ from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, span
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import Status
+from .._model.tls import pinned
 from .._model.url import ClusterUrl
 from .call_marks import LATEST
 from .connection import Connection
@@ -32,7 +33,7 @@ class ClientCaller(RemoteCaller):
     marks_calls = True
 
     def __init__(self, url: ClusterUrl, session: bool) -> None:
-        super().__init__(url.tls)
+        super().__init__(pinned(url.tls))
         self.addrs, self.prefix, self.is_stale = url.addrs, url.prefix, url.is_stale
         #: Whether plain proposals use the session too.
         self.session = session

@@ -24,13 +24,14 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from .._bridge import registry  # noqa: F401  (what it does at the exit of the program has to come after what is done here)
-from .._errors import Closed, InvalidArgument
+from .._bridge.registry import nodes_and_clients  # this also makes its exit handler run after ours
+from .._errors import Closed, InvalidArgument, RaftTimeout
 from .._util.cancel_scope import cancel_all
 from .._util.latch import Latch
 from .._util.monkey_patching import held_lock, new_event_loop, own_thread
 from .._util.process_hooks import at_exit
 from .._util.threads import EXIT_TIMEOUT_S, Thread, start_daemon, tell
+from .connection import Connection
 
 
 class Closable(Protocol):
@@ -129,6 +130,16 @@ def closed(committed: bool | None) -> Closed:
     return Closed("the client is closed", committed=committed)
 
 
+def _explain_blocked_node(error: RaftTimeout) -> None:
+    """Replaces the advice in a timeout if the caller has kept a node from running, as in a notebook."""
+    loop = asyncio._get_running_loop()
+    if loop is not None and not all(isinstance(one, Connection) for one in nodes_and_clients(loop)):
+        error.args = (
+            "the call timed out while it blocked this thread's event loop, on which a node runs; use "
+            "`await raft.call(…)`, or start the node with Raft.build_blocking(…)",
+        )
+
+
 class LoopThread(Generic[C]):
     """A thread with an event loop, and the object that is used on it. The thread starts on the first call, and closes
     the object before it exits.
@@ -136,6 +147,8 @@ class LoopThread(Generic[C]):
 
     def __init__(self, subject: C, name: str = "raftify-client") -> None:
         self.subject = subject
+        #: How many seconds process exit waits for the object to close.
+        self.exit_timeout = EXIT_TIMEOUT_S
         self._name = name
         self._pid = os.getpid()
         #: Guards startup. It is reentrant, because a signal handler may make a call.
@@ -162,6 +175,9 @@ class LoopThread(Generic[C]):
             elif not (self._takes_calls and tell(loop, self._begin, loop, call, work)):
                 raise closed(False)
             return call.outcome()
+        except RaftTimeout as error:
+            _explain_blocked_node(error)
+            raise
         finally:
             if must_finish:  # it stays registered, so that `cancel_others` finds it
                 tell(loop, call.when_done, self._calls.discard)
@@ -285,13 +301,13 @@ def _refuse_eventlet() -> None:
 
 
 def _at_exit() -> None:
-    """Closes everything at process exit, gracefully if that is possible within `EXIT_TIMEOUT_S`."""
+    """Closes everything at process exit, gracefully if that is possible in time."""
     threads = [thread for thread in list(_living) if thread.belongs_here()]
     for thread in threads:
         thread.end_with_program()
-    deadline = time.monotonic() + EXIT_TIMEOUT_S
+    begun = time.monotonic()
     for thread in threads:
-        thread.join(max(0.0, deadline - time.monotonic()))
+        thread.join(max(0.0, begun + thread.exit_timeout - time.monotonic()))
 
 
 at_exit(_at_exit)

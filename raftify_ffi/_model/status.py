@@ -195,6 +195,18 @@ class Status:
     #: blocked other writers for longer than `write_timeout`, or a write-ahead log that another process has pinned.
     store_alarm: str | None = None
 
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node considers itself the leader. For work that only the leader does, use `Raft.leadership`."""
+        return self.role is Role.LEADER
+
+    def __repr__(self) -> str:
+        error = "" if self.error is None else f", error={self.error!r}"
+        return (
+            f"<Status of node {self.node_id} at {self.addr}: {self.role}, leader_id={self.leader_id}, "
+            f"term={self.term}, applied_index={self.applied_index}{error}>"
+        )
+
     def to_dict(self) -> dict[str, Any]:
         """Returns the status as a JSON-serializable dict."""
         facts = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from .._errors import InvalidConfig
@@ -86,6 +86,22 @@ def _checked_roles(roles: object) -> dict[str, str]:
         return copy
     raise invalid(
         "tls.roles", roles, 'must map each SPIFFE ID to one role, as in {"spiffe://example.org/web": "client"}'
+    )
+
+
+def pinned(tls: TlsConfig | None) -> TlsConfig | None:
+    """Makes the paths of existing files absolute, for connections that follow a change of the working directory."""
+    if tls is None:
+        return None
+    try:
+        paths: dict[str, Any] = {name: os.path.join(os.getcwd(), getattr(tls, name)) for name in ("cert", "key", "ca")}
+    except OSError:  # the working directory was deleted
+        return tls
+    return replace(
+        tls,
+        **{
+            name: path for name, path in paths.items() if os.path.isfile(path) and path != os.fspath(getattr(tls, name))
+        },
     )
 
 

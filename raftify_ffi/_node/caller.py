@@ -294,7 +294,7 @@ async def _first_state(node: RunningNode, machine: Machine, timeout: Timeout) ->
             name = machine.interface.cls.__name__
             reason = machine.obstacle or f"no leader has written the initial state of {name} yet"
             if not machine.obstacle and (now := node.status()).leader_id is None:
-                reason += f": {awaited(now, {})}"
+                reason += f": {awaited(now, {})}. To wait longer, first call wait_for(ready=True, timeout=…)"
             elif not machine.obstacle and machine.problems:
                 reason += f": {machine.problems[0]}"
             raise RaftTimeout(f"{node.name}: timed out after {limit:g} s: {reason}", retryable=True)
@@ -312,7 +312,16 @@ def _look_up(machine: Machine, method: Method[Any, Any, Any]) -> tuple[Signature
     interface = machine.interface
     kinds = {one.cls for one in machine.interfaces.values()}
     check_method(method, f"{interface.cls.__name__}.")
-    if method.owner is None or not any(issubclass(kind, method.owner) for kind in kinds):
+    bases = {base for kind in kinds for base in kind.__mro__}
+    if method.owner not in bases and str(method.owner) in map(str, bases):  # the same module and name
+        text = (
+            f"{interface.cls.__name__} was defined again, but the node still runs the definition that it was started "
+            "with; to use the new one, close the node and start it again"
+        )
+        if not any(type(getattr(kind, method.__name__, None)) is type(method) for kind in kinds):
+            raise InvalidArgument(f"{method!r}: {text}")
+        machine.warn_once(f"definition {id(method.owner)}", text)
+    elif method.owner not in bases:
         places = [part for part in interface.parts.values() if method.owner and issubclass(part.cls, method.owner)]
         hint = (
             f"; {places[0].where} is {places[0].text}, so use raft.at({places[0].attribute!r}, …).call(…)"

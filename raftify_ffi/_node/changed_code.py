@@ -19,7 +19,6 @@ import msgspec
 
 from .._errors import RaftError
 from .._ffi.logs import NodeLog
-from .._model.paths import expand_path, resolved
 from .._replicated.machine import Machine
 from .._replicated.versions.fingerprint import Fingerprint, fingerprint_of
 from .._util.escape import escape
@@ -70,9 +69,7 @@ def _write(path: Path, data: bytes) -> None:
 class CodeWatch:
     """Compares one node's code with the code that ran here before, and with that of the other members."""
 
-    def __init__(self, node_id: int, machine: Machine, log_dir: str | os.PathLike[str]) -> None:
-        name = f"node-{node_id}"
-        directory = resolved(expand_path("log_dir", log_dir, holding=name)) / name
+    def __init__(self, node_id: int, machine: Machine, directory: Path) -> None:
         self._node_id, self._machine, self._file = node_id, machine, directory / _FILE_NAME
         self._history, self._saved = _History(), b""
         #: The last index that this code may have applied before this start.

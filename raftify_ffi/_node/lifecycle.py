@@ -26,15 +26,18 @@ from typing import Final
 import msgspec
 
 from .._apply.applier import Applier
+from .._apply.byte_store import ByteStore
 from .._apply.queries import Queries
 from .._apply.query_threads import QueryThreads
 from .._apply.replies import text_of
+from .._apply.reused_stores import reset_if_reused
 from .._bridge.cross_loop import stands_still
 from .._bridge.open_node import Opening
 from .._bridge.proposals import Outboxes
+from .._bridge.registry import nodes_and_clients
 from .._capacity.host import resident_memory
 from .._capacity.plan import NodePlan, ShareOwner
-from .._errors import ApplyError, Closed, RaftError, Removed, StateDiverged, error_from_json
+from .._errors import ApplyError, Closed, RaftError, Removed, StateDiverged, WrongDirectory, error_from_json
 from .._ffi.event_queue import Record
 from .._ffi.library import lib
 from .._ffi.logs import LEVEL_POLL_INTERVAL_S, NodeLog, hand_over, level_name, loggers_of
@@ -56,7 +59,7 @@ from .._replicated.state_id import repair_index_of
 from .._telemetry.tracing import ApplySpans
 from .._util.cancel_scope import shielded
 from .._util.latch import Latch
-from .._util.monkey_patching import uses_gevent
+from .._util.monkey_patching import in_notebook, uses_gevent
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .changed_code import CodeWatch
 from .final_snapshot import take_final_snapshot
@@ -97,6 +100,7 @@ class RunningNode(NodeCalls):
         machine: Machine | None = None,
     ) -> None:
         super().__init__(node_id, addr, config.request_timeout)
+        self._given_addr = addr
         self._store = store
         self._config = config
         self._peers = peers
@@ -120,6 +124,7 @@ class RunningNode(NodeCalls):
         self._begun = False
         #: Resolved when the node is listening. Holds the error if the node stops first.
         self._ready: asyncio.Future[None] = self.home.create_future()
+        self._store_is_ready = False
         #: The exception that made startup fail.
         self.failure: BaseException | None = None
         #: Whether the caller has stopped waiting for startup.
@@ -194,28 +199,41 @@ class RunningNode(NodeCalls):
 
     async def _open(self) -> Pointer:
         """Opens the node in the engine. From then on, it holds its directory."""
-        settings: dict[str, object] = {"log_level": self._level}
+        name = f"node-{self.node_id}"
+        log_dir = expand_path("log_dir", self._config.log_dir, holding=name)
+        directory = resolved(Path(log_dir, name))
+        settings: dict[str, object] = {"log_level": self._level, "log_dir": log_dir}
+        if in_notebook():
+            await self._close_predecessor(directory)
         if self._store.is_durable:
-            settings["applied_index"] = await self._applied_index()
+            settings["applied_index"] = await self._applied_index(directory)
         if self._machine is not None:
-            self.code = CodeWatch(self.node_id, self._machine, self._config.log_dir)
+            self.code = CodeWatch(self.node_id, self._machine, directory)
             settings |= self.code.settings()
         if self._closing:
             raise self._closed_while_it_started()
-        runtime, queue = self.bridge.runtime, self.bridge.queue.raw
         opening = Opening(
-            runtime, queue, self._config, self.node_id, self.addr, self._peers, self._store, self._plan, settings
-        )
+            self.bridge.runtime, self.bridge.queue.raw, self._config, self.node_id, self.addr, self._peers,
+            self._store, self._plan, directory, settings,
+        )  # fmt: skip
         try:
             raw = await self.bridge.open(opening)
         except StateDiverged as error:
-            if self._rebuilt or not (rebuild := await Rebuild.begin(self._store, opening.directory, error.index)):
+            if self._rebuilt or not (rebuild := await Rebuild.begin(self._store, str(directory), error.index)):
                 raise
             self._rebuilt = rebuild
             self._loggers["raft"].error(f"{self.name} {rebuild}", extra={"node_id": self.node_id})
             return await self._open()
-        self.directory = opening.directory
+        self.directory = str(directory)
         return Pointer(raw, lib.raftify_node_number(raw), self.name)
+
+    async def _close_predecessor(self, directory: Path) -> None:
+        """Closes the node that an earlier run of the same notebook cell has started. Its variable is usually gone."""
+        for node in nodes_and_clients():
+            if isinstance(node, RunningNode) and (node.directory, node._given_addr) == (str(directory), self.addr):
+                self._log.warning("closing the node that was started earlier in %s, to start it again", directory)
+                node.close_gracefully(node._config.shutdown_snapshot_timeout, node.request_timeout)
+                await node.closed(node.request_timeout)
 
     def _poll(self) -> None:
         """Tells the engine what changes without notice: the levels of the loggers, and the use of the shares."""
@@ -238,7 +256,7 @@ class RunningNode(NodeCalls):
             ShareStatus("memory", "total", plan.total, resident_memory()),
         ]
 
-    async def _applied_index(self) -> int:
+    async def _applied_index(self, directory: Path) -> int:
         """Opens a durable store, and returns its applied index."""
         self._store.host = Host(
             self._config.max_proposal_size,
@@ -248,7 +266,7 @@ class RunningNode(NodeCalls):
             self._state_quota,
             self._set_disk_room,
             self._disk_status,
-            log_dir=str(resolved(expand_path("log_dir", self._config.log_dir, holding=f"node-{self.node_id}"))),
+            log_dir=str(directory),
             set_alarm=partial(self._set_store_text, "store_alarm"),
             addr=self.addr,
         )
@@ -334,6 +352,7 @@ class RunningNode(NodeCalls):
             durations=self.measures.apply,
             spans=self.spans,
         )
+        self.applier.has_started = False
         if self._store.queries_on_thread:
             patience, scheduler = hung_program_of(self._config), self.applier.scheduler
             scheduler.read_on(QueryThreads(patience, scheduler.postpone, self._log))
@@ -375,6 +394,11 @@ class RunningNode(NodeCalls):
 
         applier.outlives_cancellation = stop_gracefully
         try:
+            if isinstance(self._store, ByteStore) and not self._store.is_durable and self.directory is not None:
+                reset = partial(reset_if_reused, self._store, Path(self.directory), self.ended, self._log)
+                await applier.scheduler.wait_for(as_store(reset))
+            self._store_is_ready = True
+            self._report_ready()
             await applier.run()
             if cancelled:
                 raise asyncio.CancelledError
@@ -444,9 +468,13 @@ class RunningNode(NodeCalls):
         elif kind == _EVENT_CLOSED:
             self._on_closed(error_from_json(data or {"code": status}) if status != 0 else None)
         elif kind == _EVENT_COMPLETION and status == 0:
-            self.addr = json.loads(data)["addr"]
-            if not self._ready.done():
-                self._ready.set_result(None)
+            self.addr, applier.has_started = json.loads(data)["addr"], True
+            self._report_ready()
+
+    def _report_ready(self) -> None:
+        """Completes startup once both the engine and the store are ready."""
+        if self._store_is_ready and self.applier is not None and self.applier.has_started and not self._ready.done():
+            self._ready.set_result(None)
 
     def completed_with(self, error: RaftError) -> RaftError:
         if isinstance(error, ApplyError) and error.index is not None and self.applier is not None:
@@ -542,7 +570,11 @@ class RunningNode(NodeCalls):
             error = self._store_failure()
         if error is not None and self._rebuilt is not None:
             error = self._rebuilt.explain(error, applier.fault)
-        if error is not None:
+        is_unread = self._machine is not None and not self._machine.has_begun
+        if error is not None and is_unread and isinstance(applier.fault, WrongDirectory):
+            # The message includes that of the fault.
+            error.args = (f"{error}. During development, you can delete {self.directory} to start without its data",)
+        elif error is not None:
             error.__cause__ = applier.fault
         last = self._keep_last_status(error)
         if error is None and not self._closing and last.role is Role.REMOVED:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from types import TracebackType
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from .._errors import Closed, InvalidArgument, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
@@ -17,6 +17,7 @@ from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._legacy.aliases import also
 from .._model.config import Config
 from .._model.reentrancy import inside_store, refuse_inside_store
+from .._model.tls import pinned
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import within_seconds
 from .lifecycle import RunningNode
@@ -27,6 +28,9 @@ from .raft_membership import RaftMembership
 from .raft_monitoring import RaftMonitoring
 from .rollout import tend
 from .voter_replacement import replace_lost_voters
+
+if TYPE_CHECKING:
+    from .blocking import BlockingRaft
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -58,7 +62,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
     # `Raft.build(…)`.
 
     @classmethod
-    @also(addr="raft_addr", fsm="store", config="cfg", initial_peers="peers")
+    @also(addr="raft_addr", fsm="store", initial_peers="peers")
     def build(
         cls,
         node_id: int,
@@ -66,6 +70,8 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         store: T,
         cfg: Config | None = None,
         peers: Mapping[int, str] | None = None,
+        *,
+        config: Config | None = None,
     ) -> Raft[T]:
         """Creates a node without starting it. Start it with `async with` or `run()`.
 
@@ -74,8 +80,8 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
 
         - This node and others: the node is an initial member of a new cluster.
         - Only this node: it bootstraps a single-node cluster.
-        - Only other nodes: it waits to be added to a cluster, and uses the peers as contacts.
-        - None: node 1 bootstraps a single-node cluster. Any other node waits to be added.
+        - Only other nodes, or an empty mapping: it waits to be added to a cluster, and uses the peers as contacts.
+        - `None`: node 1 bootstraps a single-node cluster. Any other node waits to be added.
 
         Args:
             node_id: The node's id, unique in the cluster.
@@ -85,12 +91,41 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
             peers: The initial members' addresses by id. Give every initial member the same mapping. Each is a voter,
                 unless it is given as `Peer(addr, InitialRole.LEARNER)`. A learner receives the log, but does not
                 vote until `members.promote` promotes it.
+            config: Another name for `cfg`, as in `run`.
 
         Raises:
             InvalidConfig: A setting or argument is invalid.
             InvalidArgument: An argument is invalid.
         """
-        return cast("type[Raft[T]]", cls)(node_id, raft_addr, store, cfg, peers)
+        if cfg is not None and config is not None:
+            raise TypeError("build() got the settings twice, as cfg and as config; pass only one of them")
+        return cast("type[Raft[T]]", cls)(node_id, raft_addr, store, cfg if config is None else config, peers)
+
+    @classmethod
+    @also(addr="raft_addr", fsm="store", initial_peers="peers")
+    def build_blocking(
+        cls,
+        node_id: int,
+        raft_addr: str,
+        store: T,
+        cfg: Config | None = None,
+        peers: Mapping[int, str] | None = None,
+        *,
+        config: Config | None = None,
+    ) -> BlockingRaft[T]:
+        """Starts a node on its own thread, for a program without an event loop.
+
+        It takes the arguments of `build`, and returns or raises like `run()`.
+
+        Example:
+            ```python
+            with Raft.build_blocking(1, "127.0.0.1:7001", Accounts()) as raft:
+                raft.call(Accounts.deposit, "ann", 10)
+            ```
+        """
+        from .blocking import BlockingRaft
+
+        return BlockingRaft(Raft.build(node_id, raft_addr, store, cfg, peers, config=config))
 
     @classmethod
     @also(addr="raft_addr")
@@ -150,7 +185,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
         node = RunningNode(
             self._node_id, self._raft_addr, self._node_store, self.config, self._peers, self._logger, self._machine
         )
-        self._caller.running = node
+        self._caller.running, self._caller.tls = node, pinned(self.config.tls)
         node.spans = trace_proposals(self, self._caller, {"raftify.node_id": self._node_id}, applies=True)
         try:
             await (node.start() if limit is None else within_seconds(limit, node.start()))
@@ -169,7 +204,7 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
             self._tending = asyncio.get_running_loop().create_task(tend(self, self._caller, node, self._machine))
             node.bridge.keep(self._tending)
         if self.config.replace_lost_voters is not None:
-            work = replace_lost_voters(node, self.members, self.config.tls, self.config.replace_lost_voters)
+            work = replace_lost_voters(node, self.members, self._caller.tls, self.config.replace_lost_voters)
             self._replacing = asyncio.get_running_loop().create_task(work)
             node.bridge.keep(self._replacing)
 

@@ -106,5 +106,5 @@ class RaftMaintenance(RaftBase[S]):
         refuse_inside_store("backup()")
         _, left = await self._caller.opened(timeout)
         others = [peer.addr for peer in self.status.peers.values() if peer.addr]
-        async with RaftServiceClient.connect(self.addr, *others, tls=self.config.tls) as client:
+        async with RaftServiceClient.connect(self.addr, *others, tls=self._caller.tls) as client:
             return await client.backup(path, timeout=seconds(left, None))

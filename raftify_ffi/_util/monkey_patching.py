@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import _thread
 import asyncio
+import builtins
 import logging
 import sys
 import threading
@@ -131,3 +132,8 @@ def handle_in_greenlet(record: logging.LogRecord) -> bool:
     if own_thread() is None:
         return True
     return not run_in_greenlet(lambda: logging.getLogger(record.name).handle(record))
+
+
+def in_notebook() -> bool:
+    """Returns whether IPython or Jupyter is running a cell. It then adds names to the builtins."""
+    return hasattr(builtins, "get_ipython")

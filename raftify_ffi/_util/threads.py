@@ -115,7 +115,9 @@ async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: No
             error = None  # the traceback of the exception holds this frame
             then()
 
-    start_daemon(body, "raftify-call")
+    # A blocking node is closed at exit, when Python 3.12 starts no more threads.
+    start = start_daemon if threading.main_thread().is_alive() else start_daemon_or_run
+    start(body, "raftify-call")
     return await future
 
 

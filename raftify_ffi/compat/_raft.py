@@ -93,7 +93,7 @@ class Raft(_node.Raft[S]):
 
     @classmethod
     @also(addr="raft_addr", fsm="store", config="cfg")
-    def build(
+    def build(  # type: ignore[override]  # it takes `config` as an alias
         cls,
         node_id: int,
         raft_addr: str,

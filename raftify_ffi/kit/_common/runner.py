@@ -86,18 +86,20 @@ class Runner(Generic[S]):
             thread.leave_daemons()
 
         async def release(_: RaftServiceClient) -> None:
-            await thread.cancel_others()
+            if program_ends or not self.threads.runs_node:
+                await thread.cancel_others()
             await shared.close()
 
         with suppress(RaftError):
             self.threads.run("close()", release)
 
     def close(self) -> None:
-        """Calls `finish`, then closes the client."""
+        """Calls `finish`, then closes the client. A node keeps running."""
         try:
             self.finish()
         finally:
-            self.threads.close()
+            if not self.threads.runs_node:
+                self.threads.close()
 
 
 #: All live runners, in case the process exits without calling `close`.

@@ -43,6 +43,7 @@ async def test_clients_are_served_while_their_node_is_paused_even_if_it_leads(tm
                 await raft.wait_for(ready=True, timeout=60)
                 assert await client.propose(b"", timeout=60) == b"%d" % (2 * count + 1)
                 assert await client.query(b"", timeout=60) == b"%d" % (2 * count + 1)
+                raft.store.paused.clear()  # the node has given up a snapshot while it started
                 snapshot = asyncio.ensure_future(raft.snapshot())
                 await raft.store.paused.wait()
                 assert await client.query(b"", timeout=60) == b"%d" % (2 * count + 1)

@@ -1,5 +1,6 @@
 """A running node keeps its files when its process changes the working directory, or a symlink is swapped."""
 
+import asyncio
 import os
 from pathlib import Path
 
@@ -9,7 +10,7 @@ from certificates import Authority
 from cluster import one_node
 from polling import until
 
-from raftify_ffi import RaftError, RaftServiceClient, TlsConfig, kit
+from raftify_ffi import RaftError, RaftServiceClient, TlsConfig, connect_blocking, kit
 
 
 def swap_link(target):
@@ -62,3 +63,38 @@ async def test_a_swapped_symlink_renews_the_certificates_after_a_change_of_direc
         swap_link("new")
         os.chdir("old")
         await until(lambda: accepts(renewed))
+
+
+@pytest.mark.parametrize("link", ["node-1", "data.db"])
+async def test_the_data_stays_when_its_own_symlink_is_swapped(tmp_path, link):
+    def point_to(name):
+        (tmp_path / name / "node-1").mkdir(parents=True, exist_ok=True)
+        (tmp_path / link).unlink(missing_ok=True)
+        (tmp_path / link).symlink_to(tmp_path / name / link)
+
+    point_to("ours")
+    async with one_node(tmp_path, kit.SqliteStore(tmp_path / "data.db")) as raft:
+        point_to("other")
+        await write(raft)
+        await raft.snapshot()
+        assert await write(raft) == 2
+    assert [path.name for path in (tmp_path / "other").rglob("*")] == ["node-1"]
+    point_to("ours")
+    async with one_node(tmp_path, kit.SqliteStore(tmp_path / "data.db")) as raft:
+        assert await write(raft) == 3
+
+
+async def test_later_connections_find_their_certificates_and_a_backup_its_path(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Authority(tmp_path / "tls").issue("node")
+    tls = TlsConfig(*(f"tls/node-{kind}.pem" for kind in ("cert", "key", "ca")))
+    async with one_node(tmp_path, Accounts(), tls=tls) as raft:
+        client, blocking = RaftServiceClient(raft.addr, tls=tls), connect_blocking(raft.addr, tls=tls)
+        os.chdir("tls")
+        await raft.backup("first")
+        assert await asyncio.to_thread(blocking.within(60).call, Accounts.deposit, "ann") == 1
+        blocking.close()
+        async with client:
+            asyncio.get_running_loop().call_soon(os.chdir, tmp_path)
+            await client.backup("second")
+    assert {"first", "second"} <= set(os.listdir("tls"))

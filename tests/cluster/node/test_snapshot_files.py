@@ -117,6 +117,7 @@ async def test_others_have_their_turn_while_a_store_yields_its_snapshot_in_small
 
     async with one_node(tmp_path, Slow()) as raft:
         await raft.propose(b"a=1")
+        turns[0] = 0
         counting = asyncio.create_task(count())
         await raft.snapshot()
         counting.cancel()

@@ -56,15 +56,17 @@ async def test_the_iterator_of_a_snapshot_that_fails_has_ended_when_it_is_told(
     store = kind("no bytes")
     async with Raft.build(1, "127.0.0.1:0", store, quick_config(tmp_path)) as raft:
         await raft.propose(b"a=1")
+        before = store.ended
         with pytest.raises(SnapshotFailed, match="not str"):
             await raft.snapshot()
-        assert store.ended == 1
+        assert store.ended == before + 1
 
 
 async def test_close_returns_after_the_iterator_of_a_snapshot_has_ended(tmp_path: Path) -> None:
     store = Streamed(bytes(1000))
     async with Raft.build(1, "127.0.0.1:0", store, quick_config(tmp_path)) as raft:
         await raft.propose(b"a=1")
+        store.begun, store.ended = asyncio.Event(), 0  # the node has given up a snapshot while it started
         taken = asyncio.ensure_future(raft.snapshot())
         await store.begun.wait()
     assert store.ended == 1

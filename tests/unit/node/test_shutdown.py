@@ -405,7 +405,7 @@ async def test_a_client_that_is_dropped_without_a_close_is_freed(tmp_path: Path)
             if number % 10 == 9:
                 gc.collect()
         bridge = raft._running.bridge  # type: ignore[union-attr]
-        await until(lambda: len(bridge._users) <= 1 and sockets() <= before)
+        await until(lambda: len(bridge.users) <= 1 and sockets() <= before)
         await raft.propose(b"a=2")
 
 

@@ -1,0 +1,122 @@
+"""`Raft.build_blocking`."""
+
+import json
+import pickle
+import random
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+from cluster import free_addrs, quick_config
+
+from raftify_ffi import (
+    Closed,
+    DirectoryInUse,
+    InvalidArgument,
+    Raft,
+    Replicated,
+    Role,
+    command,
+    kit,
+    query,
+)
+
+NODES = []
+
+
+class Total(Replicated):
+    value: int = 0
+
+    @command
+    def add(self, amount: int) -> int:
+        self.value += amount
+        return self.value
+
+    @query
+    def get(self) -> int:
+        return self.value
+
+    @command
+    def call_in_command(self) -> None:
+        NODES.pop().call(Total.add, 1)
+
+    @query
+    def call_in_query(self) -> None:
+        NODES.pop().call(Total.add, 1)
+
+
+def start(directory, store=None):
+    return Raft.build_blocking(1, "127.0.0.1:0", store or Total(), config=quick_config(directory))
+
+
+def test_it_has_the_calls_of_a_client(tmp_path):
+    with start(tmp_path) as raft, raft.watch(Total.get) as totals:
+        assert raft.within(60).call(Total.add, 2) == next(totals) == raft.read(lambda total: total.value) == 2
+        assert raft.status.is_leader and len(repr(raft.status)) < 100
+        assert json.loads(raft.get_peers(timeout=60))["peers"] == {"1": raft.addr}
+        assert raft.reserve_id(timeout=60).reserved_id == 2
+        assert raft.backup(tmp_path / "backup").size > 0
+        assert not raft.verify().differences
+        with pytest.raises(TypeError, match="connect_blocking"):
+            pickle.dumps(raft)
+        with pytest.raises(DirectoryInUse):
+            start(tmp_path)
+    raft.close()
+    raft.wait()
+    assert raft.status.role is Role.STOPPED and not raft.status.is_leader
+    with pytest.raises(Closed, match="node 1 is closed"):
+        raft.call(Total.get)
+
+
+@pytest.mark.parametrize("method", [Total.call_in_command, Total.call_in_query])
+def test_a_call_from_inside_the_node_raises(tmp_path, method):
+    with start(tmp_path) as raft:
+        NODES.append(raft)
+        with pytest.raises(Exception, match="would deadlock"):
+            raft.call(method)
+        assert raft.call(Total.get) == 0
+        raft.read(lambda _: raft.close())
+        raft.wait()
+        assert raft.status.role is Role.STOPPED
+
+
+async def test_async_code_is_told_to_use_build(tmp_path):
+    with pytest.raises(InvalidArgument, match=r"async with Raft\.build"):
+        start(tmp_path)
+
+
+def test_the_kit_and_sql_work_on_it_and_leave_it_running(tmp_path):
+    with start(tmp_path / "kit", kit.SharedState()) as raft:
+        with kit.on(raft) as shared, shared.lock("report"):
+            shared.dict("d").set("k", 1)
+        with kit.on(raft) as shared:
+            assert shared.dict("d").get("k") == 1
+    with start(tmp_path, kit.SqliteStore(tmp_path / "data.db")) as raft:
+        db = kit.SqliteStore.on(raft)
+        with db.begin() as transaction:
+            transaction.execute("CREATE TABLE t AS SELECT 7")
+        assert db.query("SELECT * FROM t") == [(7,)]
+
+
+@pytest.mark.parametrize("seed", range(1))
+def test_three_nodes_agree_with_a_counter_across_restarts(tmp_path, seed):
+    rng, peers, expected = random.Random(seed), dict(enumerate(free_addrs(3), 1)), 0
+    with ExitStack() as stack, ThreadPoolExecutor(3) as pool:
+
+        def started(node_id):
+            return stack.enter_context(
+                Raft.build_blocking(node_id, peers[node_id], Total(), quick_config(tmp_path), peers)
+            )
+
+        nodes = {node_id: started(node_id) for node_id in peers}
+        for _ in range(6):
+            results = pool.map(lambda raft: raft.call(Total.add, 1), rng.choices(list(nodes.values()), k=9))
+            assert sorted(results) == list(range(expected + 1, expected + 10))
+            expected, node_id = expected + 9, rng.choice(list(peers))
+            if rng.random() < 0.3:
+                nodes[node_id].snapshot()
+            else:
+                nodes[node_id].close()
+                nodes[node_id] = started(node_id)
+            nodes[node_id].wait_for(ready=True)
+            assert nodes[node_id].call(Total.get) == expected

@@ -1,0 +1,68 @@
+"""A blocking node whose process changes, forks and exits."""
+
+import pytest
+from accounts import Accounts
+from cluster import quick_config
+from scripts import run_program
+
+from raftify_ffi import Raft
+
+START = """
+import accounts, gc, importlib, logging.config, signal
+from accounts import Accounts
+os.chdir(tmp)
+raft = Raft.build_blocking(1, "127.0.0.1:0", Accounts(), quick_config("logs", shutdown_snapshot_timeout=60))
+raft.call(Accounts.deposit, "ann")
+"""
+
+
+def balance_after_restart(directory):
+    assert list(directory.glob("logs/node-1/snapshots/*.snapshot")), "only a graceful stop takes a snapshot"
+    with Raft.build_blocking(1, "127.0.0.1:0", Accounts(), quick_config(directory / "logs")) as raft:
+        return raft.call(Accounts.deposit, "ann") - 1
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize(
+    ("end", "error"),
+    [
+        ("", ""),
+        ("1 / 0", "ZeroDivisionError"),
+        (
+            "with raft: threading.Timer(0.2, os.kill, (os.getpid(), signal.SIGINT)).start(); raft.wait()",
+            "KeyboardInterrupt",
+        ),
+    ],
+    ids=["exit", "exception", "Ctrl-C"],
+)
+def test_every_way_out_stops_the_node_gracefully(tmp_path, end, error):
+    done = run_program(tmp_path, START + end)
+    assert (error in done.stderr and done.stderr.count("Traceback") == 1) if error else not done.stderr, done.stderr
+    assert balance_after_restart(tmp_path) == 1
+
+
+def test_the_node_is_unaffected_by_changes_to_its_process(tmp_path):
+    changes = """
+os.mkdir("gone"); os.chdir("gone"); os.rmdir("../gone")
+os.umask(0)
+os.environ.clear()
+os.environ["TZ"] = "XXX-14"; time.tzset()
+logging.config.dictConfig({"version": 1}); logging.shutdown()
+Accounts = importlib.reload(accounts).Accounts
+assert raft.call(Accounts.deposit, "ann") == 2
+if os.fork() == 0:
+    try:
+        raft.call(Accounts.deposit, "ann")
+    except Forked:
+        connect_blocking(raft.addr).within(60).call(Accounts.deposit, "ann")
+    raft.close()
+    sys.exit()
+assert os.wait()[1] == 0
+client, raft = connect_blocking(raft.addr), None
+gc.collect()
+client.within(60).call(Accounts.deposit, "ann")
+"""
+    done = run_program(tmp_path, START + changes)
+    assert done.returncode == 0 and "Traceback" not in done.stderr, done.stderr
+    assert not [path for path in tmp_path.glob("logs/node-1/**/*") if path.stat().st_mode & 0o077]
+    assert balance_after_restart(tmp_path) == 4
