@@ -13,6 +13,7 @@ nav:
       - guides/raftify-py.md
   - Replicate a class:
       - guides/objects.md
+      - guides/embedding.md
       - guides/types.md
       - guides/parts.md
       - guides/tables.md

@@ -89,6 +89,7 @@ def test_a_fourth_node_says_which_command_makes_it_a_member(workspace: Workspace
         assert "'node-1': 'was here'" in node.wait_for_line("'node-4': 'was here'", START_TIMEOUT)
         alarming = [line for line in node.text().splitlines() if "ERROR" in line or "majority" in line]
         assert alarming == [] and "remove" not in node.text()
+        assert node.text().count("member add") == 1 and "node 1: " not in node.text()
 
 
 def test_the_shell_commands_succeed_while_it_runs(workspace: Workspace, three: list[Process]) -> None:

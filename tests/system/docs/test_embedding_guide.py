@@ -1,0 +1,83 @@
+"""The programs of docs/guides/embedding.md, as written."""
+
+import json
+import signal
+import urllib.request
+from contextlib import ExitStack
+
+import pytest
+from doc_examples import START_TIMEOUT, blocks_of, workspace_in
+from polling import eventually
+
+GUIDE = {block.directive: block.text for block in blocks_of("guides", "embedding.md")}
+PROGRAMS = ("flags.py", "service.py", "join.py", "app.py", "script.py")
+
+
+@pytest.fixture
+def workspace(tmp_path):
+    assert set(GUIDE) == {"serve app.py", "cell", *(f"save {name}" for name in PROGRAMS)}
+    made = workspace_in(tmp_path)
+    for name in PROGRAMS:
+        (tmp_path / name).write_text(made.adapt(GUIDE[f"save {name}"].replace("=Config(", "= Config(")))
+    return made
+
+
+def test_the_services_hand_over_their_work_and_accept_a_new_node_and_a_web_server(workspace):
+    def leading():
+        return [node_id for node_id, node in nodes.items() if "sending the report" in node.text()]
+
+    with ExitStack() as stack:
+        nodes = {one: stack.enter_context(workspace.start(f"python service.py {one}")) for one in (1, 2, 3)}
+        for node in nodes.values():
+            node.wait_for_line("ready: {'dark': True}", START_TIMEOUT)
+        stack.enter_context(workspace.start("python join.py")).wait_for_line("4 {'dark': True}", START_TIMEOUT)
+        first = nodes.pop(leader_id := eventually("a node does the leader's work", leading)[0])
+        successor_id = min(nodes)
+        assert workspace.run(f"raftify_cli leader transfer 127.0.0.1:7001 {successor_id}").returncode == 0
+        nodes[successor_id].wait_for_line("sending the report", START_TIMEOUT)
+        first.wait_for_line(f"the leader is now {successor_id}", START_TIMEOUT)
+        first.interrupt(signal.SIGINT)
+        assert first.wait(START_TIMEOUT) == 0 and "Traceback" not in first.text()
+
+        serve = GUIDE["serve app.py"].replace("ID=1", f"ID={leader_id}")
+        stack.enter_context(workspace.start(serve)).wait_for_line("Uvicorn running", START_TIMEOUT)
+        url, value = workspace.adapt("http://127.0.0.1:8001/flags/beta"), {"users": [1, "ann"]}
+        put = urllib.request.Request(
+            url, json.dumps(value).encode(), {"Content-Type": "application/json"}, method="PUT"
+        )
+        with urllib.request.urlopen(put), urllib.request.urlopen(url) as reply:
+            assert json.load(reply) == value
+        stack.enter_context(workspace.start(serve)).wait_for_line("connect to it as a client", START_TIMEOUT)
+
+
+def test_the_script(workspace):
+    done = workspace.run("python script.py")
+    assert (done.stdout, done.stderr) == ("10 True\n", "")
+
+
+#: Runs the cells in a Jupyter kernel, and prints their output.
+NOTEBOOK = """
+from jupyter_client.manager import run_kernel
+
+with run_kernel() as kernel:
+    for cell in {cells!r}:
+        assert kernel.execute_interactive(cell, timeout=60)["content"]["status"] == "ok", cell
+"""
+
+
+def test_a_notebook_runs_its_cells_again(workspace):
+    start = workspace.adapt(GUIDE["cell"].replace("=Config(", "= Config("))
+    start_async = start.replace("build_blocking", "build") + "await raft.run()"
+    cells = [
+        start,
+        "import numpy; raft.call(Flags.set, 'run', {'loss': numpy.float32(0.5)})",
+        "import flags, importlib; Flags = importlib.reload(flags).Flags; print(raft.call(Flags.get, 'run'))",
+        start,
+        "print(raft.call(Flags.get, 'run'))",
+        start_async,
+        start_async,
+        "print(await raft.call(Flags.get, 'run')); await raft.close()",
+    ]
+    (workspace.directory / "cells.py").write_text(NOTEBOOK.format(cells=cells))
+    done = workspace.run("env IPYTHONDIR=ipython python cells.py")
+    assert (done.returncode, done.stdout) == (0, "{'loss': 0.5}\n" * 3), done.stderr
