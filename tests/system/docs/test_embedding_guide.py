@@ -7,7 +7,6 @@ from contextlib import ExitStack
 
 import pytest
 from doc_examples import START_TIMEOUT, blocks_of, workspace_in
-from polling import eventually
 
 GUIDE = {block.directive: block.text for block in blocks_of("guides", "embedding.md")}
 PROGRAMS = ("flags.py", "service.py", "join.py", "app.py", "script.py")
@@ -23,23 +22,20 @@ def workspace(tmp_path):
 
 
 def test_the_services_hand_over_their_work_and_accept_a_new_node_and_a_web_server(workspace):
-    def leading():
-        return [node_id for node_id, node in nodes.items() if "sending the report" in node.text()]
-
     with ExitStack() as stack:
         nodes = {one: stack.enter_context(workspace.start(f"python service.py {one}")) for one in (1, 2, 3)}
         for node in nodes.values():
             node.wait_for_line("ready: {'dark': True}", START_TIMEOUT)
         stack.enter_context(workspace.start("python join.py")).wait_for_line("4 {'dark': True}", START_TIMEOUT)
-        first = nodes.pop(leader_id := eventually("a node does the leader's work", leading)[0])
-        successor_id = min(nodes)
-        assert workspace.run(f"raftify_cli leader transfer 127.0.0.1:7001 {successor_id}").returncode == 0
-        nodes[successor_id].wait_for_line("sending the report", START_TIMEOUT)
-        first.wait_for_line(f"the leader is now {successor_id}", START_TIMEOUT)
+        for leader_id in (1, 2):
+            assert workspace.run(f"raftify_cli leader transfer 127.0.0.1:7001 {leader_id}").returncode == 0
+            nodes[leader_id].wait_for_line("sending the report", START_TIMEOUT)
+        first = nodes[1]
+        first.wait_for_line("the leader is now 2", START_TIMEOUT)
         first.interrupt(signal.SIGINT)
         assert first.wait(START_TIMEOUT) == 0 and "Traceback" not in first.text()
 
-        serve = GUIDE["serve app.py"].replace("ID=1", f"ID={leader_id}")
+        serve = GUIDE["serve app.py"]
         stack.enter_context(workspace.start(serve)).wait_for_line("Uvicorn running", START_TIMEOUT)
         url, value = workspace.adapt("http://127.0.0.1:8001/flags/beta"), {"users": [1, "ann"]}
         put = urllib.request.Request(

@@ -336,6 +336,8 @@ async def test_leadership_may_be_waited_for_again_with_the_same_object(tmp_path:
 async def test_a_snapshot_whose_own_work_was_cancelled_is_a_snapshot_that_failed(tmp_path: Path) -> None:
     class Cancelled(KeyValue):
         async def snapshot(self) -> bytes:  # type: ignore[override]
+            if not self.data and sys.version_info < (3, 11):
+                return super().snapshot()  # otherwise the node would already stop while it starts
             work = asyncio.get_running_loop().create_future()
             work.cancel()
             await work
