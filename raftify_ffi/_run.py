@@ -7,8 +7,8 @@ import signal
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, TypeVar
 
-from ._errors import InvalidArgument, InvalidConfig, RaftError, Removed
-from ._ffi.logs import raft_log, shown_on_stderr
+from ._errors import InvalidArgument, InvalidConfig, MachineFailed, RaftError, Removed
+from ._ffi.logs import NodeLog, raft_log, shown_on_stderr
 from ._model.address import checked_node_id
 from ._model.config import Config
 from ._model.events import RoleChanged
@@ -154,6 +154,8 @@ async def _serve(
             starting.cancel()
             await asyncio.wait([starting])
         if not starting.cancelled() and (error := starting.exception()) is not None:
+            if isinstance(error, MachineFailed) and error.__cause__ and not isinstance(error.__cause__, RaftError):
+                NodeLog(raft.node_id).critical("the store raised an exception", exc_info=error.__cause__)
             return _last_words(raft.node_id, "did not start", error) if isinstance(error, RaftError) else error
         if stop.done():
             return None

@@ -9,6 +9,7 @@ import pytest
 from accounts import Accounts
 from cluster import free_addrs, one_node, quick_config
 from polling import until
+from stores import KeyValue
 
 from raftify_ffi import (
     DirectoryInUse,
@@ -21,6 +22,7 @@ from raftify_ffi import (
     command,
     connect_blocking,
     query,
+    run,
 )
 
 
@@ -117,3 +119,32 @@ async def test_a_node_outlives_its_reference_and_only_a_notebook_replaces_it(tmp
             pytest.raises(RaftTimeout, match=r"on which a node runs.*build_blocking"),
         ):
             client.within(1).call(Accounts.deposit, "ann")
+
+
+def test_run_shows_where_the_store_failed_during_its_start(tmp_path, caplog):
+    class Broken(KeyValue):
+        def restore(self, snapshot):
+            raise KeyError("missing")
+
+    with Raft.build_blocking(1, free_addrs(1)[0], KeyValue(), quick_config(tmp_path)) as raft:
+        raft.propose(b"a=1")
+        raft.snapshot()
+    with pytest.raises(SystemExit, match="did not start: restore failed"):
+        run(Broken(), nodes={1: raft.addr}, node_id=1, config=quick_config(tmp_path))
+    assert caplog.text.count("Traceback") == caplog.text.count('raise KeyError("missing")') == 1
+
+
+async def test_a_changed_command_is_logged_once(tmp_path, caplog):
+    class Doubling(Replicated, name="Total"):
+        value: int = 0
+
+        @command
+        def add(self, amount: int) -> int:
+            self.value += 2 * amount
+            return self.value
+
+    caplog.set_level(logging.INFO, "raftify")
+    for cls in (define(), Doubling):
+        async with one_node(tmp_path, cls(), shutdown_snapshot_timeout=0) as raft:
+            await raft.call(cls.add, 1)
+    assert caplog.text.count("the code of Total.add has changed") == 1
