@@ -1503,7 +1503,8 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "held_index" is the last index that was in the node's log at startup. "release" is the version of the
  * library, for the node and for each peer that has announced it. With TLS, "certificate_expires" is when the
  * node's certificate or one of its intermediates expires, in seconds since 1970, and "certificate_renewal_due" is
- * when the warnings about that begin.
+ * when the warnings about that begin. "log_time_ahead" is the number of seconds by which the time of the log is
+ * ahead of the node's clock, if that is at least 5.
  *
  * "replies" has the "size" in bytes of the results that clients have not read yet, and its "limit" (max_reply_bytes).
  * Of the results that did not fit, "delayed" counts those of queries, and "dropped" those of commands.
@@ -2427,7 +2428,8 @@ raftify_status raftify_client_backup(struct raftify_client *client,
  * COMPLETION: `data` is one chunk (see raftify_inspect_chunk) with about 4 MiB of commands at most. The call
  * does not wait for new entries. If there are none, the chunk is empty and comes after a linearizable read.
  * HISTORY_LOST means that no reachable member still has the first entry, and INVALID_ARGUMENT that it is
- * beyond the end of the log.
+ * beyond the end of the log. From release 0.5.0 on, `index` is 1 if the chunk came over a new stream. The
+ * nodes may then have returned from older copies of their disks, so read your last entry again and compare it.
  *
  * first_index: the index of the first entry, or 0 to begin after all entries that are committed now.
  * token, timeout_ms, error: as for raftify_client_backup.
@@ -2857,7 +2859,8 @@ raftify_status raftify_inspect_chunk(const uint8_t *data,
  * base: the path of a backup; UTF-8.
  * log: the path of a file with chunks from raftify_client_read_log, in order; UTF-8. They may overlap each
  *   other and the backup.
- * into, peers, node_id, token: as for raftify_rebuild.
+ * into, peers, node_id, token: as for raftify_rebuild. From release 0.5.0 on, an empty `into` with no peers
+ *   only checks the entries, and writes nothing.
  * to_index, to_time_us: the last index and the latest time to restore; UINT64_MAX sets no limit.
  * newest_index, newest_term: the highest that are known to have been used. The new cluster exceeds them.
  * cancel: optional; a byte that is 0, and that another thread may set to 1 to end the call with CLOSED.
@@ -2866,8 +2869,8 @@ raftify_status raftify_inspect_chunk(const uint8_t *data,
  * out_len: optional; receives its length without the NUL.
  * error: optional; receives an error object on failure.
  * Threads: any. Blocks: on disk I/O. Errors: as for raftify_rebuild, and CLUSTER_MISMATCH and CLOSED.
- *   CORRUPT_DATA names missing entries. INVALID_CONFIG reports a target before the backup, after the last
- *   index or after a repair. Since: 0.4.0.
+ *   CORRUPT_DATA names entries that are missing or belong to another log. INVALID_CONFIG reports a target
+ *   before the backup, after the last index or after a repair. Since: 0.4.0.
  */
 raftify_status raftify_restore_log(const char *base,
                                    size_t base_len,

@@ -234,7 +234,8 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "held_index" is the last index that was in the node's log at startup. "release" is the version of the
 /// library, for the node and for each peer that has announced it. With TLS, "certificate_expires" is when the
 /// node's certificate or one of its intermediates expires, in seconds since 1970, and "certificate_renewal_due" is
-/// when the warnings about that begin.
+/// when the warnings about that begin. "log_time_ahead" is the number of seconds by which the time of the log is
+/// ahead of the node's clock, if that is at least 5.
 ///
 /// "replies" has the "size" in bytes of the results that clients have not read yet, and its "limit" (max_reply_bytes).
 /// Of the results that did not fit, "delayed" counts those of queries, and "dropped" those of commands.

@@ -174,7 +174,8 @@ pub unsafe extern "C" fn raftify_inspect_chunk(
 /// base: the path of a backup; UTF-8.
 /// log: the path of a file with chunks from raftify_client_read_log, in order; UTF-8. They may overlap each
 ///   other and the backup.
-/// into, peers, node_id, token: as for raftify_rebuild.
+/// into, peers, node_id, token: as for raftify_rebuild. From release 0.5.0 on, an empty `into` with no peers
+///   only checks the entries, and writes nothing.
 /// to_index, to_time_us: the last index and the latest time to restore; UINT64_MAX sets no limit.
 /// newest_index, newest_term: the highest that are known to have been used. The new cluster exceeds them.
 /// cancel: optional; a byte that is 0, and that another thread may set to 1 to end the call with CLOSED.
@@ -183,8 +184,8 @@ pub unsafe extern "C" fn raftify_inspect_chunk(
 /// out_len: optional; receives its length without the NUL.
 /// error: optional; receives an error object on failure.
 /// Threads: any. Blocks: on disk I/O. Errors: as for raftify_rebuild, and CLUSTER_MISMATCH and CLOSED.
-///   CORRUPT_DATA names missing entries. INVALID_CONFIG reports a target before the backup, after the last
-///   index or after a repair. Since: 0.4.0.
+///   CORRUPT_DATA names entries that are missing or belong to another log. INVALID_CONFIG reports a target
+///   before the backup, after the last index or after a repair. Since: 0.4.0.
 #[no_mangle]
 pub unsafe extern "C" fn raftify_restore_log(
     base: *const c_char,

@@ -234,6 +234,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         peers: [(2, peer)].into(),
         error: None,
         uptime: None,
+        log_time_ahead: None,
         versions: Some(VersionStatus { in_force: 1, since_index: 1, known: [(1, vec![1])].into(), refused: true }),
         format: Some(FormatStatus { active: 1, since_index: 1, supported: [(1, 2)].into(), waiting_for: vec![1] }),
         languages: Some(String::new()),

@@ -3,33 +3,34 @@
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import Iterator
 from typing import BinaryIO, Final, NamedTuple
 
 from .._client.client import RaftServiceClient
 from .._ffi.offline import check
+from .._util.scratch import scratch_directory
 from .._util.threads import in_thread
 from .destination import PIECE_BYTES, Destination
 from .layout import Base, Period, code_digest, key_of
 from .open_period import OpenPeriod
 
 _MIN_LOG_BYTES: Final = 64 << 20
-#: Retention can only delete the log before a base, and a restore fetches every chunk after one.
-_MAX_AGE_US: Final = 86_400e6
 
 
-def reason_for_base(target: OpenPeriod, keep_us: float) -> str | None:
+def reason_for_base(target: OpenPeriod, max_age_us: float) -> str | None:
     """Returns why the period needs a new base, or None if it does not."""
-    if not target.covered_us:
-        return None  # the base's time is not known yet
+    if target.has_ended or not target.covered_us:  # the base's time is not known yet
+        return None
     if (base := target.base) is None:
         return "a restore needs one"
-    if base.code != code_digest(target.code):
+    if base not in (extent := target.extent).bases:  # no check has found it yet
+        return None
+    if target.base_code != code_digest(target.code):
         return "the code of the class has changed"
-    if target.log_bytes > max(base.size, _MIN_LOG_BYTES):
+    if extent.log_bytes > max(base.size, _MIN_LOG_BYTES):
         return "the log has outgrown the last one"
-    if target.last_index > base.index and target.time_us - base.time_us > min(keep_us, _MAX_AGE_US):
+    # Retention can only delete the log before a base, and a restore fetches every chunk after one.
+    if extent.last_index > base.index and max(target.time_us, target.covered_us) - base.time_us > max_age_us:
         return "the last one is old"
     return None
 
@@ -45,7 +46,7 @@ class Backup(NamedTuple):
     @classmethod
     async def take(cls, client: RaftServiceClient, covered_us: int) -> Backup:
         """Takes a backup. It counts as the state at `covered_us`, unless it has a later entry."""
-        with tempfile.TemporaryDirectory(prefix="raftify-", ignore_cleanup_errors=True) as directory:
+        with scratch_directory() as directory:
             path = os.path.join(directory, "base")
             await client.backup(path)
             found = await in_thread(lambda: check(path))

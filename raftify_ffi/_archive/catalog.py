@@ -7,13 +7,18 @@ import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from importlib.util import find_spec
-from typing import BinaryIO
+from itertools import starmap
+from typing import BinaryIO, Final
 
 from .._errors import CorruptData, FormatTooNew, InvalidConfig
 from .._model.paths import expand_path, unquoted
 from .destination import Destination
 from .directory import Directory
-from .layout import ROOT, Base, Chunk, Mark, Period, key_of
+from .layout import ROOT, Base, Chunk, Mark, Period, Skew, key_of
+
+#: The forms of scp, rclone and Windows shares. A colon between two digits is part of a time.
+_REMOTE: Final = re.compile(r"[^/]*?(?:(?<!\d):|:(?!\d))|\\\\")
+_VARIABLE: Final = re.compile(r"\$[A-Za-z_({][^/]*|%[A-Za-z_]{2}\w*%")
 
 
 def open_destination(location: str | os.PathLike[str]) -> Destination:
@@ -23,7 +28,7 @@ def open_destination(location: str | os.PathLike[str]) -> Destination:
         raise InvalidConfig("the archive's location is empty; name a directory or s3://bucket/prefix")
     # A mistyped S3 URL must not become a local directory.
     if (scheme := re.match(r"(?i)(s3(?=:)|\w[\w+.-]*(?=://))", text)) is None:
-        return Directory(expand_path("archive", location, holding=ROOT))
+        return _open_directory(expand_path("archive", location, holding=ROOT))
     if scheme[1].lower() != "s3":  # the rest of the URL may have credentials
         raise InvalidConfig(f"an archive cannot be at a {scheme[1]}:// URL; use a directory or s3://bucket/prefix")
     if find_spec("obstore") is None:
@@ -31,6 +36,19 @@ def open_destination(location: str | os.PathLike[str]) -> Destination:
     from .s3 import S3
 
     return S3(text)
+
+
+def _open_directory(path: str) -> Directory:
+    if not os.path.isdir(path):
+        advice = "If you mean a local directory of that name, create it first"
+        if _REMOTE.match(path):  # it may have a password, so the error does not repeat it
+            raise InvalidConfig(
+                "the archive's location names another machine, in the style of scp, rclone or Windows; mount it and "
+                f"name the directory, or use s3://bucket/prefix. {advice}"
+            )
+        if variable := _VARIABLE.search(path):
+            raise InvalidConfig(f"{variable[0]} in the archive's location was not expanded; write its value. {advice}")
+    return Directory(path)
 
 
 @dataclass(frozen=True)
@@ -41,11 +59,13 @@ class Extent:
     #: Oldest first. If there is none, the archiver has not finished its first one, and nothing can be restored.
     bases: list[Base]
     last_index: int
-    until_us: int
-    #: The bytes in the chunks after the newest base.
-    log_bytes: int
-    #: Whether entries after the newest base are missing. `Catalog.chain` names them.
-    is_broken: bool
+    until_us: int = 0
+    #: The number of chunks after the newest base, and their bytes.
+    log_chunks: int = 0
+    log_bytes: int = 0
+    #: Whether the newest base or the entries after it are missing or truncated. `Catalog.chain` names the entries.
+    is_broken: bool = False
+    last_mark: Mark | None = None
 
 
 class Catalog:
@@ -57,24 +77,50 @@ class Catalog:
     def periods(self) -> list[Period]:
         """Returns the periods of all histories, oldest first. A restored cluster's indexes exceed all earlier ones."""
         folders = self.destination.folders
-        if newer := [name for name in folders("") if re.fullmatch(r"v\d+", name) and name != ROOT]:
-            raise FormatTooNew(
-                f"{self.destination.name}: a newer release wrote the folder {newer[0]}; upgrade raftify_ffi",
-                path=self.destination.name,
-            )
-        paths = (f"{ROOT}/{history}/{name}" for history in folders(ROOT) for name in folders(f"{ROOT}/{history}"))
-        return sorted(filter(None, map(Period.parse, paths)))
+        for name in folders(""):
+            is_version = re.fullmatch(r"v\d+", name) and name != ROOT
+            if is_version and any(re.match("[0-9a-f]{16}_[0-9a-f]{32}", history) for history in folders(name)):
+                raise FormatTooNew(
+                    f"{self.destination.name}: a newer release wrote the folder {name}; upgrade raftify_ffi",
+                    path=self.destination.name,
+                )
+        periods = sorted(period for history in folders(ROOT) for period in self._periods_in(history))
+        starts = {period.incarnation: period.start for period in reversed(periods)}
+        return sorted(periods, key=lambda period: (starts[period.incarnation], period.branch))
 
-    def bases(self, period: Period) -> list[Base]:
-        return sorted(filter(None, map(Base.parse, self.destination.keys(f"{period.folder}/base"))))
+    def has_later_period(self, period: Period) -> bool:
+        """Returns whether the same cluster has a later period, which a restore of the latest state would prefer."""
+        histories = (name for name in self.destination.folders(ROOT) if period.incarnation in name)
+        return any(other.follows(period) for history in histories for other in self._periods_in(history))
 
-    def marks(self, period: Period) -> list[Mark]:
-        return sorted(filter(None, map(Mark.parse, self.destination.keys(f"{period.folder}/mark"))))
+    def _periods_in(self, history: str) -> Iterator[Period]:
+        folder = f"{ROOT}/{history}"
+        return filter(None, (Period.parse(f"{folder}/{name}") for name in self.destination.folders(folder)))
+
+    def bases(self, period: Period, since: Base | None = None) -> list[Base]:
+        objects = self.destination.objects(f"{period.folder}/base", since.key[:-1] if since else "")
+        return sorted(filter(None, starmap(Base.parse, objects)))
+
+    def marks(self, period: Period, after: str = "") -> list[Mark]:
+        objects = self.destination.objects(f"{period.folder}/mark", after)
+        return sorted(filter(None, (Mark.parse(key) for key, _ in objects)))
+
+    def _last_mark(self, period: Period, known: Mark | None) -> Mark | None:
+        if known is not None:
+            return max(self.marks(period, known.key[:-1]), default=None)
+        # A killed writer may leave the last day's folder empty.
+        days = [name for name in self.destination.folders(f"{period.folder}/mark") if re.fullmatch(r"d\d+", name)]
+        return max(self.marks(period, f"{period.folder}/mark/{days[-2]}" if len(days) > 1 else ""), default=None)
 
     def chunks(self, period: Period, after: int = 0) -> Iterator[Chunk]:
         """Yields every chunk that ends after an index, in the order of their ends. Chunks may overlap."""
-        keys = self.destination.keys(f"{period.folder}/log", period.log_position(after + 1))
-        return filter(None, map(Chunk.parse, keys))
+        objects = self.destination.objects(f"{period.folder}/log", period.log_position(after + 1))
+        return filter(None, starmap(Chunk.parse, objects))
+
+    def skews(self, period: Period, first: int = 0) -> Iterator[Skew]:
+        """Yields the disagreements about the times of entries from an index on."""
+        objects = self.destination.objects(f"{period.folder}/skew", period.log_position(first, "skew"))
+        return filter(None, (Skew.parse(key) for key, _ in objects))
 
     def chain(self, period: Period, after: int, through: int = 0) -> Iterator[Chunk]:
         """Yields chunks with all entries after an index, in order. Each may begin with entries that came before.
@@ -82,7 +128,7 @@ class Catalog:
         Raises `CorruptData` when it reaches missing entries, or if the log ends before the index `through`.
         """
         beyond: Chunk | None = None
-        for chunk in self.chunks(period, after):
+        for chunk in (chunk for chunk in self.chunks(period, after) if chunk.is_whole):
             if chunk.first <= after + 1 <= chunk.last:
                 after, beyond = chunk.last, None
                 yield chunk
@@ -94,25 +140,36 @@ class Catalog:
     def missing(self, period: Period, first: int, last: int) -> CorruptData:
         """Returns the error for a hole in a period's log."""
         return CorruptData(
-            f"{self.destination.name}: the entries {first} to {last} are missing, and so is the object "
-            f"{period.log_position(last)}-*; put it back, or restore to index {first - 1} or earlier",
+            f"{self.destination.name}: the entries {first} to {last} are missing, because the object "
+            f"{period.log_position(last)}-* is lost or truncated; put it back, or restore to index {first - 1} or earlier",
             path=self.destination.name,
             index=first,
         )
 
-    def extent(self, period: Period) -> Extent:
-        """Lists only the chunks after the newest base. So it does not notice older objects that are missing."""
+    def extent(self, period: Period, known: Extent | None = None, *, trusts_known: bool = False) -> Extent:
+        """Lists only the chunks after the newest base. So it does not notice older objects that are missing.
+
+        With an intact earlier result in `known`, it omits the bases before that result's newest one. With
+        `trusts_known`, it also lists none of that result's chunks again, except for the last.
+        """
         # Bases and marks are written after the log that leads to them, so they must be listed before it.
-        bases, marks = self.bases(period), self.marks(period)
+        bases = self.bases(period, known.bases[-1] if known and known.bases else None)
+        mark = self._last_mark(period, known.last_mark if known else None)
         last, until_us = (bases[-1].index, bases[-1].time_us) if bases else (period.start, 0)
-        reached, log_bytes = last, 0
-        for chunk in self.chunks(period, last):
-            last, until_us, log_bytes = chunk.last, max(until_us, chunk.time_us), log_bytes + chunk.size
-            if chunk.first <= reached + 1:
+        reached, count, size = last, 0, 0
+        if known and trusts_known and known.bases[-1:] == bases[-1:] and known.last_index > last:
+            last, until_us, count, size = known.last_index, known.until_us, known.log_chunks, known.log_bytes
+            reached = last - 1
+        for chunk in self.chunks(period, reached):
+            if chunk.last > last:
+                last, count, size = chunk.last, count + 1, size + chunk.size
+            until_us = max(until_us, chunk.time_us)
+            if chunk.is_whole and chunk.first <= reached + 1:
                 reached = last
-        if marks:
-            last, until_us = max(last, marks[-1].index), max(until_us, marks[-1].time_us)
-        return Extent(period, bases, last, until_us, log_bytes, reached < last)
+        if mark:
+            last, until_us = max(last, mark.index), max(until_us, mark.time_us)
+        is_broken = reached < last or bool(bases and not bases[-1].is_whole)
+        return Extent(period, bases, last, until_us, count, size, is_broken, mark)
 
     def read_chunk(self, chunk: Chunk) -> bytes:
         """Returns a chunk in the engine's encoding. Raises `CorruptData` if it is missing or damaged."""

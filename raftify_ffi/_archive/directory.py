@@ -26,10 +26,15 @@ class Directory:
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self.name = os.fspath(path)
         self._root = Path(path).absolute()
+        self.location = str(self._root)
+        self._has_written = False
 
     def put(self, key: str, pieces: Iterable[bytes], size: int) -> None:
         path, partial = self._root / key, self._root / _PARTIAL
         with self._failing_to(f"write {key}"):
+            # Creating it again could move the archive from an unmounted share to the local disk.
+            if self._has_written and not self._root.is_dir():
+                raise StorageError(f"{self.location} has disappeared; mount it again, or create it", path=self.name)
             _make_directory(partial)
             _delete_abandoned(partial)
             descriptor, temporary = tempfile.mkstemp(dir=partial)
@@ -45,21 +50,24 @@ class Directory:
                     os.unlink(temporary)
                 raise
             _sync(path.parent)
+        self._has_written = True
 
-    def get(self, key: str) -> Iterator[bytes]:
+    def get(self, key: str, offset: int = 0) -> Iterator[bytes]:
         with self._failing_to(f"read {key}"), suppress(FileNotFoundError), open(self._root / key, "rb") as file:
+            file.seek(offset)
             yield from iter(lambda: file.read(PIECE_BYTES), b"")
             return
         raise FileNotFoundError(key)
 
-    def keys(self, folder: str, after: str = "") -> Iterator[str]:
+    def objects(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
         for name in self._names(folder):
             key = f"{folder}/{name}"
             if not name.endswith("/"):
                 if key > after:
-                    yield key
+                    with self._failing_to(f"list {folder}"), suppress(FileNotFoundError):
+                        yield key, os.path.getsize(f"{self._root}/{key}")
             elif key > after or after.startswith(key):
-                yield from self.keys(key[:-1], after)
+                yield from self.objects(key[:-1], after)
 
     def folders(self, folder: str) -> list[str]:
         return [name[:-1] for name in self._names(folder) if name.endswith("/")]
@@ -89,7 +97,8 @@ class Directory:
         except OSError as error:
             text = f"{self.name}: cannot {action}: {error.strerror or error}"
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                raise DiskFull(f"{text}; free space, or keep a shorter period", path=self.name) from error
+                advice = "enlarge its disk, or free space there: it needs room for two base backups and the log"
+                raise DiskFull(f"{text}; {advice}", path=self.name) from error
             raise StorageError(f"{text}; check the path, its permissions and its disk", path=self.name) from error
 
 

@@ -2,37 +2,46 @@
 
 from __future__ import annotations
 
+import math
+from typing import NamedTuple
+
 from .._ffi import chunks
 from .catalog import Extent
 
 
-class OpenPeriod:
-    """Starts from what the archive holds, and follows what is read and uploaded from there."""
+class Progress(NamedTuple):
+    """Every write that was acknowledged before `at`, a time of `time.monotonic`, is at or below `last_index`."""
 
-    def __init__(self, extent: Extent, code: str) -> None:
+    last_index: int
+    at: float
+
+
+class OpenPeriod:
+    """Entries are read, then sent, and then found by a check. Only the last step counts for what the archiver reports."""
+
+    def __init__(self, extent: Extent, tail: list[chunks.Chunk], code: str) -> None:
         self.period = extent.period
         #: The last entry that has been read from the cluster, and the newest time of an entry.
         self.last_index, self.time_us = extent.last_index, 0
-        #: Every write that was acknowledged before this time is at or below `last_index`.
-        self.covered_us = 0
+        #: The last chunk that has an entry with a time, and those after it. Only such entries are unique to one log.
+        self.tail = tail
+        #: Nothing after `last_index` had been committed at these times. The first is on the archiver's clock. The second
+        #: is on that or the cluster's, whichever is behind, so that neither vouches for writes that are yet to come.
+        self.clock_us, self.covered_us = extent.until_us, 0
         #: The fingerprint of the code of the member that answered last.
         self.code = code
-        #: The end of what has been uploaded.
-        self.archived_index, self.archived_until_us = extent.last_index, extent.until_us
-        #: The newest base, if the log after it is intact.
-        self.base = extent.bases[-1] if extent.bases and not extent.is_broken else None
-        #: The bytes of log that have been read since that base.
-        self.log_bytes = extent.log_bytes
-        #: Whether a later period has begun, so that `last_index` is final.
+        #: What the next check must find.
+        self.sent = Progress(extent.last_index, -math.inf)
+        self.base = extent.bases[-1] if extent.bases else None
+        #: The code in this archiver's last base. Another archiver may follow a member with other code.
+        self.base_code = self.base.code if self.base else ""
+        #: The result of the last check, and the `at` of what it has found to be restorable.
+        self.extent, self.restorable_at = extent, -math.inf
+        #: Whether the archiver no longer adds to it, and has to ask the archive where to continue.
         self.has_ended = False
 
-    def advance(self, chunk: chunks.Chunk, now_us: int) -> None:
-        """Records a reply of the cluster. A repair replaces the state, so the period ends just before it."""
-        if chunk.repair_index:
-            self.last_index, time_us, covered_us = chunk.repair_index - 1, chunk.last_time_us - 1, 0
-        else:
-            self.last_index, time_us, covered_us = chunk.last_index, chunk.last_time_us, chunk.covered_us
-        self.time_us = max(self.time_us, time_us)
-        # A member's clock that is ahead must not vouch for writes that are yet to come.
-        self.covered_us = max(self.covered_us, min(now_us, max(covered_us, time_us)))
-        self.code = chunk.code
+    def advance(self, chunk: chunks.Chunk) -> None:
+        """Records a chunk with entries. A repair replaces the state, so the period ends just before it."""
+        is_repair = bool(chunk.repair_index)
+        self.last_index, self.time_us = chunk.last_index - is_repair, max(self.time_us, chunk.last_time_us - is_repair)
+        self.tail = [chunk] if chunk.last_time_us else [*self.tail, chunk]

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import threading
+import time
 from typing import Final
 
 from .._monitor.web import Handler, Server, listening_on
 from .._telemetry.metrics import CONTENT_TYPE, Page
 from .archiver import Archiver
 
-_MAX_READY_LAG_S: Final = 60.0
 _SHUTDOWN_POLL_S: Final = 0.2
 
 
@@ -27,22 +27,21 @@ class ArchiverPort(Server):
         self.server_close()
 
     def readyz(self) -> tuple[int, str]:
-        if not self._archiver.has_base:
-            return 503, "no base backup yet"
-        if (lag := self._archiver.lag) > _MAX_READY_LAG_S:
-            return 503, f"{lag:.0f} seconds behind; see the archiver's log"
-        return 200, "ok"
+        return (503, problem) if (problem := self._archiver.problem) else (200, "ok")
 
     def metrics(self) -> str:
         page, archiver = Page(None), self._archiver
         page.gauge(
             "archive_lag_seconds", "The time span of acknowledged writes that a restore might lack.", archiver.lag
         )
-        page.gauge("archive_last_index", "The index of the last archived entry.", archiver.archived_index)
+        page.gauge("archive_is_ready", "Whether the latest state can be restored.", int(not archiver.problem))
+        failing_s = max((time.monotonic() - one.since for one in archiver.retries.failing.copy().values()), default=0)
+        page.gauge("archive_failing_seconds", "For how long a step has been failing.", failing_s)
+        page.gauge("archive_last_index", "The last index that can be restored.", archiver.archived_index)
         page.counter("archive_uploads_total", "Number of uploaded objects.", archiver.uploads.objects)
         page.counter("archive_uploaded_bytes_total", "The size of the uploaded objects.", archiver.uploads.bytes)
         page.counter("archive_bases_total", "Number of uploaded base backups.", archiver.bases)
-        page.counter("archive_gaps_total", "Number of times that entries were compacted unarchived.", archiver.gaps)
+        page.counter("archive_gaps_total", "Number of times that the log had to begin anew.", archiver.follower.gaps)
         page.counter("archive_failures_total", "Number of failed steps that were retried.", archiver.retries.failures)
         return page.text()
 

@@ -6,7 +6,8 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from contextlib import suppress
+from typing import Final, NamedTuple, TypeVar
 
 from .._errors import (
     DiskFull,
@@ -19,15 +20,27 @@ from .._errors import (
     WrongDirectory,
 )
 from .._ffi.logs import raft_log
+from .._util.cancel_scope import within_seconds
 
 T = TypeVar("T")
 
 _LOG_INTERVAL_S: Final = 60.0
 
 
+class Failure(NamedTuple):
+    #: When the step began to fail, from `time.monotonic`.
+    since: float
+    error: str
+
+
 class Retries:
-    def __init__(self, first_pause: float) -> None:
-        self._first_pause = first_pause
+    """Retries each step with backoff, until it has been failing for `patience` seconds."""
+
+    def __init__(self, first_pause: float, patience: float) -> None:
+        self._first_pause, self._patience = first_pause, patience
+        self._woken = asyncio.Event()
+        #: The steps whose last attempt has failed.
+        self.failing: dict[str, Failure] = {}
         self.failures = 0
         #: Until an upload has succeeded, errors that point to a wrong setting end the archiver.
         self.has_uploaded = False
@@ -39,23 +52,31 @@ class Retries:
             try:
                 result = await attempt()
             except (RaftError, OSError) as error:
-                if self._is_fatal(error):
+                since = self.failing[action].since if action in self.failing else time.monotonic()
+                self.failing[action] = Failure(since, str(error))
+                if self._is_fatal(error) or time.monotonic() - since >= self._patience:
                     raise
                 self.failures += 1
                 if time.monotonic() - logged_at >= _LOG_INTERVAL_S:
                     logged_at = time.monotonic()
                     raft_log.warning("%s failed, and will be retried: %s", action, error)
             else:
-                if logged_at > -math.inf:
+                if self.failing.pop(action, None):
                     raft_log.info("%s works again", action)
                 return result
-            await asyncio.sleep(pause)
+            with suppress(asyncio.TimeoutError):
+                await within_seconds(pause, self._woken.wait())
             pause = min(2 * pause, longest_pause)
 
+    def retry_now(self) -> None:
+        """Ends the current pause of every step."""
+        self._woken.set()
+        self._woken = asyncio.Event()
+
     def _is_fatal(self, error: Exception) -> bool:
-        if isinstance(error, (WrongDirectory, FormatTooNew, InvalidArgument)):
+        if isinstance(error, (WrongDirectory, FormatTooNew)):
             return True
         if self.has_uploaded or isinstance(error, DiskFull):  # retention may free space
             return False
         is_too_old = "does not support continuous backup" in str(error)
-        return is_too_old or isinstance(error, (StorageError, PermissionDenied, TlsError))
+        return is_too_old or isinstance(error, (StorageError, PermissionDenied, TlsError, InvalidArgument))

@@ -1,17 +1,19 @@
 """An archive in S3 or a compatible store.
 
 The errors of obstore quote URLs and the server's replies, which can contain keys and session tokens. So their text is
-never passed on: a message has only the parts that `_reason` recognises.
+never passed on: a message has only the parts that `_reason` recognises, without anything that looks like a key.
 """
 
 from __future__ import annotations
 
+import ipaddress
 import os
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from itertools import islice
+from pathlib import Path
 from typing import Any, Final
 
 import obstore
@@ -19,7 +21,7 @@ from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
 from .._errors import InvalidConfig, StorageError
-from .._model.paths import unquoted
+from .._model.paths import expand_path, unquoted
 from .destination import PIECE_BYTES
 
 _URL: Final = re.compile(r"(?i)s3://([a-z0-9][a-z0-9._-]*)((?:/[^/?#@\x00-\x1f]+)*)/*")
@@ -35,8 +37,10 @@ _VARIABLES: Final = {
 _PART_BYTES: Final = 8 << 20
 _MAX_PARTS: Final = 10_000
 _MAX_KEYS_PER_REQUEST: Final = 1000
-#: A download may take any time, as long as data arrives. The second limit also applies to uploading each part.
-_TIMEOUTS: Final = {"timeout": timedelta(days=1), "read_timeout": timedelta(minutes=2)}
+#: A download may take any time, as long as data arrives. But obstore also applies this limit to uploading a whole part.
+_READ_TIMEOUT: Final = timedelta(minutes=2)
+#: So objects above `PIECE_BYTES` get a longer one, which is enough at 80 kbit/s.
+_LARGE_UPLOAD_TIMEOUT: Final = timedelta(minutes=30)
 _REASONS: Final = (
     r"<Code>([A-Za-z]{1,40})</Code>",
     r"status code: (\d{3}[A-Za-z ]{0,40})",
@@ -53,38 +57,60 @@ class S3:
                 "the archive's URL is not of the form s3://bucket/prefix; put credentials in AWS_ACCESS_KEY_ID and "
                 "AWS_SECRET_ACCESS_KEY, and the server in AWS_ENDPOINT_URL"
             )
-        self.name = f"s3://{found[1]}{found[2]}"
-        settings = _settings()
-        allows_http = settings.get("aws_endpoint_url_s3", "").lower().startswith("http:")
-        options: Any = {**_TIMEOUTS, "allow_http": allows_http}
+        self.name = self.location = f"s3://{found[1]}{found[2]}"
+        self._settings = {"bucket": found[1], "prefix": found[2][1:] or None, **_settings()}
+        allows_http = self._settings.get("aws_endpoint_url_s3", "").lower().startswith("http:")
+        self._options = {"timeout": timedelta(days=1), "allow_http": allows_http, **_certificates()}
+        self._has_answered = False
+        self._store, self._large_store = self._stores()
+
+    def _stores(self, **more: Any) -> list[S3Store]:
+        """Returns a client for most requests, and one for large uploads."""
+        options: list[Any] = [{**self._options, "read_timeout": one} for one in (_READ_TIMEOUT, _LARGE_UPLOAD_TIMEOUT)]
         with self._failing_to("use the settings"):
-            self._store = S3Store(found[1], prefix=found[2][1:] or None, client_options=options, **settings)
+            return [S3Store(client_options=one, **self._settings, **more) for one in options]
 
     def put(self, key: str, pieces: Iterable[bytes], size: int) -> None:
+        store = self._large_store if size > PIECE_BYTES else self._store
         with self._failing_to(f"write {key}"):
-            if size <= _PART_BYTES:
-                obstore.put(self._store, key, b"".join(pieces), use_multipart=False)
-            else:
-                part_bytes = max(_PART_BYTES, size // _MAX_PARTS + 1)
-                obstore.put(self._store, key, iter(pieces), chunk_size=part_bytes, max_concurrency=2)
+            data = b"".join(pieces) if size <= _PART_BYTES else iter(pieces)
+            try:
+                _upload(store, key, data, size)
+            except BaseError as error:
+                # A bucket that forbids overwriting rejects the retry of an upload whose reply was lost.
+                if 400 <= _status(error) < 500 and self._has(key):
+                    return
+                if _status(error) != 400 or not isinstance(data, bytes):
+                    raise
+                # Object Lock requires a checksum header, which some other stores reject. The first object is a small one.
+                stores = self._stores(checksum_algorithm="SHA256")
+                _upload(stores[size > PIECE_BYTES], key, data, size)
+                self._store, self._large_store = stores
 
-    def get(self, key: str) -> Iterator[bytes]:
+    def _has(self, key: str) -> bool:
+        with suppress(BaseError, FileNotFoundError):
+            return bool(obstore.head(self._store, key))
+        return False
+
+    def get(self, key: str, offset: int = 0) -> Iterator[bytes]:
+        options: Any = {"range": {"offset": offset}} if offset else None
         with self._failing_to(f"read {key}"), suppress(FileNotFoundError):
-            yield from map(bytes, obstore.get(self._store, key).stream(PIECE_BYTES))
+            yield from map(bytes, obstore.get(self._store, key, options=options).stream(PIECE_BYTES))
             return
         raise FileNotFoundError(key)
 
-    def keys(self, folder: str, after: str = "") -> Iterator[str]:
+    def objects(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
         with self._failing_to(f"list {folder}"):
             for page in obstore.list(self._store, folder, offset=after or None, chunk_size=_MAX_KEYS_PER_REQUEST):
                 for found in page:
                     if found["path"] <= after:
                         raise StorageError(f"{self.name}: the bucket does not list keys in order; use another kind")
-                    yield (after := found["path"])
+                    yield (after := found["path"]), found["size"]
 
     def folders(self, folder: str) -> list[str]:
         with self._failing_to(f"list {folder or 'the archive'}"):
             found = obstore.list_with_delimiter(self._store, folder or None)
+        self._has_answered = True
         return sorted(path.rpartition("/")[2] for path in found["common_prefixes"])
 
     def delete(self, keys: Iterable[str]) -> None:
@@ -98,11 +124,19 @@ class S3:
         try:
             yield
         except (BaseError, OSError, ValueError) as error:
+            status = _status(error)
             raise StorageError(
                 f"{self.name}: cannot {action}: {_reason(error)}; check the bucket, the server, and the variables "
                 "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL",
                 path=self.name,
+                # A server that has never answered is more likely to be a wrong setting than an outage.
+                retryable=status in (408, 429, 500, 502, 503, 504) or (not status and self._has_answered),
             ) from None
+
+
+def _upload(store: S3Store, key: str, data: bytes | Iterator[bytes], size: int) -> None:
+    part_bytes = max(_PART_BYTES, size // _MAX_PARTS + 1)
+    obstore.put(store, key, data, use_multipart=size > _PART_BYTES, chunk_size=part_bytes, max_concurrency=2)
 
 
 def _settings() -> dict[str, Any]:
@@ -110,15 +144,46 @@ def _settings() -> dict[str, Any]:
     for setting, names in _VARIABLES.items():
         if name := next((name for name in names if unquoted(os.environ.get(name, ""))), None):
             settings[setting] = value = unquoted(os.environ[name])
-            if "ENDPOINT" in name and not _ENDPOINT.fullmatch(value):
+            if "ENDPOINT" in name and not _is_endpoint(value):
                 raise InvalidConfig(f"{name} is not valid; set it to a URL such as https://host:9000, without a user")
             if not re.fullmatch(r"[\w-]+" if setting == "region" else r"[ -~]+", value, re.ASCII):
                 raise InvalidConfig(f"{name} contains characters that it cannot have; check how it is set")
     return settings
 
 
+def _is_endpoint(url: str) -> bool:
+    if (found := _ENDPOINT.fullmatch(url)) is None or int((found[2] or ":0")[1:]) > 65535:
+        return False
+    try:
+        return not re.search(r"(^|\.)\d+\.?$|]", found[1]) or bool(ipaddress.ip_address(found[1].strip("[]")))
+    except ValueError:
+        return False
+
+
+def _certificates() -> dict[str, bytes]:
+    if not unquoted(path := os.environ.get("AWS_CA_BUNDLE", "")):
+        return {}
+    try:
+        text = Path(expand_path("AWS_CA_BUNDLE", path)).read_bytes()
+    except OSError as error:
+        raise InvalidConfig(f"AWS_CA_BUNDLE: cannot read {path!r}: {error.strerror}; check the path") from None
+    if (start := text.find(b"-----BEGIN CERTIFICATE-----")) < 0:
+        raise InvalidConfig(f"AWS_CA_BUNDLE: {path!r} has no certificate; save it in PEM format, as UTF-8")
+    return {"root_certificate": text[start:]}
+
+
+def _status(error: Exception) -> int:
+    """Returns the HTTP status of a failed request, or 0 if there was no complete reply."""
+    found = re.search(r"status code: (\d{3})", str(error))
+    return int(found[1]) if found else 0
+
+
 def _reason(error: Exception) -> str:
     text = str(error)
     reason = next((found[1] for pattern in _REASONS if (found := re.search(pattern, text))), "the request failed")
+    if message := re.search(r"<Message>([ -;=-~]{1,300})</Message>", text):
+        keys = (unquoted(value) for name, value in os.environ.items() if re.match("AWS_.*(KEY|TOKEN)", name))
+        secrets = [r"[\w+/=%]{20,}", *(rf"(?<!\w){re.escape(key)}(?!\w)" for key in keys if key)]
+        reason += f" ({re.sub('|'.join(secrets), '...', message[1]).rstrip('.')})"
     # obstore asks the instance metadata service for credentials if the environment has none.
     return f"no credentials were found ({reason})" if "/latest/api/token" in text else reason

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
+from dataclasses import dataclass
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from .._util.threads import in_thread
 from .destination import Destination
 from .layout import key_of
-from .open_period import OpenPeriod
+from .open_period import OpenPeriod, Progress
 from .retries import Retries
 
 #: The most memory that waiting entries take during an outage of the destination. Beyond it, the archiver stops reading.
@@ -21,15 +23,18 @@ _ITEM_BYTES: Final = 512
 _MAX_OBJECT_BYTES: Final = 8 << 20
 
 
-class _Item(NamedTuple):
-    """The entries from `first` to `last`, or a mark if `data` is empty."""
+@dataclass
+class _Item:
+    """The entries from `first` to `last`, or else the empty object `stem`."""
 
     target: OpenPeriod
-    first: int
     last: int
-    time_us: int
-    covered_us: int
-    data: bytes
+    first: int = 0
+    time_us: int = 0
+    data: bytes = b""
+    stem: str = ""
+    #: As in `Progress`.
+    at: float = -math.inf
 
 
 class Uploads:
@@ -39,14 +44,8 @@ class Uploads:
         self._queue: deque[_Item] = deque()
         self._queued_bytes = 0
         self._has_work, self._has_shrunk = asyncio.Event(), asyncio.Event()
-        #: The time before which every acknowledged write has been uploaded.
-        self.covered_us = 0
         self.objects = 0
         self.bytes = 0
-
-    @property
-    def is_empty(self) -> bool:
-        return not self._queue
 
     async def wait_for_room(self) -> None:
         await self._wait_until_below(_MAX_QUEUED_BYTES)
@@ -56,18 +55,37 @@ class Uploads:
 
     async def _wait_until_below(self, size: int) -> None:
         while self._queued_bytes >= size:
+            self.flush()
             self._has_shrunk.clear()
             await self._has_shrunk.wait()
 
     def add_entries(self, target: OpenPeriod, first: int, data: bytes) -> None:
         """Queues the entries from `first` to the last one that the period has read."""
-        self._queue.append(_Item(target, first, target.last_index, target.time_us, target.covered_us, data))
-        self._queued_bytes += _ITEM_BYTES + len(data)
-        self._has_work.set()
+        self._add(_Item(target, target.last_index, first, target.time_us, data))
+
+    def add_empty(self, target: OpenPeriod, stem: str) -> None:
+        self._add(_Item(target, target.last_index, stem=stem))
 
     def add_mark(self, target: OpenPeriod) -> None:
         if target.covered_us:
-            self.add_entries(target, target.last_index + 1, b"")
+            self.add_empty(target, target.period.mark_stem(target.last_index, target.covered_us))
+
+    def _add(self, item: _Item) -> None:
+        self._queue.append(item)
+        self._queued_bytes += _ITEM_BYTES + len(item.data)
+        if self._queued_bytes >= _MAX_OBJECT_BYTES:
+            self.flush()
+
+    def confirm(self, target: OpenPeriod, at: float) -> None:
+        """Records that every write which was acknowledged before `at` has been added."""
+        if self._queue and self._queue[-1].target is target:
+            self._queue[-1].at = at
+        else:
+            target.sent = Progress(target.last_index, at)
+
+    def flush(self) -> None:
+        """Starts to upload everything that is queued."""
+        self._has_work.set()
 
     def note_upload(self, size: int) -> None:
         self._retries.has_uploaded = True
@@ -77,23 +95,19 @@ class Uploads:
     async def run(self) -> None:
         while True:
             await self._has_work.wait()
-            items = self._next_items()
-            await self._retries.run("uploading the log", partial(in_thread, partial(self._put, items)))
-            size, last = sum(len(item.data) for item in items), items[-1]
-            for _ in items:
-                self._queue.popleft()
-            self._queued_bytes -= _ITEM_BYTES * len(items) + size
-            self.note_upload(size)
-            self.covered_us = max(self.covered_us, last.covered_us)
-            last.target.archived_index = last.last
-            until_us = last.time_us if size else last.covered_us
-            last.target.archived_until_us = max(last.target.archived_until_us, until_us)
-            self._has_shrunk.set()
-            if not self._queue:
+            if not (items := self._next_items()):
                 self._has_work.clear()
+                continue
+            await self._retries.run("uploading the log", partial(in_thread, partial(self._put, items)))
+            for item in items:
+                self._queue.popleft()
+                self._queued_bytes -= _ITEM_BYTES + len(item.data)
+                item.target.sent = Progress(item.last, max(item.at, item.target.sent.at))
+            self.note_upload(sum(len(item.data) for item in items))
+            self._has_shrunk.set()
 
     def _next_items(self) -> list[_Item]:
-        """Returns a mark, or the chunks for one object."""
+        """Returns an empty object, or the chunks for one object."""
         items: list[_Item] = []
         size = 0
         for item in self._queue:
@@ -107,9 +121,6 @@ class Uploads:
 
     def _put(self, items: list[_Item]) -> None:
         pieces, last = [item.data for item in items], items[-1]
-        period, size = last.target.period, sum(map(len, pieces))
-        if size:
-            stem = period.chunk_stem(items[0].first, last.last, last.time_us, size)
-        else:
-            stem = period.mark_stem(last.last, last.covered_us)
+        size = sum(map(len, pieces))
+        stem = last.stem or last.target.period.chunk_stem(items[0].first, last.last, last.time_us, size)
         self._destination.put(key_of(stem, pieces), pieces, size)

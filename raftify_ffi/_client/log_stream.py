@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from .._ffi.chunks import Chunk, read_chunks
 from .._ffi.library import lib
 from .._ffi.timeouts import milliseconds
@@ -18,5 +20,5 @@ async def read_log(client: RaftServiceClient, first_index: int, timeout: float |
     """
     caller = caller_of(client)
     assert isinstance(caller, ClientCaller)
-    data = await caller.request("read_log()", lib.raftify_client_read_log, first_index, milliseconds(timeout))
-    return next(read_chunks(data))
+    answer = await caller.request("read_log()", lib.raftify_client_read_log, first_index, milliseconds(timeout))
+    return replace(next(read_chunks(answer.data)), is_from_new_stream=bool(answer.index))

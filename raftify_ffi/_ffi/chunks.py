@@ -39,6 +39,8 @@ class Chunk:
     first_time_us: int
     last_time_us: int
     covered_us: int
+    #: Whether the client had to connect to a member to read it. This is not stored.
+    is_from_new_stream: bool = False
 
     @property
     def origin(self) -> str:

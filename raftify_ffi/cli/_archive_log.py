@@ -76,9 +76,9 @@ def _writes(catalog: Catalog, extents: Iterable[Extent], since_us: int, until_us
 
     seen = 0
     for extent in extents:
-        history = archives.history_of(extent.period)
+        history, seen = extent.period.history, max(seen, extent.period.start)
         for chunk, download in archives.read_ahead(catalog, _chunks(catalog, extent, since_us, until_us)):
-            data = download.result()
+            data = download()
             with archives.decoding(catalog, chunk.key):
                 for part in read_chunks(data):
                     for entry in part.entries():
@@ -157,7 +157,7 @@ def log(
         raise InvalidUsage(f"the archive has nothing {searched}; it covers {archives.periods_text(extents, around_us)}")
     histories: dict[str, list[Extent]] = {}
     for extent in within:
-        histories.setdefault(extent.period.incarnation, []).append(extent)
+        histories.setdefault(extent.period.history, []).append(extent)
     each = (_writes(catalog, periods, since_us, until_us) for periods in histories.values())
     merged = heapq.merge(*each, key=lambda write: write.entry.time_us)
     writes = (one for one in merged if not match or match.casefold() in one.view(decoder)["write"].casefold())

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 import shutil
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,12 +16,13 @@ from typing import Any, Final
 import click
 
 from .._archive.catalog import Catalog, Extent
-from .._archive.layout import Base, Chunk
+from .._archive.layout import CLOCK_TOLERANCE_US, Base, Chunk
 from .._errors import CorruptData
 from .._model.store_kind import SQL_STORE
 from .._util.cancel_scope import cancel_all
 from . import _archive_source as archives
 from . import _arguments, _backups, _options, _progress, _render
+from ._archive_replay import ReplayFiles
 from ._exit import CliError, InvalidUsage
 from ._import import parse_peers
 from ._temporary import temporary_directory
@@ -91,36 +93,59 @@ class Target:
                 return
 
     def restore(
-        self, base: str, into: str, members: Mapping[int, str], node_id: int | None = None, token: str = ""
+        self, files: ReplayFiles, into: str, members: Mapping[int, str], node_id: int | None = None, token: str = ""
     ) -> dict[str, Any]:
-        """Creates a new cluster's directories. `base` is the downloaded base, in a temporary directory."""
-        log = f"{base}.log"
-        self._download_log(log)
-        newest = _newest_numbers(self.catalog, self.extents, f"{base}.newest")
-        report = _backups.rebuilt(
-            base, into, members, node_id, token, log, to_index=self.index, to_time_us=self.time_us, newest=newest
-        )
-        os.unlink(log)
+        """Creates a new cluster's directories from the result of `download`."""
+        newest = _newest_numbers(self.catalog, self.extents, f"{files.base}.newest")
+        limits = {"to_index": self.index, "to_time_us": self.time_us}
+        report = _backups.rebuilt(files.base, into, members, node_id, token, files.log, **limits, newest=newest)
+        os.unlink(files.log)
+        os.unlink(files.base)
         return {
             **report,
-            "history": archives.history_of(self.extent.period),
+            "history": self.extent.period.history,
             "time": utc_text(report["time_us"]),
             "to": None if self.time_us is None else utc_text(self.time_us),
         }
 
-    def _download_log(self, path: str) -> None:
-        from .._ffi.chunks import read_chunks
-
-        reached_us = self.base.time_us
+    def download(self, directory: str) -> ReplayFiles:
+        files, reached_us = ReplayFiles(self.catalog, self.base, directory, self._includes), self.base.time_us
 
         def progress() -> str:
-            return f"downloading the log: {_render.size_text(_progress.bytes_in(path))}, up to {utc_text(reached_us)}"
+            size = _render.size_text(_progress.bytes_in(files.log))
+            return f"downloading the log: {size}, up to {utc_text(reached_us)}"
 
-        with _progress.polled(progress), archives.writing_temporary_file(), open(path, "wb") as file:
+        with _progress.polled(progress):
             for chunk, download in archives.read_ahead(self.catalog, self.chunks()):
-                data, reached_us = download.result(), chunk.time_us
-                with archives.decoding(self.catalog, chunk.key):
-                    file.writelines(part.data for part in read_chunks(data))
+                files.add(chunk, download())
+                reached_us = chunk.time_us
+        if self.time_us is not None and (doubt := self._doubt_about(self.time_us, reached_us)):
+            _render.paragraph(
+                f"warning: this may not be the state at {utc_text(self.time_us)}, because {doubt}. Find the last write "
+                "that you want with `archive log`, and pass --to-index",
+                err=True,
+            )
+        return files
+
+    def _doubt_about(self, time_us: int, reached_us: int) -> str:
+        """Returns why the log's times may be wrong at the target. `reached_us` is the time of the chunk that ends it."""
+        first = max((base.index for base in self.extent.bases if base.index < self.base.index), default=0)
+        doubt = hint = ""
+        for skew in self.catalog.skews(self.extent.period, first):
+            if time_us < min(*skew.logged_us, *skew.observed_us):
+                break
+            if time_us <= max(*skew.logged_us, *skew.observed_us):
+                logged, observed = utc_text(skew.logged_us[1]), utc_text(skew.observed_us[1])
+                doubt = (
+                    doubt
+                    or f"a clock was wrong or a write was slow: the log said {logged} when the archiver's clock said {observed}"
+                )
+                if skew.observed_us[1] <= time_us:
+                    hint = f". By the archiver's clock, the log had reached index {skew.last} at your time"
+        # Release 0.4.0 did not record the archiver's clock.
+        if not doubt and reached_us > time.time() * 1e6 + CLOCK_TOLERANCE_US:
+            return f"the log continues at {utc_text(reached_us)}, which is in the future"
+        return doubt + hint
 
 
 def _containing(extents: Sequence[Extent], point: int, *, by_index: bool) -> Extent:
@@ -128,7 +153,7 @@ def _containing(extents: Sequence[Extent], point: int, *, by_index: bool) -> Ext
     spans = [archives.span_of(extent, by_index) for extent in extents]
     found = [extent for extent, (first, last) in zip(extents, spans) if first <= point <= last]
     named = f"index {point}" if by_index else utc_text(point)
-    if len({extent.period.incarnation for extent in found}) > 1:
+    if len({extent.period.history for extent in found}) > 1:
         choices = archives.periods_text(found, point, by_index=by_index)
         raise InvalidUsage(f"several histories include {named}; choose one with --history: {choices}")
     if found:
@@ -144,20 +169,18 @@ def _containing(extents: Sequence[Extent], point: int, *, by_index: bool) -> Ext
 
 def _latest(extents: Sequence[Extent]) -> Extent:
     """Returns the period with the latest state. Clusters that ran at the same time each have one, so that is an error."""
-    by_history = {extent.period.incarnation: extent for extent in sorted(extents, key=lambda one: one.last_index)}
-    latest = max(by_history.values(), key=lambda extent: extent.until_us)
+    by_cluster = {extent.period.incarnation: extent for extent in sorted(extents, key=archives.position)}
+    latest = max(by_cluster.values(), key=lambda extent: extent.until_us)
     began_us = min(one.bases[0].time_us for one in extents if one.period.incarnation == latest.period.incarnation)
-    if len(rivals := [extent for extent in by_history.values() if extent.until_us >= began_us]) > 1:
+    if len(rivals := [extent for extent in by_cluster.values() if extent.until_us >= began_us]) > 1:
         choices = archives.periods_text(rivals, latest.until_us)
         raise InvalidUsage(f"several clusters were archived at the same time; choose one with --history: {choices}")
     return latest
 
 
 def _warn_of_later_periods(extents: Sequence[Extent], latest: Extent) -> None:
-    for extent in extents:
-        if not extent.bases and extent.last_index > latest.last_index:
-            reason = archives.no_base_text(extent.period)
-            _render.paragraph(f"warning: later writes cannot be restored: {reason}", err=True)
+    for extent in archives.unrestorable_after(extents, latest):
+        _render.paragraph(f"warning: later writes cannot be restored: {archives.no_base_text(extent.period)}", err=True)
 
 
 def _newest_numbers(catalog: Catalog, extents: Sequence[Extent], scratch: str) -> tuple[int, int]:
@@ -208,8 +231,7 @@ def restore(peers: tuple[str, ...], into: str, node_id: int | None, token: str, 
         raise InvalidUsage(f"{into} exists already; name a new directory with --into")
     target = Target.find(**at)
     with temporary_directory() as directory:
-        archives.download_base(target.catalog, target.base, base := os.path.join(directory, "base"))
-        report = target.restore(base, into, members, node_id, token)
+        report = target.restore(target.download(directory), into, members, node_id, token)
     if _render.wants_json(output):
         _render.print_json(report)
         return
@@ -237,13 +259,15 @@ def export(file: str, output: str | None, **at: Any) -> None:
     target = Target.find(**at)
     name = target.catalog.destination.name
     with temporary_directory() as directory:
-        archives.download_base(target.catalog, target.base, base := os.path.join(directory, "base"))
-        report = target.restore(base, os.path.join(directory, "logs"), {1: _TEMPORARY_ADDR})
-        os.unlink(base)
+        files = target.download(directory)
+        # The id of a removed member cannot be used again. The restore reports a backup that lists none.
+        with archives.decoding(target.catalog, target.base.key):
+            node_id = min(map(int, _backups.look(files.base).get("members", ())), default=1)
+        report = target.restore(files, os.path.join(directory, "logs"), {node_id: _TEMPORARY_ADDR})
         if other_kind(node := Path(report["directories"][0]), SQL_STORE):
             raise InvalidUsage(f"{name} is not the archive of an SQL cluster; use `raftify_cli archive restore`")
         (data := Path(directory, "sql")).mkdir()
-        snapshot = asyncio.run(_replay(node, data / "data.db", report))
+        snapshot = asyncio.run(_replay(node_id, node, data / "data.db", report))
         shutil.rmtree(data)
         with _progress.polled(lambda: f"writing {file}"):
             _backups.export_database(snapshot, name, file, directory)
@@ -254,7 +278,7 @@ def export(file: str, output: str | None, **at: Any) -> None:
         _render.paragraph(f"{file}: {_state_text(report)}")
 
 
-async def _replay(node: Path, database: Path, report: Mapping[str, Any]) -> str:
+async def _replay(node_id: int, node: Path, database: Path, report: Mapping[str, Any]) -> str:
     """Runs a restored node until it has applied its log, and returns the path of its snapshot."""
     from .._ffi.log_inspection import inspect
     from .._model.config import Config
@@ -272,7 +296,7 @@ async def _replay(node: Path, database: Path, report: Mapping[str, Any]) -> str:
         hung_write="1h",
         hung_program="1h",
     )
-    raft = Raft.build(1, _TEMPORARY_ADDR, SqliteStore(database), config)
+    raft = Raft.build(node_id, _TEMPORARY_ADDR, SqliteStore(database), config)
 
     async def run() -> str:
         await raft.run()

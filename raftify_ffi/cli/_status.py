@@ -118,6 +118,17 @@ class View:
         quota = newest.get("quota")
         return quota_warning(quota["size"], quota["limit"], quota["enforced"], newest["addr"]) if quota else ""
 
+    def clock_warning(self) -> str:
+        """Returns a warning if the log's time is ahead of a node's clock, and otherwise an empty string."""
+        ahead = {status["node_id"]: status["log_time_ahead"] for status in self.statuses if "log_time_ahead" in status}
+        if not ahead:
+            return ""
+        return (
+            f"the log's time is {max(ahead.values())} s ahead of the clock of {_differences.nodes(sorted(ahead))}, so "
+            "correct the nodes' clocks. The log's time then runs at half speed until they meet, and meanwhile you "
+            "should restore archives by index"
+        )
+
     def switch_blockers(self) -> list[str]:
         """Returns why members keep an SQL cluster from switching to pages. Members with the same reason share a text."""
         nodes: dict[str, list[int]] = {}
@@ -289,11 +300,11 @@ class View:
         if wrong or len(up) < len(voters):
             if spare >= 0:  # a full state or an alarm of the store may stop writes
                 counted += f"; the cluster still serves {'reads' if self.is_full() or self._alarms() else 'requests'}"
-            return Verdict(False, counted, [*wrong, *expiring])
+            return Verdict(False, counted, [*wrong, *expiring, *filter(None, [self.clock_warning()])])
         leads = f"leader {newest['leader_id']}, term {newest['term']}"
         changes = [f"node {one['node_id']}: {one['code_notice']}" for one in self.statuses if one.get("code_notice")]
         notes = (counted, leads, self.held_up(), self.mixture(), _differences.unchecked(newest), *changes[:1])
-        warnings = (f"warning: {text}" for text in (self.quota_warning(), *expiring) if text)
+        warnings = (f"warning: {text}" for text in (self.quota_warning(), self.clock_warning(), *expiring) if text)
         return Verdict(True, "; ".join(filter(None, (*notes, *warnings))), [])
 
     def judge(self) -> tuple[bool, str]:

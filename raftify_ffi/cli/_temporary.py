@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import shutil
 import signal
-import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from .._node.signals import end_by
+from .._util.scratch import scratch_directory
 
 
 @contextmanager
@@ -26,16 +26,16 @@ def temporary_directory() -> Iterator[str]:
             received.append(number)
             raise SystemExit(128 + number)
 
-    directory = tempfile.TemporaryDirectory(prefix="raftify-")
+    directory = ""
     with ExitStack() as handlers:
         try:
-            with directory:
+            with scratch_directory() as directory:
                 for number in (signal.SIGTERM, signal.SIGHUP):
                     is_main = threading.current_thread() is threading.main_thread()
                     if is_main and signal.getsignal(number) is signal.SIG_DFL:
                         handlers.callback(signal.signal, number, signal.signal(number, interrupt))
-                yield directory.name
+                yield directory
         finally:
-            shutil.rmtree(directory.name, ignore_errors=True)  # a signal may have interrupted the first attempt
+            shutil.rmtree(directory, ignore_errors=True)  # a signal may have interrupted the first attempt
             if received:
                 end_by(received[0])

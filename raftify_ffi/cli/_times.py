@@ -1,4 +1,4 @@
-"""Reads a point in time as people type it. Times are microseconds since 1970, as in the log."""
+"""Reads points in time and periods as people type them. Times are microseconds since 1970, as in the log."""
 
 from __future__ import annotations
 
@@ -18,12 +18,61 @@ _FORMS: Final = "write it like '2026-12-29 14:05', '2026-12-29 14:05:30 Europe/B
 # `datetime.fromisoformat` accepts few of these forms, and fewer before Python 3.11.
 _DATE_AND_TIME: Final = re.compile(
     r"(?:(?P<year>\d{4})[-/](?P<month>\d\d?)[-/](?P<day>\d\d?)(?!\d)|(?P<named>today|yesterday))?"
-    r"(?:(?:^|[T ])(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d+))?)?(?: ?(?P<half>[ap]m)\b)?)?"
+    r"(?:(?:^|[T_ -])(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d+))?)?(?: ?(?P<half>[ap]m)\b)?)?"
     r" ?(?P<zone>[a-z+-].*)?",
     re.IGNORECASE,
 )
-_OFFSET: Final = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?)(?::?([0-5]\d))?", re.IGNORECASE)
+_OFFSET: Final = re.compile(r"(?:UTC|GMT)?([+-])(\d\d?)(?::?(00|15|30|45))?", re.IGNORECASE)
 _UNIT_WORD: Final = re.compile(r" ?(?:(s)(?:ec(?:ond)?s?)?|(m)(?:in(?:ute)?s?)?|(h)(?:(?:ou)?rs?)?|(d)(?:ays?)?)\b")
+_WEEKS: Final = re.compile(r"(\d+(?:\.\d+)?) ?w(?:(?:ee)?ks?)?(?![a-z])")
+_MONTHS: Final = (
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+)
+_WEEKDAY: Final = re.compile(r"(?i)^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? ")
+#: The dates of `date`, journalctl, nginx and Django. The year follows the day, or ends the text, or is missing.
+_NAMED_MONTH: Final = re.compile(
+    r"(?i)(?:(\d\d?)[ /-]([a-z]{3,9})\.?|([a-z]{3,9})\.? (\d\d?)(?![\d:]))(?:,?[ /-](\d{4}))?(?:,?[ :](.*?))?(?: (\d{4}))?"
+)
+
+
+class Span(click.types.FloatParamType):
+    """A period such as `30d`, `4w` or `12 hours`, in seconds."""
+
+    name = "period"
+
+    def __init__(self, min_seconds: float = 0.001) -> None:
+        self._min_seconds = min_seconds
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        if not value.strip()[-1:].isalpha():  # `--keep 30` is more likely to mean days than seconds
+            self.fail(f"{value!r} has no unit; write a period such as 12h or 30d", param, ctx)
+        # `6M` may mean months.
+        if value.strip().endswith("M") or not (seconds := _span_seconds(value)) >= self._min_seconds:
+            advice = "write it like 10min, 12h, '30 days' or 4w"
+            self.fail(f"{value!r} is not a period of at least {self._min_seconds:g} s; {advice}", param, ctx)
+        return seconds
+
+
+def _span_seconds(text: str) -> float:
+    text = _WEEKS.sub(lambda weeks: f"{7 * float(weeks[1])}d", " ".join(text.lower().split()))
+    return to_seconds(_UNIT_WORD.sub(lambda unit: "".join(unit.groups("")), text))
+
+
+def span_text(seconds: float) -> str:
+    units = ("day", 86_400), ("hour", 3600), ("minute", 60)
+    unit, size = next((one for one in units if seconds >= one[1]), ("second", 1))
+    return f"{seconds / size:g} {unit}{'s' * (seconds != size)}"
 
 
 class Time(click.types.IntParamType):
@@ -50,16 +99,18 @@ def parse_time(text: str, now: datetime) -> datetime:
     if text.lower() == "now":
         return now
     if text.lower().endswith(" ago"):
-        duration = _UNIT_WORD.sub(lambda unit: "".join(unit.groups("")), text.lower().removesuffix(" ago"))
-        if not 0 <= (seconds := to_seconds(duration)) < math.inf or not duration[-1].isalpha():
+        duration = re.sub("^an? ", "1 ", text.lower().removesuffix(" ago"))
+        if not 0 <= (seconds := _span_seconds(duration)) < math.inf or not duration[-1].isalpha():
             raise ValueError("not a duration; write it like '90s ago', '1h30m ago' or '2 days ago'")
         return now - timedelta(seconds=seconds)
     if unix := re.fullmatch(r"@(\d+)(?:\.(\d+))?", text):
         return _EPOCH + timedelta(seconds=int(unix[1]), microseconds=_microseconds(unix[2]))
-    parts = _DATE_AND_TIME.fullmatch(text)
+    parts = _DATE_AND_TIME.fullmatch(text := _numeric(text, now))
     if parts is None or not any(parts.group("year", "named", "hour")):
         raise ValueError(f"not a time; {_FORMS}")
     zone_name = parts["zone"] or ""
+    if zone_name.startswith("-") and not parts["hour"] and " " not in text:
+        raise ValueError(f"{zone_name} could be a time or an offset; {_FORMS}")
     zone = _zone(zone_name)
     if parts["year"]:
         day = date(*map(int, parts.group("year", "month", "day")))
@@ -70,6 +121,28 @@ def parse_time(text: str, now: datetime) -> datetime:
         hour = hour % 12 + 12 * (parts["half"].lower() == "pm")
     clock = datetime.combine(day, time(hour, minute, second, _microseconds(parts["fraction"])))
     return _only_instant(clock, zone, zone_name if zone is None else "")
+
+
+def _numeric(text: str, now: datetime) -> str:
+    """Rewrites the words in a time that was pasted from a log or a page."""
+    text = _WEEKDAY.sub("", text.strip("[]"))
+    for words, plain in [
+        (r"(,? at|,| -) ", " "),
+        (r"\b([ap])\.m\.?", r"\1m"),
+        (r"(?<!\S)(\d\d?) ?([ap]m)\b", r"\1:00 \2"),
+        (r"\bnoon\b", "12:00"),
+        (r"\bmidnight\b", "0:00"),
+    ]:
+        text = re.sub(words, plain, text, flags=re.IGNORECASE)
+    if (found := _NAMED_MONTH.fullmatch(text)) is None:
+        return text
+    name, day = (found[2] or found[3]).lower(), int(found[1] or found[4])
+    month = next((number for number, month in enumerate(_MONTHS, 1) if month.startswith(name)), None)
+    if month is None:
+        return text
+    today = now.astimezone()
+    year = found[5] or found[7] or today.year - ((month, day) > (today.month, today.day))
+    return f"{year}-{month}-{day} {found[6] or ''}"
 
 
 def _microseconds(fraction: str | None) -> int:

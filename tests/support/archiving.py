@@ -6,7 +6,7 @@ import time
 from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 
-from polling import until
+from polling import TIMEOUT
 
 from raftify_ffi._archive.archiver import Archiver
 from raftify_ffi._archive.catalog import open_destination
@@ -20,7 +20,7 @@ async def archiving(addrs: Iterable[str], path: Path | str) -> AsyncIterator:
 
     async def archived() -> str:
         now_us = time.time_ns() // 1000
-        await until(lambda: archiver.has_base and archiver.archived_until_us > now_us)
+        await asyncio.wait_for(archiver.catch_up(), TIMEOUT)
         return utc_text(now_us)
 
     task = asyncio.create_task(archiver.run())
@@ -28,5 +28,5 @@ async def archiving(addrs: Iterable[str], path: Path | str) -> AsyncIterator:
         await archived()
         yield archived
     finally:
-        archiver.stop()
+        archiver.stop(TIMEOUT)
         await task

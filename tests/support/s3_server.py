@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from polling import eventually
-from processes import Process, free_ports
+from processes import Process, free_ports, run_command
 from skips import need
 
 
@@ -49,6 +49,17 @@ class S3Server:
         except BaseException:
             self.kill()
             raise
+
+    def administer(self, *words: str) -> None:
+        """Runs MinIO's client, in which this server is called `local`."""
+        need("mc")
+        environment = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(self._directory),
+            "MC_HOST_local": f"http://the-access-key:the-secret-key@127.0.0.1:{self._port}",
+        }
+        done = run_command(["mc", *words], self._directory, environment)
+        assert done.returncode == 0, done.stdout + done.stderr
 
     def kill(self) -> None:
         self._process.close()

@@ -26,10 +26,10 @@ PACKAGING := tests/system/release
 UPGRADES := $(wildcard tests/system/compat/test_older_release*.py) tests/system/compat/test_raftify_py_clients.py
 
 # The tests of deploy/ and of archives in S3 use these programs. Without micromamba, put them on the PATH yourself.
-DEPLOY_TOOLS := $(CARGO_TARGET_DIR)/deploy-tools-1.34
+DEPLOY_TOOLS := $(CARGO_TARGET_DIR)/deploy-tools-1.34-mc
 $(DEPLOY_TOOLS):
 	! command -v micromamba >/dev/null || micromamba create --quiet --yes --prefix $@ --override-channels --channel conda-forge \
-		docker-compose etcd kubernetes-client=1.34 kubernetes-server=1.34 minio-server
+		docker-compose etcd kubernetes-client=1.34 kubernetes-server=1.34 minio-client minio-server
 
 deep-slow: export PATH := $(OPTIMISED_BIN):$(PATH):$(DEPLOY_TOOLS)/bin
 deep-slow: $(OPTIMISED) $(DEPLOY_TOOLS) ## deep: the tests that take too long for the gate

@@ -62,7 +62,9 @@ mod verification;
 
 pub use crate::actions::{Actions, Fetch, Outbound, PeerMessage, SnapshotSend};
 pub use crate::apply::session_notes::SessionNotes;
+pub use crate::apply::sessions::open_sessions;
 pub use crate::clock::Micros;
+pub use crate::core::settings::after_setting;
 pub use crate::core::start::{new_log, CoreOptions};
 pub use crate::core::status::Positions;
 pub use crate::core::Core;
@@ -76,7 +78,9 @@ pub use crate::snapshot::SnapshotFile;
 pub use crate::switch::confirmed_copy;
 pub use crate::types::cluster::{ClusterState, NodeId};
 pub use crate::types::config::Config;
-pub use crate::types::entry_context::{in_session, is_too_new, note_session, Context, Origin};
+pub use crate::types::entry_context::{
+    in_session, is_too_new, note_session, opened_session, opening_index, Context, Origin,
+};
 pub use crate::types::entry_kind::{AdminCommand, EntryKind};
 pub use crate::types::error::{Committed, Error, ErrorCode};
 pub use crate::types::incoming_message::IncomingMessage;

@@ -11,6 +11,8 @@ use crate::types::entry::EntryContext;
 use crate::types::entry_context::{Context, Origin};
 use crate::types::entry_kind::EntryKind;
 
+const MIN_REPORTED_SECONDS: u64 = 5;
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogTime {
     /// The time of the newest entry, in microseconds since 1970.
@@ -40,6 +42,12 @@ impl LogTime {
             *self = LogTime::new(time_us, now);
         }
         time_us
+    }
+
+    /// Returns how far the next entry's time would be ahead of this node's clock, if that is worth a warning.
+    pub fn seconds_ahead(mut self, local: &Local) -> Option<u64> {
+        let seconds = self.next(local.wall_us, local.now).saturating_sub(local.wall_us) / 1_000_000;
+        (local.wall_us > 0 && seconds >= MIN_REPORTED_SECONDS).then_some(seconds)
     }
 
     /// Returns the context of this leader's next entry. `frozen` is the time of the prepare step's round, if one is

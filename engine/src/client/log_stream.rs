@@ -15,7 +15,7 @@ pub(super) async fn read_log(cluster: &Arc<Cluster>, first_index: u64) -> Result
     if let Some(stream) = open {
         // The stream may only have expired, so its member gets another chance, after the others.
         addrs.sort_by_key(|addr| *addr == stream.addr);
-        if let Ok(reply) = read_from(cluster, stream, first_index).await {
+        if let Ok(reply) = read_from(cluster, stream, first_index, false).await {
             return Ok(reply);
         }
     }
@@ -24,7 +24,7 @@ pub(super) async fn read_log(cluster: &Arc<Cluster>, first_index: u64) -> Result
         let read = async {
             let channel = cluster.connect_apart(addr).await?;
             let stream = LogStream::open(&cluster.client, addr, channel, cluster.gone_silent(addr)).await?;
-            read_from(cluster, stream, first_index).await
+            read_from(cluster, stream, first_index, true).await
         };
         match read.await {
             Ok(reply) => return Ok(reply),
@@ -41,10 +41,10 @@ pub(super) async fn read_log(cluster: &Arc<Cluster>, first_index: u64) -> Result
     Err(errors.into_iter().min_by_key(rank).unwrap_or_else(|| Error::not_done(ErrorCode::Internal, "no address")))
 }
 
-/// Reads a chunk, and keeps the stream for the next call if that succeeds.
-async fn read_from(cluster: &Arc<Cluster>, mut stream: LogStream, first_index: u64) -> Result<Reply> {
+/// Reads a chunk, and keeps the stream for the next call if that succeeds. The reply's `index` is 1 for a new stream.
+async fn read_from(cluster: &Arc<Cluster>, mut stream: LogStream, first_index: u64, is_new: bool) -> Result<Reply> {
     let addr = stream.addr.clone();
     let data = stream.read(first_index, || cluster.gone_silent(&addr)).await?;
     *lock(&cluster.log_stream) = Some(stream);
-    Ok(Reply::Applied { index: 0, term: 0, data })
+    Ok(Reply::Answered { data: data.into(), index: is_new.into(), digest: 0 })
 }

@@ -40,6 +40,7 @@ impl NodeShared {
             peers: BTreeMap::new(),
             error: None,
             uptime: None,
+            log_time_ahead: None,
             versions: None,
             format: None,
             languages: None,

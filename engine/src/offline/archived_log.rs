@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{BufReader, Seek as _};
 use std::path::{Path, PathBuf};
 
+use super::continuity::{joins_two_logs, Continuity};
 use super::Cancel;
 use crate::core::{Context, EntryKind};
 use crate::entry::Entry;
@@ -36,13 +37,15 @@ pub(super) struct ArchivedLog {
     incarnation: Vec<u8>,
     /// The index after the last entry that was returned.
     next_index: u64,
+    /// The last entry that was returned. A chunk that overlaps it must have the same one.
+    last: Option<Entry>,
 }
 
 impl ArchivedLog {
     pub fn open(path: &Path, base: &SnapshotMeta) -> Result<Self> {
         let file = BufReader::new(File::open(path).map_err(|e| Error::io(path, "open the file", &e))?);
         let (incarnation, next_index) = (base.cluster.incarnation.clone(), base.index.saturating_add(1));
-        Ok(ArchivedLog { path: path.to_path_buf(), file, incarnation, next_index })
+        Ok(ArchivedLog { path: path.to_path_buf(), file, incarnation, next_index, last: None })
     }
 
     /// Returns the next chunk that has entries from `next_index` on, and those entries.
@@ -66,7 +69,12 @@ impl ArchivedLog {
             }
             if last_index >= next {
                 let mut entries = chunk.entries()?;
+                let differs = |last: &Entry| entries.iter().any(|entry| entry.index == last.index && entry != last);
+                if self.last.as_ref().is_some_and(differs) {
+                    return Err(joins_two_logs(next, "two chunks differ in the entry before it"));
+                }
                 entries.retain(|entry| entry.index >= next);
+                self.last = entries.last().cloned();
                 self.next_index = last_index.saturating_add(1);
                 return Ok(Some((chunk.header, entries)));
             }
@@ -90,7 +98,15 @@ impl ArchivedLog {
     }
 
     /// Reads up to the target, and returns the last point there that is not inside a command (S34, fragments).
-    pub fn find_end(&mut self, base: &SnapshotMeta, target: Target, cancel: Cancel<'_>) -> Result<End> {
+    /// `sessions` is the session table of the backup.
+    pub fn find_end(
+        &mut self,
+        base: &SnapshotMeta,
+        sessions: &[u8],
+        target: Target,
+        cancel: Cancel<'_>,
+    ) -> Result<End> {
+        let mut continuity = Continuity::new(base, sessions)?;
         let mut end = End { index: base.index, term: base.term, time_us: base.cluster.time_us, code: Vec::new() };
         let (to_index, to_time_us) = (target.index.unwrap_or(u64::MAX), target.time_us.unwrap_or(u64::MAX));
         if to_index < end.index || to_time_us < end.time_us {
@@ -113,6 +129,7 @@ impl ArchivedLog {
                 if time_us > to_time_us && !kind.is_some_and(EntryKind::keeps_state) {
                     break 'chunks;
                 }
+                continuity.check(entry, &header.store_kind)?;
                 staged_term = match kind {
                     Some(EntryKind::Repair) => return Err(crosses_repair(entry.index)),
                     Some(EntryKind::Fragment) if !entry.data.is_empty() => Some(entry.term),

@@ -46,7 +46,7 @@ impl Archive {
 
     fn end(&self, target: Target) -> Result<End> {
         let (base, _) = crate::snapshots::open_backup(&self.base).unwrap();
-        ArchivedLog::open(&self.root.path().join("chunks"), &base)?.find_end(&base, target, Cancel::default())
+        ArchivedLog::open(&self.root.path().join("chunks"), &base)?.find_end(&base, b"", target, Cancel::default())
     }
 
     fn restore(&self, name: &str, target: Target, newest: (u64, u64), cancel: Cancel<'_>) -> Result<Json> {
@@ -86,6 +86,8 @@ fn what_cannot_be_restored_is_named_and_earlier_points_still_can() {
     let foreign = ChunkHeader { incarnation: Uid(8).to_bytes(), ..header("") };
     for (second, code, says) in [
         (commands(15..=16), ErrorCode::CorruptData, "entries 13 to 14 are missing"),
+        (chunk(header(""), &[entry(12, Command, "y"), entry(13, Command, "x")]), ErrorCode::CorruptData, "differ"),
+        (chunk(header(""), &[Entry { term: 0, ..entry(13, Command, "x") }]), ErrorCode::CorruptData, "its term is"),
         (damaged, ErrorCode::CorruptData, "entries 13 to 14"),
         (chunk(header(""), &[entry(13, Repair, "")]), ErrorCode::InvalidConfig, "at index 13"),
         (chunk(foreign, &[entry(13, Command, "a")]), ErrorCode::ClusterMismatch, "another cluster"),
@@ -110,15 +112,21 @@ fn s29_the_end_lists_the_code_of_the_restored_entries() {
 
 #[test]
 fn s23_overlapping_chunks_give_each_member_one_log_that_replaces_a_durable_state() {
-    let more = [entry(15, OpenSession, ""), entry(16, SetQuota, ""), entry(17, Command, "a"), entry(18, Command, "b")];
+    let more = [
+        entry(15, OpenSession, ""),
+        entry(16, SetQuota, "\x07\0\0\0\0\0\0\0"),
+        entry(17, Command, "a"),
+        entry(18, Command, "b"),
+    ];
     let archive = Archive::new(&[commands(5..=12), commands(11..=11), commands(12..=14), chunk(header(""), &more)]);
     let report = archive.restore("new", to_index(17), (0, 0), Cancel::default()).unwrap();
     assert_eq!([&report["snapshot_index"], &report["last_index"], &report["time_us"]], [10, 17, 170]);
     for id in [1, 2] {
         let log = crate::log::check(&archive.root.path().join(format!("new/node-{id}"))).unwrap();
         let cluster = &log.cluster.cluster;
-        // A node loads only the entries after this record, and the quota is for it to apply.
-        assert_eq!((log.last_index, log.cluster.index, cluster.time_us, cluster.sessions), (18, 15, 150, true));
+        // A node loads only the entries after this record.
+        assert_eq!((log.last_index, log.cluster.index, cluster.time_us, cluster.sessions), (18, 18, 170, true));
+        assert_eq!(cluster.state_quota, 7);
         assert!(cluster.replaces_state && !cluster.was_recovered_from(Uid(7)));
         assert_eq!(report["resume_index"], cluster.resume_index);
         let incarnation = cluster.incarnation().unwrap();

@@ -9,6 +9,7 @@
 mod archived_log;
 mod cancel;
 mod check;
+mod continuity;
 mod extract;
 mod numbering;
 mod rebuild;

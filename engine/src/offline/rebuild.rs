@@ -18,7 +18,7 @@ use super::token::Token;
 use super::{Cancel, Target};
 use crate::address;
 use crate::cluster::{too_high, ClusterState, NodeId, Uid};
-use crate::core::{founding_digest, Context, EntryKind, FOUNDING_INDEX, FOUNDING_TERM};
+use crate::core::{after_setting, founding_digest, Context, EntryKind, FOUNDING_INDEX, FOUNDING_TERM};
 use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::{make_directory, sync_directory, sync_parent, SNAPSHOTS_DIR};
@@ -68,7 +68,7 @@ pub fn rebuild(from: &Path, into: &Path, options: &RebuildOptions) -> Result<Jso
 /// follow it. `newest` is the highest index and term in the archive, which the new cluster's exceed.
 ///
 /// `last_index` and `last_term` in the result are those of the last restored entry. The result also has its `time_us`,
-/// and `code`, a list of `[fingerprint, last index]`.
+/// and `code`, a list of `[fingerprint, last index]`. Without `into` and members, it only checks the entries.
 ///
 /// Also fails with `ClusterMismatch` if a chunk is from another cluster, and with `Closed` if it is cancelled.
 pub fn restore_log(
@@ -80,8 +80,11 @@ pub fn restore_log(
     newest: (u64, u64),
     cancel: Cancel<'_>,
 ) -> Result<Json> {
-    check_members(options)?;
     let token = Token::new(&options.token, newest)?;
+    if into.as_os_str().is_empty() && options.members.is_empty() {
+        return Ok(json!({"last_index": Source::archive(base, log, target, &token, cancel)?.1.index}));
+    }
+    check_members(options)?;
     refuse_taken(into)?;
     let (source, end) = Source::archive(base, log, target, &token, cancel)?;
     let mut report = create(source, into, options, &token.text, cancel)?;
@@ -316,16 +319,14 @@ fn build(
     Ok((snapshots, meta))
 }
 
-/// Moves the cluster record up to the first entry that the node's core has to apply, such as a version. A starting node
-/// loads all entries after this record into memory.
+/// Moves the cluster record past the entries, because a starting node loads all entries after that record into memory.
 fn advance(record: &mut ClusterRecord, entries: &[Entry]) {
     for entry in entries {
-        let context = Context::of(entry);
-        if entry.index != record.index.saturating_add(1) || context.is_some_and(|c| !c.kind.is_of_machine()) {
-            return;
-        }
         record.index = entry.index;
-        if let Some(Context { kind, time_us, .. }) = context {
+        if let Some(Context { kind, time_us, .. }) = Context::of(entry) {
+            if let Some(changed) = after_setting(&record.cluster, kind, entry) {
+                record.cluster = changed;
+            }
             record.cluster.sessions |= kind == EntryKind::OpenSession;
             record.cluster.time_us = record.cluster.time_us.max(time_us);
         }

@@ -61,9 +61,10 @@ impl Source {
 
     /// Opens a backup and the file with the chunks that follow it, up to `target`.
     pub fn archive(base: &Path, log: &Path, target: Target, token: &Token, cancel: Cancel<'_>) -> Result<(Self, End)> {
-        let backup = Self::backup(base, token)?;
+        let mut backup = Self::backup(base, token)?;
+        let sessions = backup.state.as_mut().map(|state| state.sessions()).transpose()?.unwrap_or_default();
         let mut log = ArchivedLog::open(log, &backup.snapshot)?;
-        let end = log.find_end(&backup.snapshot, target, cancel)?;
+        let end = log.find_end(&backup.snapshot, &sessions, target, cancel)?;
         if end.index == backup.last {
             return Ok((backup.renumbered(), end));
         }

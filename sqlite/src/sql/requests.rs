@@ -57,6 +57,8 @@ fn dispatch(mut request: Decoder<'_>, callback: Callback<'_>) -> Reply {
         "local_reader" => open_local_reader(&mut request)?,
         "file_mode" => mode(storage::file_mode(path(&mut request)?)?),
         "snapshot_mode" => mode(storage::snapshot_mode(request.blob()?)?),
+        "snapshot_checksum" => storage::snapshot_checksum(request.blob()?)
+            .map_or_else(nothing, |sum| encoded(|out| out.blob(&sum.to_le_bytes()))),
         "export" => created(Exclusive::Export(Some(Box::new(storage::Export::create(path(&mut request)?)?)))),
         "close" => {
             handles::close(request.unsigned()?);

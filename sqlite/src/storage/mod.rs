@@ -40,7 +40,7 @@ pub use locks::initialize;
 pub use overlay::{Overlay, Piece};
 pub use page::PAGE_BYTES;
 pub use pager::Position;
-pub use restore::{snapshot_mode, Export, Restore};
+pub use restore::{snapshot_checksum, snapshot_mode, Export, Restore};
 pub use snapshot::Snapshot;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -30,6 +30,11 @@ pub fn snapshot_mode(header: &[u8]) -> Result<Mode> {
     Ok(if Stamp::is_present(header) { Mode::Pages } else { Mode::Statements })
 }
 
+/// Returns the checksum that the next log entry builds on, if this is the first page of a snapshot in page mode.
+pub fn snapshot_checksum(first: &[u8]) -> Option<u64> {
+    Stamp::read(first.first_chunk()?).ok()?.checksum
+}
+
 /// Splits the chunks of a snapshot into pages, and checks them.
 #[derive(Default)]
 struct Incoming {

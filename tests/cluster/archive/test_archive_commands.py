@@ -10,10 +10,12 @@ import shutil
 import signal
 import sqlite3
 import sys
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from archive_objects import fill
 from archive_workloads import OldNotes
 from archiving import archiving
 from cli_runner import answer, failure, raftify_cli
@@ -23,6 +25,7 @@ from restored_nodes import archive_cli, restored_node
 from s3_server import S3Server
 
 from raftify_ffi import Replicated, command, kit
+from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.layout import key_of
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.testing import Cluster
@@ -235,3 +238,10 @@ async def test_an_interrupted_export_leaves_nothing_behind(raft_cluster, tmp_pat
         code = export.wait(TIMEOUT)
     # On a loaded machine, the signal may arrive after the export has finished.
     assert os.listdir(scratch) == ["new.db"] or (not os.listdir(scratch) and code in (ExitCode.INTERRUPTED, -number))
+
+
+def test_verify_fails_if_the_latest_period_has_no_base(archive):
+    catalog = Catalog(open_destination(archive))
+    fill(catalog, replace(catalog.periods()[0], start=999, reason="gap"), marks=[(999, 1)])
+    done = run(archive, "verify")
+    assert done.returncode == ExitCode.CORRUPT and "the latest state cannot be restored" in done.stderr

@@ -17,9 +17,9 @@ from s3_server import S3Server
 from stores import KeyValue
 
 from raftify_ffi import Raft, Replicated, WrongDirectory, command
-from raftify_ffi._archive import archiver as archiver_module
 from raftify_ffi._archive.archiver import Archiver
 from raftify_ffi._archive.catalog import Catalog, open_destination
+from raftify_ffi._archive.follower import now_us
 from raftify_ffi._ffi.offline import rebuild
 
 
@@ -64,7 +64,7 @@ async def test_a_restored_cluster_gets_a_history_and_another_one_is_rejected(
         await archived(archiver, cluster[1].raft)
         await cluster.close()
 
-        restored_us = archiver_module._now_us()
+        restored_us = now_us()
         (base,) = catalog.bases(catalog.periods()[0])
         rebuild(tmp_path / "archive" / base.key, tmp_path / "restored", {1: addr})
         async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path / "restored")) as raft:
@@ -91,11 +91,11 @@ async def test_the_archiver_learns_the_members_and_a_cut_off_one_vouches_for_no_
     follower = cluster.followers[0]
     async with archiving([follower.status.addr], destination, idle_interval=0.05) as archiver:
         await archived(archiver, cluster.leader.raft)
-        await until(lambda: len(archiver._addrs) >= 3)
+        await until(lambda: len(archiver._log.addrs) >= 3)
         with cluster.partition([follower]):
             written = await write(cluster, "a")
-            written_us = archiver_module._now_us()
-            await until(lambda: archiver.archived_until_us > written_us)
+            written_us = now_us()
+            await until(lambda: catalog.extent(catalog.periods()[0]).until_us > written_us)
             assert commands_in(catalog) == written
         await follower.kill()
         written += await write(cluster, "b")

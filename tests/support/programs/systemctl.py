@@ -1,4 +1,4 @@
-"""Stands in for `systemctl start`, `enable --now` and `stop`. It does not restart a service that ends."""
+"""Stands in for `systemctl start`, `enable --now`, `restart` and `stop`. It does not restart a service that ends."""
 
 import contextlib
 import fcntl
@@ -12,7 +12,7 @@ from pathlib import Path
 from string import Template
 
 STATE = Path("/var/lib/services")
-KNOWN = {"Wants", "After", "WantedBy", "Restart", "RestartSec"}
+KNOWN = {"Wants", "After", "RequiresMountsFor", "WantedBy", "Restart", "RestartSec"}
 
 
 def assignments(path: Path) -> dict[str, str]:
@@ -52,4 +52,5 @@ def stop(name: str) -> None:
 STATE.mkdir(exist_ok=True)
 action, *names = " ".join(sys.argv[1:]).replace("enable --now", "start").split()
 for name in names:
-    {"start": start, "stop": stop}[action](name)
+    for step in {"start": [start], "stop": [stop], "restart": [stop, start]}[action]:
+        step(name)

@@ -155,7 +155,11 @@ def test_a_site_is_moved_loses_a_machine_and_is_restored(network: Network) -> No
     before = datetime.now(timezone.utc)
     ann.run("raftify_cli sql 'DELETE FROM shop_order'")
     assert bob.orders() == []
-    ann.run(f"time='{before.isoformat()}'\n" + PAGE["restore"] + PAGE["start the restored cluster"])
-    assert [machine.buy() for machine in machines] == [7, 8, 9]
+    ann.run(f"time='{before.isoformat()}'\n" + PAGE["restore"])
+    assert bob.orders() == []  # the site still runs
+    eve.run("systemctl stop site-worker")
+    eve.lose()
+    ann.run(PAGE["start the restored cluster"].replace("ann bob eve", "ann bob"))
+    assert [machine.buy() for machine in (ann, bob, ann)] == [7, 8, 9]
     assert bob.orders() == list(range(1, 10))
     eventually("the archiver continues", lambda: ann.run("curl -fs http://127.0.0.1:8002/readyz || true"))

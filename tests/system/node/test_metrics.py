@@ -96,8 +96,13 @@ def test_a_healthy_cluster_does_not_hide_the_alerts_of_another(tmp_path: Path) -
         'raftify_archive_lag_seconds{job="good",instance="b"}': "0+60x20",
         'raftify_archive_lag_seconds{job="leaderless"}': "0+60x20",
         'raftify_archive_lag_seconds{job="down"}': "1 1 stale",
+        'raftify_archive_is_ready{job="good"}': "1x20",
+        'raftify_archive_is_ready{job="damaged"}': "0x20",
+        'raftify_archive_failing_seconds{job="good"}': "0x20",
+        'raftify_archive_failing_seconds{job="full"}': "0+60x20",
     }
     firing = {
+        "ArchiveFails": [{"job": "damaged"}, {"job": "full"}],
         "ArchiveLags": [{"job": "down"}, {"job": "leaderless"}],
         "CertificateExpiresSoon": [{"job": "good", "node_id": "2"}, {"job": "good", "node_id": "4"}],
         "NoLeader": [{"job": "down"}, {"job": "leaderless"}],

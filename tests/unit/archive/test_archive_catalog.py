@@ -1,6 +1,7 @@
 """What an archive can restore follows from its objects alone."""
 
 import io
+from dataclasses import replace
 
 import pytest
 from archive_objects import PERIOD, fill, spans
@@ -19,12 +20,12 @@ def test_periods_are_ordered_across_histories_and_other_files_are_ignored(catalo
     periods = [PERIOD, Period(900, "aa", "aa", "gap"), Period(10**15, "aa", "0b", "start")]
     for period in periods:
         fill(catalog, period, bases=[period.start])
-    for key in ["notes/x", "v1/x/y/z", f"{PERIOD.folder}/base/.DS_Store", f"{PERIOD.folder}/log/x"]:
+    for key in ["notes/x", "v2/photos/x", "v1/x/y/z", f"{PERIOD.folder}/base/.DS_Store", f"{PERIOD.folder}/log/x"]:
         catalog.destination.put(key, [], 0)
     assert catalog.periods() == periods
     assert [catalog.extent(period).last_index for period in periods] == [10, 900, 10**15]
 
-    catalog.destination.put("v2/x", [], 0)
+    catalog.destination.put(f"v2/{'a' * 16}_{'a' * 32}/x", [], 0)
     with pytest.raises(FormatTooNew, match="upgrade"):
         catalog.periods()
 
@@ -71,3 +72,34 @@ def test_a_damaged_object_is_named(catalog, tmp_path, damage):
         path.write_bytes(b"chunK" if damage == "changed" else b"chun")
     with pytest.raises(CorruptData, match=chunk.key):
         catalog.read_chunk(chunk)
+
+
+def test_a_later_history_of_one_cluster_comes_last_although_its_indexes_are_lower(catalog):
+    periods = [PERIOD, Period(900, "aa", "aa", "gap"), Period(5, "aa", "aa", "rollback", 2)]
+    for period in periods:
+        fill(catalog, period, bases=[period.start])
+    assert catalog.periods() == periods
+    assert [catalog.has_later_period(period) for period in periods] == [True, True, False]
+
+
+def test_a_repeated_check_lists_as_much_in_a_large_archive_as_in_a_small_one(catalog, monkeypatch):
+    monkeypatch.setattr("os.fsync", lambda descriptor: None)
+    objects, counts = catalog.destination.objects, []
+    for first, last in (11, 15), (17, 200):
+        indexes = range(first, last + 1)
+        marks = [(index, index * 10**11) for index in indexes]
+        fill(catalog, bases=indexes[: len(indexes) // 2], chunks=[(index, index) for index in indexes], marks=marks)
+        known, listed = catalog.extent(PERIOD), set()
+        fill(catalog, chunks=[(last + 1, last + 1)])
+        with monkeypatch.context() as patch:
+            patch.setattr(
+                catalog.destination,
+                "objects",
+                lambda *at, seen=listed: seen.update(found := list(objects(*at))) or found,
+            )
+            checked = catalog.extent(PERIOD, known, trusts_known=True)
+        assert replace(checked, bases=known.bases) == catalog.extent(PERIOD) and not checked.is_broken
+        counts.append(len(listed))
+    assert counts == [4, 4]
+    catalog.destination.delete([next(catalog.chunks(PERIOD, 200)).key])
+    assert catalog.extent(PERIOD, checked, trusts_known=True).is_broken

@@ -20,7 +20,7 @@ def catalog(tmp_path, monkeypatch):
 
 
 def apply_retention(catalog, now_us, keep_us, current=CURRENT):
-    expire(catalog, [catalog.extent(period) for period in catalog.periods()], current, now_us, keep_us)
+    expire(catalog, current, now_us, keep_us)
 
 
 def restorable_indexes(catalog):
@@ -87,3 +87,14 @@ def test_retention_that_is_interrupted_anywhere_leaves_every_kept_time_restorabl
     monkeypatch.setattr(catalog.destination, "delete", delete_and_check)
     apply_retention(catalog, 8000, 8000 - cutoff * 100)
     assert all(sum(base.index <= cutoff for base in catalog.bases(period)) <= 1 for period in catalog.periods())
+
+
+@pytest.mark.parametrize("current", [CURRENT, Period(50, "aa", "bb", "start"), Period(5, "aa", "aa", "rollback", 2)])
+def test_the_state_before_a_long_pause_stays_until_a_later_base_is_old_enough(catalog, caplog, current):
+    fill(catalog, OLD, bases=[10], chunks=[(11, 20)])
+    fill(catalog, current, bases=[90], marks=[(90, 9600)])
+    apply_retention(catalog, 9600, 1000, current)
+    assert restorable_indexes(catalog) == {*range(10, 21), 90}
+    with caplog.at_level("INFO", "raftify"):
+        apply_retention(catalog, 9600, 500, current)
+    assert catalog.periods() == [current] and f"deleting the expired base backup {OLD.folder}" in caplog.text

@@ -14,13 +14,14 @@ from cluster import free_addrs
 from helpers.archive.archiver import archived, archiving, commands_in, reasons, write
 from helpers.archive.archiver import catalog as catalog
 from helpers.archive.archiver import destination as destination
-from polling import until
+from polling import TIMEOUT, until
 from stores import KeyValue
 
-from raftify_ffi import HistoryLost, RaftServiceClient
+from raftify_ffi import HistoryLost, RaftServiceClient, StorageError
 from raftify_ffi._archive import archiver as archiver_module
 from raftify_ffi._archive import bases, port, uploads
 from raftify_ffi._archive.archiver import Archiver
+from raftify_ffi._archive.follower import now_us
 from raftify_ffi._client.log_stream import read_log
 from raftify_ffi._ffi.offline import check
 from raftify_ffi.cli._exit import ExitCode
@@ -44,27 +45,23 @@ async def test_killed_and_concurrent_archivers_write_one_unbroken_period(raft_cl
     assert check(tmp_path / "archive" / base.key)["index"] == base.index
 
 
-async def test_an_idle_cluster_causes_no_uploads_until_a_stop_records_the_time(
-    raft_cluster, destination, catalog, monkeypatch
-):
-    monkeypatch.setattr(archiver_module, "_LAST_READS_S", 60)
-    monkeypatch.setattr(archiver_module, "_LAST_UPLOADS_S", 60)
+async def test_an_idle_cluster_causes_no_uploads_until_a_stop_records_the_time(raft_cluster, destination, catalog):
     cluster = await raft_cluster(KeyValue, nodes=1)
     async with archiving(cluster.addrs.values(), destination) as archiver:
         await archived(archiver, cluster[1].raft)
         written = await write(cluster, "a")
         await archived(archiver, cluster[1].raft)
-        objects, since_us = archiver.uploads.objects, archiver_module._now_us()
-        await until(lambda: archiver_module._now_us() - archiver.lag * 1e6 > since_us + 100_000)
-        assert archiver.uploads.objects == objects and archiver.archived_until_us < since_us
+        objects, since_us = archiver.uploads.objects, now_us()
+        await until(lambda: now_us() - archiver.lag * 1e6 > since_us + 100_000)
+        assert archiver.uploads.objects == objects and catalog.extent(catalog.periods()[0]).until_us < since_us
 
-        archiver.stop()
+        archiver.stop(TIMEOUT)
         await archiver.task
     assert catalog.extent(catalog.periods()[0]).until_us > since_us
 
     written += await write(cluster, "b")
     async with archiving(cluster.addrs.values(), destination) as archiver:
-        archiver.stop()
+        archiver.stop(TIMEOUT)
         await archiver.task
     assert commands_in(catalog) == written
 
@@ -80,6 +77,7 @@ async def test_the_log_is_followed_while_a_base_cannot_be_uploaded(raft_cluster,
         written = [large, *await write(cluster, "a")]
         await archived(archiver, cluster[1].raft)
         assert (archiver.bases, commands_in(catalog)) == (1, written)
+        assert list(archiver.retries.failing) == ["uploading a base backup"]
 
         destination.rejected = None
         await until(lambda: archiver.bases == 2)
@@ -112,7 +110,7 @@ async def test_an_outage_queues_a_bounded_amount_and_fails_the_probe(raft_cluste
             failures = archiver.retries.failures
             await until(lambda: archiver.retries.failures > failures + 1)
             assert len(archiver.uploads._queue) == 1
-            monkeypatch.setattr(port, "_MAX_READY_LAG_S", 0.05)
+            monkeypatch.setattr(archiver_module, "_MAX_READY_LAG_S", 0.05)
             assert (get("/readyz")[0], get("/healthz")[0]) == (503, 200)
 
             destination.rejected = None
@@ -144,7 +142,7 @@ async def test_a_gap_and_a_repair_each_begin_a_period(raft_cluster, destination,
         third = await write(cluster, "c")
         await archived(archiver, raft)
 
-    assert (reasons(catalog), archiver.gaps) == (["start", "gap", "repair"], 1)
+    assert (reasons(catalog), archiver.follower.gaps) == (["start", "gap", "repair"], 1)
     assert [commands_in(catalog, period) for period in catalog.periods()] == [first, second, third]
     start, gap, repaired = map(catalog.extent, catalog.periods())
     assert (start.last_index, gap.last_index) == (end, repair.index - 1)
@@ -195,7 +193,75 @@ async def test_old_bases_expire_and_a_lost_archive_is_started_again(raft_cluster
 
         await until(has_expired)
         shutil.rmtree(Path(destination.name, period.folder, "base"), ignore_errors=True)
-        await until(lambda: catalog.bases(period))
+        await until(lambda: catalog.bases(catalog.periods()[-1]))
+
+
+@pytest.mark.parametrize("folder", ["base", "log"])
+@pytest.mark.parametrize("damage", [os.unlink, lambda path: os.truncate(path, 9)], ids=["lost", "truncated"])
+async def test_a_check_notices_damage_and_the_archiver_continues_with_a_base(
+    raft_cluster, destination, catalog, caplog, folder, damage
+):
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    async with archiving(cluster.addrs.values(), destination) as archiver:
+        for name in "abc":
+            await write(cluster, name)
+            await archived(archiver, cluster[1].raft)
+        (period,), destination.rejected = catalog.periods(), "/base/"
+        (base,) = catalog.bases(period)
+        damage(Path(destination.name, (base if folder == "base" else next(catalog.chunks(period, base.index))).key))
+        assert "cannot be restored" in await until(lambda: archiver.problem)
+        assert archiver.archived_index == 0 and "missing or truncated" in caplog.text
+
+        destination.rejected = None
+        await archived(archiver, cluster[1].raft)
+        written = await write(cluster, "d")
+        await archived(archiver, cluster[1].raft)
+    assert (archiver.problem, archiver.bases, commands_in(catalog)) == ("", 2, written)
+
+
+@pytest.mark.parametrize("outage", ["destination", "cluster"])
+async def test_a_stop_that_cannot_archive_the_last_writes_fails(raft_cluster, destination, outage):
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    with pytest.raises(StorageError, match="may lack the last writes"):
+        async with archiving(cluster.addrs.values(), destination) as archiver:
+            await archived(archiver, cluster[1].raft)
+            destination.rejected = "/" if outage == "destination" else None
+            await (write(cluster, "a") if outage == "destination" else cluster.close())
+            archiver.stop(0.2)
+            await archiver.task
+
+
+async def test_single_runs_continue_one_period_and_delete_nothing(raft_cluster, destination, catalog):
+    cluster, destination.delete = await raft_cluster(KeyValue, nodes=1), None
+
+    def once(**options):
+        return Archiver(list(cluster.addrs.values()), destination, interval=0.02, once=True, **options).run()
+
+    await once()
+    written = await write(cluster, "a")
+    await once()
+    assert commands_in(catalog) == written
+    await once(base_interval=0.001)
+    assert [len(catalog.bases(period)) for period in catalog.periods()] == [2]
+
+    put = destination.put
+    destination.put = lambda key, pieces, size: put(key, [b"".join(pieces)[:-1]], size)
+    await write(cluster, "b")
+    with pytest.raises(StorageError, match="keeps losing or truncating"):
+        await once()
+
+
+async def test_writes_within_the_upload_interval_share_an_object(raft_cluster, destination, catalog):
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    async with archiving(cluster.addrs.values(), destination, interval=3600) as archiver:
+        archiver._read_interval, written = 0.02, []
+        await archived(archiver, cluster[1].raft)
+        index = archiver.archived_index
+        for name in "abc":
+            written += await write(cluster, name)
+            await until(lambda: archiver.follower.current.last_index >= cluster[1].status.commit_index)
+        await archived(archiver, cluster[1].raft)
+    assert (len(list(catalog.chunks(catalog.periods()[0], index))), commands_in(catalog)) == (1, written)
 
 
 @pytest.mark.parametrize(

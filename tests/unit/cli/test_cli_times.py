@@ -6,7 +6,7 @@ from datetime import datetime, timezone
 import click
 import pytest
 
-from raftify_ffi.cli._times import Time, parse_time, utc_text
+from raftify_ffi.cli._times import Span, Time, parse_time, span_text, utc_text
 
 NOW = datetime(2026, 12, 29, 23, 30, tzinfo=timezone.utc)
 
@@ -45,6 +45,24 @@ def in_berlin():
         ("0:10", "2026-12-29 23:10"),
         ("today 14:05 UTC", "2026-12-29 14:05"),
         ("Yesterday 14:05", "2026-12-29 13:05"),
+        ("2026-12-29-14:05", "2026-12-29 13:05"),
+        ("2026-12-29_14:05:00", "2026-12-29 13:05"),
+        ("yesterday at 14:05", "2026-12-29 13:05"),
+        ("Tue Dec 29 14:05:00 CET 2026", "2026-12-29 13:05"),
+        ("Tue Dec 29 02:05:00 PM CET 2026", "2026-12-29 13:05"),
+        ("Tue 29 Dec 2026 01:05:00 PM UTC", "2026-12-29 13:05"),
+        ("Tue 29 Dec 13:05:00 GMT 2026", "2026-12-29 13:05"),
+        ("Tue, 29 Dec 2026 14:05:00 +0100", "2026-12-29 13:05"),
+        ("Dec 29 14:05:00", "2026-12-29 13:05"),
+        ("Tue 2026-12-29 14:05:00 CET", "2026-12-29 13:05"),
+        ("[29/Dec/2026:08:05:00 -0500]", "2026-12-29 13:05"),
+        ("29/Dec/2026 14:05:00", "2026-12-29 13:05"),
+        ("Dec. 29, 2026, 2:05 p.m.", "2026-12-29 13:05"),
+        ("Sept. 1, 2026, 2 p.m.", "2026-09-01 12:00"),
+        ("March 1, 2026, noon", "2026-03-01 11:00"),
+        ("Dec 31 10:00:00", "2025-12-31 09:00"),
+        ("1 week ago", "2026-12-22 23:30"),
+        ("an hour ago", "2026-12-29 22:30"),
         ("now", "2026-12-29 23:30"),
         ("10m ago", "2026-12-29 23:20"),
         ("1h30m ago", "2026-12-29 22:00"),
@@ -73,6 +91,9 @@ def test_a_time_is_read_as_people_type_it(text, utc):
         ("2026-12-29 25:05", "hour"),
         ("12/11/2026 14:05", "not a time"),
         ("2026-12-29 14", "not a time"),
+        ("2026-12-29-1400", "a time or an offset"),
+        ("2026-12-29-14", "a time or an offset"),
+        ("2026-12-29+14:05", "not a known time zone"),
         ("5512", "not a time"),
         ("10m", "not a time"),
         ("", "not a time"),
@@ -92,3 +113,11 @@ def test_text_that_does_not_name_one_instant_is_rejected(text, reason):
 @pytest.mark.parametrize("time_us", [0, 1_798_553_100_000_000, 1_798_553_100_000_001, 1_798_553_100_999_999])
 def test_a_printed_time_is_read_back_exactly(time_us):
     assert Time().convert(utc_text(time_us), None, None) == time_us
+
+
+def test_a_period_is_read_with_words_but_never_as_months():
+    read = [span_text(Span().convert(text, None, None)) for text in ("30 days", "4w", "1w1d", "6m", "1 Hour")]
+    assert read == ["30 days", "28 days", "8 days", "6 minutes", "1 hour"]
+    for text in ("6M", "6 months", "1y", "30", "-1d"):
+        with pytest.raises(click.BadParameter):
+            Span().convert(text, None, None)

@@ -506,6 +506,11 @@ fn let_go(results: &mut ResultIndex<CommandName>, done: &AppliedCommand) {
     }
 }
 
+/// Returns the sessions in the table of a snapshot at index `at`.
+pub fn open_sessions(table: &[u8], at: u64) -> Result<Vec<u64>, String> {
+    Ok(Sessions::decode(table, u64::MAX, at)?.open.into_keys().collect())
+}
+
 fn none_before<T>(before: Option<T>) -> Option<()> {
     before.is_none().then_some(())
 }

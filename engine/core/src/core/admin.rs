@@ -3,15 +3,16 @@
 use prost::Message as _;
 
 use super::propose::Proposed;
+use super::settings::after_setting;
 use super::Core;
 use crate::machine_versions::refused;
 use crate::own_entries::Planned;
 use crate::repair::request::repair_rejected;
 use crate::requests::watches::Changed;
-use crate::switch::SwitchEntry;
+use crate::switch::confirmed_copy;
 use crate::types::entry::Entry;
 use crate::types::entry_context::Origin;
-use crate::types::entry_kind::{number_of, AdminCommand, EntryKind};
+use crate::types::entry_kind::{AdminCommand, EntryKind};
 use crate::types::error::Result;
 use crate::types::machine_version::MachineVersion;
 use crate::types::request::Reply;
@@ -52,7 +53,7 @@ impl Core {
         match kind {
             EntryKind::SetVersion => self.apply_version(entry).err().map(Err),
             EntryKind::SetQuota => {
-                self.change_cluster(index, |cluster| cluster.state_quota = number_of(&entry.data));
+                self.apply_setting(kind, entry);
                 Some(Ok(Reply::Done))
             }
             EntryKind::Verify => {
@@ -64,25 +65,22 @@ impl Core {
         }
     }
 
+    pub(super) fn apply_setting(&mut self, kind: EntryKind, entry: &Entry) {
+        if let Some(cluster) = after_setting(&self.local.cluster, kind, entry) {
+            self.set_cluster(entry.index, cluster);
+        }
+    }
+
     /// Activates the entry's version. If another change came first and made the entry obsolete, it has no
     /// effect on any node. The caller gets its reply once the state machine has switched to the version.
     fn apply_version(&mut self, entry: &Entry) -> Result<()> {
         let Ok(version) = MachineVersion::decode(entry.data.as_ref()) else { return Ok(()) };
         let (index, present) = (entry.index, self.local.cluster.machine_version().number);
-        let copy_index = SwitchEntry::decode(entry.data.as_ref()).ok().and_then(|switch| switch.copy_index);
-        if let Some(copied @ 1..) = copy_index {
-            // A later repair has superseded the copy, unless this holds.
-            if self.local.cluster.is_switching() && copied == self.local.cluster.repair_index() {
-                self.change_cluster(index, |cluster| cluster.copy_index = copy_index);
-            }
-        } else if version.number == present.saturating_add(1) || (copy_index.is_some() && version.number > present) {
-            self.change_cluster(index, |cluster| {
-                cluster.set_machine_version(MachineVersion { since: index, ..version });
-                cluster.copy_index = copy_index.or(cluster.copy_index);
-            });
+        self.apply_setting(EntryKind::SetVersion, entry);
+        if self.local.cluster.machine_version().number != present {
             self.out.events.push(Event::VersionChanged { index, version: version.number });
             self.peers.disconnect_without_versions(&mut self.out);
-        } else if version.number != present {
+        } else if version.number != present && confirmed_copy(entry).is_none() {
             return Err(refused(format!(
                 "another change was committed first, so version {present} of the state machine stays active"
             )));

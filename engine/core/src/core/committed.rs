@@ -93,13 +93,7 @@ impl Core {
                 }
             }
             EntryKind::RollCall => self.apply_roll_call(entry),
-            EntryKind::SetFormat => {
-                // An earlier entry may have reached this format already.
-                let number = format_of(entry);
-                if number > self.local.cluster.format().number {
-                    self.change_cluster(index, |it| it.set_format(MachineVersion { number, hash: 0, since: index }));
-                }
-            }
+            EntryKind::SetFormat => self.apply_setting(kind, entry),
             EntryKind::Slice => self.checks.apply_slice(&self.local, &self.consensus, entry),
             EntryKind::CheckReport => {
                 if let Some(record) = self.checks.apply_check_report(&self.local, entry) {

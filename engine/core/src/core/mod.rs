@@ -16,6 +16,7 @@ mod receive;
 #[cfg(test)]
 mod receive_tests;
 mod requests;
+pub(crate) mod settings;
 mod snapshot_transfer;
 mod snapshots;
 pub(crate) mod start;

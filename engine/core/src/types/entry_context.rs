@@ -150,8 +150,13 @@ pub(crate) fn conf_change_of(entry: &Entry) -> Option<ConfChangeV2> {
 /// Returns the id of the session that the entry at `index` opens. The index alone is not enough: if a new
 /// cluster were bootstrapped at the same addresses, it could match another client's session. So the id also
 /// depends on the proposing node's random start number.
-pub(crate) fn opened_session(index: u64, origin: Origin) -> u64 {
+pub fn opened_session(index: u64, origin: Origin) -> u64 {
     origin.start ^ index.wrapping_mul(0x9E37_79B9_7F4A_7C15)
+}
+
+/// The inverse of [`opened_session`]. The result is random if another origin has opened the session.
+pub fn opening_index(session: u64, origin: Origin) -> u64 {
+    (session ^ origin.start).wrapping_mul(0xF1DE_83E1_9937_733D)
 }
 
 #[cfg(test)]

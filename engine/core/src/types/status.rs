@@ -83,6 +83,9 @@ pub struct Status {
     /// A problem that the state machine needs an operator to solve, such as a lock that blocks all writers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_alarm: Option<String>,
+    /// By how many seconds the log's time is ahead of this node's clock. `None` if it is less than five.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_time_ahead: Option<u64>,
     /// Why this node keeps its cluster from switching, and what to do about it (S35, switch).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switch_blocker: Option<String>,

@@ -200,6 +200,7 @@ mod tests {
             peers: (2..=voters).map(|id| (id, peer(id))).collect(),
             error: None,
             uptime: None,
+            log_time_ahead: None,
             versions: None,
             format: None,
             languages: None,

@@ -36,3 +36,8 @@ def read_note(entry: bytes) -> Note | None:
     except (ValueError, msgspec.MsgspecError):
         return None
     return Note(note.pages, note.tables or note.tables_of_schema_change, note.tables is None)
+
+
+def read_checksums(entry: bytes) -> tuple[bytes, bytes] | None:
+    """Returns the database's checksum before and after the last entry of a transaction with pages."""
+    return (entry[7:15], entry[15:23]) if read_note(entry) else None

@@ -93,6 +93,12 @@ def snapshot_mode(head: bytes) -> Mode:
     return mode
 
 
+def snapshot_checksum(first_page: bytes) -> bytes | None:
+    """Returns the checksum that the next log entry builds on, or None unless the snapshot is in page mode."""
+    checksum: bytes | None = call("snapshot_checksum", first_page)
+    return checksum
+
+
 def export(chunks: Iterable[bytes], path: Path) -> None:
     """Writes a snapshot of either mode to a new file that `sqlite3` can open."""
     _copy(chunks, call("export", os.fsencode(path)))

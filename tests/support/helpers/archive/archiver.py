@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from polling import until
+from polling import TIMEOUT
 
 from raftify_ffi import StorageError
 from raftify_ffi._archive.archiver import Archiver
@@ -51,8 +51,8 @@ async def archiving(addrs, destination, **options):
 async def archived(archiver, raft):
     """Waits until everything that the node has applied can be restored."""
     index = raft.status.applied_index
-    await until(lambda: archiver.task.done() or (archiver.has_base and archiver.archived_index >= index))
-    assert not archiver.task.done()
+    await asyncio.wait_for(archiver.catch_up(), TIMEOUT)
+    assert archiver.archived_index >= index
 
 
 async def write(target, name, count=3):

@@ -1,0 +1,86 @@
+"""The archiver's connection to its cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Literal
+
+from .._client.client import RaftServiceClient
+from .._client.log_stream import read_log
+from .._errors import HistoryLost, InvalidArgument, RaftError
+from .._ffi.chunks import Chunk
+from .._model.tls import TlsConfig
+
+
+class ClusterLog:
+    """Reads the committed log from any member. `addrs` names some members, and it learns the others."""
+
+    def __init__(self, addrs: Sequence[str], tls: TlsConfig | None) -> None:
+        self._given, self.addrs, self._tls = list(addrs), list(addrs), tls
+        self._client: RaftServiceClient | None = None
+        self._client_addrs: list[str] = []
+        #: Whether the member that answered last is known to have the log that is being archived.
+        self.is_same_log = False
+
+    async def read(self, first_index: int) -> Chunk:
+        """Like `read_log`. It connects when necessary, which resets `is_same_log`."""
+        if self._client is None or self._client_addrs != self.addrs:
+            await self.disconnect()
+            self._client, self._client_addrs = RaftServiceClient.connect(*self.addrs, tls=self._tls), self.addrs
+        try:
+            chunk = await read_log(self._client, first_index)
+        except Exception:
+            await self.disconnect()  # a client stays with one cluster, and a restored one may have replaced it
+            raise
+        self.is_same_log &= not chunk.is_from_new_stream
+        return chunk
+
+    async def compare(self, tail: Sequence[Chunk]) -> Literal["same", "different", "unknown"]:
+        """Reads the last entry of `tail` that has a time, and those after it, and compares them."""
+        entries = {entry.index: entry for chunk in tail for entry in chunk.entries()}
+        if not entries:
+            return "unknown"
+        first = index = max((index for index, entry in entries.items() if entry.time_us), default=min(entries))
+        while index in entries:
+            try:
+                chunk = await self.read(index)
+            except HistoryLost:
+                return "unknown"
+            except InvalidArgument:  # the log is shorter
+                return "different"
+            if chunk.last_index < index or any(entries.get(one.index, one) != one for one in chunk.entries()):
+                return "different"
+            index = first if chunk.is_from_new_stream and index > first else chunk.last_index + 1
+        self.is_same_log = True
+        return "same"
+
+    async def disconnect(self) -> None:
+        client, self._client = self._client, None
+        if client is not None:
+            await _close(client)
+
+    @asynccontextmanager
+    async def temporary_client(self) -> AsyncIterator[RaftServiceClient]:
+        client = RaftServiceClient.connect(*self.addrs, tls=self._tls)
+        try:
+            yield client
+        finally:
+            await _close(client)
+
+    async def learn_members(self) -> None:
+        with suppress(RaftError):  # reading the log reports it
+            async with self.temporary_client() as client:
+                status = await client.status()
+            members = sorted([status.addr, *(peer.addr for peer in status.peers.values())])
+            self.addrs = list(dict.fromkeys([*self._given, *filter(None, members)]))
+
+
+async def _close(client: RaftServiceClient) -> None:
+    """Waits for the client even if the task is cancelled, because the event loop may be closed right afterwards."""
+    try:
+        await client.close()
+    except asyncio.CancelledError:
+        await client.close()
+        raise
