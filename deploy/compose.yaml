@@ -16,6 +16,7 @@ x-node: &node
     RAFTIFY_SERVE_HTTP: 0.0.0.0:8001
     RAFTIFY_SERVE_SQL: ${RAFTIFY_SERVE_SQL:-false}
     RAFTIFY_SERVE_ON_CONNECT: ${RAFTIFY_SERVE_ON_CONNECT:-}
+    RAFTIFY_SERVE_STATE_QUOTA: ${RAFTIFY_SERVE_STATE_QUOTA:-}
     RAFTIFY_ENDPOINTS: raftify-0:7001,raftify-1:7001,raftify-2:7001
   healthcheck:
     test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8001/readyz', timeout=5)"]

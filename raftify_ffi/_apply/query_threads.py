@@ -49,6 +49,11 @@ _MAX_TIMED_QUERY_BYTES: Final = 200
 _SLOW_QUERY_S: Final = 1.0
 #: The maximum number of threads. Further queries are queued.
 _MAX_THREADS: Final = 8
+#: Encoding a result makes several copies of it, so queries take turns at that. They hold the GIL meanwhile anyway. A
+#: result of this size keeps the turn until it has been delivered.
+_LARGE_RESULT_BYTES: Final = 1 << 20
+#: The event loop may be blocked or gone, so no query waits longer than this for its turn.
+_MAX_TURN_WAIT_S: Final = 5.0
 
 
 #: A query function. It calls its argument, if not None, once it has finished reading the state.
@@ -65,8 +70,21 @@ class Query:
     """A query that runs on a thread, or waits for one."""
 
     __slots__ = (
-        "_context", "_has_seen_all", "_lock", "_work", "begun", "error", "future", "has_ended", "is_given_up",
-        "key", "name", "result", "seconds",
+        "_context",
+        "_has_seen_all",
+        "_lock",
+        "_work",
+        "begun",
+        "error",
+        "future",
+        "has_ended",
+        "has_turn",
+        "is_given_up",
+        "key",
+        "name",
+        "result",
+        "seconds",
+        "turn",
     )  # fmt: skip
 
     def __init__(self, work: Work, name: Callable[[], str], key: Key) -> None:
@@ -85,6 +103,9 @@ class Query:
         self._lock = threading.Lock()
         self._has_seen_all = False
         self.is_given_up = False
+        #: The lock for encoding a result, if it runs on a thread.
+        self.turn: threading.Lock | None = None
+        self.has_turn = False
 
     def run(self) -> None:
         """Runs the query. Called on the thread."""
@@ -95,7 +116,14 @@ class Query:
             if not self.is_given_up:  # the traceback would keep the discarded result in a reference cycle
                 self.error = error
         self.seconds = time.monotonic() - self.begun
+        if not (isinstance(self.result, bytes) and len(self.result) >= _LARGE_RESULT_BYTES):
+            self.end_turn()
         self.has_ended = True
+
+    def end_turn(self) -> None:
+        if self.has_turn and self.turn is not None:
+            self.has_turn = False
+            self.turn.release()
 
     def outcome(self) -> Any:
         if self.error is not None:
@@ -111,6 +139,8 @@ class Query:
             if self.is_given_up:
                 raise GivenUp
             self._has_seen_all = True
+        if self.turn is not None and not self.has_turn:
+            self.has_turn = self.turn.acquire(timeout=_MAX_TURN_WAIT_S)
 
     def give_up(self) -> bool:
         """Abandons the query so that commands can proceed. Returns False if it is already encoding its result."""
@@ -177,7 +207,7 @@ class QueryThreads:
         self._loop = asyncio.get_running_loop()
         #: When each query was last seen to be fast. For a query that blocked the event loop, the time is in the future.
         self._quick: dict[Key, float] = {}
-        self._threads = 0
+        self._threads, self._encoding = 0, threading.Lock()
         self._idle: list[_Thread] = []
         #: The abandoned queries that still occupy a thread, although they have had `patience` seconds to finish.
         self._lost: set[Query] = set()
@@ -272,6 +302,8 @@ class QueryThreads:
     def _hand_over(self, thread: _Thread, queries: list[Query]) -> None:
         """Passes queries to the thread, and waits briefly for it to finish."""
         line = deque(queries)
+        for query in queries:
+            query.turn = self._encoding
         # Do not block the event loop while another thread is busy.
         turn = 0.0 if self._works(thread) else _BLOCKING_WAIT_S
         thread.begin(line)
@@ -338,6 +370,8 @@ class QueryThreads:
         """Records a finished query and resolves its future, if it has one."""
         self._note(query.name, query.key, query.begun, query.seconds)
         future, error = query.future, query.error
+        if query.has_turn:  # two iterations later, the future's callbacks have delivered the result
+            self._loop.call_soon(self._loop.call_soon, query.end_turn)
         if future is None or future.done():
             return
         if error is None:

@@ -15,8 +15,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from .._errors import Refused
-from .plan import MemoryPlan
+from .._errors import QuotaExceeded, Refused
+from .plan import MemoryPlan, work_for_quota
 
 #: An application's query can keep its turn indefinitely, so neither another query nor a snapshot waits for ever.
 _MAX_QUERY_WAIT_S: Final = 60
@@ -29,21 +29,27 @@ class WorkShare:
 
     def __init__(self, plan: MemoryPlan) -> None:
         self.plan = plan
-        self.limit, self.small_result = plan.work, plan.small_result
+        self.limit, self.small_result = plan.largest_read, plan.small_result
         #: The bytes that the holder of the turn has reserved. Any thread may read this.
         self.used = 0
         self.turn = threading.Lock()
 
-    def admit(self, what: str, needed: int, remedy: str, held: int = 0) -> None:
-        """Raises `Refused` unless a call fits now. `held` is its own part of `used`. Applying a command never calls this."""
-        if needed > self.limit:
-            raise Refused(
-                f"{what} needs about {needed:,} bytes of memory, but the limit is {self.limit:,} on this node; {remedy}, "
-                "or give the nodes more memory",
-                code="raftify.too_large",
-                data={"limit": self.limit},
+    def admit_command(self, what: str, own: int, needed: int, quota: int | None, state_size: int) -> None:
+        """Raises unless a command fits now. `own` is the part of `needed` for its objects. The rest is for copies of its
+        bytes, which the buffers' share covers unless a large read is running.
+        """
+        # The quota stands for the smallest member, which may have less memory than the leader.
+        if quota is not None and own > work_for_quota(quota):
+            raise QuotaExceeded(
+                f"{what} needs more than {work_for_quota(quota):,} bytes of memory, but the state quota is {quota:,} bytes; "
+                "split it into several calls, or raise the state quota"
             )
-        if needed + (others := self.used - held) > self.limit:
+        _check_size(what, own, self.plan.largest_command(quota, state_size), "split it into several calls")
+        self.check_free(what, needed)
+
+    def check_free(self, what: str, needed: int, held: int = 0) -> None:
+        """Raises `Refused` unless a call fits beside a running large read. `held` is its own part of `used`."""
+        if (others := self.used - held) and needed + others > self.limit:
             raise Refused(
                 f"{what} needs about {needed:,} bytes of memory, but a large read is using {others:,}, and the limit is "
                 f"{self.limit:,} on this node; try again later, or give the nodes more memory",
@@ -84,7 +90,8 @@ class Reservation(Struct):
         share = self.share
         if needed <= share.small_result or needed <= self.held:
             return
-        if self.may_wait and not self.held and needed <= share.limit:
+        _check_size(what, needed, share.limit, "read it in pages")
+        if self.may_wait and not self.held:
             if not share.turn.acquire(timeout=_MAX_QUERY_WAIT_S):
                 raise Refused(
                     f"{what} has waited for other large reads, and the limit is {_MAX_QUERY_WAIT_S} s; try again, or "
@@ -92,6 +99,16 @@ class Reservation(Struct):
                     code="raftify.given_up",
                 )
             share.used = self.held = needed
-        share.admit(what, needed, "read it in pages", self.held)
+        share.check_free(what, needed, self.held)
         if self.held:
             share.used = self.held = needed
+
+
+def _check_size(what: str, needed: int, limit: int, remedy: str) -> None:
+    if needed > limit:
+        raise Refused(
+            f"{what} needs about {needed:,} bytes of memory, but the limit is {limit:,} on this node; {remedy}, or give "
+            "the nodes more memory",
+            code="raftify.too_large",
+            data={"limit": limit},
+        )

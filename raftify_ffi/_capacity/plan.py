@@ -50,6 +50,8 @@ class MemoryPlan:
     total: int
     #: Whether the state is an SQL database on disk, and not objects in memory.
     holds_sql: bool = False
+    #: The memory that the members on this host divide among them, if it is more than `total`.
+    undivided: int = 0
 
     #: The interpreter, the library's code, and the stacks of threads.
     runtime = 72 * MIB
@@ -93,6 +95,18 @@ class MemoryPlan:
         burst = self.buffer_limits(0)["max_pending_bytes"] + 3 * self.max_proposal_size
         most = work_for_quota(self.state_quota)
         return min(most, max(self._divisible - self.state - burst, most * 5 // 6, MIN_WORK_BYTES))
+
+    @property
+    def largest_read(self) -> int:
+        """A lone query may also use the part of `work` that the buffers have, and what other local members do not use."""
+        return work_for_quota(MemoryPlan(max(self.total, self.undivided)).state_quota)
+
+    def largest_command(self, quota: int | None, state_size: int) -> int:
+        """Returns the memory for a lone command's own objects. It may also use what the state does not use yet."""
+        total = max(self.total, self.undivided)
+        unused = total - self.runtime - state_size - 6 * self.max_proposal_size
+        wanted = max(total // 2, self.work) if quota is None else work_for_quota(quota)
+        return min(wanted, max(unused, work_for_quota(self.state_quota)))
 
     @property
     def small_command(self) -> int:
@@ -203,7 +217,7 @@ class NodePlan:
     @classmethod
     def of_node(cls, node_id: int, nodes: Mapping[int, str], holds_sql: bool, disk_reserve: int | None) -> NodePlan:
         members = local_members(nodes, node_id)
-        return cls(MemoryPlan(node_memory(members), holds_sql), members, disk_reserve)
+        return cls(MemoryPlan(node_memory(members), holds_sql, node_memory(1)), members, disk_reserve)
 
     def disk(self, path: Path) -> DiskPlan:
         """Measures the disk that has this path. The log and an SQL database may be on different ones."""

@@ -96,7 +96,8 @@ class Config:
             an interval early, or once up to an interval late.
         snapshot_bytes: Take a snapshot after this many bytes of entries.
         snapshot_interval: Take a snapshot after this much time. Disabled by default.
-        trailing_entries: How many entries before a snapshot to keep for followers that lag behind.
+        trailing_entries: How many entries before a snapshot to keep for followers that lag behind. By default, only
+            their size is limited.
         log_cache_size: How many bytes of applied entries stay in memory. The default depends on the node's memory.
         log_engine: The log format for a new directory, `"segment"` or `"lmdb"`. An existing directory keeps its
             format.
@@ -168,7 +169,7 @@ class Config:
         max_unapplied_entries: int | None = None,
         snapshot_entries: int = 100_000,
         snapshot_bytes: Size = 64 << 20,
-        trailing_entries: int = 10_000,
+        trailing_entries: int = 1_000_000_000,
         log_engine: str = "segment",
         disk_quota: Size | None = None,
         state_quota: Size | None = None,

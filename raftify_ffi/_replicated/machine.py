@@ -45,9 +45,8 @@ from .queries import answer_query
 from .replicated import Interface, Replicated, check_fields, in_format, versions_of
 from .requested_format import activation_formats, requested_format
 from .signature import Signature, wrong_call
-from .size.admission import judge
 from .size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
-from .size.frees_space import frees_space
+from .size.verdicts import frees_space, judge
 from .snapshot.chunks import ROW
 from .snapshot.rows import Reading, head_of, snapshot_of, whole
 from .timed import timed_parts
@@ -178,7 +177,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         work, quota = self.work, self.size.limit
         return [
             ShareStatus("memory", "state", with_headroom(quota or work.plan.state_quota), self.state_size()),
-            ShareStatus("memory", "work", work.limit, work.used),
+            ShareStatus("memory", "work", work.plan.work, work.used),
             ShareStatus("memory", "histories", work.plan.histories, self.size.accounts.history_bytes()),
         ]
 

@@ -10,6 +10,7 @@ from msgspec import msgpack
 
 from .._apply.replies import text_of
 from .._capacity.admission import Reservation
+from .._capacity.object_sizes import query_memory
 from .._errors import ApplyError, Refused, apply_error
 from .._model.call_format import EncodedCall, read_call
 from .context import RUNNING
@@ -19,7 +20,6 @@ from .methods import Query
 from .part_paths import PartMethod
 from .replicated import LIBRARY, Interface
 from .signature import Signature, wrong_call
-from .size.command_cost import query_memory
 from .state_id import result_prefix, unwrap_query
 from .versions.history import refused
 

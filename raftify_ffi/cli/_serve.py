@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -10,7 +12,7 @@ import click
 from click.core import ParameterSource
 
 from .._capacity.host import mapped_limits
-from .._capacity.plan import NodePlan
+from .._capacity.plan import DiskPlan, NodePlan
 from .._errors import StorageError
 from .._model.address import checked_address, checked_node_id
 from .._model.paths import expand_path
@@ -210,13 +212,24 @@ def _serve(
         if state_quota is not None:
             config.state_quota = state_quota
         elif config.state_quota is None:
-            config.state_quota = (plan.disk(database) if sql else plan.memory).state_quota
+            config.state_quota = _default_sql_quota(plan.disk(database), database) if sql else plan.memory.state_quota
         store: Any = kit.SqliteStore(database, extensions=extensions, **sql_settings) if sql else kit.SharedState()
         unmap_large_buffers()
         # Unless mapped memory is limited, SQL's threads are faster with heaps of their own.
         if plan.memory.is_small and (not sql or mapped_limits()):
             use_small_threads()
         run(store, nodes=nodes or None, node_id=node_id, config=config, http=http)
+
+
+def _default_sql_quota(disk: DiskPlan, database: Path) -> int:
+    """On ZFS, snapshots and other datasets shrink a disk. So the quota follows the largest size that a start has seen."""
+    record, total = database.with_name("largest-disk-size"), 0
+    with suppress(OSError, ValueError):
+        total = int(record.read_text())
+    if disk.total > total:
+        with suppress(OSError):
+            record.write_text(f"{disk.total}\n")
+    return replace(disk, total=max(total, disk.total)).state_quota
 
 
 def _database_path(log_dir: str, node_id: int, sql: bool) -> Path:

@@ -118,6 +118,21 @@ class View:
         quota = newest.get("quota")
         return quota_warning(quota["size"], quota["limit"], quota["enforced"], newest["addr"]) if quota else ""
 
+    def disk_warning(self) -> str:
+        """Returns a warning if a disk will reject writes before the quota does, as one that is shared can."""
+        quota = (self.newest() or {}).get("quota")
+        if not quota or quota["limit"] is None:
+            return ""
+        # New data takes room in the database or the log, and in two snapshots.
+        wanted = 3 * min(quota["limit"] - quota["size"], quota["size"] // 4)
+        disks = {status["node_id"]: status["disk"] for status in self.statuses if status.get("disk")}
+        if not (low := sorted(node for node, disk in disks.items() if disk["room"] < wanted)):
+            return ""
+        return (
+            f"{_differences.nodes(low)} will run out of disk space before the state reaches its quota, so enlarge the "
+            "disk, or free space on it"
+        )
+
     def clock_warning(self) -> str:
         """Returns a warning if the log's time is ahead of a node's clock, and otherwise an empty string."""
         ahead = {status["node_id"]: status["log_time_ahead"] for status in self.statuses if "log_time_ahead" in status}
@@ -304,7 +319,11 @@ class View:
         leads = f"leader {newest['leader_id']}, term {newest['term']}"
         changes = [f"node {one['node_id']}: {one['code_notice']}" for one in self.statuses if one.get("code_notice")]
         notes = (counted, leads, self.held_up(), self.mixture(), _differences.unchecked(newest), *changes[:1])
-        warnings = (f"warning: {text}" for text in (self.quota_warning(), self.clock_warning(), *expiring) if text)
+        warnings = (
+            f"warning: {text}"
+            for text in (self.quota_warning() or self.disk_warning(), self.clock_warning(), *expiring)
+            if text
+        )
         return Verdict(True, "; ".join(filter(None, (*notes, *warnings))), [])
 
     def judge(self) -> tuple[bool, str]:
@@ -342,9 +361,8 @@ class View:
         if newest["leader_id"] is None or self._lacks_majority():
             return _without_majority(silent) if silent and 2 * len(silent) >= len(voters) else []
         # An alarm is among the verdict's reasons. The notice repeats it for older clients.
-        found = (
-            [Advice(newest["store_notice"], ())] if newest.get("store_notice") and "store_alarm" not in newest else []
-        )
+        notices = (status.get("store_notice") for status in self.statuses if "store_alarm" not in status)
+        found = [Advice(notice, ()) for notice in dict.fromkeys(notices) if notice]
         found += [Advice(f"warning: {text}", ()) for text in self.switch_blockers()]
         if _differences.known(newest):
             found.append(Advice(_differences.REPAIR_ADVICE, (_differences.repair_command(newest["addr"]),)))

@@ -1,6 +1,6 @@
 # The benchmarks, which benches/README.md describes. They run on the optimised wheel.
 
-.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-parts plots
+.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-disk bench-parts plots
 
 RUN_BENCH = BENCH_PYTHON="$${BENCH_PYTHON:-$(OPTIMISED_BIN)/python}" $(OPTIMISED_BIN)/python
 
@@ -18,6 +18,9 @@ bench-kit: $(OPTIMISED) ## bench: compare the kit's locks, queues, dicts and row
 
 bench-startup: $(OPTIMISED) ## bench: measure the CPU time of imports and of short CLI commands
 	@$(RUN_BENCH) benches/startup.py $(BENCH)
+
+bench-disk: $(OPTIMISED) ## bench: measure what an SQL node writes for a backup, and to catch up
+	@$(RUN_BENCH) benches/disk_writes.py $(BENCH)
 
 bench-parts: $(OPTIMISED) ## bench: benchmark components alone: the core without disk or network, the log engines, and the bridge in C and Python
 	@cargo build --quiet --release --locked --package raftify-engine --example bench_core --example bench_log

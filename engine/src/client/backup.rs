@@ -64,6 +64,7 @@ pub(super) async fn run_transfer(
 async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Option<Duration>) -> Result<Reply> {
     let mut reasons: Vec<Error> = Vec::new();
     let mut addrs: VecDeque<(&String, bool)> = cluster.addrs.iter().map(|addr| (addr, false)).collect();
+    let mut prefers_stream = true;
     while let Some((addr, is_postponed)) = addrs.pop_front() {
         let is_last = addrs.iter().all(|(_, is_postponed)| *is_postponed);
         // A node that has not joined a cluster would wait a long time for a leader, so it is asked last.
@@ -83,7 +84,7 @@ async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Opti
             }
         };
         let fetched = match cluster.connect_apart(addr).await {
-            Ok(channel) => fetch(&cluster.client, addr, channel, limit, file, gone).await,
+            Ok(channel) => fetch(&cluster.client, addr, channel, limit, prefers_stream, file, gone).await,
             Err(error) => Err(NoBackup::There(error)),
         };
         match fetched {
@@ -92,6 +93,11 @@ async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Opti
                 return Ok(Reply::Snapshot(SnapshotInfo { index, term, size, path: given.display().to_string() }));
             }
             Err(NoBackup::Here(error)) => return Err(error),
+            // This client may be too slow for a stream, so it asks for a stored snapshot.
+            Err(NoBackup::There(error)) if prefers_stream && error.code == ErrorCode::Overloaded => {
+                prefers_stream = false;
+                addrs.push_front((addr, is_postponed));
+            }
             Err(NoBackup::There(error)) => reasons.push(error),
         }
     }

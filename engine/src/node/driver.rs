@@ -1,6 +1,7 @@
 //! The driver: one task that owns the core, feeds it all inputs, and carries out the actions that
 //! the core returns (rule F1, one driver).
 
+mod backups;
 mod divergence;
 mod inputs;
 mod outages;
@@ -117,6 +118,7 @@ struct Driver {
     outages: Outages,
     /// The state of the disk that was last logged.
     disk_state: DiskState,
+    backups: backups::Backups,
     /// Set while a closing node waits for its open transaction: when it began to close, and its timeout.
     draining: Option<(Instant, Duration)>,
     /// Set while a closing node transfers leadership: the deadline for the transfer, and how long to wait for the
@@ -270,6 +272,7 @@ impl Driver {
             pause: Pause::default(),
             outages: Outages::default(),
             disk_state: DiskState::Ok,
+            backups: Default::default(),
             draining: None,
             retiring: None,
             stop: None,
@@ -464,6 +467,7 @@ impl Driver {
         self.watch_program();
         self.watch_members();
         self.log_disk_state();
+        self.backups.tick(&mut self.core);
         self.keep_log_for_archivers();
         let waiters = &self.waiters;
         self.core.refuse_calls_without_leader(|token| waiters.contains_key(&token));
@@ -600,7 +604,8 @@ impl Driver {
             }
             MachineRequest::Snapshot { id, index, term } => {
                 if let Some((index, term, cluster)) = self.core.snapshot_header(id) {
-                    self.shared.files.announce(id, index, term, cluster, self.core.backup_destination(id));
+                    let destination = self.backups.destination(&mut self.core, id, index);
+                    self.shared.files.announce(id, index, term, cluster, destination);
                 }
                 MachineRequest::Snapshot { id, index, term }
             }

@@ -14,7 +14,7 @@ use crate::core::SnapshotFile;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::disk_space;
 use crate::log::SnapshotMeta;
-use crate::snapshots::{IncomingSnapshot, SnapshotBytes, SnapshotDir, SnapshotReader, SnapshotWriter};
+use crate::snapshots::{Destination, IncomingSnapshot, SnapshotBytes, SnapshotDir, SnapshotReader, SnapshotWriter};
 use crate::sys::locks::lock;
 use crate::sys::threads;
 use crate::transport::{IntakeFile, SnapshotIntake, SnapshotSource};
@@ -31,7 +31,7 @@ enum SnapshotWrite {
         index: u64,
         term: u64,
         cluster: Box<ClusterState>,
-        backup: Option<PathBuf>,
+        to: Destination,
     },
     Writing(Box<SnapshotWriter>),
     Failed(String),
@@ -133,10 +133,9 @@ impl SnapshotFiles {
         of(&requests).get(&id).cloned().ok_or_else(|| not_asked(id))
     }
 
-    /// Records the header of a snapshot file, before the state machine is asked for its state. If `backup` is set, the
-    /// file is saved at that path instead of among the node's snapshots.
-    pub fn announce(&self, id: u64, index: u64, term: u64, cluster: ClusterState, backup: Option<PathBuf>) {
-        let making = SnapshotWrite::Announced { index, term, cluster: Box::new(cluster), backup };
+    /// Records the header of a snapshot file, before the state machine is asked for its state.
+    pub fn announce(&self, id: u64, index: u64, term: u64, cluster: ClusterState, to: Destination) {
+        let making = SnapshotWrite::Announced { index, term, cluster: Box::new(cluster), to };
         lock(&self.requests).making.insert(id, Arc::new(Mutex::new(making)));
     }
 
@@ -162,8 +161,8 @@ impl SnapshotFiles {
         step: impl FnOnce(&mut SnapshotWriter) -> Result<()>,
     ) -> (SnapshotWrite, Result<()>) {
         let writer = match making {
-            SnapshotWrite::Announced { index, term, cluster, backup } => {
-                self.dir.create(index, term, &cluster).map(|writer| Box::new(writer.saved_as(backup)))
+            SnapshotWrite::Announced { index, term, cluster, to } => {
+                SnapshotWriter::begin(self.dir.clone(), index, term, &cluster, to).map(Box::new)
             }
             SnapshotWrite::Writing(writer) => Ok(writer),
             SnapshotWrite::Whole(_) => return (making, Err(not_asked(id))),
@@ -367,7 +366,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::new(SnapshotDir::open(root.path()).unwrap());
         for (id, fails) in [(1, false), (2, true), (3, false)] {
-            files.announce(id, 5, 2, ClusterState::default(), None);
+            files.announce(id, 5, 2, ClusterState::default(), Destination::Stored);
             files.write_chunk(id, b"state", false).unwrap();
             if fails {
                 fail_next(Fault::Thread);
@@ -412,7 +411,7 @@ mod tests {
         let files = SnapshotFiles::new(SnapshotDir::open(root.path()).unwrap());
         let piece = vec![7; 1 << 20];
         for id in 1..=20 {
-            files.announce(id, 5, 2, ClusterState::default(), None);
+            files.announce(id, 5, 2, ClusterState::default(), Destination::Stored);
             files.write_chunk(id, &piece, false).unwrap();
             let (wrote, written) = mpsc::channel();
             std::thread::scope(|scope| {

@@ -227,10 +227,19 @@ pub(super) fn read_chunk(
     Ok(())
 }
 
+/// Takes the bytes of a snapshot file that is not stored.
+pub trait Stream: std::io::Write + std::fmt::Debug + Send {}
+
+#[derive(Debug)]
+enum Output {
+    File(Appender),
+    Stream(Box<dyn Stream>),
+}
+
 /// Writes chunks sequentially, buffering less than one chunk.
 #[derive(Debug)]
 pub(super) struct ChunkWriter {
-    out: Appender,
+    out: Output,
     path: PathBuf,
     /// The chunk that is being filled. Its first bytes are kept free for the chunk's header.
     buffer: Vec<u8>,
@@ -251,20 +260,31 @@ impl ChunkWriter {
         Ok(writer)
     }
 
+    pub(super) fn streaming(stream: Box<dyn Stream>, body: &HeaderBody) -> Result<Self> {
+        let (out, buffer) = (Output::Stream(stream), vec![0; CHUNK_HEADER]);
+        let mut writer = ChunkWriter { out, path: "the backup".into(), buffer, size: 0, crc: 0, failed: None };
+        writer.put(&body.encode_header())?;
+        Ok(writer)
+    }
+
     /// Resumes writing a file at offset `end`, after `size` bytes of state. `size` must be a multiple of `CHUNK`,
     /// and the file must be readable.
     pub(super) fn at(file: File, path: PathBuf, end: u64, size: u64, crc: u32) -> Result<Self> {
-        let out = Appender::new(file, &path, end).map_err(|e| unwritten(&path, &e))?;
+        let out = Output::File(Appender::new(file, &path, end).map_err(|e| unwritten(&path, &e))?);
         Ok(ChunkWriter { out, path, buffer: vec![0; CHUNK_HEADER], size, crc, failed: None })
     }
 
     pub(super) fn through_cache(&mut self) {
-        self.out.through_cache();
+        if let Output::File(file) = &mut self.out {
+            file.through_cache();
+        }
     }
 
     /// Discards the buffered bytes instead of writing them.
     pub(super) fn forget(&mut self) {
-        self.out.forget();
+        if let Output::File(file) = &mut self.out {
+            file.forget();
+        }
     }
 
     pub(super) fn size(&self) -> u64 {
@@ -311,7 +331,11 @@ impl ChunkWriter {
     }
 
     fn put(&mut self, bytes: &[u8]) -> Result<()> {
-        self.out.append(bytes).map_err(|e| self.fail(unwritten(&self.path, &e)))
+        let written = match &mut self.out {
+            Output::File(file) => file.append(bytes),
+            Output::Stream(stream) => stream.write_all(bytes),
+        };
+        written.map_err(|e| self.fail(unwritten(&self.path, &e)))
     }
 
     /// Makes every later call fail with the first error, and returns that error.
@@ -327,7 +351,9 @@ impl ChunkWriter {
         self.flush()?;
         let footer = Footer { size: self.size, sessions, crc: self.crc };
         self.put(&footer.encode())?;
-        self.out.sync().map_err(|e| Error::io(&self.path, "sync the snapshot", &e))?;
+        if let Output::File(file) = &mut self.out {
+            file.sync().map_err(|e| Error::io(&self.path, "sync the snapshot", &e))?;
+        }
         Ok(footer)
     }
 }

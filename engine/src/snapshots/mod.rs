@@ -34,9 +34,10 @@ use readers::Readers;
 
 pub(crate) use backup::{begins_as_snapshot, open_backup};
 pub use backup::{BackupFile, SnapshotBytes};
+pub use file::Stream;
 pub use incoming::IncomingSnapshot;
 pub use reader::SnapshotReader;
-pub use writer::SnapshotWriter;
+pub use writer::{Destination, SnapshotWriter};
 
 use crate::cluster::ClusterState;
 use crate::disk::Reserve;
@@ -144,7 +145,7 @@ impl SnapshotDir {
     /// Starts writing a snapshot of the state at exactly `index`. `cluster` must be the cluster state at that index
     /// (S13, members at their index).
     pub fn create(&self, index: u64, term: u64, cluster: &ClusterState) -> Result<SnapshotWriter> {
-        SnapshotWriter::begin(self.clone(), index, term, cluster)
+        SnapshotWriter::begin(self.clone(), index, term, cluster, Destination::Stored)
     }
 
     /// Opens a snapshot for reading. Fails with `CorruptData` if the file is missing, is corrupt, or contains a

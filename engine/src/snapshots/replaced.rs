@@ -56,7 +56,9 @@ mod tests {
         let dir = SnapshotDir::open(root.path()).unwrap();
         let save = |name: &str, state: &[u8]| {
             let path = root.path().join("backups").join(name);
-            let mut writer = dir.create(9, 2, &ClusterState::default()).unwrap().saved_as(Some(path.clone()));
+            let to = crate::snapshots::Destination::Backup(path.clone());
+            let mut writer =
+                crate::snapshots::SnapshotWriter::begin(dir.clone(), 9, 2, &ClusterState::default(), to).unwrap();
             writer.write(state).unwrap();
             writer.finish(b"").unwrap();
             path

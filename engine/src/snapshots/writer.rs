@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::file::{ChunkWriter, HeaderBody};
+use super::file::{ChunkWriter, HeaderBody, Stream};
 use super::{remove, replaced, SnapshotDir, UNFINISHED};
 use crate::cluster::ClusterState;
 use crate::error::{Error, Result};
@@ -14,21 +14,38 @@ use crate::sys::private;
 /// A counter that gives this process's temporary files unique names.
 static NUMBER: AtomicU64 = AtomicU64::new(0);
 
+/// Where a snapshot goes.
+pub enum Destination {
+    /// Among the node's snapshots.
+    Stored,
+    /// To this path. An existing file is kept instead, because it has the state from before a crash (S26, repair).
+    Backup(PathBuf),
+    Stream(Box<dyn Stream>),
+}
+
 /// Writes the bytes of the state in order. Dropping it before [`finish`](Self::finish) deletes the partial file.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     dir: SnapshotDir,
     body: HeaderBody,
     chunks: ChunkWriter,
-    /// The temporary file; `None` once it has its final name.
+    /// The temporary file; `None` once it has its final name, and for a stream.
     unfinished: Option<PathBuf>,
     /// The final name, if the file is a backup.
     backup: Option<PathBuf>,
 }
 
 impl SnapshotWriter {
-    pub(super) fn begin(dir: SnapshotDir, index: u64, term: u64, cluster: &ClusterState) -> Result<Self> {
+    pub fn begin(dir: SnapshotDir, index: u64, term: u64, cluster: &ClusterState, to: Destination) -> Result<Self> {
         let body = HeaderBody { index, term, cluster: Some(cluster.clone()) };
+        let backup = match to {
+            Destination::Stored => None,
+            Destination::Backup(path) => Some(path),
+            Destination::Stream(stream) => {
+                let chunks = ChunkWriter::streaming(stream, &body)?;
+                return Ok(SnapshotWriter { dir, body, chunks, unfinished: None, backup: None });
+            }
+        };
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = dir.path.join(format!("{index:020}-{term}-{number}.{UNFINISHED}"));
         let file = private::file()
@@ -38,19 +55,12 @@ impl SnapshotWriter {
             .map_err(|e| Error::io(&path, "create the snapshot", &e))?;
         let chunks = ChunkWriter::begin(file, path.clone(), &body);
         match chunks {
-            Ok(chunks) => Ok(SnapshotWriter { dir, body, chunks, unfinished: Some(path), backup: None }),
+            Ok(chunks) => Ok(SnapshotWriter { dir, body, chunks, unfinished: Some(path), backup }),
             Err(error) => {
                 let _ = remove(&path);
                 Err(error)
             }
         }
-    }
-
-    /// Makes the file a backup at this path, if one is given. An existing backup is kept instead, because it has
-    /// the state from before a crash (S26, repair).
-    pub fn saved_as(mut self, backup: Option<PathBuf>) -> Self {
-        self.backup = backup;
-        self
     }
 
     /// Returns the number of state bytes written so far.
@@ -66,7 +76,9 @@ impl SnapshotWriter {
 
     /// Appends the next bytes of the state. After an error, every call fails with the same error.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        self.dir.check_room(self.size(), bytes.len()).map_err(|error| self.chunks.fail(error))?;
+        if self.unfinished.is_some() {
+            self.dir.check_room(self.size(), bytes.len()).map_err(|error| self.chunks.fail(error))?;
+        }
         self.chunks.write(bytes)
     }
 
@@ -83,9 +95,9 @@ impl SnapshotWriter {
         if let Some(unfinished) = self.unfinished.as_ref() {
             let path = self.dir.path(&meta);
             std::fs::rename(unfinished, &path).map_err(|e| Error::io(&path, "move the snapshot into place", &e))?;
+            self.unfinished = None;
+            self.dir.sync()?;
         }
-        self.unfinished = None;
-        self.dir.sync()?;
         Ok(meta)
     }
 }

@@ -5,6 +5,7 @@ use tokio::sync::{oneshot, OwnedSemaphorePermit};
 use super::config::Lane;
 use super::peer::outgoing::Outgoing;
 use super::rpc::answer_slot::AnswerSlot;
+use super::rpc::backup_stream::BackupRequest;
 use super::unreachable::Unreachable;
 use crate::budget::FrameCharge;
 use crate::cluster::NodeId;
@@ -140,6 +141,7 @@ pub enum Incoming {
         result: Result<(), String>,
     },
     ReadLog(ChunkRequest),
+    Backup(BackupRequest),
     /// A request from a client or a joining node. `answer.is_closed()` means that the caller has stopped waiting.
     Call {
         request: Request,

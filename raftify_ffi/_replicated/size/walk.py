@@ -17,6 +17,7 @@ from sys import getrefcount, getsizeof
 from typing import Any, Final
 
 from ..._capacity.ledger import Measured
+from ..._capacity.object_sizes import CONTAINER_BYTES, NUMBER_BYTES, PADDING_BYTES
 from ..._util.collector import untracked
 from ..accounts import unmeasured
 from ..codec import json_type
@@ -42,19 +43,7 @@ _LARGE_VALUE_LENGTH: Final = 2048
 _MAX_DEPTH: Final = 40 + json_type.MAX_DEPTH
 _MAX_WATCHED_CONTAINERS: Final = 128
 _DELETED: Final = object()
-#: The average space that the allocator adds to an object.
-_PADDING_BYTES: Final = 8
-_NUMBER_BYTES: Final = 32
 _TABLE_BYTES: Final = 400
-#: The typical size of a container without its items, and of the slot for each item.
-_CONTAINER_BYTES: Final[dict[type, tuple[int, int]]] = {
-    dict: (140, 42),
-    tuple: (48, 8),
-    list: (64, 9),
-    deque: (624, 9),
-    set: (216, 40),
-    frozenset: (216, 40),
-}
 
 
 def _most_references(column: list[Any]) -> int:
@@ -108,7 +97,7 @@ class SizeWalk:
         for kind in kinds:
             group = values if len(kinds) == 1 else list(compress(values, map(is_, map(type, values), repeat(kind))))
             if kind is int or kind is float:
-                self.size += _NUMBER_BYTES * len(group)
+                self.size += NUMBER_BYTES * len(group)
             elif kind is str or kind is bytes:
                 self._strings(kind, group)
             elif not issubclass(kind, (type(None), bool, enum.Enum, type)):
@@ -124,7 +113,7 @@ class SizeWalk:
     def _strings(self, kind: Any, values: list[Any]) -> None:
         length = sum(map(len, values))
         is_wide = kind is str and not all(map(str.isascii, values))
-        self.size += _PADDING_BYTES * len(values)
+        self.size += PADDING_BYTES * len(values)
         self.size += sum(map(kind.__sizeof__, values)) if is_wide else length + kind().__sizeof__() * len(values)
         if length >= _LARGE_VALUE_LENGTH and max(map(len, values)) >= _LARGE_VALUE_LENGTH:
             for value in (one for one in values if len(one) >= _LARGE_VALUE_LENGTH):
@@ -132,7 +121,7 @@ class SizeWalk:
                 self._large_values.add(id(value))
 
     def _objects(self, kind: Any, values: list[Any], depth: int) -> Iterator[None]:
-        base = next((one for one in kind.__mro__ if one in _CONTAINER_BYTES), None)
+        base = next((one for one in kind.__mro__ if one in CONTAINER_BYTES), None)
         if base is not None:
             yield from self._containers(base, values, depth)
         elif issubclass(kind, Measured):
@@ -141,14 +130,14 @@ class SizeWalk:
             if sizes and issubclass(kind, Sized):
                 self._watch(values)
         elif issubclass(kind, Replicated):
-            self.size += (getsizeof(values[0]) + _CONTAINER_BYTES[dict][0]) * len(values)
+            self.size += (getsizeof(values[0]) + CONTAINER_BYTES[dict].own) * len(values)
             skipped = {RESERVED_ATTRIBUTE, *unmeasured(kind)}
             for name in [name for name in list(vars(values[0])) if name not in skipped]:
                 yield from self._column(list(map(methodcaller("get", name), map(vars, values))), depth)
         elif (names := field_names(kind)) is None:
-            self.size += sum(map(getsizeof, values)) + _PADDING_BYTES * len(values)
+            self.size += sum(map(getsizeof, values)) + PADDING_BYTES * len(values)
         else:
-            self.size += (getsizeof(values[0]) + 8 * len(names) + 2 * _PADDING_BYTES) * len(values)
+            self.size += (getsizeof(values[0]) + 8 * len(names) + 2 * PADDING_BYTES) * len(values)
             for name in names:  # `vars` would make Python create a dict for each object
                 yield from self._column(list(map(getattr, values, repeat(name), repeat(None))), depth)
 
@@ -158,7 +147,7 @@ class SizeWalk:
             self.watched_items += len(containers[0])
 
     def _containers(self, base: type, containers: list[Any], depth: int) -> Iterator[None]:
-        items, (own, slot) = sum(map(len, containers)), _CONTAINER_BYTES[base]
+        items, (own, slot, _) = sum(map(len, containers)), CONTAINER_BYTES[base]
         if base is tuple and items <= _MAX_TUPLE_COLUMNS * len(containers) and len(set(map(len, containers))) == 1:
             self.size += own * len(containers) + slot * items
             for at in range(len(containers[0])):

@@ -136,8 +136,11 @@ fn on_database(database: &Database, name: &str, request: &mut Decoder<'_>) -> Re
         "disk_usage" => {
             let usage = storage.disk_usage();
             return Ok(encoded(|out| {
-                out.array(7).unsigned(usage.file_bytes).unsigned(usage.wal_bytes);
-                out.unsigned(usage.temporary_bytes).unsigned(usage.available_bytes);
+                out.array(8).unsigned(usage.file_bytes).unsigned(usage.wal_bytes);
+                out.unsigned(usage.temporary_bytes);
+                for [for_growth, for_freeing] in usage.rooms {
+                    out.array(2).unsigned(for_growth).unsigned(for_freeing);
+                }
                 out.boolean(usage.is_wal_too_large).boolean(usage.is_wal_pinned).boolean(usage.is_waiting)
             }));
         }
@@ -251,7 +254,7 @@ fn on_writer(writer: &mut Writer, call: &Call<'_>, name: &str, request: &mut Dec
         "counters" => return Ok(writer.counters()),
         "next_entry" => return Ok(writer.next_entry()?),
         "rollback" => writer.roll_back(),
-        "limit_disk" => writer.disk_limit = (request.unsigned()?, request.boolean()?),
+        "limit_disk" => writer.disk_limit = (request.unsigned()?, request.boolean()?, request.unsigned()?),
         "start_round" => writer.start_round(),
         "discard" => writer.discard(),
         _ => return Ok(on_connection(writer.as_mut(), name, request)?),

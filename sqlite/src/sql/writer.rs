@@ -59,8 +59,9 @@ pub struct Writer {
     has_own_settings: bool,
     /// Whether a `VACUUM` has turned the journal off.
     lacks_journal: bool,
-    /// The disk space that the members have for the next writes, and whether those free space.
-    pub disk_limit: (u64, bool),
+    /// The disk space that the members have for the next writes, whether those free space, and the argument for
+    /// [`Overlay::allow_free_pages`].
+    pub disk_limit: (u64, bool, u64),
     /// Declared last, so that the connection is closed before the file.
     database: Database,
 }
@@ -88,7 +89,7 @@ impl Writer {
             has_own_schema: false,
             has_own_settings: false,
             lacks_journal: false,
-            disk_limit: (u64::MAX, false),
+            disk_limit: (u64::MAX, false, 0),
             database,
         })
     }
@@ -209,6 +210,7 @@ impl Writer {
 
     fn limit_size(&self, max_size: Option<u64>) {
         self.overlay.limit_disk(self.disk_limit.0, self.disk_limit.1);
+        self.overlay.allow_free_pages(self.disk_limit.2);
         if let Some(bytes) = max_size {
             self.overlay.limit_size(bytes);
         }

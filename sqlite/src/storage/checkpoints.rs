@@ -230,7 +230,7 @@ impl Checkpoints {
             };
             let len = file.metadata()?.len();
             let flags = rustix::fs::FallocateFlags::KEEP_SIZE;
-            if let Err(error @ rustix::io::Errno::NOSPC) =
+            if let Err(error @ (rustix::io::Errno::NOSPC | rustix::io::Errno::DQUOT)) =
                 rustix::fs::fallocate(file, flags, len, bytes.saturating_sub(len))
             {
                 return Err(error.into());

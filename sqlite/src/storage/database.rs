@@ -19,7 +19,7 @@ use super::file::{inspect, CommittedFile, Mode};
 use super::locks::Claim;
 use super::overlay::{Layers, Overlay};
 use super::page::PAGE_BYTES;
-use super::pager::{connect, Position, BUSY_TIMEOUT};
+use super::pager::{connect, Pager, Position, BUSY_TIMEOUT};
 use super::restore::{snapshot_mode, Restore};
 use super::scratch::Spill;
 use super::snapshot::Snapshot;
@@ -84,8 +84,8 @@ pub struct DiskUsage {
     pub file_bytes: u64,
     pub wal_bytes: u64,
     pub temporary_bytes: u64,
-    /// The space that is free once the temporary files are gone.
-    pub available_bytes: u64,
+    /// The room for growth and for freeing, if the database has a disk of its own, and if it shares that of the log.
+    pub rooms: [[u64; 2]; 2],
     /// Whether the write-ahead log should be truncated.
     pub is_wal_too_large: bool,
     /// Whether a reader that [`Database::empty_wal`] could not end has prevented that.
@@ -199,12 +199,12 @@ impl Database {
     /// Never waits for a batch or a checkpoint.
     pub fn disk_usage(&self) -> DiskUsage {
         let wal = self.0.checkpoints.measure();
-        let (temporary_bytes, available_bytes) = self.disk().temporary_and_available_bytes();
+        let (temporary_bytes, rooms) = self.disk().temporary_bytes_and_rooms();
         DiskUsage {
             file_bytes: self.0.checkpoints.file_bytes(),
             wal_bytes: wal.bytes,
             temporary_bytes,
-            available_bytes,
+            rooms,
             is_wal_too_large: wal.exceeds_limit(),
             is_wal_pinned: wal.pinned_bytes > 0,
             is_waiting: self.disk().is_waiting.load(Relaxed),
@@ -326,7 +326,8 @@ impl Database {
         self.check()?;
         let mut state = self.state();
         let file = state.file.as_mut().ok_or_else(|| self.report(restoring()))?;
-        file.begin().map_err(|error| self.report(error))?;
+        // A cached page could hide a damaged one, which the restore would then skip.
+        file.restart(Pager::clear_cache).map_err(|error| self.report(error))?;
         state.staged.clear();
         state.layers.invalidate();
         Ok(Restore::new(self.clone(), state.file.take()))

@@ -70,10 +70,23 @@ impl Disk {
         *lock(&self.temporary_bytes)
     }
 
-    /// Returns the size of the temporary files, and the space that is free without them, at the same moment.
-    pub(super) fn temporary_and_available_bytes(&self) -> (u64, u64) {
-        let temporary = lock(&self.temporary_bytes);
-        (*temporary, self.free_bytes().saturating_add(*temporary))
+    /// Returns the size of the temporary files and [`super::DiskUsage::rooms`], at the same moment.
+    pub(super) fn temporary_bytes_and_rooms(&self) -> (u64, [[u64; 2]; 2]) {
+        let (temporary, reserve) = (lock(&self.temporary_bytes), self.reserve_bytes);
+        let free = self.free_bytes();
+        // Temporary files may be gone long before the next report.
+        let alone = [reserve, reserve / 2].map(|kept| free.saturating_add(*temporary).saturating_sub(kept));
+        // These are slightly stricter than the engine's limits, so that the node gives the database's reason.
+        let shared =
+            [self.reserve_and_snapshot_bytes(), reserve / 2].map(|kept| free.saturating_sub(kept + reserve / 8));
+        (*temporary, [alone, shared])
+    }
+
+    /// Returns the room for a write that does not enlarge the file, given the members' room for freeing. It leaves the
+    /// reserve, and only a small write may take the space of the next snapshot.
+    pub(super) fn room_for_free_pages(&self, for_freeing: u64) -> u64 {
+        let beside_snapshot = for_freeing.saturating_sub(self.database_bytes.load(Relaxed));
+        for_freeing.saturating_sub(self.reserve_bytes / 2).min(beside_snapshot.max(self.reserve_bytes / 8))
     }
 
     /// The space is unlimited if the file system does not tell.

@@ -199,6 +199,14 @@ impl CommittedFile {
         self.hashes.get((number as usize).checked_sub(1)?).copied()
     }
 
+    /// Returns whether a committed page has this content. It reads the page too, because the disk may have damaged it.
+    pub(super) fn has(&self, number: u32, page: &Page) -> bool {
+        let mut stored = ZEROS;
+        self.hash(number) == Some(page::hash(number, page))
+            && self.pager.read(number, &mut stored).is_ok()
+            && stored == *page
+    }
+
     /// Reads a canonical page, and checks it against its hash.
     pub(super) fn read(&mut self, number: u32, page: &mut Page) -> Result<()> {
         if number == 1 {

@@ -262,7 +262,12 @@ mod system {
         loop {
             // SAFETY: these are SQLite's arguments for this call.
             let written = unsafe { libc::pwrite(descriptor, bytes, length, offset) };
-            if written >= 0 || io::Error::last_os_error().kind() != io::ErrorKind::StorageFull || !wait_for_space() {
+            if written >= 0 || !matches!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) {
+                return written;
+            }
+            if !wait_for_space() {
+                // SAFETY: this points to the thread's own `errno`. SQLite would report a quota as an I/O error.
+                unsafe { *libc::__errno_location() = libc::ENOSPC };
                 return written;
             }
         }

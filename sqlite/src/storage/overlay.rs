@@ -86,6 +86,11 @@ impl Overlay {
         layers.room = room.max(layers.room.min(room.saturating_add(layers.command.spilled_bytes())));
     }
 
+    /// Gives the running command a part of the members' room for freeing, as long as it does not enlarge the file.
+    pub fn allow_free_pages(&self, for_freeing: u64) {
+        self.0.state().layers.room_for_free_pages = self.0.disk().room_for_free_pages(for_freeing);
+    }
+
     /// Fails if the running command's limits do not let it rewrite this many bytes of pages.
     pub fn check_rewrite(&self, bytes: u64) -> Result<()> {
         let (layers, pages) = (&self.0.state().layers, bytes / PAGE_BYTES as u64);
@@ -189,6 +194,7 @@ pub(super) struct Layers {
     max_bytes: u64,
     max_size: u64,
     room: u64,
+    room_for_free_pages: u64,
     page_count_at_begin: u32,
     file_pages_at_begin: u32,
     temporary_bytes: u64,
@@ -212,6 +218,7 @@ impl Layers {
             max_bytes: 0,
             max_size: u64::MAX,
             room: u64::MAX,
+            room_for_free_pages: 0,
             page_count_at_begin: 0,
             file_pages_at_begin: 0,
             temporary_bytes: 0,
@@ -382,7 +389,7 @@ impl Layers {
     fn check_room(&self, pages: u64) -> Result<u64> {
         let added = u64::from(self.page_count.saturating_sub(self.file_pages_at_begin));
         let needed = if pages == 0 { 0 } else { (self.round.len() as u64 + pages + added) * DISK_BYTES_PER_PAGE };
-        if needed > self.room {
+        if needed > self.room && (added > 0 || needed > self.room_for_free_pages) {
             return Err(Error::new(ErrorKind::DiskFull, "the members' disks have too little free space"));
         }
         Ok(needed)

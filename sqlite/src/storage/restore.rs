@@ -91,7 +91,7 @@ impl Incoming {
 }
 
 /// Replaces the contents of the committed file in one transaction. Readers keep their state, and a crash or a drop before
-/// the end leaves the old contents.
+/// the end leaves the old contents. It writes only the pages that differ.
 pub struct Restore {
     /// Goes back to the database when the restore ends.
     file: Option<CommittedFile>,
@@ -106,12 +106,15 @@ impl Restore {
 
     /// Takes the next chunk, of any size. An error ends the restore.
     pub fn write(&mut self, chunk: &[u8]) -> Result<()> {
-        let pager = &self.file.as_ref().ok_or_else(ended)?.pager;
+        let file = self.file.as_ref().ok_or_else(ended)?;
         let write = |number: u32, page: &Page| {
             if number.is_multiple_of(SYNC_PAGES) {
-                pager.sync_wal()?;
+                file.pager.sync_wal()?;
             }
-            pager.write(number, page)
+            if file.has(number, page) {
+                return Ok(());
+            }
+            file.pager.write(number, page)
         };
         let written = self.database.disk().waiting_if_full(|| self.incoming.push(chunk, write));
         written.map_err(|error| {

@@ -6,6 +6,8 @@ import interface
 import pytest
 from interface import changes
 
+from raftify_ffi._capacity.plan import MIB, DiskPlan, MemoryPlan
+
 RECORDED = sorted(file.stem for file in interface.RECORDED.glob("*.txt"))
 
 
@@ -49,3 +51,33 @@ def test_there_is_an_interface_that_is_promised() -> None:
 )
 def test_what_a_program_would_trip_over_is_told_from_what_was_added(before: str, now: str, said: list[str]) -> None:
     assert list(changes.differences(before, now)) == said
+
+
+#: The results of `limits_of` in MiB, for a node with that much memory and disk. They may rise, but a program may depend on each.
+LIMITS = {
+    256: (32, 6, 64, 64, 128, 32, 76, 51, 16),
+    512: (117, 16, 175, 175, 256, 64, 256, 102, 32),
+    1024: (288, 16, 432, 432, 512, 128, 512, 204, 64),
+    4096: (1312, 16, 1968, 1968, 2048, 256, 2048, 819, 256),
+}
+
+
+def limits_of(size: int) -> dict[str, int]:
+    memory, disk = MemoryPlan(size), DiskPlan(size)
+    return {
+        "quota": memory.state_quota,
+        "proposal": memory.max_proposal_size,
+        "read": memory.largest_read,
+        "command at the quota": memory.largest_command(memory.state_quota, memory.state_quota),
+        "command without a quota": memory.largest_command(None, 0),
+        "replies": memory.buffer_limits(0)["max_reply_bytes"],
+        "SQL pool": MemoryPlan(size, holds_sql=True).sql_pool,
+        "SQL quota": disk.state_quota,
+        "WAL": disk.max_wal_bytes,
+    }
+
+
+@pytest.mark.parametrize("size_mib", LIMITS)
+def test_no_limit_of_the_plan_has_fallen(size_mib: int) -> None:
+    limits = zip(limits_of(size_mib * MIB).items(), LIMITS[size_mib], strict=True)
+    assert {name: now / MIB for (name, now), recorded in limits if now < recorded * MIB} == {}

@@ -13,6 +13,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Replicated, command, kit
+from raftify_ffi._capacity.object_sizes import command_memory, contents_of
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._model.call_format import read_call
 from raftify_ffi._model.store import placed
@@ -20,7 +21,6 @@ from raftify_ffi._replicated.formats import INTERNAL_PREFIX, NEWEST_FORMAT, pref
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.methods import Command, Method
 from raftify_ffi._replicated.replicated import interface_of, signature_of
-from raftify_ffi._replicated.size.command_cost import command_memory, contents_of
 from raftify_ffi.kit import Counters, Dicts, Leases, Limits, Queues, Sets, SharedState
 from raftify_ffi.kit._channels.state import Channels
 from raftify_ffi.kit._common.declaration import kit_part
@@ -365,7 +365,11 @@ def declared_memory(method: Command[Any, Any, Any], entry: bytes, state: Any) ->
     arguments = signature_of(method).peek(read_call(entry).arguments)
     growth = cost.growth(*arguments) if cost.growth else 0
     result = cost.result(getattr(state, PARTS[method.owner]), *arguments) if cost.result else 0
-    return command_memory(cost, contents_of(entry), len(entry), VALUE_BYTES) + growth + 2 * result
+    return (
+        command_memory(contents_of(entry), len(entry), cost.value_copies * VALUE_BYTES + cost.step_bytes)
+        + growth
+        + 2 * result
+    )
 
 
 @pytest.mark.parametrize("case", cases_of("command"))

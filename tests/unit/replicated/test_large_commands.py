@@ -13,12 +13,13 @@ from helpers.replicated.large_commands import MIB, call, machine_of, outcomes, w
 from msgspec import msgpack
 
 from raftify_ffi import Replicated, command, kit
+from raftify_ffi._capacity import admission
+from raftify_ffi._capacity.object_sizes import contents_of
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.size import admission
-from raftify_ffi._replicated.size.command_cost import contents_of
+from raftify_ffi._replicated.size.verdicts import checked_growth
 from raftify_ffi.kit import Dicts, SharedState, _sets
 from raftify_ffi.testing import RaftClusters
 
@@ -193,7 +194,7 @@ def growing_commands() -> Iterator[tuple[str, bytes]]:
 @pytest.mark.parametrize("entry", [pytest.param(entry, id=name) for name, entry in growing_commands()])
 def test_the_estimate_is_close_to_what_a_command_adds_to_the_state_and_to_its_prefix(entry: bytes) -> None:
     machine = machine_of(SharedState(), None)
-    state, empty, estimate = machine.state, machine.state_size(), admission.checked_growth(machine, entry)
+    state, empty, estimate = machine.state, machine.state_size(), checked_growth(machine, entry)
     machine.apply(entry, placed(1, False, NEWEST_FORMAT)(2, 1, 0.0))
     at_first = machine.state_size() - empty
     state.dicts.items.start(1.0, 2)

@@ -6,7 +6,7 @@ impl Core {
     /// Updates the room, and frees space if that is short. The log cache must have every accepted entry.
     pub(super) fn manage_disk(&mut self) {
         let Core { local, consensus, peers, pipeline, snapshots, writes, requests, disk, out, .. } = self;
-        if !disk.needs_update(consensus, !snapshots.is_idle()) {
+        if !disk.needs_update(consensus, snapshots.is_storing()) {
             return;
         }
         let was_behind = disk.was_behind();

@@ -110,6 +110,8 @@ pub struct Core {
     /// Set by the driver while clients follow the log: the index up to which all of them have read it. Compaction spares
     /// later entries, up to the limit on the bytes of trailing log.
     pub archived_index: Option<u64>,
+    /// Set by the host while a client waits for a streamed backup that includes this index.
+    pub backup_wanted: Option<u64>,
     /// The driver passes it measurements and reports.
     pub disk: Disk,
     pub(crate) out: Actions,

@@ -25,20 +25,39 @@ impl Core {
     pub(crate) fn consider_snapshot(&mut self) {
         self.snapshots.end_turn();
         self.snapshots.archived_index = self.archived_index;
-        if !self.snapshots.is_idle() || self.local.removed.is_some() {
+        if self.snapshots.is_storing() || self.local.removed.is_some() {
             return;
         }
         // Raft keeps asking while a snapshot is being made, which must not cause a second one.
         if self.consensus.log_mut().take_wanted_snapshot().is_some() {
             self.snapshots.schedule();
         }
+        if !self.snapshots.is_idle() {
+            return;
+        }
         let is_machine_waiting = self.pipeline.queued() == self.applicable() && !self.program.is_held_back();
         let Core { local, consensus, pipeline, snapshots, repairs, requests, out, .. } = self;
         if !snapshots.snapshot_for_repair(local, consensus, pipeline, repairs, out, is_machine_waiting)
             && pipeline.suspect.is_none()
         {
-            snapshots.snapshot_if_due(local, consensus, pipeline, requests, out);
+            if self.backup_wanted.is_none() || snapshots.is_urgent(local, consensus) {
+                snapshots.snapshot_if_due(local, consensus, pipeline, requests, out);
+            }
+            if let Some(index) = self.backup_wanted {
+                snapshots.begin_stream(local, consensus, pipeline, out, index);
+            }
         }
+    }
+
+    /// Whether snapshot request `id` is the one for [`Core::backup_wanted`].
+    pub fn is_streamed(&self, id: u64) -> bool {
+        self.snapshots.in_progress(id).is_some_and(|making| making.is_streamed)
+    }
+
+    /// Whether a stored snapshot, a repair or a restore is waiting.
+    pub fn has_urgent_snapshot_work(&self) -> bool {
+        let Core { local, consensus, pipeline, snapshots, .. } = self;
+        snapshots.is_urgent(local, consensus) || pending_repair(local, consensus).is_some() || pipeline.restoring()
     }
 
     /// Returns the header of the snapshot in progress: index, term and cluster.
@@ -55,7 +74,7 @@ impl Core {
 
     /// Records a snapshot in the log, once its file is complete and synced.
     pub fn snapshot_made(&mut self, id: u64, file: SnapshotFile) {
-        let Some(making) = self.snapshots.take_in_progress(id) else { return };
+        let Some(making) = self.snapshots.take_in_progress(id).filter(|making| !making.is_streamed) else { return };
         match making.backup_for {
             Some(BackupFor::Repair(index)) => self.repairs.backup_saved(&self.local, &mut self.out, index),
             Some(reason @ BackupFor::CatchUp(source)) => {
@@ -76,7 +95,7 @@ impl Core {
     }
 
     pub fn snapshot_failed(&mut self, id: u64, reason: String) {
-        let Some(making) = self.snapshots.take_in_progress(id) else { return };
+        let Some(making) = self.snapshots.take_in_progress(id).filter(|making| !making.is_streamed) else { return };
         self.snapshots.note_failure(&self.local, &reason);
         if let Some(BackupFor::CatchUp(_)) = making.backup_for {
             self.snapshots.catch_up.failure = Some(reason.clone());

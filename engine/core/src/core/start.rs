@@ -243,6 +243,7 @@ impl Core {
             budget: None,
             is_over_budget: false,
             archived_index: None,
+            backup_wanted: None,
             disk: Default::default(),
             out: Actions::default(),
         };

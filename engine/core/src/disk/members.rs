@@ -36,7 +36,8 @@ fn of_majority(local: &Local, rooms: &BTreeMap<NodeId, Room>) -> Room {
 }
 
 /// Names the voters that have no more room than the cluster, and the way out.
-fn reason(local: &Local, rooms: &BTreeMap<NodeId, Room>, room: Room, margin: u64) -> String {
+fn reason(local: &Local, rooms: &BTreeMap<NodeId, Room>, room: Room, reserve: Reserve, is_durable: bool) -> String {
+    let margin = reserve.margin();
     let is_short = |theirs: &Room| match room.for_freeing {
         0 => theirs.for_freeing <= margin,
         _ => theirs.for_growth <= room.for_growth.saturating_add(margin),
@@ -46,7 +47,9 @@ fn reason(local: &Local, rooms: &BTreeMap<NodeId, Room>, room: Room, margin: u64
         Some((last, rest @ [_, ..])) => (format!("nodes {} and {last} are", rest.join(", ")), "their disks"),
         _ => (format!("node {} is", ids.concat()), "its disk"),
     };
-    let can_delete = can_judge(local) && room.for_freeing > 0;
+    // Deleting does not shrink a durable state machine's file, and writes into its free pages must leave the reserve.
+    let least = if is_durable { reserve.below_commands().saturating_add(margin) } else { 0 };
+    let can_delete = can_judge(local) && room.for_freeing > least;
     let delete = if can_delete { "delete data, or " } else { "" };
     format!("{nodes} short of disk space; {delete}enlarge or free space on {disks}")
 }
@@ -115,7 +118,7 @@ impl Members {
         DiskRoom {
             room,
             being_freed: gain.for_growth.max(gain.for_freeing),
-            reason: reason(local, &now, room, reserve.margin()).into(),
+            reason: reason(local, &now, room, reserve, pipeline.is_durable()).into(),
         }
     }
 

@@ -392,7 +392,7 @@ impl Disk {
         let path = local.config.log_dir.join(format!("node-{}", local.id));
         let (path, reserve) = (path.display(), self.own.reserve.bytes());
         let cause = match (&self.refused_write, self.refused_snapshot) {
-            (Some(reason), _) => format!("it cannot write its log ({reason})"),
+            (Some(reason), _) => format!("it cannot write its log, because its disk has no free space, inodes or quota ({reason})"),
             (None, Some(RefusedSnapshot { needed, .. })) => format!(
                 "it cannot catch up: the disk of {path} has {free} bytes free, but the leader's snapshot needs {needed}"
             ),

@@ -131,6 +131,9 @@ impl Requests {
                 Error::not_done(ErrorCode::NoLeader, format!("no leader was found in time for {operation}; {why}"))
             } else {
                 let known = match never_sent && consensus.is_leader() && writes.hung() {
+                    true if local.disk_room().for_freeing == 0 => {
+                        "this node is the leader, and its disk has no free space, inodes or quota; free some"
+                    }
                     true => "this node is the leader, and its disk is not responding",
                     false => why_late(pending, committed),
                 };

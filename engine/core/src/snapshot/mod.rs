@@ -2,12 +2,12 @@
 //! compacted afterwards (S6 snapshot before log, S13 members at their index, S19 snapshot pace).
 
 pub(crate) mod catch_up;
-mod disk_quota;
-mod disk_space;
+mod disk;
 pub(crate) mod index_jump;
 pub(crate) mod repair;
 mod send_retries;
 mod stagger;
+mod streamed;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transfer;
@@ -32,7 +32,7 @@ use crate::types::machine::{MachineRequest, Outcome};
 use crate::types::request::{Reply, SnapshotInfo};
 use crate::types::status::Event;
 use catch_up::CatchUpBackups;
-use disk_quota::takes_snapshots;
+use disk::takes_snapshots;
 use index_jump::pending_jump;
 use repair::BackupFor;
 use send_retries::SendRetries;
@@ -60,6 +60,8 @@ pub(crate) struct SnapshotInProgress {
     pub jump_to: Option<u64>,
     /// Set if this is a backup. The log never references a backup (see `repair`).
     pub backup_for: Option<BackupFor>,
+    /// Whether it goes to a client, and is not stored (see `streamed`).
+    pub is_streamed: bool,
     pub term: u64,
     pub cluster: ClusterState,
     pub asked: Vec<u64>,
@@ -75,7 +77,18 @@ impl SnapshotInProgress {
     fn request(pipeline: &mut ApplyPipeline, out: &mut Actions, index: u64, term: u64, cluster: ClusterState) -> Self {
         let (id, sessions) = (pipeline.next_id(), pipeline.sessions.clone());
         out.machine.push(MachineRequest::Snapshot { id, index, term });
-        Self { id, index, jump_to: None, backup_for: None, term, cluster, asked: vec![], result_digest: None, sessions }
+        Self {
+            id,
+            index,
+            jump_to: None,
+            backup_for: None,
+            is_streamed: false,
+            term,
+            cluster,
+            asked: vec![],
+            result_digest: None,
+            sessions,
+        }
     }
 }
 
@@ -136,6 +149,26 @@ fn fills_quota(local: &Local, entries: u64, bytes: u64) -> bool {
 fn trailing_bytes(local: &Local) -> u64 {
     let usual = local.config.snapshot_bytes.max(local.config.tail_bytes);
     local.config.disk_quota.map_or(usual, |quota| usual.min(quota / 8))
+}
+
+/// Returns the term and the cluster of a snapshot at `index`. It must contain the membership at exactly that index (S13
+/// members at their index), which during replay is unknown until the index at which it was stored.
+fn header_at(local: &Local, consensus: &Consensus, index: u64) -> Option<(u64, ClusterState)> {
+    let term = consensus.log().known_term(index)?;
+    let mut cluster = ClusterState::clone(&local.cluster_history.iter().rev().find(|(since, _)| *since <= index)?.1);
+    cluster.time_us = local.time_us;
+    (cluster.resume_index, cluster.replaces_state) = (0, false);
+    if known_bugs::on(Bug::SnapshotForgetsIds) {
+        cluster.next_id = cluster.member_ids().max().unwrap_or(0).saturating_add(1);
+        cluster.removed.clear();
+    }
+    Some((term, cluster))
+}
+
+/// A durable state machine may be ahead of what the core has applied or scanned. The members and sessions at its index
+/// are then not known yet (S13 members at their index).
+fn is_machine_ahead(local: &Local, pipeline: &ApplyPipeline) -> bool {
+    pipeline.queued() > local.core_applied || pipeline.queued() < pipeline.applied()
 }
 
 fn stagger(local: &Local) -> SnapshotStagger {
@@ -212,9 +245,7 @@ impl Snapshots {
         let at = pipeline.snapshot_index();
         let grown = at.saturating_sub(present_index);
         let asked = !self.asked.is_empty();
-        if pipeline.queued() > local.core_applied || pipeline.queued() < pipeline.applied() {
-            // A durable state machine may be ahead of what the core has applied or scanned. The members and
-            // sessions at its index are then not known yet (S13 members at their index).
+        if is_machine_ahead(local, pipeline) {
             return;
         }
         if grown == 0 {
@@ -287,20 +318,7 @@ impl Snapshots {
         out: &mut Actions,
         index: u64,
     ) {
-        let Some(term) = consensus.log().known_term(index) else { return };
-        // During replay, the membership is unknown until the index at which it was stored. A snapshot must
-        // contain the membership at exactly its own index (S13 members at their index).
-        let Some(mut cluster) =
-            local.cluster_history.iter().rev().find(|(since, _)| *since <= index).map(|(_, c)| (**c).clone())
-        else {
-            return;
-        };
-        cluster.time_us = local.time_us;
-        (cluster.resume_index, cluster.replaces_state) = (0, false);
-        if known_bugs::on(Bug::SnapshotForgetsIds) {
-            cluster.next_id = cluster.member_ids().max().unwrap_or(0).saturating_add(1);
-            cluster.removed.clear();
-        }
+        let Some((term, cluster)) = header_at(local, consensus, index) else { return };
         let mut making = SnapshotInProgress::request(pipeline, out, index, term, cluster);
         (making.asked, making.jump_to) = (std::mem::take(&mut self.asked), pending_jump(local, consensus));
         self.making = Some(making);

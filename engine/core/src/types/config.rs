@@ -196,7 +196,7 @@ settings! {
     /// The number of entries kept before the newest snapshot, for lagging followers. Their size is limited to
     /// `snapshot_bytes` or 64 MiB, whichever is larger. If they reach back to the previous snapshot, its file
     /// is kept too, as a fallback in case the newest one is corrupt (S6, snapshot before log).
-    trailing_entries: u64 = 10_000, number;
+    trailing_entries: u64 = 1_000_000_000, number;
     /// The bytes of applied entries that stay in memory. A follower that lags further gets its entries from disk.
     log_cache_size: u64 = 64 << 20, number;
     log_engine: LogEngine = LogEngine::default(), log_engine;

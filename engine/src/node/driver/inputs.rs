@@ -68,7 +68,7 @@ impl Driver {
                     let _ = inbox.send(Input::SnapshotDone { id, result });
                 });
             }
-            Input::SnapshotDone { id, result } => match result {
+            Input::SnapshotDone { id, result } => match self.backups.ended(id, result) {
                 Ok(file) => self.core.snapshot_made(id, file),
                 Err(reason) => self.core.snapshot_failed(id, reason),
             },

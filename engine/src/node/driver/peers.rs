@@ -146,6 +146,7 @@ impl Driver {
                 }
                 self.core.snapshot_sent(to, result.is_ok());
             }
+            Incoming::Backup(request) => self.backups.add(&mut self.core, request),
             Incoming::ReadLog(request) => {
                 self.keep_log_for_archivers();
                 if let Some(job) = ChunkJob::new(&self.core, &self.options.config, request) {

@@ -1,4 +1,4 @@
-//! Backups: a node streams an exact copy of a snapshot file, and a client writes it to disk.
+//! Backups: a node sends the bytes of a snapshot file, and a client writes it to disk.
 //!
 //! ```text
 //!  client ── BackupAsk ──► node: reads (the commit index is confirmed) ─► takes a snapshot at or behind that index
@@ -8,8 +8,8 @@
 //! The backup therefore includes everything acknowledged before the call. Any member can provide it, not only the
 //! leader.
 //!
-//! A slow client delays no other work. Only a few chunks are buffered in memory, a client that stops reading is
-//! disconnected, and the file is read on blocking threads. A transfer keeps an obsolete snapshot file alive, but
+//! The snapshot is normally streamed from the state machine, and needs no disk space. If a slow client holds up other
+//! work, that stream fails, and the client asks for a stored snapshot. Its transfer keeps an obsolete file alive, but
 //! only while the disk has room for another one ([`crate::snapshots::SnapshotBytes`]).
 
 use std::future::Future;
@@ -25,6 +25,7 @@ use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::{Status, Streaming};
 
+use super::backup_stream::BackupStream;
 use super::client::failure;
 use super::codec::{error_from_wire, error_to_wire, ErrorWire};
 use super::gate::Gate;
@@ -38,6 +39,7 @@ use crate::transport::access::Action;
 use crate::transport::config::{BACKUP, SMALL};
 use crate::transport::connect::chain;
 use crate::transport::envelope::{Envelope, OVERHEAD};
+use crate::transport::incoming::Incoming;
 use crate::transport::peer::limits;
 use crate::transport::peer::snapshot::{blocking, read_chunk, SnapshotSource, CHUNK, SIGN_OF_LIFE};
 use crate::transport::sanitized_channel::SanitizedChannel;
@@ -50,6 +52,8 @@ const TRIES: usize = 10;
 /// The number of retries while waiting for a leader, and the delay between them.
 const ELECTION_TRIES: u32 = 20;
 const ELECTION_PAUSE: Duration = Duration::from_millis(500);
+/// How long a node waits for the next bytes from its state machine.
+const STREAM_PATIENCE: Duration = Duration::from_secs(600);
 /// How long a client waits for a silent node before it gives up.
 const SILENCE: Duration = Duration::from_secs(30);
 
@@ -60,6 +64,9 @@ pub struct BackupAsk {
     /// limits.
     #[prost(uint64, optional, tag = "1")]
     pub timeout_ms: Option<u64>,
+    /// Whether the client would retry after `Overloaded`. If not, the node streams only if it cannot store a snapshot.
+    #[prost(bool, tag = "2")]
+    pub prefers_stream: bool,
 }
 
 /// A part of the node's answer.
@@ -118,10 +125,41 @@ async fn send(stream: &mut Inbound, asked: &BackupAsk) -> Result<Result<()>, Sta
         return Ok(Err(Error::not_done(ErrorCode::Overloaded, text)));
     };
     let limit = asked.timeout_ms.map_or(Timeout::Default, |ms| Timeout::After(Duration::from_millis(ms)));
-    let (source, index) = match at_work(stream, newest(&gate, limit)).await? {
-        Ok(found) => found,
+    let index = match at_work(stream, committed(&gate, limit)).await? {
+        Ok(index) => index,
         Err(error) => return Ok(Err(error)),
     };
+    if !asked.prefers_stream {
+        match at_work(stream, newest(&gate, index, limit)).await? {
+            Ok((source, index)) => return send_stored(stream, source, index).await,
+            Err(error) if error.code == ErrorCode::SnapshotFailed => {}
+            Err(error) => return Ok(Err(error)),
+        }
+    }
+    send_streamed(stream, index).await
+}
+
+async fn send_streamed(stream: &mut Inbound, index: u64) -> Result<Result<()>, Status> {
+    let (mut backup, request) = BackupStream::new(index);
+    // If the driver has ended, this drops the request, which ends the stream.
+    let _ = stream.shared.incoming.send(Incoming::Backup(request));
+    let (mut size, mut crc) = (0u64, 0);
+    loop {
+        let Ok(piece) = at_work(stream, timeout(STREAM_PATIENCE, backup.pieces.recv())).await? else {
+            let text = format!("the node has not provided its state for {STREAM_PATIENCE:?}; use another member");
+            return Ok(Err(Error::not_done(ErrorCode::Timeout, text)));
+        };
+        let Some(piece) = piece else { break };
+        (size, crc) = (size.saturating_add(piece.len() as u64), checksum::crc32c_append(crc, &piece));
+        say(stream, part(BackupPartBody::Data(piece))).await?;
+    }
+    match at_work(stream, backup.finish()).await? {
+        Ok(index) => confirm(stream, index, size, crc).await,
+        Err(error) => Ok(Err(error)),
+    }
+}
+
+async fn send_stored(stream: &mut Inbound, source: Arc<dyn SnapshotSource>, index: u64) -> Result<Result<()>, Status> {
     let (mut offset, mut crc) = (0u64, 0);
     loop {
         let from = Arc::clone(&source);
@@ -140,8 +178,12 @@ async fn send(stream: &mut Inbound, asked: &BackupAsk) -> Result<Result<()>, Sta
             Err(error) => return Ok(Err(error)),
         }
     }
+    confirm(stream, index, offset, crc).await
+}
+
+async fn confirm(stream: &mut Inbound, index: u64, size: u64, crc: u32) -> Result<Result<()>, Status> {
     say(stream, part(BackupPartBody::Whole(crc))).await?;
-    stream.shared.say(slog::Level::Info, format!("sent a backup up to index {index}, {offset} bytes"));
+    stream.shared.say(slog::Level::Info, format!("sent a backup up to index {index}, {size} bytes"));
     Ok(Ok(()))
 }
 
@@ -184,9 +226,8 @@ async fn committed(gate: &Gate, limit: Timeout) -> Result<u64> {
     }
 }
 
-/// Opens a local snapshot that includes everything acknowledged before this call, and returns it with its index.
-async fn newest(gate: &Gate, limit: Timeout) -> Result<(Arc<dyn SnapshotSource>, u64)> {
-    let index = committed(gate, limit).await?;
+/// Opens a local snapshot that includes `index`, and returns it with its own index.
+async fn newest(gate: &Gate, index: u64, limit: Timeout) -> Result<(Arc<dyn SnapshotSource>, u64)> {
     for _ in 0..TRIES {
         let Reply::Snapshot(info) = gate.ask(Request::Snapshot, limit).await? else { return Err(strange()) };
         let (intake, path) = (Arc::clone(&gate.shared.intake), PathBuf::from(&info.path));
@@ -292,11 +333,12 @@ pub async fn fetch<F: Future<Output = Error>>(
     addr: &str,
     channel: SanitizedChannel,
     limit: Option<Duration>,
+    prefers_stream: bool,
     mut file: BackupFile,
     gone: impl Fn() -> F,
 ) -> Result<SnapshotMeta, NoBackup> {
     let timeout_ms = limit.map(|limit| u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1));
-    let request = tokio_stream::once(Bytes::from(BackupAsk { timeout_ms }.encode_to_vec()));
+    let request = tokio_stream::once(Bytes::from(BackupAsk { timeout_ms, prefers_stream }.encode_to_vec()));
     let opened = Download::open(client, addr, channel, (BACKUP, "backups"), request, gone()).await;
     let mut download = opened.map_err(NoBackup::There)?;
     loop {

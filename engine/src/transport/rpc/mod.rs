@@ -3,6 +3,7 @@
 pub(super) mod answer_slot;
 mod answer_stream;
 pub(crate) mod backup;
+pub(crate) mod backup_stream;
 pub(crate) mod call_stream;
 pub(super) mod calls_codec;
 pub(super) mod calls_service;

@@ -1,9 +1,13 @@
-"""Keeps a node's database within its disk: truncates the write-ahead log, and pauses applying while there is no room."""
+"""Keeps a node's database within its disk: truncates the write-ahead log, and makes work wait for room."""
 
 from __future__ import annotations
 
 import asyncio
+import glob
+import math
+import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -12,7 +16,8 @@ from typing import Final, TypeVar
 from ...._capacity.host import is_same_disk
 from ...._errors import Closed, DiskFull
 from ...._model.background import spawn
-from ...._model.prepare import DiskRoom
+from ...._model.prepare import DiskRoom, Proposal
+from ...._model.quota import format_size
 from ...._model.store_interface import Host
 from ...._util.escape import escape
 from ...._util.threads import in_thread
@@ -26,6 +31,12 @@ _RETRY_DELAY_S: Final = 0.25
 _SNAPSHOT_POLL_INTERVAL_S: Final = 0.02
 #: Truncating a smaller write-ahead log is not worth a sync.
 _SMALL_WAL_BYTES: Final = 1 << 20
+#: Later writes wait behind it, so a write gives up after this long.
+_MAX_WAIT_S: Final = 30.0
+#: After a write with fragments, members need some time to apply it and truncate their write-ahead logs.
+_SETTLING_S: Final = 5.0
+#: How long before its deadline a write stops waiting, so that its caller gets the reason.
+_DEADLINE_MARGIN_S: Final = 1.0
 
 
 class DiskKeeper:
@@ -33,7 +44,6 @@ class DiskKeeper:
 
     def __init__(self, file: PageFile, path: Path, host: Host, end_old_reads: Callable[[], None]) -> None:
         self._file, self._path, self._host, self._end_old_reads = file, path.resolve(), host, end_old_reads
-        self._reserve_bytes = file.database.reserve_bytes
         #: The engine watches only the disk of its own directory.
         self._has_own_disk = bool(host.log_dir) and not is_same_disk(self._path, Path(host.log_dir))
         #: The node's snapshots that are reading the file.
@@ -41,6 +51,7 @@ class DiskKeeper:
         self._is_paused = self._is_stopping = False
         self._room: DiskRoom | None = None
         self._notice = ""
+        self._saved = list(self._path.parent.glob(f"{glob.escape(self._path.name)}.damaged*"))
         self._truncating: set[asyncio.Task[None]] = set()
         file.database.wait_if_full(True)
         self._next_check = asyncio.get_running_loop().call_later(_CHECK_INTERVAL_S, self._check)
@@ -112,39 +123,49 @@ class DiskKeeper:
         return result
 
     def _report(self) -> DiskUsage:
-        usage, room, notice = self._file.database.disk_usage(), None, ""
-        reserve = self._reserve_bytes
+        usage, room, alarm = self._file.database.disk_usage(), None, ""
         if self._is_stopping:
             return usage
-        reason = f"the disk of {escape(str(self._path))} has too little free space; free some, or enlarge the disk"
+        reason = (
+            f"the disk of {escape(str(self._path))} has too little free space or quota; free some, or enlarge the disk"
+        )
         if usage.is_wal_pinned:
-            reason = notice = (
+            reason = alarm = (
                 f"another process keeps a read transaction open on {escape(str(self._path))}, so its write-ahead log "
                 "cannot be truncated and is filling the disk; end that transaction or that process, which may be a worker "
                 "that was stopped during a local query"
             )
         if self._is_paused or usage.is_waiting:
             room = DiskRoom(0, 0, reason)
-        elif self._has_own_disk:
-            # Temporary files may be gone long before the next report.
-            room = _room_above(usage.available_bytes, reserve, reserve // 2, reason)
-        elif usage.is_wal_pinned:
-            # These are slightly stricter than the engine's limits, so that the node reports this reason.
-            free = usage.available_bytes - usage.temporary_bytes
-            room = _room_above(free, reserve * 9 // 8 + usage.file_bytes, reserve * 5 // 8, reason)
-        self._tell_node(room, notice)
+        elif self._has_own_disk or usage.is_wal_pinned:
+            for_growth, for_freeing = usage.own_room if self._has_own_disk else usage.shared_room
+            room = DiskRoom(rounded_room(for_growth), rounded_room(for_freeing), reason)
+        self._tell_node(room, alarm, alarm or self._saved_files())
         return usage
 
-    def _tell_node(self, room: DiskRoom | None, notice: str) -> None:
+    def _saved_files(self) -> str:
+        """Names the copies of a damaged database, which take room until someone removes them."""
+        size = 0
+        for file in self._saved:
+            with suppress(OSError):
+                size += file.stat().st_size
+        if not size:
+            return ""
+        return (
+            f"{escape(str(self._path))}.damaged* on {self._host.addr} keeps {format_size(size)} of a database that the "
+            "node has rebuilt; move or delete those files"
+        )
+
+    def _tell_node(self, room: DiskRoom | None, alarm: str = "", notice: str = "") -> None:
         if room != self._room:
             self._room = room
             self._host.set_disk_room(room)
         if notice != self._notice:
             self._notice = notice
             self._host.set_notice(notice)
-            self._host.set_alarm(notice and f"on {self._host.addr}, {notice}")
-            if notice:
-                self._host.warn(notice)
+            self._host.set_alarm(alarm and f"on {self._host.addr}, {alarm}")
+            if alarm:
+                self._host.warn(alarm)
 
     def stop(self) -> None:
         """Ends all waits for room."""
@@ -158,11 +179,41 @@ class DiskKeeper:
     def close(self) -> None:
         """Also takes back what it has told the node."""
         self.stop()
-        self._tell_node(None, "")
+        self._tell_node(None)
 
 
-def _room_above(free: int, growth_floor: int, freeing_floor: int, reason: str) -> DiskRoom:
-    return DiskRoom(rounded_room(free - growth_floor), rounded_room(free - freeing_floor), reason)
+class RoomWait:
+    """The wait of the first write in the queue. It sleeps before it says to wait, so ask it on a thread."""
+
+    def __init__(self) -> None:
+        self._command: bytes | None = None
+        self._began = self._freed_at = self._settles_at = 0.0
+
+    def note_fragment(self) -> None:
+        self._settles_at = time.monotonic() + _SETTLING_S
+
+    def is_freeing(self, disk: DiskRoom | None) -> bool:
+        return disk is not None and (disk.being_freed > disk.for_growth // 8 or time.monotonic() < self._settles_at)
+
+    def continues(self, proposal: Proposal, disk: DiskRoom | None) -> bool:
+        """Returns whether a write is waiting, and should not run again yet."""
+        return proposal.command == self._command and self.after_failure(proposal, disk, 0.0)
+
+    def after_failure(self, proposal: Proposal, disk: DiskRoom | None, grace_s: float) -> bool:
+        """Returns whether a write that did not fit should wait. It waits for `grace_s` even if nothing is being freed."""
+        now = time.monotonic()
+        if proposal.command != self._command:
+            self._command, self._began, self._freed_at = proposal.command, now, now
+        if is_freeing := self.is_freeing(disk):
+            self._freed_at = now
+        is_late = now > min(self._began + _MAX_WAIT_S, (proposal.deadline or math.inf) - _DEADLINE_MARGIN_S)
+        if is_late or not (is_freeing or now < self._freed_at + grace_s):
+            return False
+        time.sleep(_RETRY_DELAY_S)
+        return True
+
+    def end(self) -> None:
+        self._command = None
 
 
 def rounded_room(size: int) -> int:

@@ -22,11 +22,10 @@ from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
 from ..lock_holder import OpenTransaction
 from ..transfers import Transfer, batch_bytes, cursor_lost
 from ..write_lock import BATCH_TIME_LIMIT_S, WriteLock
-from .disk import rounded_room
+from .disk import RoomWait, rounded_room
 from .file import PageFile
 from .library import WRITE_FAILURES, NeedsThread, Stopped
 from .native import PAGE_BYTES, Commit, Writer
-from .room_wait import RoomWait
 
 T = TypeVar("T")
 
@@ -59,16 +58,19 @@ class PageLeader(WriteLock[OpenTransaction]):
         #: Whether the current batch has logged anything.
         self._has_logged = False
         self._disk: DiskRoom | None = None
+        #: Whether the current batch is full, but may write into free pages.
+        self._is_reusing = False
         #: Whether the latest transaction has run a statement that does not free space.
         self._has_added = False
         #: The arguments of the latest `Writer.limit_disk`.
-        self._room, self._frees_space = _UNLIMITED_BYTES, False
+        self._room, self._frees_space, self._for_freeing = _UNLIMITED_BYTES, False, 0
         self._room_wait = RoomWait()
         #: Whether the current batch has a commit that waits for disk space.
         self._is_commit_waiting = False
 
     def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
         self._has_logged, self._disk = False, batch.disk
+        self._is_reusing = batch.full and self._may_use_free_pages(batch)
         if self._has_fragments:
             return self._continue_fragments(batch)
         verdicts: list[Verdict] = []
@@ -174,13 +176,20 @@ class PageLeader(WriteLock[OpenTransaction]):
         return run if quota is None else partial(run, max_size=quota + _QUOTA_MARGIN_BYTES)
 
     def _limit_disk(self, frees: bool, *, counts_freed: bool = False) -> None:
-        disk, room = self._disk, _UNLIMITED_BYTES
+        disk, room, for_freeing = self._disk, _UNLIMITED_BYTES, 0
         if disk is not None:
             room = disk.for_freeing if frees else disk.for_growth
             room = rounded_room(min(room + disk.being_freed, _UNLIMITED_BYTES) if counts_freed else room)
-        if (room, frees) != (self._room, self._frees_space):
-            self._room, self._frees_space = room, frees
-            self._writer.limit_disk(room, frees)
+            for_freeing = rounded_room(disk.for_freeing) if self._file.size_bytes < self._file.total_bytes else 0
+        if (room, frees, for_freeing) != (self._room, self._frees_space, self._for_freeing):
+            self._room, self._frees_space, self._for_freeing = room, frees, for_freeing
+            self._writer.limit_disk(room, frees, for_freeing)
+
+    def _may_use_free_pages(self, batch: PrepareBatch) -> bool:
+        """Returns whether only the disks make a batch full, and its writes may fit without enlarging the file."""
+        size = sum(len(command) + _STATEMENT_BYTES for command, _ in batch.proposals)
+        lacks_room = batch.disk is not None and batch.disk.for_growth < size * _DISK_BYTES_PER_BYTE
+        return lacks_room and self._file.size_bytes < self._file.total_bytes and self._is_short()
 
     def _lack_of_room(self, error: DiskFull) -> str:
         reason = (self._disk and self._disk.reason) or f"{error}; free some disk space"
@@ -196,6 +205,10 @@ class PageLeader(WriteLock[OpenTransaction]):
         return "was interrupted" if self.is_interrupted or self._file.workers.is_closed else ""
 
     def _write_rejection(self, error: Exception) -> Refused | QuotaExceeded:
+        if isinstance(error, DiskFull) and self._is_reusing and not self._frees_space:
+            return QuotaExceeded(
+                f"the write was rolled back, because {self._lack_of_room(error)}. Otherwise, write less at a time"
+            )
         if isinstance(error, Stopped) and error.reason == "quota":
             return QuotaExceeded(
                 "the write was rolled back, because the database would exceed its state quota of "
@@ -232,7 +245,7 @@ class PageLeader(WriteLock[OpenTransaction]):
     ) -> Verdict:
         is_plain = all(classify(sql).kind in (Kind.READ, Kind.WRITE) for sql in {sql for (sql,) in statements})
         foreign_keys = is_plain or check_command(statements)
-        if batch.full and not frees_space(statements):
+        if batch.full and not (self._is_reusing or frees_space(statements)):
             return FULL
         return self._accept(write(command, foreign_keys))
 
@@ -346,7 +359,7 @@ class PageLeader(WriteLock[OpenTransaction]):
             if request.action is Action.RUN:
                 statements = self._read_texts(request.command, proposal.deadline)
                 check_in_transaction(statements, tx.options.foreign_keys)
-                if batch.full and not (frees_space(statements) or self._will_have_room(batch)):
+                if batch.full and not (self._is_reusing or frees_space(statements) or self._will_have_room(batch)):
                     self._abort("the database has reached its quota")
                     return FULL
                 run = self._within_quota(partial(writer.run, batch_bytes=batch_bytes(request.header)), statements)

@@ -72,8 +72,9 @@ class DiskUsage(NamedTuple):
     file_bytes: int
     wal_bytes: int
     temporary_bytes: int
-    #: The space that is free once the temporary files are gone.
-    available_bytes: int
+    #: The room for growth and for freeing, if the database has a disk of its own, and if it shares that of the log.
+    own_room: list[int]
+    shared_room: list[int]
     is_wal_too_large: bool
     #: Whether a reader that `empty_wal` could not end keeps it so large.
     is_wal_pinned: bool
@@ -319,10 +320,10 @@ class Writer(Connection):
     `BEGIN`, `COMMIT` and `PRAGMA foreign_keys` in a command have no effect, so check them with `controls.py`.
     """
 
-    def limit_disk(self, room: int, frees_space: bool) -> None:
+    def limit_disk(self, room: int, frees_space: bool, for_freeing: int) -> None:
         """Makes later writes raise `DiskFull` if a round's entries need more than `room` bytes of a member's disk. With
-        `frees_space`, they may use half of this disk's reserve."""
-        self._run("limit_disk", room, frees_space)
+        `frees_space`, they may use half of this disk's reserve. Writes into free pages may use a part of `for_freeing`."""
+        self._run("limit_disk", room, frees_space, for_freeing)
 
     def start_round(self) -> None:
         """Drops the pages of entries that were never applied. All logged entries must have been applied."""

@@ -1,4 +1,5 @@
-//! Backpressure that keeps a follower's log within `disk_quota`.
+//! Keeps the log within its disk space. A low disk frees the trailing log and the fallback snapshot (S38, disk space),
+//! and `disk_quota` applies backpressure.
 //!
 //! A follower that catches up receives entries faster than it can apply them and take snapshots. So it
 //! accepts only as many entries as fit, and treats the rest as lost. The leader sends them again.
@@ -6,11 +7,13 @@
 //! Invariant: entries are held off only while work that does not depend on them is in progress: a write, or a
 //! snapshot that frees space.
 
+use super::Snapshots;
 use crate::apply::pipeline::ApplyPipeline;
 use crate::consensus::Consensus;
+use crate::disk::{SnapshotAdvice, SnapshotWork};
 use crate::local::Local;
-use crate::log_cache::log_bytes;
-use crate::snapshot::Snapshots;
+use crate::log_cache::{entry_bytes, log_bytes};
+use crate::replication::pending_writes::PendingWrites;
 use crate::types::entry::Entry;
 
 /// Whether snapshots are taken automatically.
@@ -57,5 +60,45 @@ impl Snapshots {
     /// Records that the log cache now has the entries that were admitted in this turn.
     pub(crate) fn end_turn(&mut self) {
         self.admitted_bytes = 0;
+    }
+
+    pub(crate) fn work(&self, local: &Local, consensus: &Consensus, pipeline: &ApplyPipeline) -> SnapshotWork {
+        let entries = pipeline.snapshot_index().saturating_sub(consensus.snapshot_index());
+        let is_automatic = takes_snapshots(local);
+        SnapshotWork {
+            is_running: self.is_storing(),
+            is_automatic,
+            may_begin: is_automatic && entries > 0 && pipeline.suspect.is_none(),
+            is_backing_off: local.now < self.not_before,
+            has_failed: self.last_failure.is_some(),
+            log_bytes: entry_bytes(entries, self.bytes_since.saturating_sub(pipeline.staged_bytes())),
+        }
+    }
+
+    pub(crate) fn free_space(
+        &mut self,
+        consensus: &mut Consensus,
+        pipeline: &ApplyPipeline,
+        writes: &mut PendingWrites,
+        advice: SnapshotAdvice,
+    ) {
+        self.disk = advice;
+        let is_settled = self.naming_index == 0 && self.installing.is_none() && !pipeline.is_replaced();
+        let Some(snapshot) = consensus.snapshot().filter(|_| is_settled) else { return };
+        // A durable state machine may still need entries before the snapshot, and so may the recipient of an older one.
+        let needed = self.sending.values().copied().chain([pipeline.applied(), pipeline.queued()]);
+        let compact_to = needed.fold(snapshot.index, u64::min);
+        let compacts = self.disk.drops_trailing && compact_to >= consensus.log().first();
+        if compacts {
+            consensus.log_mut().compact(compact_to);
+            writes.compact(compact_to);
+        }
+        if compacts || self.disk.drops_older {
+            self.prune = Some(snapshot);
+        }
+    }
+
+    pub(crate) fn drops_fallback(&self) -> bool {
+        self.disk.drops_older
     }
 }

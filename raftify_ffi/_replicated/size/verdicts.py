@@ -10,14 +10,15 @@ engine asks for verdicts on a burst that could fill the state in the worst case 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from ..._capacity.limits import Limit
-from ..._capacity.plan import result_for_quota, work_for_quota
+from ..._capacity.object_sizes import MAX_EXPANSION, command_memory, contents_of
+from ..._capacity.plan import result_for_quota
 from ..._errors import QuotaExceeded, Refused
 from ..._model.call_format import EncodedCall, read_call, split_headroom
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
@@ -28,8 +29,6 @@ from ..methods import Command
 from ..part_paths import ResolvedPath
 from ..replicated import signature_of
 from ..signature import wrong_call
-from .command_cost import MAX_EXPANSION, command_memory, contents_of
-from .frees_space import part_at, resolved_path
 
 if TYPE_CHECKING:
     from ..machine import Machine
@@ -138,7 +137,7 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf, pending: i
         return 0  # running it gives the caller the right error, before any argument is decoded
     target, work, what = steps[-1][0] if steps else machine.interface, machine.work, _describe(call)
     quota = machine.size.limit if machine.size.is_enforced else None
-    max_memory = work.limit if quota is None else min(work.limit, work_for_quota(quota))
+    max_memory = work.plan.largest_command(quota, state_size := machine.state_size())
     command = _declaration(target.cls, call.name)
     if command is None and len(entry) * MAX_EXPANSION <= min(room, max_memory):
         return len(entry)
@@ -153,17 +152,11 @@ def checked_growth(machine: Machine, entry: bytes, room: float = inf, pending: i
                 code="too_many",
                 data={"limit": MAX_COMMAND_ITEMS},
             )
-        largest_value = min(work.plan.max_proposal_size, machine.state_size())
-        own, needed = contents.working_memory, command_memory(command.cost, contents, len(entry), largest_value)
-        if own <= max_memory and needed <= work.limit:
+        stored = command.cost.value_copies * min(work.plan.max_proposal_size, state_size) + command.cost.step_bytes
+        own, needed = contents.working_memory, command_memory(contents, len(entry), stored)
+        if own <= max_memory:
             growth = _declared_growth(machine, steps, command, call, pending)
-    # The quota stands for the smallest member, which may have less memory than the leader.
-    if quota is not None and max(own, growth) > work_for_quota(quota):
-        raise QuotaExceeded(
-            f"{what} needs more than {work_for_quota(quota):,} bytes of memory, but the state quota is {quota:,} bytes; "
-            "split it into several calls, or raise the state quota"
-        )
-    work.admit(what, max(needed, growth), "split it into several calls")
+    work.admit_command(what, max(own, growth), max(needed, growth), quota, state_size)
     return growth
 
 
@@ -213,3 +206,48 @@ def _declared_growth(
 
 def _describe(call: EncodedCall) -> str:
     return f"one call to {call.cls[:100]}.{call.name[:100]}"
+
+
+def resolved_path(machine: Machine, path: bytes) -> ResolvedPath:
+    target: ResolvedPath | None = machine.part_methods.get(path)
+    if target is None:
+        machine.part_methods.keep(path, target := ResolvedPath(machine.interface, path), len(path))
+    return target
+
+
+def part_at(machine: Machine, steps: Iterable[tuple[Part, Any]]) -> Any:
+    """Returns the object at the end of a path, or None if it does not exist yet."""
+    target: Any = machine.state
+    for part, key in steps:
+        target = part.of(target.__dict__)
+        if part.key is not None and (target := target.get(key)) is None:
+            break
+    return target
+
+
+def frees_space(machine: Machine, entry: bytes) -> bool:
+    """Returns whether the call is marked as freeing space. An entry that is no valid call is accepted too: it adds
+    nothing, and applying it gives the caller the right error.
+    """
+    if not machine.has_begun:
+        return True
+    interface = machine.interface
+    try:
+        call = read_call(entry)
+        steps = resolved_path(machine, path).steps if (path := bytes(call.path)) else []
+    except (ValueError, RecursionError, msgspec.MsgspecError):
+        return True
+    signature = (steps[-1][0] if steps else interface).layout.commands.get(call.name)
+    if signature is None:
+        return True
+    if isinstance(signature.frees_space, bool):
+        return signature.frees_space
+    if (target := part_at(machine, steps)) is None:
+        return False  # the call would create the part
+    name = f"{steps[-1][0].name}.{call.name}" if steps else call.name
+    try:
+        return machine.versions.for_callers(name, signature, call.version).test(
+            signature.frees_space, target, call.arguments
+        )
+    except Refused:
+        return False

@@ -1,27 +1,38 @@
-"""Estimates what an encoded call will cost a node, without decoding its arguments."""
+"""The memory of Python's objects, and from that, what an encoded call will cost before it is decoded."""
 
 from __future__ import annotations
 
+from collections import deque
 from math import inf
 from typing import Final, NamedTuple
 
 from msgspec import Raw
 
-from ..methods import Cost
 
-# The memory of decoded values in CPython, apart from their data. Every value also has a slot in its container.
-_SLOT_BYTES: Final = 8
-_NUMBER_BYTES: Final = 32
-_TEXT_BYTES: Final = 56
-_BINARY_BYTES: Final = 40
-_LIST_BYTES: Final = 64
-_DICT_BYTES: Final = 192
-_DICT_ENTRY_BYTES: Final = 24
-#: A set is encoded like a list.
-_SET_BYTES: Final = 224
-_SET_ENTRY_BYTES: Final = 48
+class ContainerSize(NamedTuple):
+    """The typical bytes of a container in CPython, apart from its items."""
+
+    own: int
+    #: For each item of one that has grown over time, and of one that has just been decoded.
+    slot: int
+    decoded_slot: int
+
+
+CONTAINER_BYTES: Final[dict[type, ContainerSize]] = {
+    dict: ContainerSize(140, 42, 32),
+    tuple: ContainerSize(48, 8, 8),
+    list: ContainerSize(64, 9, 8),
+    deque: ContainerSize(624, 9, 8),
+    set: ContainerSize(216, 40, 56),
+    frozenset: ContainerSize(216, 40, 56),
+}
+NUMBER_BYTES: Final = 32
+#: The average space that the allocator adds to an object.
+PADDING_BYTES: Final = 8
+_TEXT_BYTES: Final = 48 + PADDING_BYTES
+_BINARY_BYTES: Final = 32 + PADDING_BYTES
 #: The most memory that one encoded byte can need: an empty set in a set.
-MAX_EXPANSION: Final = _SLOT_BYTES + _SET_BYTES + _SET_ENTRY_BYTES
+MAX_EXPANSION: Final = CONTAINER_BYTES[set].own + CONTAINER_BYTES[set].decoded_slot
 #: What a call allocates for each value while it runs: results, changes, and TTLs that have not started.
 _WORKING_VALUE_BYTES: Final = 128
 #: An encoded command is in its batch and in a slice of that, and its data is copied once more on its way into the state.
@@ -56,31 +67,33 @@ class _Format(NamedTuple):
     item_memory: int = 0
 
 
-def _formats(list_bytes: int, item_bytes: int) -> list[_Format]:
+def _formats(sequence: type) -> list[_Format]:
+    """A set is encoded like a list, so `sequence` says which of them to expect."""
+    (list_bytes, _, item_bytes), (dict_bytes, _, entry_bytes) = CONTAINER_BYTES[sequence], CONTAINER_BYTES[dict]
     formats = [_Format(1, 0, 0, 0)] * 256  # small integers, None and booleans, which are shared objects
     for length in range(16):
-        formats[0x80 + length] = _Format(1, 0, length, _DICT_BYTES, _SLOT_BYTES + _DICT_ENTRY_BYTES)
+        formats[0x80 + length] = _Format(1, 0, length, dict_bytes, entry_bytes)
         formats[0x90 + length] = _Format(1, 0, length, list_bytes, item_bytes)
     for length in range(32):
         formats[0xA0 + length] = _Format(1, 0, length, _TEXT_BYTES)
-        formats[0xE0 + length] = _Format(1, 0, 0, _NUMBER_BYTES)
+        formats[0xE0 + length] = _Format(1, 0, 0, NUMBER_BYTES)
     for step, size in enumerate((1, 2, 4)):
         formats[0xC4 + step] = _Format(1 + size, size, 0, _BINARY_BYTES)
         formats[0xC7 + step] = _Format(2 + size, size, 0, _TEXT_BYTES)  # extensions, such as times
         formats[0xD9 + step] = _Format(1 + size, size, 0, _TEXT_BYTES)
     for step, size in enumerate((2, 4)):
-        formats[0xCA + step] = _Format(1 + 2 * size, 0, 0, _NUMBER_BYTES)
+        formats[0xCA + step] = _Format(1 + 2 * size, 0, 0, NUMBER_BYTES)
         formats[0xDC + step] = _Format(1 + size, size, 0, list_bytes, item_bytes)
-        formats[0xDE + step] = _Format(1 + size, size, 0, _DICT_BYTES, _SLOT_BYTES + _DICT_ENTRY_BYTES)
+        formats[0xDE + step] = _Format(1 + size, size, 0, dict_bytes, entry_bytes)
     for step, size in enumerate((1, 2, 4, 8)):
-        formats[0xCC + step] = formats[0xD0 + step] = _Format(1 + size, 0, 0, _NUMBER_BYTES)
+        formats[0xCC + step] = formats[0xD0 + step] = _Format(1 + size, 0, 0, NUMBER_BYTES)
     for step, size in enumerate((1, 2, 4, 8, 16)):
         formats[0xD4 + step] = _Format(2 + size, 0, 0, _TEXT_BYTES)
     return formats
 
 
-_FORMATS: Final = _formats(_LIST_BYTES, _SLOT_BYTES)
-_FORMATS_WITH_SETS: Final = _formats(_SET_BYTES, _SLOT_BYTES + _SET_ENTRY_BYTES)
+_FORMATS: Final = _formats(list)
+_FORMATS_WITH_SETS: Final = _formats(set)
 
 
 def contents_of(
@@ -105,9 +118,8 @@ def contents_of(
     return Contents(items, values, memory)
 
 
-def command_memory(declared: Cost, contents: Contents, length: int, largest_value: int) -> int:
-    """Returns the memory that a command of that length needs while it runs, apart from what it adds to the state."""
-    stored = declared.value_copies * largest_value + declared.step_bytes
+def command_memory(contents: Contents, length: int, stored: int) -> int:
+    """Returns the memory that a command of that length needs while it runs, if it copies `stored` bytes of the state."""
     return contents.working_memory + _ENTRY_COPIES * length + stored
 
 

@@ -1,0 +1,220 @@
+"""Each test provokes a message about memory, the disk or a quota, does what it says, and then writes."""
+
+import asyncio
+import os
+import re
+import shutil
+import subprocess
+from contextlib import closing, suppress
+from itertools import count
+
+import pytest
+from cli_runner import raftify_cli
+from cluster import one_node
+from polling import TIMEOUT, until
+from stores import KeyValue
+
+from raftify_ffi import QuotaExceeded, RaftError, dbapi, kit
+from raftify_ffi._capacity import plan
+from raftify_ffi._capacity.plan import MIB
+from raftify_ffi._ffi.offline import check
+from raftify_ffi.cli._status import assess
+
+
+class Rows:
+    def __init__(self, node):
+        self.db = kit.SqliteStore.on(node)
+
+    @staticmethod
+    def store(directory, **settings):
+        return kit.SqliteStore(directory / "data.db", **settings)
+
+    async def add(self, size=50_000):
+        await self.db.executescript(f"CREATE TABLE IF NOT EXISTS t (data); INSERT INTO t VALUES (randomblob({size}))")
+
+    async def delete_half(self):
+        for (row,) in (await self.db.query("SELECT rowid FROM t"))[::2]:
+            await self.db.execute("DELETE FROM t WHERE rowid = ?", [row])
+
+
+class Keys:
+    def __init__(self, node):
+        self.keys, self.numbers = kit.on(node).within(TIMEOUT).dict("app:files"), count()
+
+    @staticmethod
+    def store(directory):
+        return kit.SharedState()
+
+    async def add(self, size=50_000):
+        await self.keys.set(str(next(self.numbers)), os.urandom(size))
+
+    async def delete_half(self):
+        for number in range(0, next(self.numbers), 2):
+            await self.keys.delete(str(number))
+
+
+async def error_of(call):
+    try:
+        await call()
+    except RaftError as error:
+        return str(error)
+    return ""
+
+
+async def until_accepted(call):
+    await until(lambda: error_of(call), lambda error: not error)
+
+
+async def health(node):
+    view = await assess([node.addr], TIMEOUT, 0.2)
+    return "; ".join([view.judge()[1], *map(str, view.advice())])
+
+
+def fill(disk, left):
+    with suppress(OSError), (disk / "filler").open("ab", buffering=0) as filler:
+        filler.write(bytes(max(0, shutil.disk_usage(disk).free - left)))
+
+
+async def set_quota(node, directory, *words):
+    done = await asyncio.to_thread(raftify_cli, directory, "quota", "set", node.addr, *words)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("advice", ["delete data", "raise"])
+@pytest.mark.parametrize(("kind", "options"), [(Rows, []), (Keys, []), (Keys, ["--prefix", "app"])])
+async def test_a_quota(tmp_path, kind, options, advice):
+    async with one_node(tmp_path, kind.store(tmp_path)) as node:
+        await (data := kind(node)).add()
+        await set_quota(node, tmp_path, "1MiB", *options)
+        assert advice in await error_of(lambda: data.add(2 * MIB))
+        assert advice in await until(lambda: error_of(data.add))
+        assert options or "delete data, or if the members have enough room" in await health(node)
+        await (data.delete_half() if advice == "delete data" else set_quota(node, tmp_path, "4MiB", *options))
+        await until_accepted(data.add)
+        assert "quota" not in await health(node)
+
+
+@pytest.mark.parametrize("advice", ["delete data", "enlarge", "free space"])
+@pytest.mark.parametrize("kind", [Rows, Keys])
+async def test_a_short_disk(tmp_path, small_disks, kind, advice):
+    disk = small_disks(64)
+    async with one_node(disk, kind.store(disk), state_quota=12 * MIB) as node:
+        data = kind(node)
+        for _ in range(100):
+            await data.add()
+
+        async def shrink():
+            fill(disk, 12 * MIB)  # the reserve is 8 MiB, and a snapshot has 5
+            return await error_of(data.add)
+
+        assert advice in await until(shrink)
+        assert re.search("free space on (this disk|it)", await health(node))
+        if advice == "delete data":
+            await data.delete_half()
+        elif advice == "enlarge":
+            subprocess.run(["mount", "-o", "remount,size=128m", disk], check=True)
+        else:
+            (disk / "filler").unlink()
+        await until_accepted(data.add)
+
+
+async def test_a_short_disk_takes_every_kind_of_write_into_free_pages_and_no_growth(small_disks):
+    disk = small_disks(64)
+    async with one_node(disk, Rows.store(disk)) as node:
+        data = Rows(node)
+        for _ in range(40):
+            await data.add(200_000)
+        await data.db.execute("DELETE FROM t WHERE rowid = 1")
+        await node.snapshot()
+        await until(lambda: fill(disk, 12 * MIB) or node.status.disk.state == "short")
+
+        def connect_and_write(isolation_level):
+            with closing(dbapi.connect(f"raftify://{node.addr}", isolation_level=isolation_level)) as db:
+                db.execute("INSERT INTO t VALUES (zeroblob(20000))")
+                db.commit()
+
+        for isolation_level in None, "IMMEDIATE":
+            await asyncio.to_thread(connect_and_write, isolation_level)
+        await data.add()
+        assert await data.db.query("SELECT count(*) FROM t") == [(42,)]
+        fill(disk, 12 * MIB)
+        with pytest.raises(QuotaExceeded, match="short of disk space"):
+            await data.add(300_000)
+
+
+@pytest.mark.parametrize("left", [0, 5 * MIB])
+@pytest.mark.parametrize("kind", [Rows, Keys])
+async def test_a_full_disk_is_backed_up_and_then_freed(tmp_path, small_disks, kind, left):
+    disk = small_disks(64)
+    async with one_node(disk, kind.store(disk)) as node:
+        data = kind(node)
+        for _ in range(7):
+            await data.add(MIB)
+        await until(lambda: fill(disk, left) or node.status.disk.state in ("short", "paused"))
+        assert (await node.backup(tmp_path / "backup")).size > 7 * MIB and check(tmp_path / "backup")["whole"]
+        assert "write to another disk" in await error_of(lambda: fill(disk, left) or node.backup(disk / "backup"))
+        assert "free space" in await error_of(lambda: fill(disk, left) or node.snapshot())
+        (disk / "filler").unlink()
+        await until_accepted(node.snapshot)
+        await until_accepted(data.add)
+
+
+async def test_a_disk_without_inodes(small_disks):
+    subprocess.run(["mount", "-o", "remount,nr_inodes=100", disk := small_disks(256)], check=True)
+    async with one_node(disk, KeyValue(), hung_write=0.2) as node:
+        (disk / "filler").mkdir()
+        with suppress(OSError):
+            for number in count():
+                (disk / "filler" / str(number)).touch()
+
+        def write():
+            return node.propose(b"key=" + b"x" * MIB, timeout=2)
+
+        await until(lambda: error_of(write), lambda error: "inodes" in error)
+        assert "inodes" in await health(node)
+        shutil.rmtree(disk / "filler")
+        await until_accepted(write)
+
+
+async def test_the_saved_copy_of_a_damaged_database(tmp_path):
+    (saved := tmp_path / "data.db.damaged").write_bytes(bytes(MIB))
+    async with one_node(tmp_path, Rows.store(tmp_path)) as node:
+        await until(lambda: health(node), lambda text: f"{saved}* on {node.addr} keeps 1.0 MiB" in text)
+        saved.unlink()
+        await until(lambda: health(node), lambda text: "damaged" not in text)
+        await Rows(node).add()
+
+
+@pytest.mark.parametrize("setting", ["max_write_bytes", "max_write_memory"])
+async def test_a_limit_of_sql(tmp_path, setting):
+    async with one_node(tmp_path, Rows.store(tmp_path, **{setting: 8 * MIB})) as node:
+        assert setting in await error_of(lambda: Rows(node).add(9 * MIB))
+        await Rows(node).add(MIB)
+    async with one_node(tmp_path, Rows.store(tmp_path, **{setting: 64 * MIB})) as node:
+        await Rows(node).add(9 * MIB)
+
+
+async def test_the_quota_of_the_log(tmp_path):
+    async with one_node(tmp_path, Rows.store(tmp_path), disk_quota=16 * MIB, max_proposal_size=MIB) as node:
+        assert "split the command or raise the quota" in await error_of(lambda: Rows(node).add(5 * MIB))
+        await Rows(node).add(MIB)
+    async with one_node(tmp_path, Rows.store(tmp_path), disk_quota=64 * MIB, max_proposal_size=MIB) as node:
+        await Rows(node).add(5 * MIB)
+
+
+async def test_calls_that_need_too_much_memory(tmp_path, monkeypatch):
+    monkeypatch.setattr(plan, "node_memory", lambda members: 256 * MIB)
+    small_keys = {str(number): b"" for number in range(240_000)}
+    async with one_node(tmp_path, kit.SharedState(), state_quota=32 * MIB) as node:
+        data = Keys(node)
+        assert "split it into several calls" in await error_of(lambda: data.keys.update(small_keys))
+        await data.keys.update(dict(list(small_keys.items())[:1000]))
+        for _ in range(20):
+            await data.add(MIB)
+        assert "read it in pages, or give the nodes more memory" in await error_of(data.keys.contents)
+        assert len([item async for item in data.keys.scan()]) == 1000
+    monkeypatch.setattr(plan, "node_memory", lambda members: 512 * MIB)
+    async with one_node(tmp_path, kit.SharedState(), state_quota=117 * MIB) as node:
+        data = Keys(node)
+        assert len(await data.keys.contents()) == 1000
+        await data.keys.update(small_keys)
