@@ -1150,7 +1150,7 @@ struct raftify_config *raftify_config_new(void);
  *   snapshot_entries              100000     snapshot after this many entries; 0: disabled
  *   snapshot_bytes                67108864   snapshot after this many bytes; 0: disabled
  *   snapshot_interval             0          snapshot after this much time; 0: disabled
- *   trailing_entries              10000      entries kept before a snapshot, for lagging followers
+ *   trailing_entries              1000000000 entries kept before a snapshot; their bytes are always limited
  *   max_proposal_size             16777216   maximum size of a command; must match on all nodes
  *   max_pending_proposals         100000     limit on pending proposals and reads on this node
  *   max_pending_bytes             268435456  limit on their total size
@@ -1205,6 +1205,7 @@ struct raftify_config *raftify_config_new(void);
  *   log_level                     info       minimum severity of log records: see below
  *   applied_index                 -          for a durable state machine: see below
  *   session                       false      for clients: see raftify_client_new_with
+ *   leader_timeout                -          for clients: see raftify_client_new_with
  *
  * "log_level": "off", "critical", "error", "warning", "info", "debug" or "trace".
  *
@@ -1525,6 +1526,7 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  *
  * Once a member supports a library format above 1, there is "format":{"active", "since_index",
  * "supported":{"1":2}, "waiting_for":[3]}. "waiting_for" lists the members that block a newer format.
+ * "cluster" is the random id that the cluster got when it was bootstrapped or restored.
  * "languages" is a string that is present if the members' state machines run in different languages.
  * "other_code":{"2":"…"} has the "code" setting of each connected member where it differs from this node's,
  * and "code_notice", "store_notice" and "store_alarm" are present if those settings are. Until a switch begins,
@@ -2198,6 +2200,8 @@ raftify_status raftify_client_new(struct raftify_runtime *runtime,
 /**
  * Like raftify_client_new, but takes settings. "tls_cert", "tls_key", "tls_ca" and "tls_server_name" are
  * needed if the cluster uses TLS. "request_timeout" sets the timeout for RAFTIFY_TIMEOUT_DEFAULT.
+ * Once no member has reported a leader for "leader_timeout" seconds, commands and reads fail within about
+ * two seconds, whatever their own timeouts are.
  * "session" is described below. All other settings are ignored.
  *
  * With "session" set to "true", each command from raftify_client_propose is applied at most once,

@@ -86,6 +86,8 @@ pub unsafe extern "C" fn raftify_client_new(
 
 /// Like raftify_client_new, but takes settings. "tls_cert", "tls_key", "tls_ca" and "tls_server_name" are
 /// needed if the cluster uses TLS. "request_timeout" sets the timeout for RAFTIFY_TIMEOUT_DEFAULT.
+/// Once no member has reported a leader for "leader_timeout" seconds, commands and reads fail within about
+/// two seconds, whatever their own timeouts are.
 /// "session" is described below. All other settings are ignored.
 ///
 /// With "session" set to "true", each command from raftify_client_propose is applied at most once,
@@ -140,11 +142,13 @@ unsafe fn make(
         return Err(invalid("addrs is empty; pass at least one member as host:port"));
     }
     let options = match settings {
-        Some(Settings { config, session, .. }) => {
+        Some(Settings { config, session, leader_timeout, .. }) => {
             config.timeouts()?;
-            ClientOptions { tls: config.tls, default_timeout: config.request_timeout, session }
+            ClientOptions { tls: config.tls, default_timeout: config.request_timeout, leader_timeout, session }
         }
-        None => ClientOptions { tls: TlsFiles::default(), default_timeout: DEFAULT, session: false },
+        None => {
+            ClientOptions { tls: TlsFiles::default(), default_timeout: DEFAULT, leader_timeout: None, session: false }
+        }
     };
     let (runtime, queue, number) = (Arc::clone(&*runtime), Arc::clone(&*queue), next_number());
     let shutdown = Arc::new(Shutdown::new(Arc::clone(&queue), number, false));

@@ -22,6 +22,8 @@ pub(crate) struct Settings {
     pub(crate) applied_index: Option<u64>,
     /// Whether a client sends its commands in a session. Nodes ignore it.
     pub(crate) session: bool,
+    /// Likewise only for clients.
+    pub(crate) leader_timeout: Option<std::time::Duration>,
 }
 
 /// Settings for nodes and clients. Every setting has a default. A node copies the settings when it
@@ -69,8 +71,13 @@ fn session(value: &str) -> Result<bool> {
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.
 #[no_mangle]
 pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
-    let settings =
-        Settings { config: Config::default(), log_level: FilterLevel::Info, applied_index: None, session: false };
+    let settings = Settings {
+        config: Config::default(),
+        log_level: FilterLevel::Info,
+        applied_index: None,
+        session: false,
+        leader_timeout: None,
+    };
     hand_out(Mutex::new(settings))
 }
 
@@ -157,6 +164,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   log_level                     info       minimum severity of log records: see below
 ///   applied_index                 -          for a durable state machine: see below
 ///   session                       false      for clients: see raftify_client_new_with
+///   leader_timeout                -          for clients: see raftify_client_new_with
 ///
 /// "log_level": "off", "critical", "error", "warning", "info", "debug" or "trace".
 ///
@@ -278,6 +286,7 @@ pub unsafe extern "C" fn raftify_config_set(
                 "log_level" => settings.log_level = log_level(value)?,
                 "applied_index" => settings.applied_index = Some(applied_index(value)?),
                 "session" => settings.session = session(value)?,
+                "leader_timeout" => settings.leader_timeout = Some(raftify_engine::config::seconds(name, value)?),
                 _ => settings.config.set(name, value)?,
             }
             Ok(())

@@ -235,6 +235,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
         error: None,
         uptime: None,
         log_time_ahead: None,
+        cluster: None,
         versions: Some(VersionStatus { in_force: 1, since_index: 1, known: [(1, vec![1])].into(), refused: true }),
         format: Some(FormatStatus { active: 1, since_index: 1, supported: [(1, 2)].into(), waiting_for: vec![1] }),
         languages: Some(String::new()),

@@ -8,6 +8,8 @@ use tokio::io::AsyncWriteExt;
 
 use super::*;
 use crate::config::Config;
+use crate::node::LogRecord;
+use crate::request::Completion;
 use crate::request::Ticket;
 use crate::sys::locks::lock;
 use crate::transport::tests::run as in_runtime;
@@ -142,7 +144,12 @@ impl Asker {
 }
 
 pub(super) fn options() -> ClientOptions {
-    ClientOptions { tls: TlsFiles::default(), default_timeout: Duration::from_secs(20), session: false }
+    ClientOptions {
+        tls: TlsFiles::default(),
+        default_timeout: Duration::from_secs(20),
+        leader_timeout: None,
+        session: false,
+    }
 }
 
 pub(super) fn propose() -> Request {

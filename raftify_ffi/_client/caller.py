@@ -46,6 +46,8 @@ class Caller(ABC):
     session = False
     #: Whether every query is a stale read. Commands are then rejected, because they could be based on old data.
     is_stale = False
+    #: For how many seconds a client's calls wait for a cluster without a leader, if their deadlines are later.
+    leader_timeout: float | None = None
     #: The addresses that a client was created with.
     addrs: tuple[str, ...] = ()
 

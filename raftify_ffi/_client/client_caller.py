@@ -54,10 +54,12 @@ class ClientCaller(RemoteCaller):
         if self.is_closed:
             raise Closed("the client is closed")
         if self._connection is None:
-            tls = {} if self.tls is None else self.tls.settings()
-            self._connection = Connection(
-                ",".join(self.addrs), {**tls, "session": self.session, "request_timeout": self._timeout}
-            )
+            settings: dict[str, Any] = {"session": self.session, "request_timeout": self._timeout}
+            if self.tls is not None:
+                settings |= self.tls.settings()
+            if self.leader_timeout is not None:
+                settings["leader_timeout"] = self.leader_timeout
+            self._connection = Connection(",".join(self.addrs), settings)
             weakref.finalize(self, self._connection.free).atexit = False
         return self._connection
 

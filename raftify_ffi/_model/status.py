@@ -194,6 +194,8 @@ class Status:
     #: A problem that the store reports, and that makes the cluster unhealthy. For SQL, it names a transaction that has
     #: blocked other writers for longer than `write_timeout`, or a write-ahead log that another process has pinned.
     store_alarm: str | None = None
+    #: The random id that the cluster got when it was bootstrapped or restored. Nodes up to 0.4.0 do not report it.
+    cluster: str | None = None
 
     @property
     def is_leader(self) -> bool:

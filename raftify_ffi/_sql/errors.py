@@ -20,6 +20,7 @@ NO_QUERY: Final = "that is no query for an SqliteStore"
 
 #: How the refusal of a request begins if its transaction no longer exists. A reason follows.
 ROLLED_BACK: Final = "the transaction was rolled back, because"
+FENCED: Final = "the write was rejected, because another process has taken over this connection's lock"
 #: How a leader says that it has lost a transaction, or is about to stop.
 _LOST: Final = (
     f"{ROLLED_BACK} the leader changed;",

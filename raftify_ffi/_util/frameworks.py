@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import inspect
 import logging
 import re
-from collections.abc import Iterator
-from functools import cache
-from typing import Final
+from collections.abc import Callable, Iterator
+from functools import cache, wraps
+from typing import Any, Final
 
 #: The name of each framework, its oldest supported version, and the first version that is too new. The key is its module
 #: and our extra for it. pyproject.toml has the same versions.
@@ -72,3 +73,21 @@ def requiring(module: str) -> Iterator[None]:
         raise
     if problem:
         _warn_once(problem)
+
+
+def warn_of_changed_framework(what: str, loss: str) -> None:
+    _warn_once(
+        f"raftify_ffi does not support this version of {what}, so {loss}; upgrade raftify_ffi, or go back to the "
+        "previous version of that package"
+    )
+
+
+def patch(owner: Any, name: str, wrapper: Callable[..., Any], loss: str) -> None:
+    """Makes a framework's function call `wrapper(original, …)`. If it no longer has the wrapper's parameters, this logs
+    what you lose instead."""
+    original = getattr(owner, name, None)
+    wanted = inspect.getfullargspec(wrapper).args[1:]
+    found = inspect.getfullargspec(inspect.unwrap(original)) if callable(original) else None
+    if original is None or found is None or (found.args[: len(wanted)] != wanted and not found.varargs):
+        return warn_of_changed_framework(f"{getattr(owner, '__module__', owner.__name__)} ({name} has changed)", loss)
+    setattr(owner, name, wraps(original)(lambda *arguments, **named: wrapper(original, *arguments, **named)))

@@ -110,7 +110,7 @@ def _resolve(context: click.Context, parameter: click.Parameter, value: Any) -> 
 def parsed_url(text: str) -> ClusterUrl:
     """Parses a URL. It may have the options of the SQL drivers, so that an application's URL works for any command."""
     try:
-        return parse_url(text, ("statement_timeout", "foreign_keys", "local"))
+        return parse_url(text, ("statement_timeout", "leader_timeout", "foreign_keys", "local"))
     except InvalidConfig as error:
         raise InvalidAddress(f"not an address or a valid URL: {error}", text) from None
 

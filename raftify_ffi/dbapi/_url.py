@@ -11,12 +11,13 @@ from .._model import url as cluster_url
 from .._sql.client.database import refuse_prefix
 from .._sql.client.sessions import Settings
 
-SQL_OPTIONS: Final = ("statement_timeout", "foreign_keys", "local")
+SQL_OPTIONS: Final = ("statement_timeout", "leader_timeout", "foreign_keys", "local")
 _BOOLEANS: Final = {"on": True, "true": True, "1": True, "off": False, "false": False, "0": False}
 
 
-def parse_url(url: str, timeout: Duration | None = None) -> Settings:
-    """Returns the settings in a URL. `timeout` overrides the URL's own."""
+def parse_url(url: str, timeout: Duration | None = None, leader_timeout: float | None = None) -> Settings:
+    """Returns the settings in a URL. `timeout` overrides the URL's own. `leader_timeout` is a default, which never
+    shortens a timeout that the user has set."""
     try:
         cluster = cluster_url.parse_url(str(url), SQL_OPTIONS)
         refuse_prefix(cluster.prefix)
@@ -25,8 +26,11 @@ def parse_url(url: str, timeout: Duration | None = None) -> Settings:
             settings.lock_timeout = cluster_url.duration_option("timeout", timeout)
         elif cluster.timeout is not None:
             settings.lock_timeout = cluster.timeout
-        if "statement_timeout" in options:
-            settings.statement_timeout = cluster_url.duration_option("statement_timeout", options["statement_timeout"])
+        for name in options.keys() & ("statement_timeout", "leader_timeout"):
+            setattr(settings, name, cluster_url.duration_option(name, options[name]))
+        if settings.leader_timeout is None and leader_timeout is not None:
+            own = settings.statement_timeout if "statement_timeout" in options else leader_timeout
+            settings.leader_timeout = max(own, settings.lock_timeout)
         if (local := options.get("local")) is not None:
             if not cluster_url.is_node(local):
                 raise ProgrammingError(f"local={local!r}: it must be the HOST:PORT of the node on this host")

@@ -1,6 +1,6 @@
 """Runs the test suites of APScheduler, Django and limits against our nodes.
 
-    python tests/integrations/web_suites.py DIRECTORY [apscheduler | django | django-orm | limits]...
+    python tests/integrations/web_suites.py DIRECTORY [apscheduler | django | django-orm | django-local | limits]...
 
 The suites come from the source distributions that requirements.txt pins, which are unpacked in DIRECTORY. The files
 `*_suite.py` select the tests that apply to every backend, and point them at the node.
@@ -27,6 +27,7 @@ SUITES = {
     "apscheduler": (".", [*PYTEST, HERE / "apscheduler_suite.py"]),
     "django": ("tests", [HERE / "django_suite.py"]),
     "django-orm": ("tests", [HERE / "django_orm_suite.py"]),
+    "django-local": ("tests", [HERE / "django_orm_suite.py", "local"]),
     "limits": (".", [*PYTEST, "-p", "pytest_asyncio.plugin", HERE / "limits_suite.py"]),
 }
 

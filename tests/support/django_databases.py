@@ -12,7 +12,8 @@ from django.conf import settings
 from django.db import connections
 from django.db.utils import ConnectionHandler
 
-from raftify_ffi.contrib.django.db._settings import checked_url, release_client
+from raftify_ffi.contrib.django.db._connection import forget_cluster
+from raftify_ffi.contrib.django.db._settings import checked_url
 
 ENGINE = "raftify_ffi.contrib.django.db"
 
@@ -35,5 +36,5 @@ def registered(**database: Any) -> Iterator[Any]:
         yield connection
     finally:
         connection.close()
-        release_client(url)
+        forget_cluster(url)
         del connections[connection.alias]

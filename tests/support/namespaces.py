@@ -58,6 +58,11 @@ class Network(ExitStack):
         self._run_in(holder, f"ip link set lo up; ip address add {address}/24 dev eth0; ip link set eth0 up")
         return holder, address
 
+    def set_link(self, address: str, is_up: bool) -> None:
+        """Connects a host, or silently drops its packets."""
+        link = f"link{address.rpartition('.')[2]}"
+        self._run_in(self._bridge, f"ip link set {link} {'master hub' if is_up else 'nomaster'}")
+
     def publish(self, name: str, address: str) -> None:
         self._names[name] = address
         (self.directory / "hosts").write_text("".join(f"{ip} {host}\n" for host, ip in self._names.items()))

@@ -19,7 +19,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.util import await_only
 
 from raftify_ffi import RaftServiceClient, connect_blocking, dbapi
-from raftify_ffi.contrib.django.db._settings import release_client
+from raftify_ffi.contrib.django.db._connection import forget_cluster
 from raftify_ffi.kit import SqliteStore
 
 
@@ -187,7 +187,7 @@ class Django(Driver):
         database = {"ENGINE": "raftify_ffi.contrib.django.db", "NAME": url}
         self._db = connections[self.ALIAS] = ConnectionHandler({"default": database})["default"]
         resources.callback(connections.__delitem__, self.ALIAS)
-        resources.callback(release_client, url)
+        resources.callback(forget_cluster, url)
         resources.callback(self._db.close)
         self._db.ensure_connection()
         self.commit = self._db.commit

@@ -13,17 +13,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout, Instant};
 
-use super::cluster::Cluster;
-use super::fast_path::{FirstAnswer, FirstSending};
+use super::cluster::{Cluster, Route};
+use super::deadlines::{for_the_node, FOR_THE_ANSWER};
 use super::pacer::InFlight;
-use super::search::Reason;
+use super::search::{has_not_joined, passed_over, replaced, switch_to_member, switched_from, Reason};
 use super::session_window::CommandSlot;
-use super::unjoined::attempt_on_member;
-use super::{for_the_node, has_left, FOR_THE_ANSWER};
+use super::silence::gone_silent;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::request::{Reply, Request};
 use crate::sys::locks::lock;
 use crate::transport::peer::dial::jitter;
+use crate::transport::rpc::call_stream::Asked;
 use crate::transport::rpc::client::{changes_nothing, Sent};
 use crate::transport::rpc::client_connection::ClientConnection;
 
@@ -34,6 +34,23 @@ pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const ONE_ATTEMPT: Duration = Duration::from_millis(1500);
 /// Extra time per byte of a command, to allow for its transfer to the node.
 const ONE_BYTE: Duration = Duration::from_micros(1);
+/// The longest wait for a member to respond, before a node that has not joined answers for itself.
+const MEMBER_SEARCH: Duration = Duration::from_secs(5);
+
+/// The first attempt of a request, handed over to a task.
+pub(super) struct FirstSending {
+    pub(super) route: Arc<Route>,
+    /// The command's sequence number in its session.
+    pub(super) slot: Option<CommandSlot>,
+    pub(super) sent: Sent,
+    pub(super) answer: FirstAnswer,
+    pub(super) in_flight: InFlight,
+}
+
+pub(super) enum FirstAnswer {
+    Here(Result<Reply>),
+    Awaited(Asked),
+}
 
 /// A request and its retry policy.
 pub(super) enum ClientCall<'a> {
@@ -232,7 +249,7 @@ async fn until_final(
             Err(error) if has_left(&error) || call.is_unknown_to_node(&error) => {
                 gone.insert(addr.clone());
                 let all = cluster.addrs.iter().all(|addr| gone.contains(addr));
-                if all && !(has_left(&error) && cluster.replaced(&addr, &call.request(deadline, progress)).await) {
+                if all && !(has_left(&error) && replaced(cluster, &addr, &call.request(deadline, progress)).await) {
                     return Err(error);
                 }
                 error
@@ -245,8 +262,7 @@ async fn until_final(
             (ErrorCode::Timeout, _) if cluster.is_bypassed(&addr, &call.request(deadline, progress)) => true,
             // The shortcut pointed to a former leader. Other requests already go to a different node.
             (ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::LeadershipLost, _) if cluster.pick() != addr => {
-                cluster.shortcut.leave(&addr);
-                lock(&cluster.paused_nodes).forget(&addr);
+                cluster.drop_routes_to(&addr);
                 true
             }
             (ErrorCode::NotLeader | ErrorCode::NoLeader | ErrorCode::LeadershipLost, Some((_, leader)))
@@ -285,7 +301,7 @@ async fn until_final(
         let request = call.request(deadline, progress);
         tokio::select! {
             biased;
-            () = cluster.switched_from(&addr, &request), if unreachable => {}
+            () = switched_from(cluster, &addr, &request), if unreachable => {}
             () = sleep(jitter(backoff)) => {}
         }
         // Such a retry would turn a definite rejection into a timeout with an unknown outcome. The caller's deadline timer
@@ -324,6 +340,42 @@ fn is_over(deadline: Option<Instant>) -> bool {
     deadline.is_some_and(|deadline| deadline.saturating_duration_since(Instant::now()) <= FOR_THE_ANSWER)
 }
 
+/// Whether the node is no longer in the client's cluster: it was removed, or belongs to another cluster.
+fn has_left(error: &Error) -> bool {
+    was_removed(error) || (error.code == ErrorCode::ClusterMismatch && error.committed == Committed::No)
+}
+
+/// Whether the responding node has itself been removed from the cluster, in which case other nodes can still be
+/// tried. A *request* that is rejected because its id was removed has the code `Membership` instead.
+pub(super) fn was_removed(error: &Error) -> bool {
+    error.code == ErrorCode::Removed && error.committed == Committed::No
+}
+
+/// Like [`attempt`], but prefers a member to `addr` if a node answers the request by itself. The status of a
+/// node that has not joined lists the peers that it was started with, as if they were the members.
+async fn attempt_on_member(
+    cluster: &Arc<Cluster>,
+    request: &Request,
+    addr: &str,
+    deadline: Option<Instant>,
+    patience: Option<Duration>,
+    progress: &Progress,
+) -> Result<Reply> {
+    let is_local = matches!(request, Request::Status | Request::Snapshot | Request::AcknowledgeReplacedStates);
+    if !is_local || cluster.addrs.len() < 2 {
+        return attempt(cluster, request, addr, deadline, patience, progress).await;
+    }
+    let status = attempt(cluster, &Request::Status, addr, deadline, patience, progress).await?;
+    progress.mark_unsent();
+    let limit = deadline.map_or(MEMBER_SEARCH, for_the_node).min(MEMBER_SEARCH);
+    let member = if has_not_joined(&status) { switch_to_member(cluster, addr, limit).await } else { None };
+    let (addr, status) = member.unwrap_or_else(|| (addr.to_owned(), status));
+    match request {
+        Request::Status => Ok(status),
+        _ => attempt(cluster, request, &addr, deadline, patience, progress).await,
+    }
+}
+
 /// Sends the request to one node, once. `patience` is how long the answer may take.
 pub(super) async fn attempt(
     cluster: &Arc<Cluster>,
@@ -350,7 +402,7 @@ async fn reach(cluster: &Arc<Cluster>, request: &Request, addr: &str) -> Result<
     let (number, connection) = tokio::select! {
         biased;
         connected = cluster.channel(addr) => connected?,
-        () = cluster.passed_over(addr, request, Reason::NoConnection) => {
+        () = passed_over(cluster, addr, request, Reason::NoConnection) => {
             return Err(Error::not_done(ErrorCode::ConnectionFailed, format!("cannot connect: {addr}: no reply")));
         }
     };
@@ -360,8 +412,8 @@ async fn reach(cluster: &Arc<Cluster>, request: &Request, addr: &str) -> Result<
         tokio::select! {
             biased;
             _ = connection.ask(addr, &Request::Status, None, &sent) => {}
-            error = cluster.gone_silent(addr) => {
-                cluster.forget(addr, number).await;
+            error = gone_silent(cluster, addr) => {
+                cluster.node(addr).disconnect(number).await;
                 return Err(error);
             }
         }
@@ -409,7 +461,7 @@ async fn outcome(
     let again = patience.is_some() || changes_nothing(request);
     let over = async {
         let passed_over = async {
-            cluster.passed_over(addr, request, Reason::NoReply).await;
+            passed_over(cluster, addr, request, Reason::NoReply).await;
             if !again {
                 // Only later requests go to the other node. This one may have been executed, so it keeps waiting,
                 // unless the node turns out to be silent.
@@ -426,20 +478,20 @@ async fn outcome(
         result = asked => result,
         () = over => Err(unanswered(addr, begun.elapsed(), sent, request)),
         () = cluster.bypassed(addr, request), if again => Err(unanswered(addr, begun.elapsed(), sent, request)),
-        error = cluster.gone_silent(addr), if !again => Err(match sent.get() {
+        error = gone_silent(cluster, addr), if !again => Err(match sent.get() {
             true => Error::unknown(error.code, format!("{}; the request may still be applied", error.message)),
             false => error,
         }),
     };
     match &result {
         Err(error) if error.code == ErrorCode::ConnectionFailed => {
-            cluster.forget(addr, number).await;
+            cluster.node(addr).disconnect(number).await;
             // An unreachable node cannot act as leader, so switch away from it even if this request cannot be
             // retried.
             cluster.leave(addr);
         }
         Err(_) => {}
-        Ok(_) => cluster.trust(addr),
+        Ok(_) => cluster.served(addr, request),
     }
     result
 }

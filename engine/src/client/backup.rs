@@ -1,4 +1,4 @@
-//! The client side of a backup: choosing a node, and deciding when to give up.
+//! The client side of a backup and of the log stream: choosing a node, and deciding when to give up.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,15 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
-use super::log_stream::read_log;
-use super::timed_out;
+use super::deadlines::timed_out;
+use super::search::is_unjoined;
+use super::silence::gone_silent;
 use crate::error::{Committed, Error, ErrorCode, Result};
-use crate::request::{Reply, SnapshotInfo, Timeout};
+use crate::request::{Reply, Request, SnapshotInfo, Timeout};
 use crate::snapshots::BackupFile;
+use crate::sys::locks::lock;
 use crate::transport::rpc::backup::{fetch, NoBackup};
+use crate::transport::rpc::log_stream::LogStream;
 
 /// A request that has a connection of its own.
 pub(super) enum Transfer {
@@ -68,7 +71,7 @@ async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Opti
     while let Some((addr, is_postponed)) = addrs.pop_front() {
         let is_last = addrs.iter().all(|(_, is_postponed)| *is_postponed);
         // A node that has not joined a cluster would wait a long time for a leader, so it is asked last.
-        if !is_postponed && !is_last && cluster.is_unjoined(addr).await {
+        if !is_postponed && !is_last && is_unjoined(cluster, addr).await {
             addrs.push_back((addr, true));
             continue;
         }
@@ -80,7 +83,7 @@ async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Opti
         let gone = || async move {
             match is_last {
                 true => std::future::pending().await,
-                false => cluster.gone_silent(addr).await,
+                false => gone_silent(cluster, addr).await,
             }
         };
         let fetched = match cluster.connect_apart(addr).await {
@@ -105,4 +108,45 @@ async fn from_any(cluster: &Arc<Cluster>, path: &Path, given: &Path, limit: Opti
     let unreached = |error: &Error| error.code == ErrorCode::ConnectionFailed;
     let informative = reasons.iter().position(|error| !unreached(error)).unwrap_or(0);
     Err(reasons.into_iter().nth(informative).unwrap_or_else(|| Error::not_done(ErrorCode::Internal, "no address")))
+}
+
+/// Reads one chunk from the open stream, or else from the first member that provides it.
+async fn read_log(cluster: &Arc<Cluster>, first_index: u64) -> Result<Reply> {
+    let mut addrs = cluster.others("", &Request::Read);
+    let open = lock(&cluster.log_stream).take();
+    if let Some(stream) = open {
+        // The stream may only have expired, so its member gets another chance, after the others.
+        addrs.sort_by_key(|addr| *addr == stream.addr);
+        if let Ok(reply) = read_from(cluster, stream, first_index, false).await {
+            return Ok(reply);
+        }
+    }
+    let mut errors = Vec::new();
+    for addr in &addrs {
+        let read = async {
+            let channel = cluster.connect_apart(addr).await?;
+            let stream = LogStream::open(&cluster.client, addr, channel, gone_silent(cluster, addr)).await?;
+            read_from(cluster, stream, first_index, true).await
+        };
+        match read.await {
+            Ok(reply) => return Ok(reply),
+            Err(error) => errors.push(error),
+        }
+    }
+    let rank = |error: &Error| match error.code {
+        // That member may have the entries, so it is too early to report a gap.
+        ErrorCode::Overloaded => 0,
+        ErrorCode::HistoryLost => 1,
+        ErrorCode::ConnectionFailed => 3,
+        _ => 2,
+    };
+    Err(errors.into_iter().min_by_key(rank).unwrap_or_else(|| Error::not_done(ErrorCode::Internal, "no address")))
+}
+
+/// Reads a chunk, and keeps the stream for the next call if that succeeds. The reply's `index` is 1 for a new stream.
+async fn read_from(cluster: &Arc<Cluster>, mut stream: LogStream, first_index: u64, is_new: bool) -> Result<Reply> {
+    let addr = stream.addr.clone();
+    let data = stream.read(first_index, || gone_silent(cluster, &addr)).await?;
+    *lock(&cluster.log_stream) = Some(stream);
+    Ok(Reply::Answered { data: data.into(), index: is_new.into(), digest: 0 })
 }

@@ -1,18 +1,17 @@
-//! A client's view of the cluster: the nodes, the leader, and the connections to them.
+//! A client's view of the cluster, from which it chooses the node for each request.
+//!
+//! While a node's state machine is paused, requests that need one go to a substitute. All others stay, because they may
+//! be meant for that particular node.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::node::{dialling, patience, unreachable_node, Health, Node};
 use super::pacer::Pacer;
-use super::paused_nodes::PausedNodes;
-use super::shortcut::Shortcut;
-use super::silence::Monitors;
-use super::{dialling, unreachable_node, PATIENCE};
 use crate::address;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::Request;
@@ -24,70 +23,14 @@ use crate::transport::rpc::home_cluster::ClientLink;
 use crate::transport::rpc::log_stream::LogStream;
 use crate::transport::sanitized_channel::SanitizedChannel;
 use crate::transport::tls::Tls;
-use crate::transport::Unreachable;
 
-/// How long to avoid a node that failed to reply. This gives the cluster time to replace a partitioned leader.
-const AVOIDED: Duration = Duration::from_secs(2);
-
-/// Returns the timeouts of a client's connections. The failover tests turn the keepalive off, because it would
-/// eventually end a request that waits for a silent node, and so hide the mistake.
-fn patience() -> DialTimeouts {
-    match std::env::var_os("RAFTIFY_TEST_NO_KEEPALIVE") {
-        Some(_) => DialTimeouts { keepalive: Duration::from_secs(24 * 3600), ..PATIENCE },
-        None => PATIENCE,
-    }
+fn needs_machine(request: &Request) -> bool {
+    use Request::{CloseSession, OpenSession, Propose, ProposeInSession, Query, Read};
+    matches!(request, Propose(_) | ProposeInSession(..) | OpenSession | CloseSession(_) | Read | Query(_))
 }
 
-/// The connection to one address. The first request that needs it connects, and the others wait.
-#[derive(Default)]
-struct Node {
-    channel: tokio::sync::Mutex<Option<(u64, ClientConnection)>>,
-    /// The time and cause of the last failed connection attempt. All requests that waited for it share the result.
-    failed: Mutex<Option<(Instant, Unreachable)>>,
-    /// When the node last failed to reply to a request.
-    stuck: Mutex<Option<Instant>>,
-}
-
-/// Whether a connection is not known to have ended. An idle one ends unnoticed when its node restarts, and trying it
-/// during a failover would count against a healthy node.
-fn is_usable(connection: &ClientConnection) -> bool {
-    connection.is_open() || !connection.has_stream()
-}
-
-impl Node {
-    async fn connected(
-        self: Arc<Self>,
-        addr: String,
-        names: HostNames,
-        patience: DialTimeouts,
-        tls: Option<Arc<Tls>>,
-        number: u64,
-        client: ClientLink,
-    ) -> Result<(u64, ClientConnection)> {
-        let begun = Instant::now();
-        let mut channel = self.channel.lock().await;
-        if let Some(channel) = channel.as_ref().filter(|(_, connection)| is_usable(connection)) {
-            return Ok(channel.clone());
-        }
-        if let Some((_, why)) = lock(&self.failed).as_ref().filter(|(when, _)| *when >= begun) {
-            return Err(unreachable_node(why.clone()));
-        }
-        let made = match connect(&addr, &names, patience, dialling(tls.as_ref()).await).await {
-            Ok(made) => ClientConnection::open(made, &addr, patience.connect, client).await,
-            Err(why) => Err(why),
-        };
-        match made {
-            Ok(made) => {
-                *channel = Some((number, made.clone()));
-                *lock(&self.failed) = None;
-                Ok((number, made))
-            }
-            Err(why) => {
-                *lock(&self.failed) = Some((Instant::now(), why.clone()));
-                Err(unreachable_node(why))
-            }
-        }
-    }
+pub(super) fn needs_leader(request: &Request) -> bool {
+    needs_machine(request) && !request.is_stale_query()
 }
 
 /// The open connection to the node that requests go to.
@@ -95,6 +38,34 @@ pub(super) struct Route {
     pub(super) addr: String,
     pub(super) number: u64,
     pub(super) connection: ClientConnection,
+}
+
+/// The open connection to the leader, if there is one.
+#[derive(Default)]
+pub(super) struct Shortcut {
+    pub(super) route: Mutex<Option<Arc<Route>>>,
+    /// Notified when the shortcut is dropped.
+    pub(super) left: Notify,
+}
+
+impl Shortcut {
+    pub(super) fn route(&self) -> Option<Arc<Route>> {
+        let mut route = lock(&self.route);
+        if route.as_ref().is_some_and(|route| !route.connection.is_open()) {
+            *route = None;
+            self.left.notify_one();
+        }
+        route.clone()
+    }
+
+    /// Ends the shortcut if it leads to this node.
+    pub(super) fn leave(&self, addr: &str) {
+        let mut route = lock(&self.route);
+        if route.as_ref().is_some_and(|route| route.addr == addr) {
+            *route = None;
+            self.left.notify_one();
+        }
+    }
 }
 
 pub(super) struct Cluster {
@@ -105,8 +76,12 @@ pub(super) struct Cluster {
     learnt: Mutex<Vec<String>>,
     pub(super) shortcut: Shortcut,
     pub(super) pacer: Pacer,
-    pub(super) paused_nodes: Mutex<PausedNodes>,
-    pub(super) monitors: Monitors,
+    /// The member that is used while the current node is paused.
+    pub(super) substitute: Mutex<Option<String>>,
+    /// When a probe first found no leader. Any sign of one clears it.
+    pub(super) leaderless_since: Mutex<Option<Instant>>,
+    /// Held during such a probe. Stores when the last one ended.
+    pub(super) probing: tokio::sync::Mutex<Option<Instant>>,
     /// The open log stream, while no request uses it.
     pub(super) log_stream: Mutex<Option<LogStream>>,
     /// The channel on which connections report to the client, and the identity of the client's cluster.
@@ -133,8 +108,9 @@ impl Cluster {
             learnt: Mutex::default(),
             shortcut: Shortcut::default(),
             pacer: Pacer::default(),
-            paused_nodes: Mutex::default(),
-            monitors: Monitors::default(),
+            substitute: Mutex::default(),
+            leaderless_since: Mutex::default(),
+            probing: tokio::sync::Mutex::default(),
             log_stream: Mutex::default(),
             client,
             tls,
@@ -175,8 +151,7 @@ impl Cluster {
 
     /// Switches from the unusable node at `addr` to the next in the list, unless another request already has.
     pub(super) fn leave(&self, addr: &str) {
-        self.shortcut.leave(addr);
-        lock(&self.paused_nodes).forget(addr);
+        self.drop_routes_to(addr);
         let mut leader = lock(&self.leader);
         match &*leader {
             Some(at) if at == addr => *leader = None,
@@ -188,7 +163,7 @@ impl Cluster {
         }
         // Skip nodes that are stuck or down. If all of them are, stop at an arbitrary one.
         for _ in &self.addrs {
-            if leader.is_some() || !self.next().is_some_and(|at| self.is_stuck(at) || self.is_down(at)) {
+            if leader.is_some() || !self.next().is_some_and(|at| self.health(at, |it| it.is_stuck() || it.is_down())) {
                 break;
             }
             self.next.fetch_add(1, Ordering::Relaxed);
@@ -200,31 +175,66 @@ impl Cluster {
     /// Like [`Self::leave`], but also ignores redirects to the node for a while. The other nodes may not have
     /// noticed yet that their leader is stuck.
     pub(super) fn avoid(&self, addr: &str) {
-        if let Some(node) = lock(&self.nodes).get(addr) {
-            *lock(&node.stuck) = Some(Instant::now());
-        }
+        self.health(addr, |health| health.stuck = Some(Instant::now()));
         self.leave(addr);
     }
 
-    /// Notes that the node has answered, so that it no longer counts as stuck.
-    pub(super) fn trust(&self, addr: &str) {
-        if let Some(node) = lock(&self.nodes).get(addr) {
-            *lock(&node.stuck) = None;
-        }
+    /// Stops using a failed node as the shortcut or the substitute. If it is paused, it says so on the next connection.
+    pub(super) fn drop_routes_to(&self, addr: &str) {
+        self.shortcut.leave(addr);
+        self.health(addr, |health| health.is_paused = false);
+        lock(&self.substitute).take_if(|substitute| substitute == addr);
+    }
+
+    /// Notes that the node has served this request.
+    pub(super) fn served(&self, addr: &str, request: &Request) {
+        self.health(addr, |health| health.stuck = None);
+        lock(&self.leaderless_since).take_if(|_| needs_leader(request));
+    }
+
+    /// Reads or changes a node's record. A node that was never contacted has none.
+    pub(super) fn health<T: Default>(&self, addr: &str, visit: impl FnOnce(&mut Health) -> T) -> T {
+        lock(&self.nodes).get(addr).map(|node| visit(&mut lock(&node.health))).unwrap_or_default()
     }
 
     pub(super) fn is_stuck(&self, addr: &str) -> bool {
-        let nodes = lock(&self.nodes);
-        let since = nodes.get(addr).and_then(|node| *lock(&node.stuck));
-        since.is_some_and(|since| since.elapsed() < AVOIDED)
+        self.health(addr, |health| health.is_stuck())
     }
 
-    /// Whether a connection attempt failed recently. Such a node is skipped; otherwise the client would keep
-    /// abandoning a slow node for one that is down.
-    fn is_down(&self, addr: &str) -> bool {
-        let nodes = lock(&self.nodes);
-        let failed = nodes.get(addr).and_then(|node| lock(&node.failed).as_ref().map(|(since, _)| *since));
-        failed.is_some_and(|since| since.elapsed() < AVOIDED)
+    pub(super) fn is_paused(&self, addr: &str) -> bool {
+        self.health(addr, |health| health.is_paused)
+    }
+
+    /// Returns the current node, or its substitute while it is paused.
+    pub(super) fn pick_unpaused(&self) -> String {
+        let current = self.pick();
+        let substitute = lock(&self.substitute).clone();
+        substitute.filter(|other| self.is_paused(&current) && !self.is_paused(other)).unwrap_or(current)
+    }
+
+    /// Returns the node to send this request to.
+    pub(super) fn pick_for(&self, request: &Request) -> String {
+        if needs_machine(request) {
+            self.pick_unpaused()
+        } else {
+            self.pick()
+        }
+    }
+
+    /// Whether the node at `addr` is paused, and another one can serve the request.
+    pub(super) fn is_bypassed(&self, addr: &str, request: &Request) -> bool {
+        needs_machine(request) && self.is_paused(addr) && !self.is_paused(&self.pick_unpaused())
+    }
+
+    /// Waits until [`Self::is_bypassed`] holds.
+    pub(super) async fn bypassed(&self, addr: &str, request: &Request) {
+        loop {
+            let moved = self.moved.notified();
+            if self.is_bypassed(addr, request) {
+                return;
+            }
+            moved.await;
+        }
     }
 
     /// Routes future requests to `leader`, which the node `asked` redirected to, or which replied in its place.
@@ -252,17 +262,15 @@ impl Cluster {
 
     /// Returns the route to a node, if it is connected and has a call stream.
     pub(super) fn route_to(&self, addr: String) -> Option<Arc<Route>> {
-        let node = lock(&self.nodes).get(&addr).cloned()?;
-        let (number, connection) = node.channel.try_lock().ok()?.clone()?;
+        let (number, connection) = lock(&self.nodes).get(&addr)?.connection()?;
         connection.has_stream().then(|| Arc::new(Route { addr, number, connection }))
     }
 
     /// Returns the connection to `addr`. Connecting runs in a separate task, so if this request ends first, the
     /// next one can still use the connection.
     pub(super) async fn channel(&self, addr: &str) -> Result<(u64, ClientConnection)> {
-        let node = Arc::clone(lock(&self.nodes).entry(addr.to_owned()).or_default());
-        let made = node.channel.try_lock().ok().and_then(|channel| channel.clone());
-        if let Some(made) = made.filter(|(_, connection)| is_usable(connection)) {
+        let node = self.node(addr);
+        if let Some(made) = node.connection() {
             return Ok(made);
         }
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
@@ -279,14 +287,7 @@ impl Cluster {
         connected.map_err(unreachable_node)
     }
 
-    /// Drops a connection that has failed. The next one resolves the host name again.
-    pub(super) async fn forget(&self, addr: &str, number: u64) {
-        let node = lock(&self.nodes).get(addr).cloned();
-        if let Some(node) = node {
-            let mut channel = node.channel.lock().await;
-            if channel.as_ref().is_some_and(|(present, _)| *present == number) {
-                *channel = None;
-            }
-        }
+    pub(super) fn node(&self, addr: &str) -> Arc<Node> {
+        Arc::clone(lock(&self.nodes).entry(addr.to_owned()).or_default())
     }
 }

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use tokio::time::{sleep_until, Instant};
 
+use super::attempts::{FirstAnswer, FirstSending};
 use super::cluster::{Cluster, Route};
+use super::deadlines::for_the_node;
 use super::pacer::InFlight;
+use super::request::{RequestContext, Unfinished};
 use super::session_window::CommandSlot;
-use super::{for_the_node, RequestContext};
-use crate::error::Result;
-use crate::request::{Completion, Reply, Request, Token};
-use crate::transport::rpc::call_stream::{Answered, Asked};
+use crate::request::{Completion, Request, Token};
+use crate::transport::rpc::call_stream::Answered;
 use crate::transport::rpc::client::Sent;
 
 /// The interval between checks for slow requests. A slow request gets its own task after one to two intervals.
@@ -32,31 +33,6 @@ struct FastCall {
     /// The number of the call on its stream.
     number: u64,
     in_flight: InFlight,
-}
-
-/// The first attempt of a request, handed over to a task.
-pub(super) struct FirstSending {
-    pub(super) route: Arc<Route>,
-    /// The command's sequence number in its session.
-    pub(super) slot: Option<CommandSlot>,
-    pub(super) sent: Sent,
-    pub(super) answer: FirstAnswer,
-    pub(super) in_flight: InFlight,
-}
-
-pub(super) enum FirstAnswer {
-    Here(Result<Reply>),
-    Awaited(Asked),
-}
-
-/// A request for which a task is needed.
-pub(super) struct Unfinished {
-    pub(super) token: Token,
-    pub(super) request: Request,
-    pub(super) timeout: Option<Duration>,
-    pub(super) accepted: Instant,
-    /// `None`: the request was not sent yet.
-    pub(super) first: Option<FirstSending>,
 }
 
 impl FastCall {
@@ -132,13 +108,13 @@ impl FastPath {
                     call.in_flight.end(&result);
                     completions.push(Completion { token, result });
                     bytes = bytes.saturating_add(call.request.command_bytes());
-                    good = Some(call.route);
+                    good = Some((call.route, call.request));
                 }
                 error => unfinished.push(call.unfinished(token, Sent::of(sent), FirstAnswer::Here(error))),
             }
         }
-        if let Some(route) = good {
-            cluster.trust(&route.addr);
+        if let Some((route, request)) = good {
+            cluster.served(&route.addr, &request);
         }
         (bytes, unfinished)
     }

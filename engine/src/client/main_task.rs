@@ -1,16 +1,21 @@
 //! The client's main task, which receives requests from callers and delivers their completions.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch, Notify};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::backup::{run_transfer, Transfer};
-use super::fast_path::{FastPath, Unfinished};
+use super::deadlines::timeout_of;
+use super::fast_path::FastPath;
+use super::repeat::Repeater;
+use super::request::{command_once, see_through, RequestContext, Unfinished};
+use super::search::note_pause;
 use super::shortcut::Guide;
-use super::{command_once, see_through, timeout_of, ClientSink, Input, Pending, RequestContext};
 use crate::error::{Error, ErrorCode, Result};
 use crate::node::LogRecord;
 use crate::request::{Completion, Reply, Request, Timeout, Token};
@@ -18,6 +23,49 @@ use crate::transport::rpc::call_stream::{Answered, ConnectionEvent};
 
 /// The maximum number of inputs to handle before checking for replies again.
 const INPUTS: usize = 1024;
+
+/// Receives the completions of a client. Called on the runtime's thread; must not block.
+pub trait ClientSink: Send + Sync + 'static {
+    /// Receives all requests that have completed since the previous call.
+    fn completions(&self, batch: Vec<Completion>);
+    /// Receives a log record that is not tied to a single request.
+    fn log(&self, record: LogRecord);
+    /// The last call, after the last completion.
+    fn closed(&self);
+}
+
+pub(super) enum Input {
+    Ask {
+        token: Token,
+        request: Request,
+        timeout: Timeout,
+    },
+    Proposals {
+        proposals: Vec<(Token, Bytes)>,
+        /// Whether each command is applied at most once, even if it is retried.
+        once: bool,
+        timeout: Timeout,
+    },
+    /// Cancels a request whose caller has stopped waiting.
+    Withdraw(Token),
+    Transfer(Token, Transfer, Timeout),
+    Repeat(Repeater),
+}
+
+/// The number of requests that were accepted and have not completed, and the bytes of their
+/// commands.
+#[derive(Default)]
+pub(super) struct Pending {
+    pub(super) count: AtomicUsize,
+    pub(super) bytes: AtomicUsize,
+}
+
+impl Pending {
+    pub(super) fn release(&self, requests: usize, bytes: usize) {
+        self.count.fetch_sub(requests, Ordering::Relaxed);
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
 
 /// The state of the task that runs a client.
 pub(super) struct MainTask {
@@ -184,7 +232,7 @@ impl MainTask {
             ConnectionEvent::Members { from, members } => {
                 let paused = members.paused;
                 self.guide.told(&self.context.cluster, from.clone(), members);
-                self.context.cluster.note_pause(&from, paused);
+                note_pause(&self.context.cluster, &from, paused);
                 if paused {
                     // Only a task can retry a request on another node.
                     let in_flight = self.fast_path.all();

@@ -2,9 +2,11 @@
 //! by script.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
+use super::session_window::WINDOW;
 use super::tests::{answering, applied, dead, options, propose, scripted, soon, Asker, Line, Scripted};
 use super::*;
 use crate::error::{Committed, Error, ErrorCode, Result};

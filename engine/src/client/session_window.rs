@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::for_the_node;
+use super::deadlines::for_the_node;
 use crate::request::{Attempt, InSession, Token, SESSION_WINDOW};
 use crate::sys::locks::lock;
 

@@ -4,14 +4,14 @@
 //!
 //! A proposal that gets no reply over the shortcut falls back to the node that other requests use.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use super::cluster::{Cluster, Route};
+use super::cluster::Cluster;
+use super::search::{answers, search_again};
 use crate::address;
 use crate::sys::locks::lock;
 use crate::transport::peer::dial::jitter;
@@ -22,34 +22,6 @@ const SPREAD: Duration = Duration::from_millis(200);
 /// The minimum and maximum backoff before retrying a leader that failed to reply.
 const AGAIN: Duration = Duration::from_secs(2);
 const AGAIN_MAX: Duration = Duration::from_secs(60);
-
-/// The open connection to the leader, if there is one.
-#[derive(Default)]
-pub(super) struct Shortcut {
-    route: Mutex<Option<Arc<Route>>>,
-    /// Notified when the shortcut is dropped.
-    left: Notify,
-}
-
-impl Shortcut {
-    pub(super) fn route(&self) -> Option<Arc<Route>> {
-        let mut route = lock(&self.route);
-        if route.as_ref().is_some_and(|route| !route.connection.is_open()) {
-            *route = None;
-            self.left.notify_one();
-        }
-        route.clone()
-    }
-
-    /// Ends the shortcut if it leads to this node.
-    pub(super) fn leave(&self, addr: &str) {
-        let mut route = lock(&self.route);
-        if route.as_ref().is_some_and(|route| route.addr == addr) {
-            *route = None;
-            self.left.notify_one();
-        }
-    }
-}
 
 /// The client's latest information about the leader, and the task that maintains the shortcut to it.
 #[derive(Default)]
@@ -75,7 +47,7 @@ impl Guide {
         (self.term, self.leader) = (term, known.then_some(leader));
         if let Some(leader) = self.leader.clone() {
             self.task = Some(tokio::spawn(keep(Arc::clone(cluster), leader)).abort_handle());
-            cluster.search_again();
+            search_again(cluster);
         }
     }
 
@@ -103,7 +75,7 @@ async fn keep(cluster: Arc<Cluster>, leader: String) {
     }
     let mut again = AGAIN;
     loop {
-        if cluster.answers(&leader).await {
+        if answers(&cluster, &leader).await {
             // A node of an older version has no stream of calls.
             let Some(route) = cluster.route_to(leader.clone()) else { return };
             *lock(&cluster.shortcut.route) = Some(route);

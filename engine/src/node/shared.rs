@@ -41,6 +41,7 @@ impl NodeShared {
             error: None,
             uptime: None,
             log_time_ahead: None,
+            cluster: None,
             versions: None,
             format: None,
             languages: None,

@@ -341,7 +341,7 @@ class Attempt:
         while True:
             await asyncio.sleep(HEARTBEAT_INTERVAL_S)
             header = RequestHeader(BATCH_BYTES, is_reading=self._activity.has_read, has_waiters=self._gate.has_waiters)
-            self._activity.has_read = False
+            self._activity.has_read = self._activity.is_constant
             try:
                 await self._send_heartbeat(write_request(self._id, 0, Action.HEARTBEAT, header=header))
             except CLOSED:

@@ -32,7 +32,8 @@ class _SharedClient:
 
     def __init__(self, settings: Settings) -> None:
         self.client = RaftServiceClient(*settings.addrs, tls=settings.tls)
-        caller_of(self.client).is_stale = settings.is_stale
+        caller = caller_of(self.client)
+        caller.is_stale, caller.leader_timeout = settings.is_stale, settings.leader_timeout
         self.sessions: set[Session] = set()
         #: Each `LocalNode` that those use, by address.
         self.local_nodes: dict[str, Any] = {}
@@ -64,6 +65,7 @@ def _key(settings: Settings) -> Hashable:
     return (
         frozenset(settings.addrs),
         settings.is_stale,
+        settings.leader_timeout,
         tls and (tls, *map(os.path.abspath, (tls.cert, tls.key, tls.ca))),
     )
 

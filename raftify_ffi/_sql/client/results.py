@@ -23,6 +23,8 @@ class Activity:
     """Notes that the application reads spooled rows. As with a server-side cursor, its transaction is then not idle."""
 
     has_read = False
+    #: Whether the transaction never counts as idle.
+    is_constant = False
 
 
 class Spool:

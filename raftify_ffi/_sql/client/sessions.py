@@ -77,6 +77,8 @@ class Settings:
     is_stale: bool = False
     #: The address of the node on this host, on whose file queries run (`local/`).
     local: str | None = None
+    #: For how many seconds calls wait for a cluster without a leader. With None, each waits until its own deadline.
+    leader_timeout: float | None = None
 
 
 def _read_only() -> Refused:
@@ -104,6 +106,9 @@ class Session:
         self.in_transaction = settings.starts_in_transaction
         #: Whether a conflict with `OR ROLLBACK` aborts the open transaction. Otherwise it just ends, as in `sqlite3`.
         self.aborts_on_conflict = False
+        #: A statement that begins every write transaction, which fails unless that changes a row. Such a transaction is
+        #: never idle, because other processes take a free write lock as a sign that this one has died.
+        self.fence = ""
         self._counters = SessionCounters()
         #: The open transaction, once it has the write lock.
         self._tx: SessionTransaction | None = None
@@ -274,7 +279,7 @@ class Session:
 
     async def _write_and_commit(self, sql: str, rows: Sequence[Parameters]) -> Rows | None:
         """Tries to run and commit a quick write with one request. Returns None if the leader has not run it."""
-        if not (command := _first_command(sql, rows)) or self._pending_statements():
+        if not (command := _first_command(sql, rows)) or self.fence or self._pending_statements():
             return None
         request = write_request(b"", 1, Action.COMMIT, command, self._begin_options())
         try:
@@ -374,7 +379,13 @@ class Session:
         """Takes the write lock. Also returns the result of the command `first`, if that has run with `BEGIN`."""
         pending, timeout = self._pending_statements(), max(self.settings.lock_timeout, _MIN_LOCK_TIMEOUT_S)
         tx = SessionTransaction(self._caller, calls_of(self._caller).gate, self._begin_options(), timeout)
-        result = await tx.begin(b"" if pending else first)
+        result = await tx.begin(b"" if pending or self.fence else first)
+        if self.fence:
+            try:
+                await tx.check_fence(self.fence, self.settings.statement_timeout)
+            except BaseException:
+                await tx.rollback()
+                raise
         self._tx, self.in_transaction = tx, True
         if pending:
             await tx.executescript(";".join(pending), timeout=self.settings.statement_timeout)

@@ -23,7 +23,7 @@ from ..._errors import InvalidArgument, RaftError, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from ..._model.background import spawn
 from ..controls import check_in_transaction
-from ..errors import may_replay
+from ..errors import FENCED, may_replay, sql_error
 from ..format import (
     NO_RESULTS,
     Action,
@@ -303,6 +303,17 @@ class SessionTransaction(SqlTransaction):
     async def begin(self, first: bytes) -> Result | None:
         """Takes the write lock, and offers the leader the first statement. Returns its result if it has run."""
         return next(iter(await self._send(Action.BEGIN, first, self._timeout)), None)
+
+    async def check_fence(self, sql: str, timeout: float) -> None:
+        """Runs a `Session.fence`."""
+        self._activity.is_constant = True
+        try:
+            if (await self.execute(sql, timeout=timeout)).rowcount:
+                return
+        except Refused as error:
+            if not str(error).startswith("no such table"):
+                raise
+        raise sql_error(FENCED)
 
     async def execute_spooled(self, sql: str, parameters: Parameters, timeout: float) -> Result:
         return (await self._send(Action.RUN, write_statement(sql, parameters), timeout))[0]

@@ -117,7 +117,7 @@ class LocalNode:
         if (own := self._status) is None:
             found = await self._caller.status(limit)
             own = self._status = self._status or found
-        reply = await self._ask(limit)
+        reply = await self._ask(self._caller, limit)
         if (reply.description, reply.schema_cookie) == self._damaged:
             raise sql_error("its file is damaged; restart the node, which rebuilds it")
         if (readers := self._readers) is None or readers.description != reply.description:
@@ -128,9 +128,9 @@ class LocalNode:
         self._idle_timer = self._idle_timer or self._loop.call_later(_IDLE_TIMEOUT_S, self._close_if_idle)
         return barrier
 
-    async def _ask(self, limit: float) -> BarrierReply:
+    async def _ask(self, caller: Caller, limit: float) -> BarrierReply:
         try:
-            reply = read_barrier_reply((await self._caller.ask(BARRIER_QUERY, None, limit)).data)
+            reply = read_barrier_reply((await caller.ask(BARRIER_QUERY, None, limit)).data)
         except Refused as error:
             if error.code == "raftify.wrong_call":
                 raise self._wrong_setup("it has no SQL database; name a member of this cluster") from None
@@ -147,7 +147,11 @@ class LocalNode:
             raise sql_error("it does not answer queries, so it may be behind, or cut off from the leader")
         member = await self._cluster.member_status(limit)
         members = {id: peer.addr for id, peer in member.peers.items()} | {member.node_id: member.addr}
-        if members.get(own.node_id) != own.addr:
+        is_foreign = members.get(own.node_id) != own.addr or len({own.cluster, member.cluster} - {None}) > 1
+        if not is_foreign and member.node_id == own.node_id:  # a copy of a node's directory has the same ids
+            theirs = ReaderPool((await self._ask(self._cluster, limit)).description).file
+            is_foreign = theirs.addr == own.addr and theirs.opening != readers.file.opening
+        if is_foreign:
             raise self._wrong_setup(f"it is not a member of the cluster of {member.addr}; name one that is")
         try:
             await in_thread(lambda: self._check_file(readers))

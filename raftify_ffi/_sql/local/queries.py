@@ -29,7 +29,7 @@ from ..client.sessions import Session
 from ..format import BATCH_BYTES, Parameters, Rows, checked_statement, read_rows
 from ..node.pages.library import Damaged, Stopped
 from .node import BARRIER_TIMEOUT_S, Barrier, LocalNode
-from .readers import LocalReader
+from .readers import LocalReader, forks_without_hooks
 
 #: Runs work on the session's event loop, and waits for it.
 Call = Callable[[Callable[[Session], Awaitable[Any]]], Any]
@@ -67,7 +67,7 @@ class LocalQueries:
     def run(self, sql: str, parameters: Parameters, scope_began: float, call: Call) -> Result | None:
         """Returns None if the statement is not for the local node, or that is not in use."""
         running = self._runner.in_this_process()
-        if not running.session.is_plain_query(sql):
+        if not running.session.is_plain_query(sql) or forks_without_hooks():
             return None
         nodes = running.thread.subject.local_nodes
         node: LocalNode = nodes.get(self._addr) or nodes.setdefault(self._addr, self._new_node())

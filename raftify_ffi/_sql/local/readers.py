@@ -7,6 +7,7 @@ All of them are closed before a fork, because a child must not inherit SQLite's 
 from __future__ import annotations
 
 import os
+import sys
 from _thread import RLock
 from collections.abc import Callable
 from typing import Final, TypeVar
@@ -113,3 +114,9 @@ def _before_fork() -> None:
 
 
 os.register_at_fork(before=_before_fork, after_in_parent=_opening.release, after_in_child=_opening.release)
+
+
+def forks_without_hooks() -> bool:
+    """Returns whether this is uWSGI's master, whose workers could not use a file that it has open."""
+    uwsgi = sys.modules.get("uwsgi")
+    return uwsgi is not None and hasattr(uwsgi, "worker_id") and not uwsgi.worker_id()

@@ -4,6 +4,8 @@ Invariants:
 - Writers get the write lock in the order in which they arrived. Only the replay of a transaction that a change of leader
   has interrupted goes first: the new leader reserves the lock for it for a short time.
 - A transaction loses the lock to a timeout only if another writer waits.
+- A transaction that has waited keeps the lock only if its client soon shows that it is still there. Once any holder has
+  gone silent, the waiting transactions must ask again. So a lost host costs one timeout, however many waiters it had.
 - A transaction exists only in this leader's memory until its commit is logged. A request for an unknown transaction
   therefore means that it was rolled back.
 - A transaction begins only in a round that logs nothing, because applying an entry ends it.
@@ -36,6 +38,8 @@ BATCH_TIME_LIMIT_S: Final = 0.05
 _LOCK_TIMEOUT_MARGIN_S: Final = 0.05
 #: How long a new leader lets writers wait for the replay of the interrupted transaction.
 _RESERVATION_S: Final = 0.2
+#: How long a transaction that has waited for the lock may take to send its next request.
+_SIGN_OF_LIFE_S: Final = 1.0
 _MAX_ENDED_TRANSACTIONS: Final = 1024
 _LEADER_CHANGED: Final = "the leader changed"
 
@@ -63,6 +67,8 @@ class WriteLock(ABC, Generic[T]):
         self._reserved_until: float | None = None
         #: Why recent transactions were rolled back, by id.
         self._ended: OrderedDict[bytes, str] = OrderedDict()
+        #: The ids of the waiting transactions whose clients can ask again. Those of release 0.2.0 cannot.
+        self._waiters: dict[bytes, None] = {}
         #: When the waiting writers must be offered again.
         self._timer: asyncio.TimerHandle | None = None
         self._wake_at = math.inf
@@ -168,6 +174,13 @@ class WriteLock(ABC, Generic[T]):
             else:
                 verdict, is_last = self._write(proposal, batch)
                 must_wait |= is_last or time.monotonic() - started > BATCH_TIME_LIMIT_S
+            if request is not None and request.action is Action.BEGIN:
+                if verdict is not WAIT:
+                    self._waiters.pop(request.id, None)
+                elif request.begin and request.begin.client:
+                    self._waiters.setdefault(request.id)
+                    if len(self._waiters) > _MAX_ENDED_TRANSACTIONS // 2:
+                        del self._waiters[next(iter(self._waiters))]
             must_wait |= verdict is WAIT
             has_logged |= type(verdict) is bytes
             verdicts.append(verdict)
@@ -196,7 +209,9 @@ class WriteLock(ABC, Generic[T]):
                 "waited"
             )
         elif is_contended and now >= tx.heartbeat_deadline:
-            self._abort(f"its client sent no heartbeat for {self._limits.heartbeat_timeout:.3g} seconds")
+            self._abort("its client sent no heartbeat in time while another writer waited")
+            while self._waiters:  # this is the reason after which clients repeat their BEGIN
+                self._end(_LEADER_CHANGED, self._waiters.popitem()[0])
 
     def _schedule_waiting(self, batch: PrepareBatch, verdicts: list[Verdict]) -> list[Verdict]:
         """Asks the engine to offer the waiting writers again once the lock may be free. Returns `verdicts`."""
@@ -236,7 +251,10 @@ class WriteLock(ABC, Generic[T]):
         if isinstance(begun, Refused):
             return begun
         self._open = begun
-        if request.command:
+        if request.id in self._waiters and request.header is not None:  # older clients send too few heartbeats
+            # Its statement does not run yet, so that the replay of a client that is only slow cannot fail.
+            begun.heartbeat_deadline = time.monotonic() + _SIGN_OF_LIFE_S
+        elif request.command:
             deadline = min(time.monotonic() + BATCH_TIME_LIMIT_S, proposal.deadline or math.inf)
             statement = replace(request, action=Action.RUN)
             begun.verdict = self._step(begun, statement, Proposal(proposal.command, deadline), batch)

@@ -19,10 +19,11 @@ with requiring("celery"):
 
     from ._backend import Backend
     from ._beat import Scheduler
-    from ._early_acks import on_task_received
+    from ._early_acks import on_task_prerun, on_task_received
     from ._transport import Transport
 
 __all__ = ["Backend", "Scheduler", "Transport"]
 
 TRANSPORT_ALIASES["raftify"] = f"{__name__}:Transport"
 signals.task_received.connect(on_task_received)
+signals.task_prerun.connect(on_task_prerun)

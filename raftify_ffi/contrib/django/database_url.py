@@ -6,6 +6,7 @@ import raftify_ffi.contrib.django.database_url  # noqa: F401
 from __future__ import annotations
 
 import functools
+import logging
 from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import parse_qs, urlparse
@@ -16,10 +17,13 @@ _ENGINE: Final = "raftify_ffi.contrib.django.db"
 
 
 def _register_with_dj_database_url() -> None:
-    from dj_database_url import register
+    import dj_database_url
 
+    if not hasattr(dj_database_url, "register"):  # its parser would also drop all nodes but one
+        text = "raftify:// URLs require dj-database-url 3.0 or later; run `pip install --upgrade dj-database-url`"
+        return logging.getLogger("raftify.django").warning(text)
     for scheme in SCHEMES:
-        register(scheme, _ENGINE)
+        dj_database_url.register(scheme, _ENGINE)
 
 
 def _register_with_django_environ() -> None:

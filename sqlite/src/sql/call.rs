@@ -61,6 +61,8 @@ pub struct Call<'a> {
     /// How many more bytes SQLite may allocate.
     pub memory_left: Cell<i64>,
     pub has_extensions: Cell<bool>,
+    /// Whether it runs in an application, on the file of a node.
+    pub is_local: Cell<bool>,
     /// The value of `memory_left` at which the grace for extensions ends, once it has begun.
     grace_floor: Cell<Option<i64>>,
     until_poll: Cell<i64>,
@@ -121,6 +123,7 @@ impl<'a> Call<'a> {
             deadline: Cell::new(None),
             memory_left: Cell::new(i64::MAX / 2),
             has_extensions: Cell::new(false),
+            is_local: Cell::new(false),
             grace_floor: Cell::new(None),
             until_poll: Cell::new(POLL_INTERVAL_BYTES),
             meter,

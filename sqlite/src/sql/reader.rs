@@ -1,10 +1,11 @@
 //! A connection that answers queries from the committed file.
 
+use std::ffi::c_int;
 use std::path::Path;
 
 use rusqlite::ffi;
 
-use super::call::{Call, QUICK_MAX_BYTES};
+use super::call::{with_current, Call, QUICK_MAX_BYTES};
 use super::command::skip_parameters;
 use super::connection::{Connection, Database, Limits};
 use super::error::{Error, Result};
@@ -35,6 +36,18 @@ impl AsMut<Connection> for Reader {
     fn as_mut(&mut self) -> &mut Connection {
         &mut self.connection
     }
+}
+
+/// Makes `'localtime'` and `'utc'` fail in a local read, because the application may have another time zone than the
+/// node. Call it before any statement runs.
+pub(crate) fn install_time_zone_hook() {
+    unsafe extern "C" fn convert(time: *const libc::time_t, out: *mut libc::tm) -> c_int {
+        // SAFETY: SQLite passes the arguments of `localtime_r`.
+        (with_current(|call| call.is_local.get()) == Some(true) || unsafe { libc::localtime_r(time, out) }.is_null())
+            .into()
+    }
+    // SAFETY: with the mode 2, this control takes a function of that type.
+    unsafe { ffi::sqlite3_test_control(ffi::SQLITE_TESTCTRL_LOCALTIME_FAULT, 2, convert as *const ()) };
 }
 
 fn would_write() -> Error {
@@ -94,6 +107,7 @@ impl Reader {
             }
             Source::Local(file) => (file.disk(), Ok(false)),
         };
+        call.is_local.set(matches!(self.source, Source::Local(_)));
         call.disk.replace(Some(disk.clone()));
         let result = refreshed.and_then(|_| body(connection)).and_then(|result| call.check().map(|()| result));
         connection.cursor.take_if(|_| result.is_err());

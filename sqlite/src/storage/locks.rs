@@ -27,6 +27,7 @@ pub fn initialize() {
     ONCE.call_once(|| {
         crate::sql::install_allocator();
         crate::sql::install_loader();
+        crate::sql::install_time_zone_hook();
         system::install();
     });
 }

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from cluster import one_node
+from polling import until
 from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
 
 from raftify_ffi import RaftConfig, RaftTimeout, Refused
@@ -104,7 +105,7 @@ async def test_an_autocommit_write_is_one_request_unless_it_fails_or_must_wait(t
             waiting = asyncio.create_task(session.execute("UPDATE t SET v = v + 1"))
             await is_waiting.wait()
             await tx.execute("UPDATE t SET v = 10")
-        assert (await waiting).rowcount == 2 and sent[3:] == ["COMMIT", "BEGIN", "COMMIT"]
+        assert (await waiting).rowcount == 2 and sent[3:] == ["COMMIT", "BEGIN", "RUN", "COMMIT"]
 
         await session.execute("PRAGMA foreign_keys = ON")
         with pytest.raises(Refused, match="FOREIGN KEY"):
@@ -112,3 +113,20 @@ async def test_an_autocommit_write_is_one_request_unless_it_fails_or_must_wait(t
         (large,) = await session.execute("INSERT INTO child VALUES (1) RETURNING zeroblob(100000)")
         assert large == (bytes(100_000),)
         assert await db.query("SELECT * FROM t, child") == [(1, 11, 99), (1, 11, 1), (5, 11, 99), (5, 11, 1)]
+
+
+async def test_a_second_new_leader_also_reserves_the_lock_for_the_replay(raft_cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(write_lock, "_RESERVATION_S", NEVER_S)
+    cluster = await raft_cluster(lambda n: SqliteStore(tmp_path / f"{n}.db", idle_timeout=NEVER_S), drain_timeout=0.3)
+    first, (second, third) = cluster.leader, cluster.followers
+    db = SqliteStore.on(first.raft)
+    await db.executescript(SCHEMA)
+    async with db.begin(timeout=TIMEOUT_S) as tx:
+        await tx.execute("INSERT INTO t (v) VALUES ('replayed')")
+        sql = "INSERT INTO t (v) VALUES ('waited')"
+        waiting = asyncio.create_task(SqliteStore.on(third.raft).execute(sql, timeout=TIMEOUT_S))
+        for node in (second, first):
+            await asyncio.sleep(0.3)  # the leader's heartbeats carry the hint
+            await node.raft.transfer_leader(node.id, timeout=TIMEOUT_S)
+            await until(lambda node=node: node.store._node.opened.leader._reserved_until or waiting.done())
+    assert (await waiting).lastrowid == 3

@@ -120,3 +120,8 @@ def test_the_batch_size_is_the_largest_at_which_any_run_of_rows_fits(monkeypatch
         fitting = [n for n in range(1, 13) if all(sum(sizes[i : i + n]) <= 100 for i in range(len(sizes)))]
         keys = ["k" * size for size in sizes]
         assert _batches.rows_that_fit(None, [models.TextField()], keys, 12) == max(fitting, default=1)
+
+
+def test_bulk_batch_size_accepts_the_names_of_fields(connection, Page):
+    pages = [Page(pk=number, text="a" * (3 << 20)) for number in range(4)]
+    assert connection.ops.bulk_batch_size(["pk", "text", "unknown"], pages) == 2

@@ -11,6 +11,7 @@ from sql_nodes import node
 
 from raftify_ffi import ClusterMismatch, dbapi
 from raftify_ffi._client.client_caller import ClientCaller
+from raftify_ffi.contrib.django.db import _test_databases
 
 
 @pytest.fixture
@@ -42,7 +43,7 @@ def test_only_the_first_connection_asks_for_the_version(sql_addr, queries):
 
 
 @pytest.mark.deep
-def test_new_connections_notice_an_outage_and_follow_a_replaced_cluster(tmp_path, queries):
+def test_new_connections_follow_a_replaced_cluster(tmp_path):
     addrs = [f"127.0.0.1:{free_ports(1)[0]}"]
 
     def new_cluster(name):
@@ -64,11 +65,34 @@ def test_new_connections_notice_an_outage_and_follow_a_replaced_cluster(tmp_path
                 request(persistent)
             assert isinstance(raised.value.__cause__.__cause__, ClusterMismatch)
             assert request(persistent, "SELECT * FROM second") == request(connection, "SELECT * FROM second") == []
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [("", 15), ("timeout=20", 20), ("statement_timeout=600", 600), ("statement_timeout=600&leader_timeout=9", 9)],
+)
+def test_the_default_leader_timeout_shortens_no_timeout_of_the_user(sql_addr, options, expected):
+    with registered(NAME=f"raftify://{sql_addr}?{options}") as connection:
         connection.ensure_connection()
-        connection.connection.session.settings.statement_timeout = 0.1
-        queries.clear()
-        with pytest.raises(OperationalError):
-            request(connection)
-        assert len(queries) == 1
-        with pytest.raises(OperationalError):
-            connection.ensure_connection()
+        assert connection.connection.session.settings.leader_timeout == expected
+
+
+def test_without_a_majority_requests_fail_before_their_own_timeouts(tmp_path):
+    addrs = [f"127.0.0.1:{port}" for port in free_ports(2)]
+    url = f"raftify://{addrs[0]}?timeout=3600&statement_timeout=3600"
+    with node(tmp_path, 1, addrs), registered(NAME=f"{url}&leader_timeout=3") as connection:
+        with node(tmp_path, 2, addrs):
+            dbapi.connect(url).close()
+            request(connection, "CREATE TABLE t (a)")
+        for sql in ("SELECT 1", "INSERT INTO t VALUES (1)", "BEGIN IMMEDIATE"):
+            with pytest.raises(OperationalError, match=r"no leader for leader_timeout=3s|the leader did not reply"):
+                request(connection, sql)
+        with node(tmp_path, 2, addrs):
+            dbapi.connect(url).close()
+            assert request(connection, "INSERT INTO t VALUES (2) RETURNING a") == [(2,)]
+
+
+def test_a_query_at_import_during_tests_raises_a_database_error(monkeypatch):
+    monkeypatch.setattr(_test_databases, "is_test_environment", lambda: True)
+    with registered(HOST="real.invalid:1") as connection, pytest.raises(OperationalError, match="the real cluster"):
+        connection.cursor()

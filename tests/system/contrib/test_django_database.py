@@ -10,7 +10,6 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from celery_cluster import kill_group
-from django.core.management import CommandError
 from django_databases import ENGINE, wrapper
 from kit_nodes import PATIENCE_S, kit_nodes
 from locations import PROGRAMS
@@ -180,7 +179,7 @@ call_command("migrate", database="other")
 
 def test_a_migrate_that_is_the_first_to_import_the_backend_waits_too(addr, environment, tmp_path):
     with connect(addr) as db:
-        (lock := _migration_lock.MigrationLock(db)).acquire(print)
+        (lock := _migration_lock.MigrationLock(db, print, bool)).fence()
         with Process([sys.executable, "-c", LATE_IMPORT], tmp_path, environment) as waiter:
             try:
                 waiter.wait_for_line(f"Waiting for the migrations of process {os.getpid()} on", PATIENCE_S)
@@ -189,30 +188,6 @@ def test_a_migrate_that_is_the_first_to_import_the_backend_waits_too(addr, envir
             waiter.wait_for_line("is locked: True", PATIENCE_S)
             assert waiter.wait(PATIENCE_S) == 0
     assert rows(addr, "SELECT text FROM django_notes_note") == [("first",)]
-
-
-def test_a_lock_that_is_not_renewed_is_taken_over_and_its_holder_stops(addr, monkeypatch):
-    monkeypatch.setattr(_migration_lock, "_INTERVAL_S", 0.001)
-    with connect(addr) as one, connect(addr) as other:
-        monkeypatch.setattr(_migration_lock.MigrationLock, "_renew", lambda _: None)
-        paused, waiter, reported = _migration_lock.MigrationLock(one), _migration_lock.MigrationLock(other), []
-        paused.acquire(reported.append)
-        paused.check(one)
-        waiter.acquire(reported.append)
-        assert len(reported) == 1
-        with pytest.raises(CommandError, match="another host took over"):
-            paused.check(one)
-        paused.release()
-        waiter.check(other)
-        waiter.release()
-
-
-def test_the_holder_renews_its_lock(addr):
-    with connect(addr) as db:
-        lock = _migration_lock.MigrationLock(db)
-        lock.acquire(print)
-        eventually("it is renewed", lambda: rows(addr, f"SELECT renewals > 0 FROM {_migration_lock.TABLE}") == [(1,)])
-        lock.release()
 
 
 def test_dbshell_runs_a_statement(manage):

@@ -9,12 +9,15 @@ from django.db.migrations.executor import MigrationExecutor
 from django_databases import registered
 from kit_nodes import PATIENCE_S
 from polling import eventually
+from processes import free_ports
 from sql_faults import running_nodes
 from sql_nodes import drop_all
 
-from raftify_ffi import dbapi
+from raftify_ffi import Config, Raft, dbapi
+from raftify_ffi._util.frameworks import patch
 from raftify_ffi.contrib.django.db import _migration_lock
 from raftify_ffi.contrib.django.db._migration_lock import TABLE, MigrationLock
+from raftify_ffi.kit import SqliteStore
 
 KEY = ("shop", "0001")
 
@@ -35,11 +38,12 @@ def _frequent_renewals(monkeypatch):
     monkeypatch.setattr(_migration_lock, "_POLLS_BEFORE_TAKEOVER", 10**9)
 
 
-def planned(connection, step):
+def planned(connection, step, atomic=True):
     """Plans a migration that calls `step` between two statements, and returns a function that runs the plan."""
     executor, migration = MigrationExecutor(connection), migrations.Migration(*reversed(KEY))
     create = [migrations.RunSQL(f"CREATE TABLE {name} (n)") for name in "ab"]
     migration.operations = [create[0], migrations.RunPython(lambda *_: step()), create[1]]
+    migration.atomic = atomic
     executor.loader.graph.add_node(KEY, migration)
     plan = executor.migration_plan([KEY])
     return lambda: executor.migrate([KEY], plan)
@@ -65,20 +69,98 @@ def nodes(tmp_path_factory):
         yield nodes
 
 
-@pytest.mark.parametrize("fault", ["idle timeout", pytest.param("kill", marks=pytest.mark.deep)])
-def test_a_migration_is_replayed_although_its_lock_is_renewed(nodes, fault):
+@pytest.mark.deep
+def test_a_migration_is_replayed_after_its_leader_is_killed(nodes):
     drop_all(nodes.cluster.addrs[1])
-    with registered(NAME=nodes.url) as connection, connect(nodes.url) as other:
 
-        def interrupt():
-            before = other.execute(f"SELECT renewals FROM {TABLE}").fetchone()
-            nodes.start(nodes.suffer(fault)).result()
-            nodes.start(nodes.restart_failed()).result()
-            if fault != "kill":  # after that, the replay may take the write lock first
-                eventually("it is renewed", lambda: other.execute(f"SELECT renewals FROM {TABLE}").fetchone() != before)
+    def interrupt():
+        nodes.start(nodes.suffer("kill")).result()
+        nodes.start(nodes.restart_failed()).result()
 
+    with registered(NAME=nodes.url) as connection:
         planned(connection, interrupt)()
     assert tables(nodes.url) == {"a", "b", "django_migrations"}
+
+
+def test_a_migration_that_pauses_keeps_the_write_lock(tmp_path):
+    store, addr = SqliteStore(tmp_path / "data.db", idle_timeout=1.5), f"127.0.0.1:{free_ports(1)[0]}"
+    url = f"raftify://{addr}?timeout={PATIENCE_S}"
+    with Raft.build_blocking(1, addr, store, Config(log_dir=str(tmp_path))), registered(NAME=url) as connection:
+
+        def pause():
+            connection.cursor().execute("INSERT INTO a VALUES (random()) RETURNING n")  # no replay could repeat it
+            with connect(url) as waiter, pytest.raises(dbapi.OperationalError, match="locked"):
+                waiter.executescript("PRAGMA busy_timeout = 3000; BEGIN IMMEDIATE")
+
+        planned(connection, pause)()
+        assert tables(url) == {"a", "b", "django_migrations"}
+
+
+def test_the_holder_renews_its_lock_between_transactions(url):
+    with registered(NAME=url) as connection, connect(url) as db:
+
+        def wait():
+            before = db.execute(f"SELECT * FROM {TABLE}").fetchone()
+            eventually("it is renewed", lambda: db.execute(f"SELECT * FROM {TABLE}").fetchone() != before)
+
+        planned(connection, wait, atomic=False)()
+
+
+@pytest.mark.parametrize("has_finished", [False, True])
+@pytest.mark.parametrize(
+    "how", ["execute", "executemany", "executescript", "atomic", "reconnect", "the next operation"]
+)
+def test_a_former_holder_writes_nothing(url, monkeypatch, how, has_finished):
+    monkeypatch.setattr(MigrationLock, "_renew", lambda _: None)
+    monkeypatch.setattr(_migration_lock, "_POLLS_BEFORE_TAKEOVER", 2)
+    with registered(NAME=url) as connection, connect(url) as db:
+
+        def lose_and_write():
+            (successor := MigrationLock(db, print, bool)).wait_until_free()
+            if has_finished:
+                successor.release()
+            if how == "reconnect":
+                connection.close()
+            cursor, sql = connection.cursor(), "INSERT INTO a VALUES (1)"
+            if how == "executemany":
+                cursor.executemany(sql, [(), ()])
+            elif how == "atomic":
+                transaction.atomic(connection.alias)(cursor.execute)(sql)
+            elif how != "the next operation":
+                getattr(cursor, how, cursor.execute)(sql)
+
+        with pytest.raises(CommandError, match="another host took over"):
+            planned(connection, lose_and_write, atomic=False)()
+        assert db.execute("SELECT n FROM a UNION SELECT id FROM django_migrations").fetchall() == []
+        assert "b" not in tables(url)
+        connection.cursor().execute("INSERT INTO a VALUES ('after migrate')")
+
+
+def test_a_step_takes_the_lock_at_its_first_write_and_starts_again_if_another_host_was_quicker(url):
+    with registered(NAME=url) as first, registered(NAME=url) as second, connect(url) as db:
+        db.execute("CREATE TABLE permissions (name)")
+
+        def create_permission(connection, meanwhile=lambda: None):
+            def step():
+                if not connection.cursor().execute("SELECT * FROM permissions").fetchall():
+                    meanwhile()
+                    connection.cursor().execute("INSERT INTO permissions VALUES ('view')")
+
+            _migration_lock._exclusively(connection, step)
+
+        create_permission(first, lambda: create_permission(second))
+        assert db.execute("SELECT * FROM permissions").fetchall() == [("view",)]
+        before = db.execute("PRAGMA schema_version").fetchone()
+        create_permission(first)
+        assert db.execute("PRAGMA schema_version").fetchone() == before
+
+
+@pytest.mark.parametrize("members", [{}, {"sync_apps": lambda self, alias, labels: None}])
+def test_a_patch_that_no_longer_fits_is_reported(members, caplog):
+    command = type("Command", (), members)
+    patch(command, "sync_apps", _migration_lock._sync_apps, f"you lose {len(members)}")
+    assert vars(command).get("sync_apps") is members.get("sync_apps")
+    assert f"(sync_apps has changed), so you lose {len(members)}" in caplog.text
 
 
 def test_a_waiter_keeps_waiting_if_its_own_transaction_is_lost(nodes, monkeypatch):
@@ -87,6 +169,8 @@ def test_a_waiter_keeps_waiting_if_its_own_transaction_is_lost(nodes, monkeypatc
     with held_by(nodes.url, "another host") as release, connect(nodes.url) as db:
 
         def read_and_lose(*arguments):
+            if not db.in_transaction:
+                return read(*arguments)
             monkeypatch.setattr(_migration_lock, "_read", read)
             holder = read(*arguments)
             nodes.start(nodes.suffer("idle timeout")).result()
@@ -94,16 +178,14 @@ def test_a_waiter_keeps_waiting_if_its_own_transaction_is_lost(nodes, monkeypatc
             return holder
 
         monkeypatch.setattr(_migration_lock, "_read", read_and_lose)
-        (lock := MigrationLock(db)).acquire(print)
-        assert lock.is_held(db)
-        lock.release()
+        MigrationLock(db, print, bool).wait_until_free()
+        assert TABLE not in tables(nodes.url)
 
 
 def test_the_name_of_the_holder_is_escaped(url):
     with held_by(url, "\x1b[2J\nforged") as release, connect(url) as db:
-        lock, reported = MigrationLock(db), []
-        lock.acquire(lambda line: (reported.append(line), release()))
-        lock.release()
+        reported = []
+        MigrationLock(db, lambda line: (reported.append(line), release()), bool).wait_until_free()
     assert reported == [r"Waiting for the migrations of \x1b[2J\nforged..."]
 
 

@@ -6,21 +6,26 @@ import asyncio
 import contextvars
 import logging
 import os
+import shutil
 import sqlite3
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+import sql_nodes
 from doc_examples import blocks
 from helpers.dbapi.local_reads import COUNT, connect, connected, run, until_local, warnings_in
 from helpers.dbapi.local_reads import patient as patient
 from locations import ROOT
 from msgspec.structs import replace
 from polling import eventually, until
+from processes import free_ports
 from sql_nodes import drop_all
 from sqlite_clusters import stores
 
@@ -304,3 +309,33 @@ async def test_a_wrong_node_is_named_and_not_used(
     await assert_problem(addr, "mount its directory at the same path")
     other.unlink()
     await assert_problem(addr, "mount its directory at the same path")
+
+
+@pytest.mark.parametrize("zone", ["localtime", "utc"])
+def test_only_a_node_converts_to_and_from_local_time(db, zone):
+    db.execute(f"CREATE VIEW converted AS SELECT datetime('2026-01-01 03:00', '{zone}')")
+    rows, is_local = run(db, "SELECT * FROM converted")
+    db.execute("DROP VIEW converted")
+    assert rows[0][0].startswith("202") and not is_local
+    assert run(db, "SELECT date('2026-01-01 03:00')") == ([("2026-01-01",)], True)
+
+
+def test_the_master_of_uwsgi_does_not_open_the_file(db, monkeypatch):
+    for worker in (0, 1):
+        monkeypatch.setitem(sys.modules, "uwsgi", SimpleNamespace(worker_id=lambda worker=worker: worker))
+        assert run(db, COUNT) == ([(0,)], bool(worker))
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_a_node_of_another_cluster_is_not_used_although_its_id_and_address_match(tmp_path, is_copy):
+    here, tunnel = (f"127.0.0.1:{port}" for port in free_ports(2))
+    real, other = tmp_path / "real", tmp_path / "other"
+    real.mkdir()
+    if is_copy:
+        with sql_nodes.node(real, 1, [here]):
+            connect(here, None).close()
+    shutil.copytree(real, other)
+    with sql_nodes.node(other, 1, [here]), sql_nodes.node(real, 1, [here], "--listen-addr", tunnel):
+        connect(here, None).close()
+        with closing(connect(tunnel, here)) as db, pytest.raises(dbapi.ProgrammingError, match="not a member"):
+            db.check_local()

@@ -20,8 +20,8 @@ from sqlite_clusters import connect, session_of
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi._monitor.frame import frame
 from raftify_ffi._sql.client import attempts
-from raftify_ffi._sql.format import Action, write_request
-from raftify_ffi._sql.node import lock_holder
+from raftify_ffi._sql.format import Action, Begin, write_request
+from raftify_ffi._sql.node import lock_holder, write_lock
 from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi.cli import _status
 from raftify_ffi.kit import SqliteStore
@@ -170,3 +170,31 @@ async def test_a_transaction_that_holds_the_lock_for_long_is_reported(
         await waiting
         await until(lambda: raft.status.store_notice is None)
     assert caplog.text.count("has held the write lock") == 1
+
+
+@pytest.mark.parametrize("holder_dies", [False, True])
+async def test_the_waiters_of_a_lost_host_do_not_each_get_the_lock(tmp_path, monkeypatch, holder_dies):
+    monkeypatch.setattr(write_lock, "_SIGN_OF_LIFE_S", 0.2)
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
+        leader, session = raft.store._node.opened.leader, session_of(raft)
+
+        def begin(name, client="lost", header=attempts.request_header()):  # noqa: B008
+            request = write_request(name, 1, Action.BEGIN, b"", Begin(client=client), b"", header)
+            return asyncio.ensure_future(raft.propose(request, timeout=TIMEOUT_S))
+
+        await begin(b"holder")
+        dead = [begin(b"%d" % number, f"process {number % 2} on lost") for number in range(4)]
+        old = begin(b"release 0.2.0", "", None)
+        await until(lambda: len(leader._waiters) == 4)
+        healthy = asyncio.create_task(session.execute("CREATE TABLE t (v)"))
+        await until(lambda: len(leader._waiters) == 5)
+        if holder_dies:
+            leader._open.heartbeat_deadline = 0
+            dead.append(begin(b"late"))
+        else:
+            await raft.propose(write_request(b"holder", 0, Action.ROLLBACK))
+        await old
+        await raft.propose(write_request(b"release 0.2.0", 0, Action.ROLLBACK))
+        await healthy
+        outcomes = await asyncio.gather(*dead, return_exceptions=True)
+        assert [isinstance(one, Refused) for one in outcomes[:4]] == [holder_dies, True, True, True]

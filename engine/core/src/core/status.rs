@@ -137,6 +137,7 @@ impl Core {
                 .or_else(|| self.peers.rivals(&self.local, &self.consensus))
                 .or_else(|| founders_without_version(&self.local, &self.peers))
                 .or_else(|| self.local.config.code_error.clone()),
+            cluster: self.local.identity.incarnation.map(|id| id.to_string()),
             log_time_ahead: self.log_time.seconds_ahead(&self.local),
             uptime: Some(self.local.now as f64 / 1e6),
             versions: self.program.version_status(&self.local, &self.peers),

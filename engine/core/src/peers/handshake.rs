@@ -191,6 +191,10 @@ impl PeerTable {
                         && local.digest() != 0
                         && hello.digest != local.digest() =>
                 {
+                    if hello.fresh && !hello.cluster_id.is_empty() {
+                        // This node's `Hello` makes it give up its own bootstrap, and it then connects again.
+                        return later(format!("node {peer} has yet to learn that its cluster already exists"));
+                    }
                     mismatch(format!(
                         "node {peer} was started as an initial member with different peers or a different \
                              cluster_id; empty its directory, and start it with the same cluster_id and with the \

@@ -77,6 +77,17 @@ fn s11_a_member_that_joined_refuses_a_late_initial_member_of_another_cluster_id_
     }
 }
 
+#[test]
+fn s11_a_replacement_that_was_added_before_it_started_is_not_told_to_empty_its_directory() {
+    for (fresh, expected) in [(true, Verdict::Later), (false, Verdict::ClusterMismatch)] {
+        let mut core = joined(founding_digest("ours", &ClusterState::founding(&founders())));
+        let hello = Hello { fresh, cluster_id: crate::Config::default().cluster_id, ..late_founder(7) };
+        let welcome = core.receive_hello(&hello);
+        assert_eq!(welcome.verdict, expected as i32, "{}", welcome.reason);
+        assert_eq!(welcome.reason.contains("empty its directory"), !fresh, "{}", welcome.reason);
+    }
+}
+
 /// Seed 7004465: node 3 was removed before it knew of the cluster that it had founded, and the
 /// directory of node 1 is empty now.
 #[test]

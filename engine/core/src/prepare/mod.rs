@@ -83,6 +83,8 @@ pub(crate) struct PrepareStep {
     command_index: u64,
     /// Whether an open transaction was lost, and the state machine has not been told yet.
     interrupted: bool,
+    /// Whether it has been told, and no writer has run since. The next leader must then wait for the replay too.
+    awaits_replay: bool,
     /// Whether this leader is about to give up leadership, and so admits no new work.
     draining: bool,
     /// When to tell other nodes again that their forwards are still held.
@@ -126,7 +128,7 @@ impl PrepareStep {
     /// Returns what a heartbeat says about the open transaction: the log's last index, or 0 if there is none. An index
     /// stays meaningful if the heartbeat overtakes an append, or is overtaken by one (S36, transactions).
     pub(crate) fn open_transaction_index(&self, consensus: &Consensus) -> u64 {
-        if self.in_transaction || self.interrupted {
+        if self.in_transaction || self.interrupted || self.awaits_replay {
             consensus.last_index()
         } else {
             0
@@ -141,7 +143,7 @@ impl PrepareStep {
     /// Records an appended entry. A command shows that the transaction that was open before it has ended.
     pub(crate) fn note_entry(&mut self, kind: EntryKind, index: u64) {
         if matches!(kind, EntryKind::Command | EntryKind::CommandInSession) {
-            self.command_index = index;
+            (self.command_index, self.awaits_replay) = (index, false);
         }
     }
 

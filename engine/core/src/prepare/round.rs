@@ -146,6 +146,7 @@ impl PrepareStep {
         self.round = Some(Round { request, time_us, tickets, bytes, verdicts, no_room });
         let Some(id) = request else { return };
         self.dirty = true;
+        self.awaits_replay |= self.interrupted;
         out.machine.push(MachineRequest::Prepare(PrepareBatch {
             id,
             proposals,
@@ -239,6 +240,7 @@ impl PrepareStep {
         check_fragments(local, &verdicts)?;
         round.verdicts = Some(verdicts);
         self.in_transaction = in_transaction;
+        self.awaits_replay &= !in_transaction;
         Ok(())
     }
 

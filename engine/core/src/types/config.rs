@@ -445,7 +445,7 @@ fn shares(name: &str, value: &str) -> Result<Vec<ShareStatus>> {
     })
 }
 
-fn seconds(name: &str, value: &str) -> Result<Duration> {
+pub fn seconds(name: &str, value: &str) -> Result<Duration> {
     value
         .parse::<f64>()
         .ok()

@@ -86,6 +86,9 @@ pub struct Status {
     /// By how many seconds the log's time is ahead of this node's clock. `None` if it is less than five.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_time_ahead: Option<u64>,
+    /// The random id that the cluster got when it was bootstrapped or restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
     /// Why this node keeps its cluster from switching, and what to do about it (S35, switch).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switch_blocker: Option<String>,

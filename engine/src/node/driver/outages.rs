@@ -201,6 +201,7 @@ mod tests {
             error: None,
             uptime: None,
             log_time_ahead: None,
+            cluster: None,
             versions: None,
             format: None,
             languages: None,

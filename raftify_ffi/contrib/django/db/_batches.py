@@ -47,6 +47,8 @@ def _stored_as(field: Any) -> Any:
 def _field_bytes(connection: Any, field: Any, obj: Any) -> int:
     if not isinstance(obj, models.Model):  # `in_bulk` passes the keys
         return _value_bytes(obj)
+    if isinstance(field, str):  # other apps pass names, such as "pk"
+        return _value_bytes(obj.pk if field == "pk" else vars(obj).get(field))
     if field.is_relation:  # `delete` passes the objects that it refers to, with deferred fields
         return _value_bytes(vars(obj).get(field.attname, obj.pk))
     return _prepared_bytes(connection, field, getattr(obj, field.attname, None))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 import sqlite3
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
@@ -14,28 +14,38 @@ from ...._sql.client.blocking_sessions import BlockingSession
 from ...._sql.client.results import Result
 from ...._sql.client.sessions import Session
 from ...._sql.format import Parameters
+from ...._sql.syntax import Kind, classify
 from ....dbapi._connection import sqlite_errors
 from ....dbapi._url import parse_url
-from ..._outages import is_unavailable
 from ._request_scope import REQUEST
-from ._settings import keep_client, release_client
 
-T = TypeVar("T")
+#: Longer than a failover or a restart, and well within the 30 seconds after which gunicorn kills a worker.
+_LEADER_TIMEOUT_S: Final = 15.0
+_HEALTH_CHECK_TIMEOUT_S: Final = 1.0
+#: An idle connection for each URL and timeout, because a client ends with its last connection.
+_idle_connections: Final[dict[tuple[str, Any], dbapi.Connection]] = {}
+
+
+def forget_cluster(url: str) -> None:
+    """Lets the client of a cluster end, because that has been destroyed or replaced."""
+    for key in list(_idle_connections):
+        if key[0] == url and (db := _idle_connections.pop(key, None)) is not None:
+            db.close()
 
 
 class Connection(dbapi.Connection):
-    """Opens without a round trip, because Django connects for each request.
+    """Opens without a round trip, because Django connects for each request. Only a process's first connection waits for
+    the cluster. `before_write` returns the `Session.fence` for a statement that writes or begins a transaction."""
 
-    Only a process's first connection waits for the cluster. So does the next one after a call has found it unavailable,
-    which fails sooner in an outage than a statement would.
-    """
-
-    def __init__(self, url: str, timeout: Any, detect_types: int, init_commands: Iterable[str]) -> None:
-        self._url, self._version = url, keep_client(url, timeout).sqlite_version_info
-        #: Whether the latest call found the cluster unavailable, or replaced by another.
-        self.has_lost_cluster = self._is_unused = False
+    def __init__(
+        self, url: str, timeout: Any, detect_types: int, init_commands: Iterable[str], before_write: Callable[[], str]
+    ) -> None:
+        self._url, self._before_write, self._is_unused = url, before_write, False
         with sqlite_errors():
-            super().__init__(BlockingSession(parse_url(url, timeout)), detect_types=detect_types)
+            if (idle := _idle_connections.get((url, timeout))) is None:
+                idle = dbapi.Connection(BlockingSession(parse_url(url, timeout, _LEADER_TIMEOUT_S)))
+            self._version = _idle_connections.setdefault((url, timeout), idle).sqlite_version_info
+            super().__init__(BlockingSession(parse_url(url, timeout, _LEADER_TIMEOUT_S)), detect_types=detect_types)
         for sql in ("PRAGMA foreign_keys = ON", *filter(str.strip, init_commands)):
             self.execute(sql)
         self._is_unused = True
@@ -51,26 +61,31 @@ class Connection(dbapi.Connection):
         """A `read_scope` block inside a request is the later of the two."""
         return max({super()._scope_began(), REQUEST.began} - {math.inf}, default=math.inf)
 
-    def _call(self, work: Callable[[Session], Awaitable[T]]) -> T:
-        self.has_lost_cluster = False
+    def is_usable(self) -> bool:
+        """A connection survives a failover, but not the restoring of its cluster. In doubt, a new one costs nothing."""
         try:
-            return super()._call(work)
-        except sqlite3.OperationalError as error:
-            if is_unavailable(error.__cause__) or isinstance(error.__cause__, ClusterMismatch):
-                self.has_lost_cluster = True
-                release_client(self._url)
-            raise
+            self._call(lambda session: session.db.query("SELECT 1", timeout=_HEALTH_CHECK_TIMEOUT_S))
+        except sqlite3.Error:
+            return False
+        return not self.session.is_aborted
+
+    def _run_script(self, script: str) -> None:
+        self.session.fence = self._before_write()
+        super()._run_script(script)
 
     def _execute(self, sql: str, rows: list[Parameters]) -> tuple[Result, int]:
         """The first statement follows a cluster that was restored from a backup, as opening a connection would."""
+        if classify(sql).kind not in (Kind.READ, Kind.FOREIGN_KEYS, Kind.SETTING):
+            self.session.fence = self._before_write()
         is_first, self._is_unused = self._is_unused, False
         try:
             return super()._execute(sql, rows)
         except sqlite3.OperationalError as error:
             if not (is_first and isinstance(cause := error.__cause__, ClusterMismatch) and cause.committed is False):
                 raise
+        forget_cluster(self._url)
         self._runner.replace_client()
-        return super()._execute(sql, rows)
+        return self._execute(sql, rows)
 
 
 class Cursor(dbapi.Cursor):

@@ -5,128 +5,162 @@ table that exists while the command runs, with a counter that its holder keeps r
 had the write lock many times without seeing a change. That needs no clock, and holds through an outage or a long
 migration, because both stop the waiter as they stop the holder.
 
-The holder's own transactions never read the counter. It would differ after a change of leader, and prevent their replay.
+The lock is a fencing token: each of the holder's transactions first raises the counter of the row with its token, and
+fails if there is none. A thread raises it between transactions. Nothing reads it there, so that replays succeed.
+
+A command takes the lock at its first write. If another host has migrated since it began, it starts again.
 """
 
 from __future__ import annotations
 
-import functools
 import logging
-import os
-import socket
 import sqlite3
 import threading
 import time
 import uuid
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
-from typing import Any, Final
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from django.core.management import CommandError
 from django.core.management.commands import migrate
-from django.db import connections
+from django.db import OperationalError, connections
 from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.loader import MigrationLoader
 
 from .... import dbapi
-from ...._sql.errors import ROLLED_BACK
+from ...._sql.client.attempts import this_process
+from ...._sql.errors import FENCED, ROLLED_BACK
 from ...._util.escape import escape
+from ...._util.frameworks import patch
 from ._settings import is_ours
 
+T = TypeVar("T")
 logger = logging.getLogger("raftify.django")
 
 TABLE: Final = "raftify_migration_lock"
+_EXISTS: Final = f"SELECT 1 FROM sqlite_master WHERE name = '{TABLE}'"
 _INTERVAL_S: Final = 0.5
 _POLLS_BEFORE_TAKEOVER: Final = 30
 
 
+class _StartAgain(BaseException):
+    """What the command has read is out of date. Applications that catch every `Exception` must not swallow this."""
+
+
 class MigrationLock:
-    """The lock of one `migrate` command. It has its own connection, so that renewals commit on their own."""
+    """The lock of one `migrate` command. `is_busy` returns whether the command's own connection has a transaction."""
 
-    def __init__(self, db: dbapi.Connection) -> None:
-        self._db, self._token = db, uuid.uuid4().hex
+    def __init__(self, db: dbapi.Connection, report: Callable[[str], object], is_busy: Callable[[], bool]) -> None:
+        self._db, self._report, self._is_busy, self._token = db, report, is_busy, uuid.uuid4().hex
+        self._renewal = f"UPDATE {TABLE} SET renewals = renewals + 1 WHERE token = '{self._token}'"
         self._released = threading.Event()
-        self._renewals = threading.Thread(target=self._renew, name="raftify-migrate", daemon=True)
+        self._renewals: threading.Thread | None = None
+        #: The schema version at a time when the lock was free. Every holder changes it, by creating the table.
+        self._free_at = _schema_version(db)
 
-    def acquire(self, report: Callable[[str], object]) -> None:
-        seen: Any = None
+    def wait_until_free(self) -> None:
+        if self._db.execute(_EXISTS).fetchone():
+            self._wait(takes=False)
+
+    def fence(self) -> str:
+        """Takes the lock if necessary. Returns a statement that changes a row only for its holder."""
+        if self._renewals is None:
+            before = self._free_at
+            self._wait(takes=True)
+            if self._free_at != before:
+                raise _StartAgain
+        return self._renewal
+
+    def _wait(self, takes: bool) -> None:
+        """Waits until the lock is free, and takes it if `takes` is set. It always takes an abandoned one."""
+        seen = reported = None
         polls = 0
         while True:
+            with suppress(sqlite3.OperationalError):  # without the write lock, which a migration may keep for long
+                if (found := _read(self._db, "token, process")) not in (None, reported):
+                    reported = found
+                    self._report(f"Waiting for the migrations of {escape(str(found[1]))}...")
             try:
-                holder = self._try(seen if polls >= _POLLS_BEFORE_TAKEOVER else None)
+                with self._db:
+                    self._db.execute("BEGIN IMMEDIATE")
+                    holder, self._free_at = _read(self._db, "*"), _schema_version(self._db)
+                    if is_taken := (holder == seen and polls >= _POLLS_BEFORE_TAKEOVER) if holder else takes:
+                        self._take()
+                if is_taken or holder is None:
+                    break
+                polls = polls + 1 if holder == seen else 0
             except sqlite3.OperationalError as error:
                 if not str(error).startswith(("database is locked", ROLLED_BACK)):
                     raise
                 continue
-            if holder is None:
-                return self._renewals.start()
-            if seen is None or seen[0] != holder[0]:
-                report(f"Waiting for the migrations of {escape(str(holder[1]))}...")
-            seen, polls = holder, polls + 1 if holder == seen else 0
+            seen = holder
             time.sleep(_INTERVAL_S)
+        if is_taken:
+            self._renewals = threading.Thread(target=self._renew, name="raftify-migrate", daemon=True)
+            self._renewals.start()
 
-    def _try(self, abandoned: object) -> Any:
-        """Takes the lock if it is free or abandoned. Otherwise returns the row of its holder."""
-        with self._db:
-            self._db.execute("BEGIN IMMEDIATE")
-            if (holder := _read(self._db, "*")) not in (None, abandoned):
-                return holder
-            self._db.execute(f"CREATE TABLE IF NOT EXISTS {TABLE} (token TEXT, process TEXT, renewals INTEGER)")
-            self._db.execute(f"DELETE FROM {TABLE}")
-            process = f"process {os.getpid()} on {socket.gethostname()}"
-            self._db.execute(f"INSERT INTO {TABLE} VALUES (?, ?, 0)", [self._token, process])
-            return None
+    def _take(self) -> None:
+        self._db.execute(f"CREATE TABLE IF NOT EXISTS {TABLE} (token TEXT, process TEXT, renewals INTEGER)")
+        self._db.execute(f"DELETE FROM {TABLE}")
+        self._db.execute(f"INSERT INTO {TABLE} VALUES (?, ?, 0)", [self._token, this_process()])
 
     def _renew(self) -> None:
         while not self._released.wait(_INTERVAL_S):
-            with suppress(sqlite3.OperationalError):  # a migration has the write lock, or there is no leader
-                self._db.execute(f"UPDATE {TABLE} SET renewals = renewals + 1 WHERE token = ?", [self._token])
-
-    def is_held(self, db: dbapi.Connection) -> bool:
-        return bool(_read(db, "token") == (self._token,))
-
-    def check(self, db: dbapi.Connection) -> None:
-        """Call it in each migration's transaction, because this process may have been paused or cut off."""
-        if not self.is_held(db):
-            raise CommandError("another host took over the migrations while this one was unresponsive; run it again")
+            with suppress(sqlite3.Error):  # the write lock is busy, or there is no leader
+                if not self._is_busy():
+                    self._db.execute(self._renewal)
 
     def release(self) -> None:
+        if self._renewals is None:
+            return
         self._released.set()
         self._renewals.join()
         with suppress(sqlite3.OperationalError), self._db:  # otherwise the next command takes over
             self._db.execute("BEGIN IMMEDIATE")
-            if self.is_held(self._db):
+            if _read(self._db, "token") == (self._token,):
                 self._db.execute(f"DROP TABLE {TABLE}")
+
+
+def _schema_version(db: dbapi.Connection) -> Any:
+    return db.execute("PRAGMA schema_version").fetchone()
 
 
 def _read(db: dbapi.Connection, columns: str) -> Any:
     """Returns these columns of the holder's row, or None if the lock is free."""
-    exists = db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", [TABLE]).fetchone()
-    return exists and db.execute(f"SELECT {columns} FROM {TABLE}").fetchone()
+    return db.execute(_EXISTS).fetchone() and db.execute(f"SELECT {columns} FROM {TABLE}").fetchone()
 
 
-@contextmanager
-def _locked(connection: Any, report: Callable[[str], object] = logger.warning) -> Iterator[bool]:
-    """Excludes other hosts' migrations during the block. Yields whether they could have run until now."""
+def _exclusively(connection: Any, step: Callable[[], T], report: Callable[[str], object] = logger.warning) -> T:
+    """Runs a step as if no other host migrated meanwhile. It may run again, but only before it has written."""
     if not is_ours(connection) or connection.migration_lock:
-        yield False
-        return
+        return step()
     connection.ensure_connection()
-    with ExitStack() as stack:
-        with connection.wrap_database_errors:
-            if connection.in_atomic_block or connection.connection.in_transaction:
-                _refuse_other_holder(connection.connection)
-            else:
-                db = dbapi.connect(**connection.get_connection_params(), isolation_level=None)
-                lock = MigrationLock(stack.enter_context(closing(db)))
-                lock.acquire(report)
-                stack.callback(lock.release)
-                stack.callback(setattr, connection, "migration_lock", None)
-                connection.migration_lock = lock
-                if not connection.get_autocommit():  # the next holder must find the migrations committed
-                    connection.set_autocommit(True)
-                    stack.callback(connection.set_autocommit, False)
-        yield True
+    with connection.wrap_database_errors, ExitStack() as stack:
+        if connection.in_atomic_block or connection.connection.in_transaction:
+            _refuse_other_holder(connection.connection)
+            return step()
+        db = stack.enter_context(closing(dbapi.connect(**connection.get_connection_params(), isolation_level=None)))
+        lock = MigrationLock(db, report, lambda: getattr(connection.connection, "in_transaction", False))
+        stack.callback(lock.release)
+        lock.wait_until_free()
+        stack.callback(setattr, connection, "migration_lock", None)
+        connection.migration_lock = lock
+        if not connection.get_autocommit():  # the next holder must find the migrations committed
+            connection.set_autocommit(True)
+            stack.callback(connection.set_autocommit, False)
+        try:
+            with suppress(_StartAgain):
+                return step()
+            report("Another host has changed the database meanwhile, so migrate starts again.")
+            return step()
+        except (OperationalError, sqlite3.OperationalError) as error:
+            if str(error) != FENCED:
+                raise
+            raise CommandError(
+                "another host took over the migrations while this one was unresponsive; run it again"
+            ) from error
 
 
 def _refuse_other_holder(db: dbapi.Connection) -> None:
@@ -144,40 +178,46 @@ def install() -> None:
     The steps that write are wrapped too. Programs call them directly, and the command may already be running when Django
     imports this backend.
     """
-    handle, sync_apps = migrate.Command.handle, migrate.Command.sync_apps
-    run_plan, emit_post_migrate = MigrationExecutor.migrate, migrate.emit_post_migrate_signal
+    loss = "hosts that run migrate at the same time may apply a migration twice"
+    patch(migrate.Command, "handle", _handle, loss)
+    patch(migrate.Command, "sync_apps", _sync_apps, loss)
+    patch(MigrationExecutor, "migrate", _run_plan, loss)
+    patch(migrate, "emit_post_migrate_signal", _emit_post_migrate, loss)
 
-    @functools.wraps(handle)
-    def handle_with_lock(command: Any, *arguments: Any, **options: Any) -> Any:
-        if (options.get("plan") or options.get("check_unapplied")) and not options.get("prune"):
-            return handle(command, *arguments, **options)
-        with _locked(
-            connections[options["database"]], command.stdout.write if options["verbosity"] else lambda _: None
-        ):
-            return handle(command, *arguments, **options)
 
-    @functools.wraps(sync_apps)
-    def sync_apps_with_lock(command: Any, connection: Any, *arguments: Any, **options: Any) -> Any:
-        with _locked(connection):
-            return sync_apps(command, connection, *arguments, **options)
+def _handle(original: Any, /, self: Any, *arguments: Any, **options: Any) -> Any:
+    step = partial(original, self, *arguments, **options)
+    if (options.get("plan") or options.get("check_unapplied")) and not options.get("prune"):
+        return step()
+    return _exclusively(
+        connections[options["database"]], step, self.stdout.write if options["verbosity"] else logger.debug
+    )
 
-    @functools.wraps(run_plan)
-    def run_plan_with_lock(
-        executor: Any, targets: Any, plan: Any = None, state: Any = None, *arguments: Any, **options: Any
-    ) -> Any:
-        with _locked(executor.connection) as may_be_stale:
-            if may_be_stale and _reload_history(executor):
-                applied, state = executor.loader.applied_migrations, None
-                plan = plan and [(one, undo) for one, undo in plan if ((one.app_label, one.name) in applied) == undo]
-            return run_plan(executor, targets, plan, state, *arguments, **options)
 
-    @functools.wraps(emit_post_migrate)
-    def emit_post_migrate_with_lock(verbosity: int, interactive: bool, db: str, **options: Any) -> Any:
-        with _locked(connections[db]):
-            return emit_post_migrate(verbosity, interactive, db, **options)
+def _sync_apps(original: Any, /, self: Any, connection: Any, *arguments: Any, **options: Any) -> Any:
+    return _exclusively(connection, partial(original, self, connection, *arguments, **options))
 
-    migrate.Command.handle, migrate.Command.sync_apps = handle_with_lock, sync_apps_with_lock
-    MigrationExecutor.migrate, migrate.emit_post_migrate_signal = run_plan_with_lock, emit_post_migrate_with_lock
+
+def _run_plan(
+    original: Any, /, self: Any, targets: Any, plan: Any = None, state: Any = None, *arguments: Any, **options: Any
+) -> Any:
+    connection = self.connection
+    may_be_stale = is_ours(connection) and not connection.migration_lock
+
+    def step() -> Any:
+        nonlocal plan, state
+        if may_be_stale and _reload_history(self):
+            applied, state = self.loader.applied_migrations, None
+            plan = plan and [(one, undo) for one, undo in plan if ((one.app_label, one.name) in applied) == undo]
+        if plan and is_ours(connection):
+            connection.before_write()
+        return original(self, targets, plan, state, *arguments, **options)
+
+    return _exclusively(connection, step)
+
+
+def _emit_post_migrate(original: Any, /, verbosity: int, interactive: bool, db: str, **options: Any) -> Any:
+    return _exclusively(connections[db], partial(original, verbosity, interactive, db, **options))
 
 
 def _reload_history(executor: Any) -> bool:

@@ -1,4 +1,4 @@
-"""Turns an entry of `DATABASES` into the URL of its cluster, and keeps the client for that cluster."""
+"""Turns an entry of `DATABASES` into the URL of its cluster."""
 
 from __future__ import annotations
 
@@ -19,8 +19,6 @@ _URL_OPTIONS: Final = tuple(name for name in (*OPTIONS, *SQL_OPTIONS) if name no
 _OPTIONAL_TLS: Final = (None, "", "disable", "allow", "prefer")
 _EXAMPLE: Final = "raftify://HOST:PORT?node=HOST:PORT&node=HOST:PORT"
 _HOST: Final = re.compile(r"(?P<host>[\w.-]+|\[[\w:.%-]+\])(?::(?P<port>\d+))?|(?P<ipv6>[\w.]*:[\w.]*:[\w:.%-]*)")
-
-_idle_connections: Final[dict[str, dbapi.Connection]] = {}
 
 
 class TemporaryUrl(str):
@@ -130,13 +128,3 @@ def _addresses(setting: object, default_port: object, *keys: str) -> Iterator[st
         if not (port := node["port"] or str(default_port or "").strip()).isdigit():
             raise _InvalidSetting(f"is {default_port!r}; set it to the port of the node {text!r}", "PORT")
         yield f"{node['host'] or '[' + node['ipv6'] + ']'}:{port}"
-
-
-def keep_client(url: str, timeout: Any) -> dbapi.Connection:
-    """Returns an idle connection. Django connects for each request, and a client ends with its last connection."""
-    return _idle_connections.get(url) or _idle_connections.setdefault(url, dbapi.connect(url, timeout))
-
-
-def release_client(url: str) -> None:
-    if (db := _idle_connections.pop(url, None)) is not None:
-        db.close()

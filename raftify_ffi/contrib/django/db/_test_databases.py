@@ -11,13 +11,18 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
+from django.db import OperationalError, connections
 from django.db.backends.base.creation import BaseDatabaseCreation
 
 from .._temporary_node import TemporaryNode, free_address
 from .._test_cluster import is_test_environment
+from ._connection import forget_cluster
 from ._functions import ON_CONNECT
-from ._settings import TemporaryUrl, release_client, setting_name, temporary_url
+from ._settings import TemporaryUrl, setting_name, temporary_url
+
+
+class RealDatabaseInTests(ImproperlyConfigured, OperationalError):  # type: ignore[misc]
+    """It is also a database error, because modules that query at import catch those."""
 
 
 def is_real_database_in_tests(connection: Any) -> bool:
@@ -28,7 +33,7 @@ def is_real_database_in_tests(connection: Any) -> bool:
 def refuse_real_database_in_tests(connection: Any) -> None:
     if is_real_database_in_tests(connection):
         alias = connection.settings_dict["TEST"]["MIRROR"] or connection.alias
-        raise ImproperlyConfigured(
+        raise RealDatabaseInTests(
             f"a test tried to use the real cluster of {setting_name(connection)}; make the query in a "
             f"django.test.TestCase that has {alias!r} in its `databases`"
         )
@@ -113,7 +118,7 @@ class DatabaseCreation(BaseDatabaseCreation):  # type: ignore[misc]
     ) -> None:
         url = self._url if suffix is None else self._url.clones[suffix]
         super().destroy_test_db(old_database_name, verbosity, keepdb, suffix)
-        release_client(url)
+        forget_cluster(url)
         self._stop(url, keep=keepdb and suffix is None)
 
     def _destroy_test_db(self, test_database_name: str, verbosity: int) -> None:

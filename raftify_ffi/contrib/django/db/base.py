@@ -59,14 +59,8 @@ class DatabaseOperations(operations.DatabaseOperations):  # type: ignore[misc]
 
 class DatabaseSchemaEditor(schema.DatabaseSchemaEditor):  # type: ignore[misc]
     def __enter__(self) -> Any:
-        editor = super().__enter__()
-        try:
-            if self.connection.migration_lock is not None:
-                self.connection.migration_lock.check(self.connection.connection)
-        except BaseException:
-            self.__exit__(*sys.exc_info())
-            raise
-        return editor
+        self.connection.before_write()  # if this raised later, Django would leave foreign keys off
+        return super().__enter__()
 
 
 class DatabaseClient(BaseDatabaseClient):  # type: ignore[misc]
@@ -118,7 +112,11 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
     @async_unsafe  # type: ignore[untyped-decorator, misc, unused-ignore]
     def get_new_connection(self, conn_params: Mapping[str, Any]) -> Connection:
         self._commit_failed = False
-        return Connection(**conn_params, init_commands=self.init_commands)
+        return Connection(**conn_params, init_commands=self.init_commands, before_write=self.before_write)
+
+    def before_write(self) -> str:
+        """During `migrate`, takes its lock, and returns the statement that checks it."""
+        return "" if self.migration_lock is None else self.migration_lock.fence()
 
     def ensure_connection(self) -> None:
         refuse_real_database_in_tests(self)
@@ -205,14 +203,7 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
             ) from None
 
     def is_usable(self) -> bool:
-        """A connection survives a failover, but not the restoring of its cluster from a backup."""
-        if self.connection.has_lost_cluster:  # asking again would wait for another `statement_timeout`
-            return False
-        try:
-            self.connection.execute("SELECT 1")
-        except sqlite3.Error:
-            return False
-        return True
+        return bool(self.connection.is_usable())
 
     def is_in_memory_db(self) -> bool:
         return False

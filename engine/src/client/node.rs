@@ -1,0 +1,125 @@
+//! The client's connection to one node, and its record of that node's health.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::error::{Error, ErrorCode, Result};
+use crate::sys::locks::lock;
+use crate::transport::connect::{connect, DialTimeouts};
+use crate::transport::host_names::HostNames;
+use crate::transport::rpc::client_connection::ClientConnection;
+use crate::transport::rpc::home_cluster::ClientLink;
+use crate::transport::tls::{DialConfig, Tls};
+use crate::transport::Unreachable;
+
+pub(super) const PATIENCE: DialTimeouts =
+    DialTimeouts { connect: Duration::from_secs(2), keepalive: Duration::from_secs(5) };
+/// How long to avoid a node that failed to reply. This gives the cluster time to replace a partitioned leader.
+const AVOIDED: Duration = Duration::from_secs(2);
+
+/// Returns the timeouts of a client's connections. The failover tests turn the keepalive off, because it would
+/// eventually end a request that waits for a silent node, and so hide the mistake.
+pub(super) fn patience() -> DialTimeouts {
+    match std::env::var_os("RAFTIFY_TEST_NO_KEEPALIVE") {
+        Some(_) => DialTimeouts { keepalive: Duration::from_secs(24 * 3600), ..PATIENCE },
+        None => PATIENCE,
+    }
+}
+
+/// Everything that the client has observed of one node.
+#[derive(Default)]
+pub(super) struct Health {
+    /// The time and cause of the last failed connection attempt. All requests that waited for it share the result.
+    failed: Option<(Instant, Unreachable)>,
+    /// When the node last failed to reply to a request.
+    pub(super) stuck: Option<Instant>,
+    /// Whether it has announced that its state machine is paused (S30, snapshot pauses).
+    pub(super) is_paused: bool,
+    /// Exists while a task probes the node, and tells the waiting requests if it has gone silent.
+    pub(super) monitor: Option<watch::Sender<()>>,
+}
+
+impl Health {
+    pub(super) fn is_stuck(&self) -> bool {
+        self.stuck.is_some_and(|since| since.elapsed() < AVOIDED)
+    }
+
+    /// Whether a connection attempt failed recently. Such a node is skipped; otherwise the client would keep
+    /// abandoning a slow node for one that is down.
+    pub(super) fn is_down(&self) -> bool {
+        self.failed.as_ref().is_some_and(|(since, _)| since.elapsed() < AVOIDED)
+    }
+}
+
+/// One address. The first request that needs it connects, and the others wait.
+#[derive(Default)]
+pub(super) struct Node {
+    channel: tokio::sync::Mutex<Option<(u64, ClientConnection)>>,
+    pub(super) health: Mutex<Health>,
+}
+
+/// Whether a connection is not known to have ended. An idle one ends unnoticed when its node restarts, and trying it
+/// during a failover would count against a healthy node.
+fn is_usable(connection: &ClientConnection) -> bool {
+    connection.is_open() || !connection.has_stream()
+}
+
+impl Node {
+    /// Returns the connection, unless it has ended or is being opened.
+    pub(super) fn connection(&self) -> Option<(u64, ClientConnection)> {
+        self.channel.try_lock().ok()?.clone().filter(|(_, connection)| is_usable(connection))
+    }
+
+    /// Drops a connection that has failed. The next one resolves the host name again.
+    pub(super) async fn disconnect(&self, number: u64) {
+        self.channel.lock().await.take_if(|(present, _)| *present == number);
+    }
+
+    pub(super) async fn connected(
+        self: Arc<Self>,
+        addr: String,
+        names: HostNames,
+        patience: DialTimeouts,
+        tls: Option<Arc<Tls>>,
+        number: u64,
+        client: ClientLink,
+    ) -> Result<(u64, ClientConnection)> {
+        let begun = Instant::now();
+        let mut channel = self.channel.lock().await;
+        if let Some(channel) = channel.as_ref().filter(|(_, connection)| is_usable(connection)) {
+            return Ok(channel.clone());
+        }
+        if let Some((_, why)) = lock(&self.health).failed.as_ref().filter(|(when, _)| *when >= begun) {
+            return Err(unreachable_node(why.clone()));
+        }
+        let made = match connect(&addr, &names, patience, dialling(tls.as_ref()).await).await {
+            Ok(made) => ClientConnection::open(made, &addr, patience.connect, client).await,
+            Err(why) => Err(why),
+        };
+        match made {
+            Ok(made) => {
+                *channel = Some((number, made.clone()));
+                lock(&self.health).failed = None;
+                Ok((number, made))
+            }
+            Err(why) => {
+                lock(&self.health).failed = Some((Instant::now(), why.clone()));
+                Err(unreachable_node(why))
+            }
+        }
+    }
+}
+
+pub(super) async fn dialling(tls: Option<&Arc<Tls>>) -> Option<DialConfig> {
+    Some(tls?.dialling().await.0)
+}
+
+pub(super) fn unreachable_node(why: Unreachable) -> Error {
+    match why.code {
+        ErrorCode::ClusterMismatch => Error::not_done(why.code, why.reason),
+        code => Error::not_done(code, format!("cannot connect: {}", why.reason)),
+    }
+}

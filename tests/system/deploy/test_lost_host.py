@@ -1,0 +1,109 @@
+"""A site on three hosts, each with a node, gunicorn and a task worker, keeps writing while whole hosts are cut off."""
+
+import json
+import random
+import shutil
+import sys
+import time
+from collections import Counter
+
+import pytest
+from locations import ROOT, SUPPORT
+from namespaces import PATIENCE, Container, Network
+from polling import eventually
+
+HOSTS = ("ann", "bob", "eve")
+CLI = [sys.executable, "-m", "raftify_ffi.cli"]
+MANAGE = [sys.executable, "manage.py"]
+#: Unlike the example's own view, this one never retries.
+URLS = """
+from django.db import transaction
+from django.http import HttpResponse
+from django.urls import path
+from django.views.decorators.csrf import csrf_exempt
+
+from .models import Order, Product
+from .tasks import pack
+
+@csrf_exempt
+def order(request, name):
+    with transaction.atomic():
+        pack.enqueue(Order.objects.create(product=Product.objects.get_or_create(name=name)[0]).pk)
+    return HttpResponse()
+
+urlpatterns = [path("<name>", order)]
+"""
+
+
+@pytest.mark.hangs_after(1200)
+@pytest.mark.parametrize("cuts", [2, pytest.param(20, marks=pytest.mark.deep)])
+def test_the_other_hosts_do_not_notice(tmp_path, cuts):
+    pytest.importorskip("django_tasks_db")
+    shutil.copytree(ROOT / "examples/django", tmp_path, dirs_exist_ok=True)
+    (tmp_path / "shop/urls.py").write_text(URLS)
+    with (tmp_path / "shop/settings.py").open("a") as settings:
+        settings.write("DEBUG, ALLOWED_HOSTS = False, ['*']\nimport logging\nlogging.basicConfig()\n")
+    (tmp_path / "outcomes").touch()
+    url = "raftify://ann:7001?node=bob:7001&node=eve:7001"
+
+    def outcomes():
+        lines = (line.split() for line in (tmp_path / "outcomes").read_text().split("\n")[:-1])
+        return [(name, status == "200", float(began), float(ended)) for name, status, began, ended in lines]
+
+    def wait_for_orders(names):
+        now = time.monotonic()
+
+        def all_have_written():
+            done = Counter(name[:4] for name, is_saved, began, _ in outcomes() if is_saved and began > now)
+            return all(done[name + writer] >= 3 for name in names for writer in "12")
+
+        eventually("every writer has placed new orders", all_have_written)
+
+    with Network(tmp_path) as network:
+        hosts = {name: Container(network, name, {"DATABASE_URL": f"{url}&local={name}:7001"}, {}) for name in HOSTS}
+        for name, host in hosts.items():
+            network.publish(name, host.address)
+        serve = [*CLI, "serve", "--sql", "--on-connect", "raftify_ffi.contrib.django.db:add_functions"]
+        for id, host in enumerate(hosts.values(), 1):
+            host.start([*serve, "--id", str(id), "--peers", "1=ann:7001,2=bob:7001,3=eve:7001"])
+        ann = hosts["ann"]
+        ann.output(*CLI, "sql", "--timeout", "100", "ann:7001", "SELECT 1")
+        ann.output(*MANAGE, "migrate")
+        gunicorn = [sys.executable, "-m", "gunicorn", "shop.wsgi", "--workers", "2", "--preload"]
+        sites, workers, writers = [host.start(gunicorn) for host in hosts.values()], {}, []
+        for (name, host), site in zip(hosts.items(), sites):
+            workers[name] = host.start([*MANAGE, "db_worker", "--no-reload"])
+            site.wait_for_line("Booting worker", PATIENCE)
+            writers += [host.start([sys.executable, f"{SUPPORT}/programs/order_writer.py", name + n]) for n in "12"]
+        wait_for_orders(HOSTS)
+
+        outages, choices = [], random.Random(cuts)
+        for cut in range(cuts):
+            leader = HOSTS[json.loads(ann.output(*CLI, "debug", "node", "--json", "ann:7001"))["leader_id"] - 1]
+            lost = leader if cut % 2 else choices.choice([name for name in HOSTS if name != leader])
+            others, began = set(HOSTS) - {lost}, time.monotonic()
+            network.set_link(hosts[lost].address, False)
+            wait_for_orders(others)
+            network.set_link(hosts[lost].address, True)
+            wait_for_orders(HOSTS)
+            outages.append((lost, began, time.monotonic()))
+            assert all(workers[name].is_running() for name in others)
+            # Its own worker may exit, as it would on any database, and a supervisor then starts it again.
+            workers[lost].close()
+            workers[lost] = hosts[lost].start([*MANAGE, "db_worker", "--no-reload"])
+        (tmp_path / "stop").touch()
+        assert [writer.wait(PATIENCE) for writer in writers] == [0] * 6
+        assert [site.text().count("Booting worker") for site in sites] == [2] * 3
+        sql = "SELECT name FROM shop_order JOIN shop_product ON product_id = shop_product.id"
+        stored = Counter(row["name"] for row in json.loads(ann.output(*CLI, "sql", "--json", "ann:7001", sql)))
+
+    assert set(stored.values()) == {1}
+    assert {name for name, is_saved, *_ in outcomes() if is_saved} <= set(stored)
+    elsewhere = [
+        (ended - began, is_saved)
+        for name, is_saved, began, ended in outcomes()
+        if not any(name.startswith(lost) and began < end and ended > start for lost, start, end in outages)
+    ]
+    failures = sum(not is_saved for _, is_saved in elsewhere)
+    print(f"{failures} of {len(elsewhere)} requests failed, and the slowest took {max(elsewhere)[0]:.1f} s")
+    assert failures <= 1
