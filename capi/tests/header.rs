@@ -121,7 +121,7 @@ fn the_header_lists_each_setting_with_its_default() {
     for (name, default) in listed {
         let mut config = defaults.clone();
         match (name, default) {
-            ("applied_index", "-") | ("log_level", "info") | ("session", "false") => continue,
+            ("applied_index" | "leader_timeout", "-") | ("log_level", "info") | ("session", "false") => continue,
             (_, "-") => config.set(name, "").unwrap(),
             _ => config.set(name, default).unwrap(),
         }

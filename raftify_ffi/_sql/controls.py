@@ -120,7 +120,8 @@ def check_in_transaction(statements: list[list[Any]], foreign_keys: bool) -> Non
 
 def frees_space(statements: list[list[Any]]) -> bool:
     """Returns whether a command is accepted above the quota."""
-    return all(
-        syntax.verb in ("DELETE", "DROP", "VACUUM") or syntax.kind not in (Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA)
-        for syntax in (classify(sql) for sql, *_ in statements)
-    )
+    for sql, *_ in statements:
+        kind, verb, _enabled = classify(sql)
+        if kind in (Kind.WRITE, Kind.SCHEMA, Kind.RAW_SCHEMA) and verb not in ("DELETE", "DROP", "VACUUM"):
+            return False
+    return True

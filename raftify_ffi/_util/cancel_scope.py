@@ -43,6 +43,29 @@ class CancelScope:
         return kind is None or issubclass(kind, asyncio.CancelledError)
 
 
+class Interrupter:
+    """Makes the running `with` block, and every later one, raise an error."""
+
+    error: BaseException | None = None
+    scope: CancelScope | None = None
+
+    def interrupt(self, error: BaseException) -> None:
+        """The first error stays."""
+        self.error = self.error or error
+        if self.scope is not None:
+            self.scope.cancel(str(error))
+
+    def __enter__(self) -> None:
+        if self.error is not None:
+            raise self.error
+        self.scope = CancelScope()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        scope, self.scope = self.scope, None
+        if kind and scope and scope.ends(kind) and self.error:
+            raise self.error from None
+
+
 async def finishes(task: asyncio.Future[Any], limit: float | None = None) -> bool:
     """Waits for the task, and returns False if it was cancelled. This function cancels it after `limit` seconds, or
     when the caller is cancelled."""

@@ -19,7 +19,7 @@ from .._sql.client.results import Result
 from .._sql.client.scripts import statements_of
 from .._sql.client.sessions import Session
 from .._sql.format import VALUE_TYPES, Parameters
-from .._sql.syntax import Kind, classify
+from .._sql.syntax import Kind, Syntax, classify
 from .._sql.tokens import quoted, tokens_of
 from ._converters import converted, requesting_types
 from ._unsupported import rejecting_unsupported
@@ -44,32 +44,36 @@ class IntegerOverflow(sqlite3.ProgrammingError, OverflowError):
     """A parameter is too large. It is an `OverflowError`, as in `sqlite3`."""
 
 
+def _as_sqlite_error(error: RaftError, registered: Container[str] = ()) -> Exception:
+    """Converts an error to one of `sqlite3`'s, and keeps its `committed` and `retryable` attributes. `registered` has
+    the names of the connection's own functions and collations, in lower case."""
+    kind: type[Exception] = sqlite3.OperationalError
+    message, details = str(error), {}
+    if isinstance(error, (InvalidArgument, InvalidConfig)):
+        kind = IntegerOverflow if "64-bit SQLite integer" in message else sqlite3.ProgrammingError
+    elif isinstance(error, Refused):
+        kind = getattr(Connection, str(error.code).removeprefix("sqlite3."), kind)
+        details = _GENERIC_ERROR if kind is sqlite3.OperationalError else {}
+        details = details | (error.data if isinstance(error.data, dict) else {})
+        if error.code == "raftify.wrong_call":
+            message = "this cluster has no SQL database; start its nodes with `raftify_cli serve --sql`"
+        if (missing := _MISSING_FUNCTION.search(message)) and missing[1].lower() in registered:
+            message += (
+                "; you have registered it on this connection, but SQL runs on the nodes, which do not have it. "
+                "Define it on every node, with `serve --sql --on-connect` or `SqliteStore(on_connect=…)`"
+            )
+    raised = kind(message)
+    vars(raised).update({name: details.get(name) for name in ("sqlite_errorcode", "sqlite_errorname")})
+    vars(raised).update(committed=error.committed, retryable=error.retryable)
+    return raised
+
+
 @contextlib.contextmanager
-def sqlite_errors(registered: Container[str] = ()) -> Iterator[None]:
-    """Converts the library's errors to `sqlite3`'s, and keeps their `committed` and `retryable` attributes.
-    `registered` has the names of the connection's own functions and collations, in lower case."""
+def sqlite_errors() -> Iterator[None]:
     try:
         yield
     except RaftError as error:
-        kind: type[Exception] = sqlite3.OperationalError
-        message, details = str(error), {}
-        if isinstance(error, (InvalidArgument, InvalidConfig)):
-            kind = IntegerOverflow if "64-bit SQLite integer" in message else sqlite3.ProgrammingError
-        elif isinstance(error, Refused):
-            kind = getattr(Connection, str(error.code).removeprefix("sqlite3."), kind)
-            details = _GENERIC_ERROR if kind is sqlite3.OperationalError else {}
-            details = details | (error.data if isinstance(error.data, dict) else {})
-            if error.code == "raftify.wrong_call":
-                message = "this cluster has no SQL database; start its nodes with `raftify_cli serve --sql`"
-            if (missing := _MISSING_FUNCTION.search(message)) and missing[1].lower() in registered:
-                message += (
-                    "; you have registered it on this connection, but SQL runs on the nodes, which do not have it. "
-                    "Define it on every node, with `serve --sql --on-connect` or `SqliteStore(on_connect=…)`"
-                )
-        raised = kind(message)
-        vars(raised).update({name: details.get(name) for name in ("sqlite_errorcode", "sqlite_errorname")})
-        vars(raised).update(committed=error.committed, retryable=error.retryable)
-        raise raised from error
+        raise _as_sqlite_error(error) from error
 
 
 def connect(
@@ -174,8 +178,10 @@ class Connection:
 
     def _call(self, work: Callable[[Session], Awaitable[T]]) -> T:
         self._check_open()
-        with sqlite_errors(self._registered):
+        try:
             return self._runner.call(work)
+        except RaftError as error:
+            raise _as_sqlite_error(error, self._registered) from error
 
     @property
     def in_transaction(self) -> bool:
@@ -224,16 +230,14 @@ class Connection:
     def _is_legacy(self) -> bool:
         return self._autocommit == LEGACY_TRANSACTION_CONTROL
 
-    def _execute(self, sql: str, rows: list[Parameters]) -> tuple[Result, int]:
+    def _execute(self, sql: str, rows: list[Parameters], syntax: Syntax) -> tuple[Result, int]:
         """Runs a cursor's statement. Returns its result, and the rowid of the connection's latest insert."""
-        result = None
-        if self._local is not None and len(rows) == 1:
+        if self._local is not None and syntax.verb in ("SELECT", "VALUES"):
             result = self._local.run(sql, rows[0], self._scope_began(), self._call)
-        if result is None:
-            begins = self._is_legacy and self.isolation_level is not None
-            immediate = self.isolation_level in ("IMMEDIATE", "EXCLUSIVE")
-            result = self._call(lambda session: session.execute_spooled(sql, rows, begins=begins, immediate=immediate))
-        return result, self._runner.session.last_row_id
+            if result is not None:
+                return result, self._runner.session.counters.last_row_id
+        begin = self._isolation_level if self._autocommit == LEGACY_TRANSACTION_CONTROL else None
+        return self._call(partial(Session.run, sql=sql, rows=rows, syntax=syntax, begin=begin))
 
     def _scope_began(self) -> float:
         return scope_began(self)
@@ -382,34 +386,36 @@ class Cursor:
         self._closed = False
 
     def _check_open(self) -> None:
-        if self._closed:
-            raise sqlite3.ProgrammingError("Cannot operate on a closed cursor.")
-        self.connection._check_open()
+        if self._closed or self.connection._closed:
+            raise sqlite3.ProgrammingError("Cannot operate on a closed cursor." if self._closed else CLOSED)
 
-    def _run(self, sql: str, rows: Iterable[Any]) -> int:
+    def _run(self, sql: str, rows: Iterable[Any], syntax: Syntax) -> int:
         """Runs a statement, and returns the rowid of the connection's latest insert."""
         self._check_open()
         self._rows, self.rowcount, self.description = iter(()), -1, None
-        adapted = _adapted(sql, rows)
-        result, row_id = self.connection._execute(requesting_types(sql, self.connection.detect_types), adapted)
-        self._columns, self._rows = converted(result, self.connection.detect_types)
-        self.description = tuple([(name, None, None, None, None, None, None) for name in self._columns]) or None
-        self.rowcount = result.rowcount if _kind(sql) is Kind.WRITE else -1
+        adapted, types = _adapted(sql, rows), self.connection.detect_types
+        if types & sqlite3.PARSE_DECLTYPES:
+            sql = requesting_types(sql, syntax)
+        result, row_id = self.connection._execute(sql, adapted, syntax)
+        self._columns, self._rows = converted(result, types) if types else (result.columns, iter(result))
+        if self._columns:
+            self.description = tuple([(name, None, None, None, None, None, None) for name in self._columns])
+        self.rowcount = result.rowcount if syntax.kind is Kind.WRITE else -1
         return row_id
 
     def execute(self, sql: str, parameters: Any = (), /) -> Cursor:
         """Runs one statement, with a sequence or a mapping of parameters."""
-        is_empty = _kind(sql) is Kind.READ and not classify(sql).verb
-        row_id = self._run(sql, [parameters])
-        if not is_empty:
+        syntax = _syntax_of(sql)
+        row_id = self._run(sql, [parameters], syntax)
+        if syntax.verb or syntax.kind is not Kind.READ:  # otherwise it is empty
             self.lastrowid = row_id
         return self
 
     def executemany(self, sql: str, rows: Iterable[Any], /) -> Cursor:
         """Runs a DML statement once for each row of parameters."""
-        if _kind(sql) is not Kind.WRITE:
+        if (syntax := _syntax_of(sql)).kind is not Kind.WRITE:
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
-        self._run(sql, rows)
+        self._run(sql, rows, syntax)
         return self
 
     def executescript(self, script: str, /) -> Cursor:
@@ -457,15 +463,15 @@ class Cursor:
         """Does nothing, as PEP 249 allows."""
 
 
-def _kind(sql: object) -> Kind:
+def _syntax_of(sql: object) -> Syntax:
     if not isinstance(sql, str):
         raise TypeError(f"SQL must be a str, not {type(sql).__name__}")
-    return classify(sql).kind
+    return classify(sql)
 
 
 def _adapted(sql: str, rows: Iterable[Any]) -> list[Parameters]:
     """Applies `sqlite3`'s adapters, such as those for dates, to each row of parameters."""
-    plain = VALUE_TYPES.difference(kind for kind, _ in list(sqlite3.adapters))
+    plain = VALUE_TYPES.difference(dict(list(sqlite3.adapters)))  # its keys are (type, protocol)
     names: list[str] | None = None
 
     def adapt(value: Any) -> Any:
@@ -475,7 +481,7 @@ def _adapted(sql: str, rows: Iterable[Any]) -> list[Parameters]:
         nonlocal names
         if not hasattr(row, "__getitem__"):
             raise sqlite3.ProgrammingError(f"parameters must be a sequence or a mapping, not {type(row).__name__}")
-        if not isinstance(row, Mapping):
+        if isinstance(row, (list, tuple)) or not isinstance(row, Mapping):
             return list(map(adapt, row))
         # As in `sqlite3`, a mapping can have defaults, and unused values of any type.
         if names is None:

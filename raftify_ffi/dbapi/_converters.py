@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from .._sql.client.results import Result
 from .._sql.flags import DECLARED_TYPES_FLAG
-from .._sql.syntax import Kind, classify
+from .._sql.syntax import Kind, Syntax
 
 _TYPE_IN_NAME: Final = re.compile(r"\[([^[\]]*)]")
 _FIRST_WORD: Final = re.compile(r"[^ (]*")
@@ -18,19 +18,15 @@ _FIRST_WORD: Final = re.compile(r"[^ (]*")
 _MAX_CACHED_LENGTH: Final = 4096
 
 
-def requesting_types(sql: str, detect_types: int) -> str:
-    """Returns a statement that asks for the declared types, if they are needed and it may have any."""
-    if not detect_types & sqlite3.PARSE_DECLTYPES:
-        return sql
-    kind, verb, _ = classify(sql)
+def requesting_types(sql: str, syntax: Syntax) -> str:
+    """Returns a statement that asks for the declared types, if it may have any."""
+    kind, verb, _ = syntax
     has_columns = verb in ("SELECT", "VALUES") or (kind is Kind.WRITE and "returning" in sql.lower())
     return DECLARED_TYPES_FLAG + sql if has_columns else sql
 
 
 def converted(rows: Result, detect_types: int) -> tuple[tuple[str, ...], Iterator[tuple[Any, ...]]]:
     """Returns the names of a result's columns, and its rows. Each row is converted when it is fetched."""
-    if not detect_types:
-        return rows.columns, iter(rows)
     parse = _parse_cached if sum(map(len, rows.columns)) <= _MAX_CACHED_LENGTH else _parse
     names, types = parse(rows.columns, detect_types)
     # A column's last type that has a converter wins.

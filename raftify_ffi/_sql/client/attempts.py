@@ -19,7 +19,7 @@ import contextlib
 import os
 import socket
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -27,9 +27,9 @@ from msgspec.structs import replace
 from ..._client.caller import Caller, caller_of
 from ..._client.client import RaftServiceClient
 from ..._errors import RaftError, RaftTimeout, Refused, ResultLost, plain_copy
-from ..._ffi.timeouts import DEFAULT
+from ..._ffi.timeouts import DEFAULT, remaining
 from ..._model.background import CLOSED, spawn
-from ..._util.cancel_scope import CancelScope, cancel_all, shielded, within_seconds
+from ..._util.cancel_scope import Interrupter, cancel_all, shielded, within_seconds
 from ..errors import ROLLED_BACK, mark_retryable, sql_error, was_lost
 from ..format import (
     BATCH_BYTES,
@@ -37,7 +37,6 @@ from ..format import (
     ID_BYTES,
     NO_RESULTS,
     Action,
-    BatchHeader,
     Begin,
     Counters,
     RequestHeader,
@@ -49,7 +48,7 @@ from ..format import (
     write_request,
 )
 from .results import Activity
-from .write_gate import WriteGate, remaining
+from .write_gate import WriteGate
 
 #: How long to try to tell the leader about a rollback. Otherwise the missing heartbeats end the transaction.
 _ROLLBACK_TIMEOUT_S: Final = 2.0
@@ -59,6 +58,7 @@ RETRY_DELAY_S: Final = 0.02
 HEARTBEAT_INTERVAL_S: Final = 0.05
 #: A heartbeat without a reply for this long may have gone to a silent leader.
 _SLOW_HEARTBEAT_S: Final = 0.25
+FIRST_BATCH: Final = RequestHeader(BATCH_BYTES)
 _LOGGED_ACTIONS: Final = (Action.COMMIT, Action.WRITE)
 
 #: The rollbacks and cancellations that are being sent, on any event loop.
@@ -67,10 +67,6 @@ _cleanups: Final[set[asyncio.Task[None]]] = set()
 
 #: Gets each batch of a result but the last.
 OnBatch = Callable[[bytes], object]
-
-
-def request_header(after: BatchHeader | None = None) -> RequestHeader:
-    return RequestHeader(BATCH_BYTES, after)
 
 
 def this_process() -> str:
@@ -150,7 +146,7 @@ class Attempt:
         self._on_lost = on_lost
         self._id = os.urandom(ID_BYTES)
         self._token: bytes | None = None
-        self._requests = 0
+        self._requests = 1
         #: The latest that the leader has reported.
         self.counters: Counters | None = None
         #: Whether the leader may have it open, or waiting to begin.
@@ -160,10 +156,9 @@ class Attempt:
         self._is_admitted = self._goes_first = goes_first
         #: Whether the leader may be running one of its statements.
         self._is_running = False
-        #: The error for further requests, and the wait that it interrupts.
-        self._interruption: Refused | None = None
-        self._scope: CancelScope | None = None
-        self._heartbeats: asyncio.Task[None] | None = None
+        self._interrupter = Interrupter()
+        #: Most transactions end before their first heartbeat, so this is a timer until then.
+        self._heartbeats: asyncio.TimerHandle | asyncio.Task[None] | None = None
         self._rollback: asyncio.Task[None] | None = None
 
     def successor(self, on_lost: Callable[[], None]) -> Attempt:
@@ -178,16 +173,15 @@ class Attempt:
         """Takes the write lock for an interactive transaction. Returns the reply to the command `first`, or
         `NO_RESULTS` if the leader has not run it."""
         self._gate.transactions.add(self)
-        reply = await self._checked(Action.BEGIN, self._take_lock(options, limit, first))
-        self._heartbeats = spawn("the heartbeat of an SQL transaction", self._send_heartbeats())
-        self._heartbeats.add_done_callback(lambda _: self._leave_gate() if self.loss is None else None)
+        reply = await self._take_lock(options, limit, first)
+        self._heartbeats = asyncio.get_running_loop().call_later(HEARTBEAT_INTERVAL_S, self._start_heartbeats)
         return reply
 
     async def write(self, command: bytes, limit: float | None) -> bytes:
         """Waits for the write lock, and then runs a command as its own transaction."""
         started = time.monotonic()
         try:
-            await self._checked(Action.BEGIN, self._take_lock(Begin(), limit))
+            await self._take_lock(Begin(), limit)
         except Refused as error:
             if error.code != "sqlite3.NotSupportedError":
                 raise
@@ -197,31 +191,35 @@ class Attempt:
         finally:
             self._end()
 
-    async def send(self, action: Action, command: bytes, limit: float | None) -> bytes:
-        """Sends a statement or the commit, and returns the reply. Pass a statement's reply to `receive`."""
-        return await self._checked(action, self._request(action, command, limit))
-
-    async def receive(self, reply: bytes, on_batch: OnBatch, limit: float | None) -> bytes:
-        """Receives the rest of a statement's result, and returns its last batch. If `on_batch` raises, the attempt is
-        rolled back, because the statement may have written."""
-        header, answer = split_batch(reply)
-        if header is None:
-            return answer
-        return await self._checked(Action.RUN, self._receive(header, answer, on_batch, limit))
-
-    async def _receive(
-        self, header: BatchHeader | None, answer: bytes, on_batch: OnBatch, limit: float | None
-    ) -> bytes:
-        started = time.monotonic()
-        while header is not None:
-            on_batch(answer)
-            # It is a statement without SQL, so that a leader of an older release reports the lost transaction.
-            header, answer = split_batch(await self._request(Action.RUN, b"", remaining(limit, started), header))
+    async def send(self, action: Action, command: bytes, limit: float | None, on_batch: OnBatch = len) -> bytes:
+        """Sends a statement or the commit, and returns the last batch of its result. If `on_batch` raises, the attempt
+        is rolled back, because the statement may have written."""
+        started, left, header = time.monotonic(), limit, FIRST_BATCH
+        self._requests += 1
+        try:
+            if action in _LOGGED_ACTIONS:
+                return await self._log(action, command, limit)
+            with self._interrupter:
+                self._is_running = True
+                while True:
+                    request = write_request(self._id, self._requests, action, command, None, self._token, header)
+                    after, answer = split_batch(await self._repeat(request, left))
+                    if after is None:
+                        break
+                    on_batch(answer)
+                    # It is a statement without SQL, so that a leader of an older release reports the lost transaction.
+                    command, header, left = b"", RequestHeader(BATCH_BYTES, after), remaining(limit, started)
+                    self._requests += 1
+        except (Exception, asyncio.CancelledError) as error:
+            await self._failed(action, error)
+            raise
+        counters, answer = split_counters(answer)
+        self.counters, self._is_running = counters or self.counters, False
         return answer
 
     async def roll_back(self) -> None:
         """Ends the attempt, and interrupts its pending request unless that is the commit."""
-        self._interrupt(transaction_ended())
+        self._interrupter.interrupt(transaction_ended())
         if self.is_open:
             self.is_open = False
             self._rollback = _clean_up(self._send_rollback(self._is_running))
@@ -230,73 +228,57 @@ class Attempt:
             await shielded(self._rollback)
         self._end()
 
-    async def _checked(self, action: Action, request: Coroutine[Any, Any, bytes]) -> bytes:
-        """Runs a request, and ends the attempt if its error requires that."""
-        try:
-            counters, reply = split_counters(await request)
-            self.counters = counters or self.counters
-            return reply
-        except Refused as error:
+    async def _failed(self, action: Action, error: BaseException) -> None:
+        """Ends the attempt if a request's error requires that. It may raise a more definite error."""
+        if isinstance(error, RaftError):
+            self._is_running = False
+            mark_retryable(error)
+        if isinstance(error, Refused):
             self.counters = counters_in(error) or self.counters
             if was_lost(error) and action is not Action.BEGIN:
                 self.is_open, self.loss = False, error
             elif not (isinstance(error.data, dict) and error.data.get("in_transaction")):
                 self._end()
-            mark_retryable(error)
-            raise
-        except (Exception, asyncio.CancelledError) as error:
-            if isinstance(error, RaftError):
-                self._is_running = False
-                mark_retryable(error)
-            await self.roll_back()
-            if action in _LOGGED_ACTIONS or not isinstance(error, RaftError) or error.committed is False:
-                raise
+            return
+        await self.roll_back()
+        if action not in _LOGGED_ACTIONS and isinstance(error, RaftError) and error.committed is not False:
             raise _as_rolled_back(error) from error
 
     async def _take_lock(self, options: Begin, limit: float | None, first: bytes = b"") -> bytes:
         caller, started = self._caller, time.monotonic()
         options = replace(options, client=this_process())
-        with self._interruptible():
-            if not self._is_admitted:
-                if caller.abandoned and self in self._gate.transactions:  # a single write has waited already
-                    await caller.abandoned.wait(limit)
-                await self._gate.enter(True, remaining(limit, started))
-            self.is_open = self._is_admitted = True
-            while True:
-                self._requests = 1
-                header = RequestHeader(BATCH_BYTES, is_replay=self._goes_first)
-                request = write_request(self._id, 1, Action.BEGIN, first, options, b"", header)
-                try:
-                    reply = await caller.propose(request, remaining(limit, started), once=False)
-                    self._token, answer = split_token(reply)
-                    return answer
-                except RaftError as error:
-                    if isinstance(error, Refused) and error.code == "sqlite3.ProgrammingError":
-                        raise _needs_format_2() from None
-                    if not (_may_repeat(error) or was_lost(error)) or remaining(limit, started) == 0:
-                        raise
-                await asyncio.sleep(RETRY_DELAY_S)
-                await self._send_rollback(False, remaining(limit, started))
-                self._id = os.urandom(ID_BYTES)
+        header = RequestHeader(BATCH_BYTES, is_replay=self._goes_first)
+        try:
+            with self._interrupter:
+                if not self._is_admitted and caller.abandoned and self in self._gate.transactions:
+                    await caller.abandoned.wait(limit)  # a single write has waited already
+                if not (self._is_admitted or self._gate.try_enter(True)):
+                    await self._gate.enter(True, remaining(limit, started))
+                self.is_open = self._is_admitted = True
+                while True:
+                    request = write_request(self._id, 1, Action.BEGIN, first, options, b"", header)
+                    try:
+                        reply = await caller.propose(request, remaining(limit, started), once=False)
+                        break
+                    except RaftError as error:
+                        if isinstance(error, Refused) and error.code == "sqlite3.ProgrammingError":
+                            raise _needs_format_2() from None
+                        if not (_may_repeat(error) or was_lost(error)) or remaining(limit, started) == 0:
+                            raise
+                    await asyncio.sleep(RETRY_DELAY_S)
+                    await self._send_rollback(False, remaining(limit, started))
+                    self._id = os.urandom(ID_BYTES)
+        except (Exception, asyncio.CancelledError) as error:
+            await self._failed(Action.BEGIN, error)
+            raise
+        self._token, answer = split_token(reply)
+        self.counters, answer = split_counters(answer)
+        return answer
 
-    async def _request(
-        self, action: Action, command: bytes, limit: float | None, after: BatchHeader | None = None
-    ) -> bytes:
-        if self._interruption is not None:
-            raise self._interruption
-        self._requests += 1
-        header = request_header(after) if action is Action.RUN else None
-        request = write_request(self._id, self._requests, action, command, None, self._token, header)
-        if action not in _LOGGED_ACTIONS:
-            self._is_running = True
-            try:
-                with self._interruptible():
-                    reply = await self._repeat(request, limit)
-            except Refused:
-                self._is_running = False
-                raise
-            self._is_running = False
-            return reply
+    async def _log(self, action: Action, command: bytes, limit: float | None) -> bytes:
+        if self._interrupter.error is not None:
+            raise self._interrupter.error
+        request = write_request(self._id, self._requests, action, command, None, self._token)
         try:
             reply = await self._caller.propose(request, limit, after_abandoned=False)
         except ResultLost as error:
@@ -308,38 +290,23 @@ class Attempt:
 
     async def _repeat(self, request: bytes, limit: float | None) -> bytes:
         """Sends an unlogged request until it gets a reply."""
-        started = time.monotonic()
+        started, left = time.monotonic(), limit
         while True:
             try:
-                return await self._caller.propose(request, remaining(limit, started), once=False)
+                return await self._caller.propose(request, left, once=False)
             except RaftError as error:
                 if not _may_repeat(error) or remaining(limit, started) == 0:
                     raise
             await asyncio.sleep(RETRY_DELAY_S)
+            left = remaining(limit, started)
 
-    @contextlib.contextmanager
-    def _interruptible(self) -> Iterator[None]:
-        if self._interruption is not None:
-            raise self._interruption
-        scope = self._scope = CancelScope()
-        try:
-            yield
-        except BaseException as error:
-            if scope.ends(type(error)) and self._interruption is not None:
-                raise self._interruption from None
-            raise
-        finally:
-            self._scope = None
-
-    def _interrupt(self, error: Refused) -> None:
-        self._interruption = self._interruption or error
-        if self._scope is not None:
-            self._scope.cancel(str(error))
+    def _start_heartbeats(self) -> None:
+        self._heartbeats = spawn("the heartbeat of an SQL transaction", self._send_heartbeats())
+        self._heartbeats.add_done_callback(lambda _: self._leave_gate() if self.loss is None else None)
 
     async def _send_heartbeats(self) -> None:
         """Runs until the attempt ends, here or on the leader."""
         while True:
-            await asyncio.sleep(HEARTBEAT_INTERVAL_S)
             header = RequestHeader(BATCH_BYTES, is_reading=self._activity.has_read, has_waiters=self._gate.has_waiters)
             self._activity.has_read = self._activity.is_constant
             try:
@@ -350,6 +317,7 @@ class Attempt:
                 return self._ended_on_leader(error)
             except (RaftError, asyncio.TimeoutError):
                 self._activity.has_read |= header.is_reading
+            await asyncio.sleep(HEARTBEAT_INTERVAL_S)
 
     async def _send_heartbeat(self, request: bytes) -> None:
         """Raises `asyncio.TimeoutError` if the cluster answers a later query first. Unlike a proposal, a query leaves a
@@ -373,11 +341,11 @@ class Attempt:
         """Keeps the leader's reason for the next request. Another leader would give a different one."""
         if was_lost(error):
             self.loss = error
-            self._interrupt(error)  # a statement would wait for an unresponsive leader until its deadline
+            self._interrupter.interrupt(error)  # a statement would wait for an unresponsive leader until its deadline
             if self._on_lost is not None:
                 self._on_lost()
         elif str(error).startswith(ROLLED_BACK):
-            self._interruption = self._interruption or error
+            self._interrupter.error = self._interrupter.error or error
 
     async def _send_rollback(self, is_running: bool, limit: float | None = None) -> None:
         if is_running:

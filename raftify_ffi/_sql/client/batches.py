@@ -18,8 +18,6 @@ _OVERHEAD_CHARS: Final = 9
 
 async def execute_in_batches(tx: SessionTransaction, sql: str, rows: Sequence[Parameters], timeout: float) -> Result:
     """Runs a statement once for each row of parameters. Each request has its own `timeout`."""
-    if len(rows) == 1:
-        return await tx.execute_spooled(sql, rows[0], timeout)
     batches = _batches(rows)
     result = await tx.executemany(sql, next(batches), timeout=timeout)
     for batch in batches:

@@ -23,13 +23,13 @@ from ..._client.abandoned_batches import AbandonedBatches
 from ..._client.batcher import ByName
 from ..._client.caller import Caller
 from ..._errors import RaftError, Refused
-from ..._ffi.timeouts import Timeout, milliseconds
+from ..._ffi.timeouts import Timeout, milliseconds, remaining
 from ..errors import NOT_PREPARED, failed_statement, mark_retryable
 from ..format import Begin, Rows, join_commands, read_answers, read_command, with_single_caller_flag
 from ..syntax import is_leader_only
 from .attempts import Attempt
 from .transactions import SqlTransaction
-from .write_gate import WriteGate, remaining
+from .write_gate import WriteGate
 
 _DML_START: Final = re.compile(r"\s*(?:INSERT|REPLACE|UPDATE|DELETE)\b", re.IGNORECASE)
 #: Matches SQL that may return rows, or read the last row id or the number of changes. A comment could hide either.

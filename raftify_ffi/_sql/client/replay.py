@@ -7,6 +7,7 @@ same as before, the application cannot tell it from the first run, so the transa
 from __future__ import annotations
 
 import hashlib
+from functools import partial
 from typing import Final
 
 from msgspec import Raw, msgpack
@@ -25,34 +26,18 @@ _ANSWERS: Final = msgpack.Decoder(list[list[Raw]])
 _ARRAY_HEADER_BYTES: Final = {0xDC: 3, 0xDD: 5}
 
 
-class ResultDigest:
+def hash_batch(digest: hashlib._Hash, answers: bytes, *, is_last: bool = False) -> hashlib._Hash:
     """Hashes a command's rows, columns, row counts and row ids. Leaders may split the same rows into other batches."""
-
-    def __init__(self) -> None:
-        self._hash = hashlib.sha256()
-
-    def add_batch(self, answers: bytes, *, is_last: bool = False) -> None:
-        for columns, rows, *counters in _ANSWERS.decode(answers):
-            encoded = memoryview(rows)
-            self._hash.update(encoded[_ARRAY_HEADER_BYTES.get(encoded[0], 1) :])
-            if is_last:
-                self._hash.update(b"".join(map(memoryview, (columns, *counters))))
-
-    def finish(self, answers: bytes) -> bytes:
-        """Adds the last batch, and returns the digest."""
-        self.add_batch(answers, is_last=True)
-        return self._hash.digest()
+    for columns, rows, *counters in _ANSWERS.decode(answers):
+        encoded = memoryview(rows)
+        digest.update(encoded[_ARRAY_HEADER_BYTES.get(encoded[0], 1) :])
+        if is_last:
+            digest.update(b"".join(map(memoryview, (columns, *counters))))
+    return digest
 
 
-def _digest(outcome: bytes | Refused) -> bytes:
-    if isinstance(outcome, Refused):
-        text = ascii((outcome.code, str(outcome), failed_statement(outcome)))
-        return b"error" + hashlib.sha256(text.encode()).digest()
-    return outcome
-
-
-def _total_of(counters: Counters | None) -> int | None:
-    return None if counters is None else counters.total_changes
+def digest_of_error(error: Refused) -> bytes:
+    return b"error" + hashlib.sha256(ascii((error.code, str(error), failed_statement(error))).encode()).digest()
 
 
 def not_replayed(loss: Refused, reason: str) -> Refused:
@@ -77,14 +62,14 @@ class Journal:
         #: Whether the application has read `total_changes`. Only then must triggers change as many rows in a replay.
         self.is_total_read = False
 
-    def add(self, command: bytes, outcome: bytes | Refused) -> None:
-        """Records a command with its `ResultDigest` or its error."""
+    def add(self, command: bytes, digest: bytes) -> None:
+        """Records a command with the digest of its result or its error."""
         self._size += len(command) + _STEP_BYTES
         if self._size > MAX_JOURNAL_BYTES:
             self.discard(f"its statements and parameters exceed {MAX_JOURNAL_BYTES >> 20} MiB")
         if not self._obstacle:
-            self._steps.append((command, _digest(outcome)))
-            self._totals.append(_total_of(self.counters))
+            self._steps.append((command, digest))
+            self._totals.append(self.counters and self.counters.total_changes)
 
     def discard(self, reason: str) -> None:
         self._steps, self._obstacle = [], self._obstacle or reason
@@ -106,20 +91,19 @@ class Journal:
             raise not_replayed(loss, str(error).partition(";")[0]) from error
         totals = []
         for number, (command, digest) in enumerate(steps, start=1):
-            outcome: bytes | Refused
+            result, cause = hashlib.sha256(), None
             try:
-                result, reply = ResultDigest(), await attempt.send(Action.RUN, command, None)
-                outcome = result.finish(await attempt.receive(reply, result.add_batch, None))
+                last = await attempt.send(Action.RUN, command, None, partial(hash_batch, result))
+                outcome = hash_batch(result, last, is_last=True).digest()
             except Refused as error:
                 if may_replay(error):
                     return False
                 if str(error).startswith(ROLLED_BACK):  # an operator has ended it
                     raise
-                outcome = error
-            if _digest(outcome) != digest or not attempt.is_open:
-                cause = outcome if isinstance(outcome, Refused) else None
+                outcome, cause = digest_of_error(error), error
+            if outcome != digest or not attempt.is_open:
                 raise not_replayed(loss, f"call {number} of {len(steps)} had a different result") from cause
-            totals.append(_total_of(attempt.counters))
+            totals.append(attempt.counters and attempt.counters.total_changes)
         if self.is_total_read and any(None not in pair and pair[0] != pair[1] for pair in zip(totals, self._totals)):
             raise not_replayed(loss, "total_changes was different")
         self.counters, self._totals = attempt.counters, totals

@@ -12,15 +12,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import time
-from collections.abc import Awaitable, Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from ..._client.blocking import BlockingClient, threads_of
 from ..._client.caller import Caller, Cluster, caller_of
 from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, RaftError, Refused
-from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
+from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds, remaining
 from ..._model.background import spawn
 from ..controls import check_in_transaction
 from ..errors import FENCED, may_replay, sql_error
@@ -38,10 +40,10 @@ from ..format import (
     write_statement,
 )
 from .attempts import RETRY_DELAY_S, Attempt, transaction_ended
-from .replay import Journal, ResultDigest, not_replayed
+from .replay import Journal, digest_of_error, hash_batch, not_replayed
 from .results import Activity, Result, Spool, in_memory
 from .scripts import located_statements, naming_lines
-from .write_gate import WriteGate, remaining
+from .write_gate import WriteGate
 
 T = TypeVar("T")
 
@@ -50,18 +52,9 @@ def _only_answer(answers: bytes) -> Rows:
     return read_answers(answers)[0]
 
 
-class _Received:
-    """What one run of a command has returned. Only a command with one statement has several batches."""
-
-    def __init__(self, activity: Activity) -> None:
-        self.spool, self.digest, self.last = Spool(activity), ResultDigest(), NO_RESULTS
-
-    def add_batch(self, answers: bytes) -> None:
-        self.spool.add(answers)
-        self.digest.add_batch(answers)
-
-    def results(self) -> list[Result]:
-        return [self.spool.result(rows, _only_answer) for rows in read_answers(self.last)]
+def _keep_batch(spool: Spool, digest: hashlib._Hash, answers: bytes) -> None:
+    spool.add(answers)
+    hash_batch(digest, answers)
 
 
 class SqlTransaction:
@@ -104,7 +97,7 @@ class SqlTransaction:
 
     async def __aenter__(self) -> SqlTransaction:
         if not self._has_begun:
-            await self._send(Action.BEGIN, b"", self._timeout)
+            await self._send(Action.BEGIN, b"", self._caller.limit(self._timeout))
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -116,7 +109,7 @@ class SqlTransaction:
 
     async def execute(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement. If SQLite rejects it, the transaction normally stays open, as in `sqlite3`."""
-        return await in_memory((await self._send(Action.RUN, write_statement(sql, parameters), timeout))[0])
+        return (await self._run(write_statement(sql, parameters), timeout))[0]
 
     async def query(self, sql: str, parameters: Parameters = (), *, timeout: Timeout = DEFAULT) -> Rows:
         """Returns the rows of a statement, including this transaction's own changes."""
@@ -124,25 +117,24 @@ class SqlTransaction:
 
     async def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:
         """Runs a statement once for each row of parameters."""
-        return await in_memory((await self._send(Action.RUN, write_command([(sql, rows)]), timeout))[0])
+        return (await self._run(write_command([(sql, rows)]), timeout))[0]
 
     async def executescript(self, script: str, *, timeout: Timeout = DEFAULT) -> list[Rows]:
         """Runs the statements of a script in this transaction, and stops at the first error."""
         statements = located_statements(script)
         with naming_lines(statements):
-            command = write_command((sql, [()]) for _, sql in statements)
-            return [await in_memory(result) for result in await self._send(Action.RUN, command, timeout)]
+            return await self._run(write_command((sql, [()]) for _, sql in statements), timeout)
 
     async def commit(self, *, timeout: Timeout = DEFAULT) -> None:
         """Commits the transaction. If this raises, the error's `committed` is the outcome."""
-        await self._send(Action.COMMIT, b"", self._timeout if timeout is DEFAULT else timeout)
+        await self._send(Action.COMMIT, b"", self._caller.limit(self._timeout if timeout is DEFAULT else timeout))
         self._finished = self._committed = True
         self._end()
 
     async def rollback(self) -> None:
         """Rolls the transaction back. Does nothing if it has ended."""
         self._finished = True
-        if self._has_begun:
+        if self._has_begun and not self._committed:
             self._end()
             await self._roll_back()
 
@@ -156,11 +148,9 @@ class SqlTransaction:
         self._active = False
         self._journal.discard("it has ended")
 
-    def _check_open(self, action: Action) -> None:
+    def _not_open(self, action: Action) -> RaftError:
         if not self._has_begun:
-            raise InvalidArgument("the transaction has not begun; use `async with db.begin() as tx:`")
-        if self._active:
-            return
+            return InvalidArgument("the transaction has not begun; use `async with db.begin() as tx:`")
         error, (failure, is_retryable) = transaction_ended(), self._failure
         if not self._finished:
             message = (
@@ -168,15 +158,15 @@ class SqlTransaction:
             )
             error = Refused(message, code=error.code, committed=False, retryable=is_retryable)
         error.committed = self._committed if action is Action.COMMIT else False
-        raise error
+        return error
 
-    def _check_statements(self, command: bytes) -> None:
-        """Rejects what the leader would, because older releases ignore some spellings of `COMMIT`."""
-        try:
-            check_in_transaction(read_texts(command), self._options.foreign_keys)
+    async def _run(self, command: bytes, timeout: Timeout) -> list[Rows]:
+        try:  # reject what the leader would, because older releases ignore some spellings of `COMMIT`
+            check_in_transaction(read_texts(command) if self._active else [], self._options.foreign_keys)
         except Refused as error:
             error.committed, error.data = False, {**(error.data or {}), "in_transaction": True}
             raise
+        return [await in_memory(one) for one in await self._send(Action.RUN, command, self._caller.limit(timeout))]
 
     async def _abort(self) -> None:
         async with self._one_at_a_time:
@@ -184,41 +174,54 @@ class SqlTransaction:
                 self._fail(Action.RUN, asyncio.CancelledError())
             await self._roll_back()
 
-    async def _send(self, action: Action, command: bytes, timeout: Timeout) -> list[Result]:
-        """Returns the result of each statement that has run."""
-        try:
-            return await self._send_in_turn(action, command, timeout)
-        finally:
-            self._replay_if_lost()
-
-    async def _send_in_turn(self, action: Action, command: bytes, timeout: Timeout) -> list[Result]:
+    async def _send(self, action: Action, command: bytes, limit: float | None) -> Sequence[Result]:
+        """Returns the result of each statement that has run. Only a command with one statement has several batches."""
         self._has_begun |= action is Action.BEGIN
-        limit = self._caller.limit(timeout)
-        async with self._one_at_a_time:
-            self._active |= action is Action.BEGIN
-            self._check_open(action)
-            if action is Action.RUN:
-                self._check_statements(command)
-            try:
+        await self._one_at_a_time.acquire()
+        self._active |= action is Action.BEGIN
+        was_active, started, left = self._active, time.monotonic(), limit
+        try:
+            if not was_active:
+                raise self._not_open(action)
+            while True:
+                if self._replay is not None:
+                    await self._finish_replay(*self._replay, remaining(limit, started))
+                    left = remaining(limit, started)
+                spool, digest = Spool(self._activity), hashlib.sha256()
                 if action is Action.BEGIN:
-                    received = _Received(self._activity)
-                    received.last = await self._attempt.begin(self._options, limit, command)
-                else:
-                    received = await self._send_or_replay(action, command, limit)
-            except BaseException as error:
-                self._journal.counters = counters_in(error) or self._journal.counters
-                if not (isinstance(error, Refused) and self._attempt.is_open):
-                    self._fail(action, error)
-                elif action is Action.COMMIT:  # a repeated commit could succeed
-                    self._journal.discard("an earlier commit has failed")
-                else:
-                    self._journal.add(command, error)
-                raise
-            if received.last == NO_RESULTS:
+                    last = await self._attempt.begin(self._options, limit, command)
+                    break
+                try:
+                    last = await self._attempt.send(action, command, left, partial(_keep_batch, spool, digest))
+                    break
+                except BaseException as error:
+                    spool.discard()
+                    if not (isinstance(error, Refused) and may_replay(error) and self._active):
+                        raise
+                    self._start_replay(error)
+            if last == NO_RESULTS:
                 return []
             self._journal.counters = self._attempt.counters
-            self._journal.add(command, received.digest.finish(received.last))
-            return received.results()
+            self._journal.add(command, hash_batch(digest, last, is_last=True).digest())
+            *earlier, rows = read_answers(last)
+            return [*earlier, spool.result(rows, _only_answer)]
+        except BaseException as error:
+            if was_active:
+                self._record_failure(action, command, error)
+            raise
+        finally:
+            self._one_at_a_time.release()
+            if self._attempt.loss is not None:
+                self._replay_if_lost()
+
+    def _record_failure(self, action: Action, command: bytes, error: BaseException) -> None:
+        self._journal.counters = counters_in(error) or self._journal.counters
+        if not (isinstance(error, Refused) and self._attempt.is_open):
+            self._fail(action, error)
+        elif action is Action.COMMIT:  # a repeated commit could succeed
+            self._journal.discard("an earlier commit has failed")
+        else:
+            self._journal.add(command, digest_of_error(error))
 
     def _fail(self, action: Action, error: BaseException) -> None:
         self._end()
@@ -228,22 +231,6 @@ class SqlTransaction:
             self._failure = "a call was cancelled", action is not Action.COMMIT
         if action is Action.COMMIT:
             self._committed = error.committed if isinstance(error, RaftError) else None
-
-    async def _send_or_replay(self, action: Action, command: bytes, limit: float | None) -> _Received:
-        started = time.monotonic()
-        while True:
-            if self._replay is not None:
-                await self._finish_replay(*self._replay, remaining(limit, started))
-            received = _Received(self._activity)
-            try:
-                reply = await self._attempt.send(action, command, remaining(limit, started))
-                received.last = await self._attempt.receive(reply, received.add_batch, remaining(limit, started))
-                return received
-            except BaseException as error:
-                received.spool.discard()
-                if not (isinstance(error, Refused) and may_replay(error) and self._active):
-                    raise
-                self._start_replay(error)
 
     def _replay_if_lost(self) -> None:
         """Starts a replay between calls, if a heartbeat has found that the leader has changed."""
@@ -289,7 +276,9 @@ class SqlTransaction:
 
 
 class SessionTransaction(SqlTransaction):
-    """The transaction of a `Session`, which leaves large results in their spool."""
+    """The transaction of a `Session`, which checks its own statements, and leaves large results in their spool."""
+
+    send = SqlTransaction._send
 
     @property
     def counters(self) -> Counters | None:
@@ -299,10 +288,6 @@ class SessionTransaction(SqlTransaction):
     def note_total_read(self) -> None:
         """Makes a replay fail unless it reproduces `total_changes`, which the application is about to read."""
         self._journal.is_total_read = True
-
-    async def begin(self, first: bytes) -> Result | None:
-        """Takes the write lock, and offers the leader the first statement. Returns its result if it has run."""
-        return next(iter(await self._send(Action.BEGIN, first, self._timeout)), None)
 
     async def check_fence(self, sql: str, timeout: float) -> None:
         """Runs a `Session.fence`."""
@@ -314,9 +299,6 @@ class SessionTransaction(SqlTransaction):
             if not str(error).startswith("no such table"):
                 raise
         raise sql_error(FENCED)
-
-    async def execute_spooled(self, sql: str, parameters: Parameters, timeout: float) -> Result:
-        return (await self._send(Action.RUN, write_statement(sql, parameters), timeout))[0]
 
 
 async def abort(tx: SqlTransaction) -> None:

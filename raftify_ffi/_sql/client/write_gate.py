@@ -18,6 +18,7 @@ import threading
 import time
 from typing import Final
 
+from ..._ffi.timeouts import remaining
 from ..._util.latch import Latch
 from ..errors import database_locked
 
@@ -96,8 +97,3 @@ class WriteGate:
             del self._queue[turn]
             self._admitted, self._is_locking = self._admitted + 1, is_locking
             turn.set(None)
-
-
-def remaining(limit: float | None, started: float) -> float | None:
-    """Returns what is left of a time limit that began at this `time.monotonic()`."""
-    return None if limit is None else max(0.0, started + limit - time.monotonic())

@@ -5,11 +5,10 @@ The watchdog polls, because a progress handler would take the GIL for every few 
 
 from __future__ import annotations
 
-import contextlib
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final, Protocol
@@ -120,13 +119,26 @@ class Interruptible(Protocol):
 
 
 class RunningSql:
-    """The SQL that is running on one connection."""
+    """The SQL that runs on one connection during a `with` block. The watchdog never interrupts later statements."""
 
-    def __init__(self, db: Interruptible, check: Callable[[], str]) -> None:
-        self.db = db
-        self.check = check
-        #: Why it was interrupted, or an empty string.
-        self.reason = ""
+    #: Why it was interrupted, or an empty string.
+    reason = ""
+
+    def __init__(self, watchdog: Watchdog, db: Interruptible, check: Callable[[], str]) -> None:
+        self._watchdog, self.db, self.check = watchdog, db, check
+
+    def __enter__(self) -> RunningSql:
+        watchdog = self._watchdog
+        with watchdog._lock:
+            if not watchdog._running:
+                start_daemon(watchdog._poll, "raftify-sqlite", awaited=False)
+                watchdog._running = True
+            watchdog._watches.add(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._watchdog._lock:
+            self._watchdog._watches.discard(self)
 
 
 class Watchdog:
@@ -144,20 +156,9 @@ class Watchdog:
         if len(self.cancelled) > _MAX_CANCELLED_IDS:
             del self.cancelled[next(iter(self.cancelled))]
 
-    @contextlib.contextmanager
-    def watching(self, db: Interruptible, check: Callable[[], str]) -> Iterator[RunningSql]:
-        """Interrupts the block's statements once `check` returns a reason. It never interrupts later ones."""
-        watch = RunningSql(db, check)
-        with self._lock:
-            if not self._running:
-                start_daemon(self._poll, "raftify-sqlite", awaited=False)
-                self._running = True
-            self._watches.add(watch)
-        try:
-            yield watch
-        finally:
-            with self._lock:
-                self._watches.discard(watch)
+    def watching(self, db: Interruptible, check: Callable[[], str]) -> RunningSql:
+        """Interrupts the statements of a `with` block once `check` returns a reason."""
+        return RunningSql(self, db, check)
 
     def _poll(self) -> None:
         idle_polls = 0

@@ -9,7 +9,8 @@ Invariants:
 - A transaction exists only in this leader's memory until its commit is logged. A request for an unknown transaction
   therefore means that it was rolled back.
 - A transaction begins only in a round that logs nothing, because applying an entry ends it.
-- A majority confirms the replies to `BEGIN` and to the commit, but not those to the statements in between (S36).
+- A majority confirms the replies to `BEGIN` and to the commit, but not those to the statements in between (S36). For a
+  `BEGIN` that has waited, the commit of the previous holder is that confirmation.
 """
 
 from __future__ import annotations
@@ -67,8 +68,10 @@ class WriteLock(ABC, Generic[T]):
         self._reserved_until: float | None = None
         #: Why recent transactions were rolled back, by id.
         self._ended: OrderedDict[bytes, str] = OrderedDict()
-        #: The ids of the waiting transactions whose clients can ask again. Those of release 0.2.0 cannot.
-        self._waiters: dict[bytes, None] = {}
+        #: The ids of the waiting transactions whose clients can ask again. Those of release 0.2.0 cannot. Each has the
+        #: value that `_logged_batches` had when it arrived.
+        self._waiters: dict[bytes, int] = {}
+        self._logged_batches = 0
         #: When the waiting writers must be offered again.
         self._timer: asyncio.TimerHandle | None = None
         self._wake_at = math.inf
@@ -121,6 +124,11 @@ class WriteLock(ABC, Generic[T]):
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._wake_at = None, math.inf
+
+    def forget_waiters(self) -> None:
+        """Called when work is discarded, because the latest batch may then never be committed."""
+        self.stop_timer()
+        self._waiters.clear()
 
     def close(self) -> None:
         self.stop_timer()
@@ -178,12 +186,13 @@ class WriteLock(ABC, Generic[T]):
                 if verdict is not WAIT:
                     self._waiters.pop(request.id, None)
                 elif request.begin and request.begin.client:
-                    self._waiters.setdefault(request.id)
+                    self._waiters.setdefault(request.id, self._logged_batches)
                     if len(self._waiters) > _MAX_ENDED_TRANSACTIONS // 2:
                         del self._waiters[next(iter(self._waiters))]
             must_wait |= verdict is WAIT
             has_logged |= type(verdict) is bytes
             verdicts.append(verdict)
+        self._logged_batches += has_logged
         if (tx := self._open) is not None:
             tx.idle_deadline = min(tx.idle_deadline, time.monotonic() + self._limits.idle_timeout)
             tx.heartbeat_deadline = min(tx.heartbeat_deadline, time.monotonic() + self._limits.heartbeat_timeout)
@@ -215,15 +224,15 @@ class WriteLock(ABC, Generic[T]):
 
     def _schedule_waiting(self, batch: PrepareBatch, verdicts: list[Verdict]) -> list[Verdict]:
         """Asks the engine to offer the waiting writers again once the lock may be free. Returns `verdicts`."""
-        waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
         self._monitor.batch_ended()
         tx = self._open
         free_at = self._reserved_until if tx is None else min(tx.idle_deadline, tx.heartbeat_deadline)
-        if not (waiting or batch.waiting):
+        if not (WAIT in verdicts or batch.waiting):
             self.stop_timer()
         elif free_at is None:
             self._wake(batch)
         else:
+            waiting = [proposal for proposal, verdict in zip(batch.proposals, verdicts) if verdict is WAIT]
             deadlines = [one.deadline - _LOCK_TIMEOUT_MARGIN_S for one in waiting if one.deadline is not None]
             wake_at = min(free_at, self._wake_at, *deadlines)
             self.stop_timer()
@@ -261,7 +270,8 @@ class WriteLock(ABC, Generic[T]):
         if isinstance(begun.verdict, Reply) and (begun.transfer is None or begun.transfer.header is None):
             if request.token is not None:
                 begun.verdict = Reply(TOKEN_PREFIX + begun.token + begun.verdict.result)
-            return begun.verdict
+            is_confirmed = self._waiters.get(request.id, math.inf) < self._logged_batches
+            return Immediate(begun.verdict) if is_confirmed else begun.verdict
         if self._open is not None:
             self._abort("its first statement failed")
         del self._ended[request.id]

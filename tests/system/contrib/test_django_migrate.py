@@ -190,13 +190,14 @@ def test_the_name_of_the_holder_is_escaped(url):
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
-def test_an_executor_takes_the_lock_and_skips_what_another_host_has_applied(url, autocommit):
+def test_an_executor_takes_the_lock_and_skips_what_another_host_has_applied(url, autocommit, caplog):
     runs = []
     with registered(NAME=url, AUTOCOMMIT=autocommit) as first, registered(NAME=url) as second:
         plans = [planned(one, lambda: runs.append(TABLE in tables(url))) for one in (first, second)]
         for run in plans:
             run()
         assert first.get_autocommit() is autocommit
+    assert "starts again" not in caplog.text
     assert (runs, tables(url)) == ([True], {"a", "b", "django_migrations"})
 
 

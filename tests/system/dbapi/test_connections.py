@@ -331,7 +331,7 @@ def test_closing_a_connection_ends_only_its_own_call(db: dbapi.Connection, addr:
     other = dbapi.connect(f"raftify://{addr}", timeout=3600)
     with ThreadPoolExecutor(1) as thread:
         waiting = thread.submit(other.execute, "DELETE FROM t")
-        eventually("it waits for the lock", lambda: db.execute("SELECT 1") and other._runner.session._scope)
+        eventually("it waits for the lock", lambda: db.execute("SELECT 1") and other._runner.session._closing.scope)
         other.close()
         with pytest.raises(sqlite3.OperationalError, match="closed"):
             waiting.result()

@@ -104,7 +104,8 @@ async def test_a_short_disk(tmp_path, small_disks, kind, advice):
             await data.add()
 
         async def shrink():
-            fill(disk, 12 * MIB)  # the reserve is 8 MiB, and a snapshot has 5
+            fill(disk, min(24 * MIB, shutil.disk_usage(disk).free - MIB // 2))
+            await until(lambda: node.status.disk.free <= shutil.disk_usage(disk).free)
             return await error_of(data.add)
 
         assert advice in await until(shrink)
@@ -212,7 +213,7 @@ async def test_calls_that_need_too_much_memory(tmp_path, monkeypatch):
         for _ in range(20):
             await data.add(MIB)
         assert "read it in pages, or give the nodes more memory" in await error_of(data.keys.contents)
-        assert len([item async for item in data.keys.scan()]) == 1000
+        assert len(await data.keys.scan(limit=1000)) == 1000
     monkeypatch.setattr(plan, "node_memory", lambda members: 512 * MIB)
     async with one_node(tmp_path, kit.SharedState(), state_quota=117 * MIB) as node:
         data = Keys(node)

@@ -101,7 +101,7 @@ async def test_an_ended_transaction_is_not_replayed_once_the_leader_has_forgotte
     name = re.findall(r"--end-transaction (\w+)", raft.status.store_notice)[0]
     await terminate(caller_of(raft), name, TIMEOUT_S)
     if has_heard:
-        await tx._attempt._heartbeats
+        await until(lambda: tx._attempt._interrupter.error)
         leader._monitor._terminated.clear()  # as on a new leader
     leader._ended.clear()  # as after many other transactions
     with pytest.raises(Refused, match="an operator ended it"):

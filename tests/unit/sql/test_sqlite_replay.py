@@ -398,7 +398,7 @@ async def test_a_transaction_that_an_operator_has_ended_is_not_replayed_on_the_n
     monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", 0.005)
     tx = await site.db.begin()
     await site.interrupt("an operator has ended it")
-    await tx._attempt._heartbeats
+    await until(lambda: tx._attempt._interrupter.error)
     site.leader._ended.clear()
     with pytest.raises(Refused, match="because an operator"):
         await tx.commit()

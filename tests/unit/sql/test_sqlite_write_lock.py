@@ -178,7 +178,7 @@ async def test_the_waiters_of_a_lost_host_do_not_each_get_the_lock(tmp_path, mon
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
         leader, session = raft.store._node.opened.leader, session_of(raft)
 
-        def begin(name, client="lost", header=attempts.request_header()):  # noqa: B008
+        def begin(name, client="lost", header=attempts.FIRST_BATCH):
             request = write_request(name, 1, Action.BEGIN, b"", Begin(client=client), b"", header)
             return asyncio.ensure_future(raft.propose(request, timeout=TIMEOUT_S))
 

@@ -118,7 +118,10 @@ impl Members {
         DiskRoom {
             room,
             being_freed: gain.for_growth.max(gain.for_freeing),
-            reason: reason(local, &now, room, reserve, pipeline.is_durable()).into(),
+            reason: match own.is_blocked {
+                true => format!("node {} is short of disk space, inodes or quota; free some on its disk", local.id),
+                false => reason(local, &now, room, reserve, pipeline.is_durable()),
+            }.into(),
         }
     }
 

@@ -32,6 +32,9 @@ T = TypeVar("T")
 #: A batch moves to a thread after this long, and at a command of this size.
 _LOOP_TIME_LIMIT_S: Final = 0.01
 _MAX_LOOP_COMMAND_BYTES: Final = 256 << 10
+#: How long the event loop blocks for that thread. A transaction's statements cannot try the loop itself, because SQLite
+#: rolls the whole transaction back if a write is interrupted.
+_LOOP_WAIT_S: Final = 0.005
 #: The memory that a decoded statement needs besides its text.
 _STATEMENT_BYTES: Final = 200
 #: A session may have to keep the answer to an autocommit request for a retry.
@@ -117,7 +120,7 @@ class PageLeader(WriteLock[OpenTransaction]):
 
     async def _on_thread(self, judge: Callable[[], T]) -> T:
         try:
-            return await self._file.workers.write(judge)
+            return await self._file.workers.run(judge, writes=True, block_s=_LOOP_WAIT_S)
         finally:
             transfer = None if self._open is None else self._open.transfer
             self._writer.delivered(0 if transfer is None else transfer.kept_bytes)
@@ -128,7 +131,7 @@ class PageLeader(WriteLock[OpenTransaction]):
             self._writer.rollback()
 
     async def discard(self) -> None:
-        self.stop_timer()
+        self.forget_waiters()
         super().forget_transaction()
         self._has_fragments = False
         if not self._file.workers.is_closed:

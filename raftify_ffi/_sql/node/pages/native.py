@@ -287,8 +287,10 @@ class Connection(UserFunctions):
     def delivered(self, kept_bytes: int = 0) -> None:
         """Tells the pool that the results have left Python, except for `kept_bytes`. Until then, it counts each reply of
         more than 256 KiB, and other calls may be waiting for that memory."""
-        with contextlib.suppress(Closed):
+        try:
             call("delivered", self._id, kept_bytes)
+        except Closed:
+            return
 
     def interrupt(self) -> None:
         """Makes the running call raise `Stopped`. It never affects a later call. Thread-safe."""

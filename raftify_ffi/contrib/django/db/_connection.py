@@ -14,9 +14,10 @@ from ...._sql.client.blocking_sessions import BlockingSession
 from ...._sql.client.results import Result
 from ...._sql.client.sessions import Session
 from ...._sql.format import Parameters
-from ...._sql.syntax import Kind, classify
+from ...._sql.syntax import Kind, Syntax
 from ....dbapi._connection import sqlite_errors
 from ....dbapi._url import parse_url
+from ._migration_lock import MigrationLock
 from ._request_scope import REQUEST
 
 #: Longer than a failover or a restart, and well within the 30 seconds after which gunicorn kills a worker.
@@ -35,12 +36,17 @@ def forget_cluster(url: str) -> None:
 
 class Connection(dbapi.Connection):
     """Opens without a round trip, because Django connects for each request. Only a process's first connection waits for
-    the cluster. `before_write` returns the `Session.fence` for a statement that writes or begins a transaction."""
+    the cluster. `lock` returns the lock of the running `migrate`, if there is one."""
 
     def __init__(
-        self, url: str, timeout: Any, detect_types: int, init_commands: Iterable[str], before_write: Callable[[], str]
+        self,
+        url: str,
+        timeout: Any,
+        detect_types: int,
+        init_commands: Iterable[str],
+        lock: Callable[[], MigrationLock | None],
     ) -> None:
-        self._url, self._before_write, self._is_unused = url, before_write, False
+        self._url, self._lock, self._is_unused = url, lock, False
         with sqlite_errors():
             if (idle := _idle_connections.get((url, timeout))) is None:
                 idle = dbapi.Connection(BlockingSession(parse_url(url, timeout, _LEADER_TIMEOUT_S)))
@@ -70,22 +76,25 @@ class Connection(dbapi.Connection):
         return not self.session.is_aborted
 
     def _run_script(self, script: str) -> None:
-        self.session.fence = self._before_write()
+        self.session.fence = lock.fence() if (lock := self._lock()) else ""
         super()._run_script(script)
 
-    def _execute(self, sql: str, rows: list[Parameters]) -> tuple[Result, int]:
+    def _execute(self, sql: str, rows: list[Parameters], syntax: Syntax) -> tuple[Result, int]:
         """The first statement follows a cluster that was restored from a backup, as opening a connection would."""
-        if classify(sql).kind not in (Kind.READ, Kind.FOREIGN_KEYS, Kind.SETTING):
-            self.session.fence = self._before_write()
-        is_first, self._is_unused = self._is_unused, False
+        lock, is_first, self._is_unused = self._lock(), self._is_unused, False
+        if syntax.kind not in (Kind.READ, Kind.FOREIGN_KEYS, Kind.SETTING):
+            self.session.fence = lock.fence() if lock else ""
         try:
-            return super()._execute(sql, rows)
+            result, row_id = super()._execute(sql, rows, syntax)
         except sqlite3.OperationalError as error:
             if not (is_first and isinstance(cause := error.__cause__, ClusterMismatch) and cause.committed is False):
                 raise
-        forget_cluster(self._url)
-        self._runner.replace_client()
-        return self._execute(sql, rows)
+            forget_cluster(self._url)
+            self._runner.replace_client()
+            return self._execute(sql, rows, syntax)
+        if lock and syntax.verb == "SELECT":
+            lock.note_read(sql, rows, result)
+        return result, row_id
 
 
 class Cursor(dbapi.Cursor):

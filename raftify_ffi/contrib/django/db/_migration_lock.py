@@ -8,11 +8,13 @@ migration, because both stop the waiter as they stop the holder.
 The lock is a fencing token: each of the holder's transactions first raises the counter of the row with its token, and
 fails if there is none. A thread raises it between transactions. Nothing reads it there, so that replays succeed.
 
-A command takes the lock at its first write. If another host has migrated since it began, it starts again.
+A command takes the lock at its first write. If the queries that it has run until then have other results by now, it
+starts again.
 """
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import sqlite3
 import threading
@@ -31,7 +33,10 @@ from django.db.migrations.loader import MigrationLoader
 
 from .... import dbapi
 from ...._sql.client.attempts import this_process
+from ...._sql.client.results import Result
 from ...._sql.errors import FENCED, ROLLED_BACK
+from ...._sql.format import Parameters
+from ...._sql.syntax import classify
 from ...._util.escape import escape
 from ...._util.frameworks import patch
 from ._settings import is_ours
@@ -57,8 +62,19 @@ class MigrationLock:
         self._renewal = f"UPDATE {TABLE} SET renewals = renewals + 1 WHERE token = '{self._token}'"
         self._released = threading.Event()
         self._renewals: threading.Thread | None = None
-        #: The schema version at a time when the lock was free. Every holder changes it, by creating the table.
-        self._free_at = _schema_version(db)
+        #: The command's queries before it took the lock, each with a digest of its rows.
+        self._reads: list[tuple[str, list[Parameters], bytes]] = []
+
+    def note_read(self, sql: str, rows: list[Parameters], result: Result) -> None:
+        if self._renewals is None:
+            self._reads.append((sql, rows, _digest(result)))
+
+    def _are_reads_current(self) -> bool:
+        with suppress(sqlite3.OperationalError):
+            return all(
+                _digest(self._db._execute(sql, rows, classify(sql))[0]) == seen for sql, rows, seen in self._reads
+            )
+        return False
 
     def wait_until_free(self) -> None:
         if self._db.execute(_EXISTS).fetchone():
@@ -66,15 +82,13 @@ class MigrationLock:
 
     def fence(self) -> str:
         """Takes the lock if necessary. Returns a statement that changes a row only for its holder."""
-        if self._renewals is None:
-            before = self._free_at
-            self._wait(takes=True)
-            if self._free_at != before:
-                raise _StartAgain
+        if self._renewals is None and not self._wait(takes=True):
+            raise _StartAgain
         return self._renewal
 
-    def _wait(self, takes: bool) -> None:
-        """Waits until the lock is free, and takes it if `takes` is set. It always takes an abandoned one."""
+    def _wait(self, takes: bool) -> bool:
+        """Waits until the lock is free, and takes it if `takes` is set. It always takes an abandoned one. Returns
+        whether the command's reads are still current."""
         seen = reported = None
         polls = 0
         while True:
@@ -85,7 +99,8 @@ class MigrationLock:
             try:
                 with self._db:
                     self._db.execute("BEGIN IMMEDIATE")
-                    holder, self._free_at = _read(self._db, "*"), _schema_version(self._db)
+                    holder = _read(self._db, "*")
+                    is_current = holder is None and self._are_reads_current()
                     if is_taken := (holder == seen and polls >= _POLLS_BEFORE_TAKEOVER) if holder else takes:
                         self._take()
                 if is_taken or holder is None:
@@ -100,6 +115,7 @@ class MigrationLock:
         if is_taken:
             self._renewals = threading.Thread(target=self._renew, name="raftify-migrate", daemon=True)
             self._renewals.start()
+        return is_current
 
     def _take(self) -> None:
         self._db.execute(f"CREATE TABLE IF NOT EXISTS {TABLE} (token TEXT, process TEXT, renewals INTEGER)")
@@ -123,8 +139,11 @@ class MigrationLock:
                 self._db.execute(f"DROP TABLE {TABLE}")
 
 
-def _schema_version(db: dbapi.Connection) -> Any:
-    return db.execute("PRAGMA schema_version").fetchone()
+def _digest(result: Result) -> bytes:
+    digest = hashlib.sha256()
+    for row in result:
+        digest.update(ascii(row).encode())
+    return digest.digest()
 
 
 def _read(db: dbapi.Connection, columns: str) -> Any:
@@ -209,8 +228,8 @@ def _run_plan(
         if may_be_stale and _reload_history(self):
             applied, state = self.loader.applied_migrations, None
             plan = plan and [(one, undo) for one, undo in plan if ((one.app_label, one.name) in applied) == undo]
-        if plan and is_ours(connection):
-            connection.before_write()
+        if plan and is_ours(connection) and connection.migration_lock:
+            connection.migration_lock.fence()
         return original(self, targets, plan, state, *arguments, **options)
 
     return _exclusively(connection, step)

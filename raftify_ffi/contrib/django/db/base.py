@@ -59,7 +59,8 @@ class DatabaseOperations(operations.DatabaseOperations):  # type: ignore[misc]
 
 class DatabaseSchemaEditor(schema.DatabaseSchemaEditor):  # type: ignore[misc]
     def __enter__(self) -> Any:
-        self.connection.before_write()  # if this raised later, Django would leave foreign keys off
+        if self.connection.migration_lock and not self.collect_sql:
+            self.connection.migration_lock.fence()  # if this raised later, Django would leave foreign keys off
         return super().__enter__()
 
 
@@ -112,11 +113,7 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
     @async_unsafe  # type: ignore[untyped-decorator, misc, unused-ignore]
     def get_new_connection(self, conn_params: Mapping[str, Any]) -> Connection:
         self._commit_failed = False
-        return Connection(**conn_params, init_commands=self.init_commands, before_write=self.before_write)
-
-    def before_write(self) -> str:
-        """During `migrate`, takes its lock, and returns the statement that checks it."""
-        return "" if self.migration_lock is None else self.migration_lock.fence()
+        return Connection(**conn_params, init_commands=self.init_commands, lock=lambda: self.migration_lock)
 
     def ensure_connection(self) -> None:
         refuse_real_database_in_tests(self)
