@@ -29,6 +29,7 @@ from typing import Any, Final
 
 from .._errors import Closed, Refused
 from .._ffi.logs import NodeLog
+from .._util.allocator import release_free_memory
 from .._util.threads import start_daemon, tell
 
 #: The advice included in messages about slow queries.
@@ -241,7 +242,7 @@ class QueryThreads:
                 if took >= _LOOP_STALL_S:
                     self._quick[key] = begun + _LOOP_BAN_S
         query = Query(work, name, key)
-        if self._one_by_one and not self._line and (thread := self._free_thread()):
+        if self._one_by_one and not (self._line or self._encoding.locked()) and (thread := self._free_thread()):
             self._one_by_one = False
             self._flush_soon()
             self._hand_over(thread, [query])
@@ -264,6 +265,8 @@ class QueryThreads:
         if self._line and self._postpone(self._flush):
             self._is_due = True
             return
+        if self._encoding.locked():
+            return  # they would wait for the turn anyway, and every further thread keeps the memory that it has freed
         queries = [query for query in self._line if query.future is not None and not query.future.done()]
         self._one_by_one = len(queries) <= 1
         if queries and (thread := self._free_thread()):
@@ -371,7 +374,7 @@ class QueryThreads:
         self._note(query.name, query.key, query.begun, query.seconds)
         future, error = query.future, query.error
         if query.has_turn:  # two iterations later, the future's callbacks have delivered the result
-            self._loop.call_soon(self._loop.call_soon, query.end_turn)
+            self._loop.call_soon(self._loop.call_soon, self._delivered, query)
         if future is None or future.done():
             return
         if error is None:
@@ -379,6 +382,12 @@ class QueryThreads:
         else:
             # A future cannot hold `StopIteration`.
             _fail(future, RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)
+
+    def _delivered(self, query: Query) -> None:
+        if self._threads > 1:
+            release_free_memory()
+        query.end_turn()
+        self._flush_soon()
 
     def _note(self, name: Callable[[], str], key: Key, begun: float, seconds: float) -> None:
         """Records how long a query took."""

@@ -14,11 +14,13 @@ from typing import Any
 
 import pytest
 from msgspec import msgpack
+from polling import until
 
 from raftify_ffi import Refused, Replicated, command, query
-from raftify_ffi._apply.query_threads import Query
+from raftify_ffi._apply.query_threads import Query, QueryThreads
 from raftify_ffi._capacity import admission
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
+from raftify_ffi._ffi.logs import NodeLog
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
@@ -205,3 +207,23 @@ def test_a_rejection_does_not_refer_to_its_batch(machine: Machine) -> None:
     batch = PrepareBatch([Proposal(entry, None)], 0.0, 1, NEWEST_FORMAT, False, 0, lambda: None)
     (verdict,) = machine.judge(batch, machine.frees_space)
     assert (verdict.code, verdict.__traceback__) == ("too_many", None)
+
+
+async def test_queries_wait_without_a_thread_while_a_large_result_is_encoded() -> None:
+    threads, finish, used = QueryThreads(60, lambda _: False, NodeLog(1)), threading.Event(), []
+
+    def work(ended: Any) -> bytes:
+        ended()
+        used.append(threading.get_ident())
+        assert finish.wait(60)
+        return bytes(2 * MIB)
+
+    results = [threads.run(work, str, ("", b"first"))]
+    await until(lambda: used)
+    results += [threads.run(work, str, ("", b"%d" % number)) for number in range(7)]
+    await until(lambda: not threads._is_due)
+    assert (len(used), threads._threads) == (1, 1)
+    finish.set()
+    assert await asyncio.gather(*results) == [bytes(2 * MIB)] * 8
+    threads.stop()
+    threads.end_threads()
