@@ -242,5 +242,5 @@ def small_disk(small_disks: Callable[[int], Path]) -> Path:
 
 @pytest.fixture
 def sql_statements(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes the SQL nodes of this process and its children replicate statements, like those of release 0.2.0."""
-    monkeypatch.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+    """Makes the SQL nodes of this process replicate statements, like those of release 0.2.0."""
+    monkeypatch.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)

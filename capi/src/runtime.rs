@@ -30,8 +30,7 @@ impl Handle for RuntimeHandle {
     }
 }
 
-/// Starts a runtime. It has one worker thread, and a watchdog thread that starts another worker if the
-/// first one blocks on the disk.
+/// Starts a runtime. It has one worker thread.
 ///
 /// out: receives the runtime on success; owned, free with raftify_runtime_free.
 /// error: optional; receives an error object on failure.

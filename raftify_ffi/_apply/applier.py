@@ -4,16 +4,11 @@ A batch of commands travels from the library's queue to its proposers as follows
 
 1. `Bridge` drains the queue and passes the record to its node (`_bridge/bridge.py`), which passes the request to
    `Applier.put`.
-2. If the task is idle, `_begin` applies the batch eagerly, in the same event loop iteration (`_util/eager_step.py`).
-   Otherwise the request is queued in `_requests` until `run` reaches it.
+2. The request is queued in `_requests` until `run` reaches it.
 3. `_apply_batch` gets the function `apply` from `Store.begin_batch`, and calls it for each command in order.
 4. Each result resolves its proposer's future, or is collected with its neighbours for their `propose_many` (`Run` in
    `_bridge/completions.py`). If `apply` raised, `_command_failed` passes the exception to the proposer.
 5. The batch is reported to the library as applied (`replies.py`).
-
-If an eagerly started batch suspends, the task finishes it. Either way, a store method sees the same context variables
-and the same `asyncio.current_task()`, because a command must have the same outcome on every node, however its batch
-arrived.
 
 Invariants:
 
@@ -33,7 +28,7 @@ import inspect
 import operator
 import time
 from collections import OrderedDict, deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from types import CoroutineType
 from typing import Any, Final, NoReturn
 
@@ -56,7 +51,6 @@ from .._model.store_requests import (
 )
 from .._telemetry.histograms import Histogram
 from .._telemetry.tracing import ApplySpans
-from .._util.eager_step import EagerStep
 from .digests import Digester
 from .error_log import ErrorLog
 from .faults import WRONG_DATA, is_of_this_node
@@ -112,13 +106,6 @@ class Applier:
         self._next = 1
         #: Set while the task waits for a request; its result wakes the task.
         self._wake: asyncio.Future[None] | None = None
-        self._step = EagerStep()
-        #: The event loop iteration in which a batch was last started eagerly.
-        self._turn = 0
-        #: True until `apply` first suspends. After that, starting batches eagerly is not worthwhile.
-        self._plain = True
-        #: Whether `apply` has ever returned an awaitable.
-        self._is_async = False
         self._stopping = False
         #: Whether commands are only applied if a snapshot waits for them.
         self._held = False
@@ -149,55 +136,19 @@ class Applier:
         #: False while the node starts. A failure is then raised by its `run()`, and is not logged as well.
         self.has_started = True
 
-    def start(self, body: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Starts the task that runs `body`, which awaits `run`. Called on the home loop."""
-        task, possible = self._step.start(body)
-        self._plain = self._plain and possible
-        return task
-
     # ---- accepting requests ------------------------------------------------------------------------------------------
 
-    def put(self, request: Request, turn: int) -> None:
-        """Accepts a request from the library. `turn` identifies the current event loop iteration.
-
-        An exception that must end the program propagates from here, as it would from the task.
-        """
+    def put(self, request: Request) -> None:
+        """Accepts a request from the library."""
         if self._stopping:
             return  # the log still has the entries
         if request.request != self._next:
             self._something_was_lost(request.request)
             return
-        wake = self._wake
-        idle = wake is not None and not wake.done() and not self._step.going_on
-        idle = idle and self._plain and not self.scheduler.reading and not self._held
-        if not (idle and type(request) in (ApplyRequest, PrepareRequest) and self._begin(request, turn)):
-            self._requests.append(request)
-            self._wake_up()
+        self._requests.append(request)
+        self._wake_up()
         # Increment last: an exception above (Ctrl-C) may have prevented the request from being served.
         self._next += 1
-
-    def _begin(self, request: Request, turn: int) -> bool:
-        """Applies or prepares the batch eagerly, until it finishes or suspends. Returns False if it was not started.
-
-        Called only while the task is idle and no other request is queued.
-        """
-        if turn != self._turn:
-            self._turn = turn
-            self.scheduler.begin()
-        try:
-            if self._step.run(self._apply_batch if type(request) is ApplyRequest else self._serve, request):
-                self._on_progress()
-            elif self._step.half_way:
-                self._plain = not (self._is_async and self.scheduler.busy)
-                self._wake_up()
-            else:
-                return False
-        except BaseException as error:
-            self.failed(error)
-            self.stop()
-            if not isinstance(error, MachineStopped):
-                raise
-        return True
 
     def _wake_up(self) -> None:
         if self._wake is not None and not self._wake.done():
@@ -218,14 +169,18 @@ class Applier:
                         if self._stopping:
                             break
                     await self._serve(self._requests.popleft())
-                else:
-                    cancelled = await self._wait()
-                    self.scheduler.begin()
-                    if not self._step.half_way:
-                        continue
-                    await self._step.rest(cancelled)
-                self._on_progress()
-                await self.scheduler.between()
+                    self._on_progress()
+                    await self.scheduler.between()
+                    continue
+                self._wake = asyncio.get_running_loop().create_future()
+                try:
+                    await self._wake
+                except asyncio.CancelledError:
+                    if not self.outlives_cancellation():
+                        raise
+                finally:
+                    self._wake = None
+                self.scheduler.begin()
             await self._preparer.discard()
         except MachineStopped:
             pass
@@ -233,24 +188,6 @@ class Applier:
             self._stopping = True
             self._error_log.end()
             self.scheduler.let_in()
-
-    async def _wait(self) -> asyncio.CancelledError | None:
-        """Waits for the next request.
-
-        If the task is cancelled while a store method is suspended, returns the `CancelledError`, which is meant for
-        that method.
-        """
-        self._wake = asyncio.get_running_loop().create_future()
-        try:
-            await self._wake
-        except asyncio.CancelledError as error:
-            if self._step.half_way:
-                return error
-            if not self.outlives_cancellation():
-                raise
-        finally:
-            self._wake = None
-        return None
 
     async def _serve(self, request: Request) -> None:
         if isinstance(request, ApplyRequest):
@@ -328,7 +265,7 @@ class Applier:
             apply = self._spans.around(apply, table, monotonic() - begun)
         #: The outcomes that the library asked for.
         outcomes: list[bytes] = []
-        token = result_bytes = 0
+        result_bytes = 0
         #: The current run of `propose_many` results: the function that appends to it, the next expected token, and the
         #: token one past its end. These are locals because a method call per result would slow proposals by 3%.
         run, proposer = self._run, self._waiters.pending.pop
@@ -344,7 +281,7 @@ class Applier:
                         and (type(result) is CoroutineType or inspect.isawaitable(result))
                     ):
                         # Update these for any code that runs while `apply` is suspended.
-                        scheduler.busy, self.told_index, self._is_async = True, index - 1, True
+                        scheduler.busy, self.told_index = True, index - 1
                         result = await result
                         if scheduler.readers or self._stopping:
                             limit = 0
@@ -407,10 +344,9 @@ class Applier:
         self._durations.observe(monotonic() - begun)
         if store.quota is not None:
             self._measure_state()
-        soon = count == 1 and token and not outcomes and self._step.going_on
         if store.watched is not None and (changed := store.watched.changed_by(count)) is not None:
             outcomes.insert(0, OUTCOME.pack(0, 0, len(changed)) + changed)
-        (self._replies.applied_soon if soon else self._replies.applied)(request, b"".join(outcomes))
+        self._replies.applied(request, b"".join(outcomes))
 
     async def _enter_version(self, batch: ApplyRequest) -> None:
         """Upgrades the store to the version being activated.
@@ -501,7 +437,7 @@ class Applier:
     @property
     def is_applying(self) -> bool:
         """Whether a request is being served."""
-        return self._wake is None or self._step.half_way
+        return self._wake is None
 
     def begin_nothing_more(self) -> None:
         """Prevents any entry after the current one from being applied, for a node whose home loop is stalled.

@@ -1,13 +1,8 @@
-"""Sends a store's replies to the library's requests.
-
-Invariant: the library receives replies in request order, no later than the next event loop iteration.
-"""
+"""Sends a store's replies to the library's requests."""
 
 from __future__ import annotations
 
-import asyncio
 import struct
-from collections.abc import Callable
 from typing import Any, Final
 
 from .._errors import RaftError
@@ -17,11 +12,9 @@ from .._ffi.pointer import Pointer
 
 #: The header of an outcome for `raftify_apply_told_packed`: index, failed, len. The payload follows.
 OUTCOME: Final = struct.Struct("<QII")
-#: The maximum length of an exception message sent to other nodes.
 _OVERHEAD_STEP_BYTES: Final = 256 << 10
+#: The maximum length of an exception message sent to other nodes.
 _MAX_MESSAGE_CHARS: Final = 4096
-#: A state that has grown by more than this is reported without delay, so that the quota sees it before the next command.
-_URGENT_GROWTH_BYTES: Final = 1024
 
 
 def text_of(error: BaseException) -> str:
@@ -38,10 +31,6 @@ class Replies:
     def __init__(self, node: Pointer, log: NodeLog) -> None:
         self._node = node
         self._log = log
-        self._call_soon: Callable[..., object] = asyncio.get_running_loop().call_soon
-        #: The deferred reply: the request number and outcomes of a batch that is applied but not yet reported. The
-        #: number is 0 if there is none.
-        self._put_off = 0, b""
         #: The size of the state, or None if the store reports none. A change is sent ahead of the next reply.
         self.state_size: int | None = None
         self._sent_state_size: int | None = None
@@ -88,16 +77,6 @@ class Replies:
         """Delivers the result of one command of a batch that is still being applied."""
         self._call_library(lib.raftify_apply_result, request, index, result, len(result))
 
-    def applied_soon(self, request: int, outcomes: bytes) -> None:
-        """Like `applied`, but deferred to the next loop iteration. For batches with no requested outcomes.
-
-        A sequential caller submits its next command before then, so the library is woken only once for both.
-        """
-        if self._put_off[0] or (self.state_size or 0) - (self._sent_state_size or 0) > _URGENT_GROWTH_BYTES:
-            self._send_put_off()
-        self._put_off = request, outcomes
-        self._call_soon(self._send_put_off)
-
     def machine_failed(self, request: int, index: int, reason: bytes) -> bool:
         """Reports that the store failed at `index`, which stops the node. Returns False if it had already stopped."""
         return self._answer(lib.raftify_machine_failed, request, index, reason, len(reason))
@@ -113,14 +92,8 @@ class Replies:
         self._answer(lib.raftify_restore_done, request)
 
     def _answer(self, function: Any, request: int, *arguments: Any) -> bool:
-        self._send_put_off()
-        return self._call_library(function, request, *arguments)
-
-    def _send_put_off(self) -> None:
-        (request, outcomes), self._put_off = self._put_off, (0, b"")
         self.send_state_size()
-        if request:
-            self._call_library(lib.raftify_apply_told_packed, request, outcomes, len(outcomes))
+        return self._call_library(function, request, *arguments)
 
     def _call_library(self, function: Any, *arguments: Any) -> bool:
         try:

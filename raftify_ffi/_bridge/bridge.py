@@ -12,7 +12,7 @@ Invariants:
 
 - Every record taken from the queue is stored in `_records` before any is handled, so an exception loses none.
 - The runtime and the queue are freed after everything that uses them.
-- A node or client that will use the bridge calls `enter` before any other code runs. Exactly one thread shuts the
+- A node or client that will use the bridge calls `register` before any other code runs. Exactly one thread shuts the
   bridge down, on whichever comes first: the last user leaves, the event loop is found closed, or the process exits.
 """
 
@@ -58,8 +58,6 @@ class Bridge:
 
         # Incoming records and their recipients.
         self._records: deque[Record] = deque()
-        #: The number of dispatches so far. There is one per event loop iteration (two after an exception).
-        self.turn = 0
         self.waiters = Waiters(loop)
         self.sources = Sources(loop)
         self._others = OtherLoops(loop, self._look)
@@ -86,12 +84,7 @@ class Bridge:
         self._dispatch()
 
     def _dispatch(self) -> None:
-        """Delivers the records to their recipients.
-
-        A synchronous `apply` of the user's store may run here (`Applier.put`). The applier handles its exceptions. If
-        one must propagate to end the program, the remaining records are left for the next loop iteration.
-        """
-        self.turn += 1
+        """Delivers the records to their recipients. After an exception such as Ctrl-C, the rest follow later."""
         records, waiters, sources = self._records, self.waiters, self.sources
         try:
             while records:
@@ -192,7 +185,7 @@ class Bridge:
 
     # ---- users -------------------------------------------------------------------------------------------------------
 
-    def enter(self, user: Source) -> None:
+    def register(self, user: Source) -> None:
         """Registers a node or client as a user until it leaves. Call on the home loop, right after getting the
         bridge.
         """
@@ -213,7 +206,7 @@ class Bridge:
         self._openings.discard(opening)
         return raw
 
-    async def leave(self, user: Source, left: Callable[[], None]) -> None:
+    async def unregister(self, user: Source, left: Callable[[], None]) -> None:
         """Unregisters a node or client whose native handle has been freed. Called on the home loop.
 
         The last user shuts the bridge down. `left` is then called on a worker thread, even if the event loop has
@@ -223,8 +216,8 @@ class Bridge:
         if self._was_last(user):
             await in_thread(lambda: self._free(None), left)
 
-    def let_go(self, user: Source, left: Callable[[], None]) -> None:
-        """Like `leave`, for when the event loop may stop before a task could finish. Always calls `left`."""
+    def unregister_soon(self, user: Source, left: Callable[[], None]) -> None:
+        """Like `unregister`, for when the event loop may stop before a task could finish. Always calls `left`."""
         if self._was_last(user):
             start_daemon_or_run(lambda: self._free_and_tell(left), "raftify-call")
         else:

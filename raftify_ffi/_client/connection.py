@@ -46,11 +46,11 @@ class Connection:
         self._freeing: Thread | None = None
         self._ends = 0
         self.bridge = bridge = bridge_of_running_loop()
-        bridge.enter(self)
+        bridge.register(self)
         try:
             call(lib.raftify_client_new_with, bridge.runtime, bridge.queue.raw, config.raw, text, len(text), slot)
         except BaseException:
-            bridge.let_go(self, lambda: None)
+            bridge.unregister_soon(self, lambda: None)
             raise
         self.pointer = Pointer(slot[0], lib.raftify_client_number(slot[0]), "the client")
         bridge.sources.attach(self.pointer.number, self)
@@ -108,7 +108,7 @@ class Connection:
         """
         self._ends += 1
         if self._ends == 2:
-            self.bridge.let_go(self, partial(self.ended.set, None))
+            self.bridge.unregister_soon(self, partial(self.ended.set, None))
 
     # ---- a source of the bridge --------------------------------------------------------------------------------------------------------
 

@@ -141,8 +141,8 @@ class Host(NamedTuple):
     max_proposal_size: int = DEFAULT_MAX_PROPOSAL_BYTES
     #: Logs a warning.
     warn: Callable[[str], None] = lambda text: None
-    #: Sets the `store_notice` of the node's status. An empty string clears it.
-    set_notice: Callable[[str], None] = lambda text: None
+    #: Sets or clears what one part of the store says in the node's status. An alarm also makes `raftify_cli health` fail.
+    report: Callable[[str, str, bool], None] = lambda part, text, is_alarm: None
     #: Stops the node, because the store has found a local fault outside `apply`.
     fail: Callable[[Exception], None] = lambda error: None
     #: Returns the cluster's quota, if one is enforced.
@@ -153,8 +153,6 @@ class Host(NamedTuple):
     disk_status: Callable[[], DiskStatus | None] = lambda: None
     #: A path on the disk whose free space the node watches itself. Empty if it is unknown.
     log_dir: str = ""
-    #: Like `set_notice`, for `store_alarm`. It makes `raftify_cli health` fail, but not the node's probes.
-    set_alarm: Callable[[str], None] = lambda text: None
     #: The node's address, for the commands that messages suggest.
     addr: str = "ADDR"
 

@@ -157,7 +157,7 @@ class RunningNode(NodeCalls):
         #: runs again.
         self._released = False
 
-        self.bridge.enter(self)
+        self.bridge.register(self)
         self._starting = self.home.create_task(self._start())
         self._starting.add_done_callback(self._started)
         self.bridge.keep(self._starting)
@@ -261,20 +261,22 @@ class RunningNode(NodeCalls):
         self._store.host = Host(
             self._config.max_proposal_size,
             self._log.warning,
-            partial(self._set_store_text, "store_notice"),
+            partial(self._report, {}),
             self._store_failed,
             self._state_quota,
             self._set_disk_room,
             self._disk_status,
             log_dir=str(directory),
-            set_alarm=partial(self._set_store_text, "store_alarm"),
             addr=self.addr,
         )
         return int(checked("store.applied_index()", "count", await as_store(self._store.open)))
 
-    def _set_store_text(self, setting: str, text: str) -> None:
-        with contextlib.suppress(RaftError):  # the node has stopped
-            self.change_setting(setting, text)
+    def _report(self, parts: dict[str, tuple[str, str]], part: str, text: str, is_alarm: bool) -> None:
+        if parts.get(part, ("", "")) != (report := (text, text if is_alarm else "")):
+            parts[part] = report
+            with contextlib.suppress(RaftError):  # the node has stopped
+                for setting, texts in zip(("store_notice", "store_alarm"), zip(*parts.values())):
+                    self.change_setting(setting, ". Also, ".join(filter(None, texts)))
 
     def _state_quota(self) -> int | None:
         try:
@@ -359,7 +361,7 @@ class RunningNode(NodeCalls):
         if self._machine is not None:
             self._machine.repair_index = self._repair_index
         self._queries = Queries(pointer, self._store.query, self.applier, self._log)
-        self._applier_task = self.applier.start(self._serve_store(self.applier))
+        self._applier_task = asyncio.create_task(self._serve_store(self.applier))
         self.bridge.keep(self._applier_task)
         self._finisher = self.home.create_task(self._finish())
         self.bridge.keep(self._finisher)
@@ -445,9 +447,9 @@ class RunningNode(NodeCalls):
         if kind == _EVENT_APPLY:
             # The record ends with the format if the store supports more than one.
             format = int.from_bytes(data[-4:], "little") if self._store.format > _FIRST_FORMAT else _FIRST_FORMAT
-            applier.put(ApplyRequest(token, count, data, version, index, format), self.bridge.turn)
+            applier.put(ApplyRequest(token, count, data, version, index, format))
         elif kind == _EVENT_PREPARE:
-            applier.put(PrepareRequest(token, count, data, version, time.monotonic()), self.bridge.turn)
+            applier.put(PrepareRequest(token, count, data, version, time.monotonic()))
         elif kind == _EVENT_QUERY:
             assert self._queries is not None
             if count and self._store.watched is not None:
@@ -460,11 +462,11 @@ class RunningNode(NodeCalls):
             self.events.publish(event_from_json(data))
             self._progress.set()
         elif kind == _EVENT_SNAPSHOT:
-            applier.put(SnapshotRequest(token, index), self.bridge.turn)
+            applier.put(SnapshotRequest(token, index))
         elif kind == _EVENT_RESTORE:
-            applier.put(RestoreRequest(token, index), self.bridge.turn)
+            applier.put(RestoreRequest(token, index))
         elif kind == _EVENT_DIGEST:
-            applier.put(DigestRequest(token, index, data), self.bridge.turn)
+            applier.put(DigestRequest(token, index, data))
         elif kind == _EVENT_CLOSED:
             self._on_closed(error_from_json(data or {"code": status}) if status != 0 else None)
         elif kind == _EVENT_COMPLETION and status == 0:
@@ -612,7 +614,7 @@ class RunningNode(NodeCalls):
             await self._store.close()
         finally:
             try:
-                await self.bridge.leave(self, lambda: self.ended.set(error))
+                await self.bridge.unregister(self, lambda: self.ended.set(error))
             finally:
                 self.ended.set(error)
             if not self.home.is_closed():

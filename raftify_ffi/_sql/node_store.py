@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
@@ -87,15 +86,17 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         #: Exists while a snapshot with pages replaces a statement-based file.
         self._converting: DiskKeeper | None = None
         self.format, self.requested_format = NEWEST_FORMAT, PREPARED_SQL_FORMAT
-        # Tests of the statement-based code keep their nodes from switching.
-        if not os.environ.get("RAFTIFY_TEST_SQL_STATEMENTS"):
-            self.switch_version, self.requested_format = SQL_PAGES_VERSION, SQL_FORMAT
-            versions = {**versions, SQL_PAGES_VERSION: SQL_PAGES_NAME}
+        self._request_pages(versions := dict(versions))
         # Each SQLite version is a separate state machine version (S22 versions).
         self.supported_versions = tuple((number, sqlite_version_hash(name)) for number, name in versions.items())
         self.digests = self.quota = self.prepare_step = self
         self.watched = Watches()
         self.reset_diverged = self._reset_diverged
+
+    def _request_pages(self, versions: dict[int, str]) -> None:
+        """Asks the cluster to switch from replicating statements to replicating pages (S35, switch)."""
+        self.switch_version, self.requested_format = SQL_PAGES_VERSION, SQL_FORMAT
+        versions[SQL_PAGES_VERSION] = SQL_PAGES_NAME
 
     @property
     def _database(self) -> OpenDatabase:

@@ -21,7 +21,6 @@ _OTHER_VARIABLES: Final = (
     "RAFTIFY_ENDPOINTS",
     "RAFTIFY_FFI_LIBRARY",
     "RAFTIFY_SQL_HISTORY",
-    "RAFTIFY_TEST_SQL_STATEMENTS",
     "RAFTIFY_TOKEN",
 )
 #: Matches the `NAME=value` that Kubernetes sets for each service in the namespace, such as `raftify-serve`.

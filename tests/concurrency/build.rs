@@ -17,7 +17,7 @@ use mistakes::{Mistake, MISTAKES};
 
 /// The sources under test, by module name, and whether they belong to capi (whose `crate::` is the variant itself)
 /// or to the engine (whose `crate::` is the engine as built).
-const SOURCES: [(&str, &str); 17] = [
+const SOURCES: [(&str, &str); 14] = [
     ("error", "capi/src/error.rs"),
     ("fork", "capi/src/fork.rs"),
     ("json", "capi/src/json.rs"),
@@ -32,18 +32,14 @@ const SOURCES: [(&str, &str); 17] = [
     ("wake", "capi/src/wake.rs"),
     ("machine_thread", "engine/src/machine_thread.rs"),
     ("inbox", "engine/src/node/inbox.rs"),
-    ("handoff", "engine/src/sys/handoff.rs"),
-    ("log_writer", "engine/src/node/log_writer.rs"),
-    ("durations", "engine/src/node/durations.rs"),
 ];
 
 /// The modules of `src/scenarios`. Every variant includes all of them.
-const SCENARIOS: [&str; 6] = ["answering", "ending", "machines", "node", "queueing", "writing"];
+const SCENARIOS: [&str; 5] = ["answering", "ending", "machines", "node", "queueing"];
 
 /// The modules that keep the standard library's atomics and locks. `fork` and `handle_cell` are small tables that never
-/// block a thread for long. They are also static, and would outlive one execution of the checker. `durations` holds
-/// counters that affect no decision.
-const AS_IT_IS: [&str; 3] = ["fork", "handle_cell", "durations"];
+/// block a thread for long. They are also static, and would outlive one execution of the checker.
+const AS_IT_IS: [&str; 2] = ["fork", "handle_cell"];
 
 fn main() {
     let out = PathBuf::from(env::var("OUT_DIR").expect("cargo names OUT_DIR"));
@@ -114,9 +110,7 @@ fn translate(world: &str, module: &str, path: &str, text: &str) -> String {
     let mut text = text.replace("#[no_mangle]\n", "");
     let home = if path.starts_with("engine/") { "raftify_engine::".into() } else { format!("crate::{world}::") };
     text = text.replace("crate::", &home);
-    for (home, own) in [("sys::", "handoff"), ("", "machine_thread")] {
-        text = text.replace(&format!("raftify_engine::{home}{own}::"), &format!("crate::{world}::{own}::"));
-    }
+    text = text.replace("raftify_engine::machine_thread::", &format!("crate::{world}::machine_thread::"));
     if !AS_IT_IS.contains(&module) {
         text = text.replace("std::sync::", "shuttle::sync::").replace("std::thread::", "shuttle::thread::");
         text = text.replace("thread_local!", "shuttle::thread_local!");

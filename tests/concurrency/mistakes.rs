@@ -12,47 +12,7 @@ pub struct Mistake {
 
 const QUEUE: &str = "capi/src/queue.rs";
 
-const HANDOFF: &str = "engine/src/sys/handoff.rs";
-const LOG_WRITER: &str = "engine/src/node/log_writer.rs";
-
-pub const MISTAKES: [Mistake; 25] = [
-    Mistake {
-        name: "written_aside_while_another_write_waits",
-        file: LOG_WRITER,
-        changes: &[("let alone = self.last == self.durable;", "let alone = true;")],
-    },
-    Mistake {
-        name: "handle_released_in_silence",
-        file: HANDOFF,
-        changes: &[("            state.asleep = true;\n            state = self.0.changed.wait(state)", "            state = self.0.changed.wait(state)")],
-    },
-    Mistake {
-        name: "handle_released_before_it_is_told",
-        file: LOG_WRITER,
-        changes: &[
-            ("    let heard = tell.send", "    handle.release();\n    let heard = tell.send"),
-            ("    handle.release();\n    if heard", "    if heard"),
-        ],
-    },
-    Mistake {
-        name: "log_thread_ends_before_the_job",
-        file: LOG_WRITER,
-        // The job's sender also keeps the thread running.
-        changes: &[
-            ("        drop(handle.wait());", "        drop(handle.take());"),
-            ("self.queue.clone()", "channel::<Option<LogWrite>>().0"),
-        ],
-    },
-    Mistake {
-        name: "handle_released_after_a_failure",
-        file: LOG_WRITER,
-        changes: &[("            drop(handle);\n            let _ = tell.send(Input::DiskFailed(error));", "            handle.release();\n            let _ = tell.send(Input::DiskFailed(error));")],
-    },
-    Mistake {
-        name: "lost_handle_is_waited_for",
-        file: HANDOFF,
-        changes: &[("        if !self.released {\n            self.shared.put(Slot::Gone);\n        }", "        if !self.released {\n            self.shared.lock().slot = Slot::Gone;\n        }")],
-    },
+pub const MISTAKES: [Mistake; 19] = [
     Mistake {
         name: "signal_before_push",
         file: QUEUE,

@@ -42,7 +42,6 @@ use crate::request::{Completion, Token, FIRST_INTERNAL_TOKEN};
 use crate::status::{Event, Role};
 use crate::sys::locks::lock;
 use crate::sys::random::random_u64;
-use crate::sys::runtime::BlockingJobs;
 use crate::transport::tls::Tls;
 use crate::transport::{AnswerSlot, Incoming, Lane, MembersWire, Transport, TransportConfig};
 use crate::wire::{Hello, Welcome};
@@ -59,7 +58,6 @@ const TURN_FRAMES: usize = 1024;
 pub(super) struct Parts {
     pub options: NodeOptions,
     pub opened: Opened,
-    pub blocking_jobs: BlockingJobs,
     pub inbox: mpsc::UnboundedSender<Input>,
     pub outbox: mpsc::UnboundedReceiver<Input>,
     pub shared: Arc<NodeShared>,
@@ -71,7 +69,6 @@ struct Driver {
     core: Core,
     transport: Transport,
     threads: Threads,
-    blocking_jobs: BlockingJobs,
     shared: Arc<NodeShared>,
     sink: Arc<dyn Sink>,
     inbox: mpsc::UnboundedSender<Input>,
@@ -177,7 +174,7 @@ impl Driver {
     async fn start(
         parts: Parts,
     ) -> Result<(Driver, mpsc::UnboundedReceiver<Input>, mpsc::UnboundedReceiver<Incoming>)> {
-        let Parts { options, opened, blocking_jobs, inbox, outbox, shared, sink } = parts;
+        let Parts { options, opened, inbox, outbox, shared, sink } = parts;
         let notice = peers_notice(&options, &opened);
         let (net, incoming) = mpsc::unbounded_channel();
         let config = TransportConfig {
@@ -241,7 +238,6 @@ impl Driver {
             core,
             transport,
             threads,
-            blocking_jobs,
             shared,
             sink,
             inbox,
@@ -524,12 +520,9 @@ impl Driver {
         if matches!(&actions.stop, Some(Err(error)) if error.code == ErrorCode::StateDiverged) {
             self.held_back = Some(Vec::new());
         }
-        // The leader of a multi-member cluster must not block on its own disk write, because it has
-        // acknowledgements to handle in the meantime.
-        let waits = !self.core.is_leader() || self.core.cluster().members().len() <= 1;
-        let blocking_jobs = |job| self.blocking_jobs.run(job);
         for write in actions.writes {
-            self.threads.log.write(write, (waits && !self.blocking_jobs.shared()).then_some(&blocking_jobs));
+            // If the log thread has exited, it has already reported the reason.
+            let _ = self.threads.log.send(write);
         }
         self.post(actions.messages);
         if self.held_back.is_none() {

@@ -8,9 +8,6 @@
 //!             log thread ─────┴────────────────────┘
 //! ```
 //!
-//! When the node would only be waiting for a log write, the write runs on the runtime's own thread (see
-//! `log_writer`).
-//!
 //! This module handles threads, channels, clocks and file paths. It must not contain any Raft logic.
 //!
 //! Invariants:
@@ -82,15 +79,7 @@ impl Node {
         let shared = Arc::new(NodeShared::new(&options, &opened, inbox.clone()));
         let (config, held_index) = (options.config.clone(), opened.log.last_index);
         let (tell, told) = std::sync::mpsc::channel();
-        let parts = driver::Parts {
-            options,
-            opened,
-            blocking_jobs: runtime.blocking_jobs(),
-            inbox: inbox.clone(),
-            outbox,
-            shared: Arc::clone(&shared),
-            sink,
-        };
+        let parts = driver::Parts { options, opened, inbox: inbox.clone(), outbox, shared: Arc::clone(&shared), sink };
         runtime.spawn(driver::run(parts, tell))?;
         match told.recv() {
             Ok(started) => started?,

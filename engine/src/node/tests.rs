@@ -207,7 +207,7 @@ fn cluster(count: usize, dir: &std::path::Path) -> (Vec<Member>, Vec<String>) {
     ((1..=count as u64).map(|id| Member::start(id, &addrs, dir)).collect(), addrs)
 }
 
-/// A follower's disk hangs while the runtime's thread writes to it. The follower still receives and
+/// A follower's disk hangs during a write. The follower still receives and
 /// answers, requests end by their deadlines, the leader stays, and the follower closes in time. Its
 /// directory stays locked until the write has returned, and holds everything that was acknowledged.
 #[test]
@@ -304,7 +304,7 @@ fn s6_a_damaged_snapshot_stops_no_machine_that_has_its_state() {
     assert!(again.node.wait_closed(ENOUGH));
 }
 
-/// A cluster of one also writes on the runtime's thread. Its node goes on leading, since no other
+/// The disk of a cluster of one hangs. Its node goes on leading, since no other
 /// node could (S4, hung disk).
 #[test]
 fn a_lone_node_whose_disk_hangs_lets_requests_wait_for_it() {

@@ -13,12 +13,12 @@ use super::chunks::ChunkJob;
 use super::disk_usage::measure;
 use super::durations::Histograms;
 use super::inbox::Input;
-use super::log_writer::{log_writer, LogWriter};
+use super::log_writer::write_log;
 use super::snapshot_io::SnapshotFiles;
 use crate::core::Fetch;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::outcome_files::{clear_suspect, Page};
-use crate::log::{LogReader, SnapshotMeta};
+use crate::log::{LogReader, LogWrite, SnapshotMeta};
 use crate::snapshots::replaced;
 use crate::sys::threads;
 
@@ -43,7 +43,7 @@ pub(super) enum Work {
 
 /// The driver's handles to both threads. When this is dropped, the threads finish their queued work and exit.
 pub(super) struct Threads {
-    pub log: LogWriter,
+    pub log: Sender<LogWrite>,
     pub work: Sender<Work>,
     /// One receiver for each thread, which resolves when the thread has ended and released the
     /// directory.
@@ -59,12 +59,12 @@ pub(super) fn start(
     durations: Arc<Histograms>,
     inbox: UnboundedSender<Input>,
 ) -> Result<Threads> {
-    let (log, log_thread) = log_writer(log, durations, inbox.clone());
+    let ((writes, to_write), tell) = (channel(), inbox.clone());
     let (work, to_do) = channel();
-    let wrote = spawn(format!("{name}-log"), inbox.clone(), move || log_thread.run())?;
+    let wrote = spawn(format!("{name}-log"), inbox.clone(), move || write_log(log, &to_write, &durations, &tell))?;
     let worked =
         spawn(format!("{name}-io"), inbox.clone(), move || do_work(reader, &to_do, &files, &outcomes, &inbox))?;
-    Ok(Threads { log, work, ended: vec![wrote, worked] })
+    Ok(Threads { log: writes, work, ended: vec![wrote, worked] })
 }
 
 fn spawn(

@@ -4,7 +4,6 @@ pub mod descriptors;
 pub(crate) mod direct_file;
 #[cfg(test)]
 pub(crate) mod faults;
-pub(crate) mod handoff;
 pub(crate) mod locks;
 pub(crate) mod log_syncs;
 pub(crate) mod paths;

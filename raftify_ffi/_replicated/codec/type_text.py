@@ -89,10 +89,10 @@ class _Reader:
         if name == "Json":
             return Json
         if name in SCALARS:
-            return self.limited(SCALARS[name])
+            return self.parse_constraints(SCALARS[name])
         if name not in _COLLECTION_BY_NAME:
             raise ValueError(f"{self.text!r} contains a type that this release does not support: {name!r}")
-        return self.limited(self.collection(_COLLECTION_BY_NAME[name]))
+        return self.parse_constraints(self.collection(_COLLECTION_BY_NAME[name]))
 
     def collection(self, kind: Any) -> Any:
         self.expect("[")
@@ -103,7 +103,7 @@ class _Reader:
             items.append(... if self.next_is("...") else self.union())
         return kind[tuple(items)]
 
-    def limited(self, kind: Any) -> Any:
+    def parse_constraints(self, kind: Any) -> Any:
         if not self.next_is("("):
             return kind
         limits: dict[str, Any] = {}

@@ -94,7 +94,7 @@ class ByteTable(TableBacked, Account):
         return self._length
 
     @property
-    def changes(self) -> int:
+    def write_count(self) -> int:
         """A number that rises with every write."""
         return self._changes
 

@@ -164,11 +164,11 @@ class OrderedTable(TableBackedMapping[K, V]):
     def as_dict(self) -> TableDict:
         """Returns a dict that follows this table, and writes to it."""
         while self._dict is None:
-            changes = self._data.changes
+            changes = self._data.write_count
             unpacked = TableDict(step[:2] for step in self.dict_steps() if step)
             unpacked.table = weakref.ref(self)
             # A query that was abandoned keeps running on its thread while commands change the table.
-            if self._data.changes == changes and self._dict is None:
+            if self._data.write_count == changes and self._dict is None:
                 self._dict = unpacked
                 self._charge_dict()
         return self._dict

@@ -68,6 +68,8 @@ class OpenTransaction:
     #: The SQL of its latest command, and the transfer of that command's result.
     latest_sql: Sequence[Sequence[str]] = ()
     transfer: Transfer | None = None
+    #: The state quota when it began.
+    quota: int | None = None
 
 
 class LockMonitor:
@@ -84,7 +86,6 @@ class LockMonitor:
         #: The clients of the transactions that operators have ended, by name.
         self._terminated: OrderedDict[str, str] = OrderedDict()
         self._notice_timer: asyncio.TimerHandle | None = None
-        self._notice = self._alarm = ""
         #: What to log about a termination, once its batch is back on the loop.
         self._audit_lines: list[str] = []
 
@@ -92,25 +93,25 @@ class LockMonitor:
         """Must be called on the event loop."""
         while self._audit_lines:
             self._host.warn(self._audit_lines.pop(0))
-            self._report("", "")
+            self._host.report("lock", "", False)
         if self._notice_timer is None and self._holder() is not None:
             self._update_notice()
 
     def close(self) -> None:
         if self._notice_timer is not None:
             self._notice_timer.cancel()
-        self._report("", "")
+        self._host.report("lock", "", False)
 
     def _update_notice(self) -> None:
         """Reports a transaction that has held the lock for a long time. It repeats until the lock can be taken."""
-        tx, now, notice, alarm = self._holder(), time.monotonic(), "", ""
+        tx, now, notice, is_alarm = self._holder(), time.monotonic(), "", False
         self._notice_timer = None
         if tx is not None and now < min(tx.idle_deadline, tx.heartbeat_deadline):
             self._notice_timer = asyncio.get_running_loop().call_later(_NOTICE_INTERVAL_S, self._update_notice)
             holder, seconds = f"a transaction of {_shown(tx.options.client)}", now - tx.began
             command = f"raftify_cli sql --end-transaction {_name_of(tx.id)} {self._host.addr}"
-            if tx.blocked_seconds > self._limits.write_timeout:
-                notice = alarm = (
+            if is_alarm := tx.blocked_seconds > self._limits.write_timeout:
+                notice = (
                     f"{holder} has blocked other writers for {tx.blocked_seconds:.0f} s, which exceeds "
                     f"write_timeout={self._limits.write_timeout:g}; commit it, or roll it back with: {command}"
                 )
@@ -122,15 +123,7 @@ class LockMonitor:
             if notice and self._has_waiters() and seconds >= self._limits.idle_timeout and not tx.is_reported:
                 tx.is_reported = True
                 self._host.warn(notice)
-        self._report(notice, alarm)
-
-    def _report(self, notice: str, alarm: str) -> None:
-        if alarm != self._alarm:
-            self._alarm = alarm
-            self._host.set_alarm(alarm)
-        if notice != self._notice:
-            self._notice = notice
-            self._host.set_notice(notice)
+        self._host.report("lock", notice, is_alarm)
 
     def terminate(self, termination: Termination, abort: Callable[[str], None]) -> Verdict:
         """Ends the open transaction with `abort`, unless it is another one than the operator has seen."""

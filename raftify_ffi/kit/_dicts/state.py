@@ -285,11 +285,11 @@ class Dicts(Timed):
         return item is not None
 
     def _write_edit(self, edit: _Edit, data: bytes, ttl: Seconds | None) -> None:
-        outer, self.__dict__["_running_edit"] = self._running_edit, edit
+        outer, self._running_edit = self._running_edit, edit
         try:
             self.write(edit.name, {edit.key: data}, {}, {} if ttl is None else {edit.key: ttl})
         finally:
-            self.__dict__["_running_edit"] = outer
+            self._running_edit = outer
 
     @added_in(2)
     @costs(value_copies=3, step_bytes=KEY_STEP_BYTES)

@@ -202,7 +202,7 @@ async def test_an_archive_in_s3_is_verified_and_exported(raft_cluster, tmp_path,
 @pytest.mark.deep
 async def test_an_archive_is_listed_and_exported_on_both_sides_of_the_switch_to_pages(raft_cluster, tmp_path):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+        patch.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)
         cluster = await raft_cluster(lambda: kit.SqliteStore(tmp_path / "data.db"), nodes=1)
     db, archive = kit.SqliteStore.on(cluster.leader.raft), tmp_path / "archive"
     await db.execute("CREATE TABLE numbers (n)")

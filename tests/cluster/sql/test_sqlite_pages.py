@@ -163,7 +163,7 @@ async def test_a_cluster_switches_once_every_node_is_upgraded(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as older:
-        older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+        older.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)
         cluster = await raft_cluster(stores(tmp_path))
     async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
         db = SqliteStore.on(client)
@@ -199,7 +199,7 @@ async def test_the_switch_rebuilds_indexes_that_another_sqlite_has_computed(
         INSERT INTO t VALUES (1), (3); INSERT INTO u VALUES (1), (3)
     """
     with monkeypatch.context() as older:
-        older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+        older.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)
         cluster = await raft_cluster(stores(tmp_path))
     await SqliteStore.on(cluster.leader.raft).executescript(script, timeout=TIMEOUT_S)
     await cluster.settle()
@@ -238,7 +238,7 @@ async def test_a_node_without_the_copy_of_the_switch_cannot_be_recovered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as older:
-        older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+        older.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)
         async with Cluster(stores(tmp_path), tmp_path) as cluster:
             await SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
             await cluster.settle()
@@ -282,7 +282,7 @@ async def test_a_backup_can_be_exported_and_restored_on_another_sqlite(
     with monkeypatch.context() as older:
         older.setattr(sqlite3, "sqlite_version", "3.35.5")
         if not has_pages:
-            older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+            older.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)
         store = SqliteStore(tmp_path / "old.db")
         async with one_node(tmp_path, store) as raft, RaftServiceClient.connect(raft.addr) as client:
             await SqliteStore.on(raft).execute("CREATE TABLE t AS SELECT 1 AS v", timeout=TIMEOUT_S)

@@ -21,10 +21,11 @@ from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._capacity.plan import AMPLE_PLAN, DiskPlan
 from raftify_ffi._model.store_interface import SwitchRequest
 from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
+from raftify_ffi._sql.node_store import SqlNodeStore
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import Cluster, Node, RaftClusters
 
-OLDER_RELEASE = "RAFTIFY_TEST_SQL_STATEMENTS"
+REQUEST_PAGES = SqlNodeStore._request_pages
 USERS = [
     "CREATE TABLE users (id INTEGER PRIMARY KEY, mail TEXT)",
     "CREATE UNIQUE INDEX by_mail ON users (mail)",
@@ -85,7 +86,7 @@ async def write_file(path: Path, statements: list[str]) -> None:
 
 
 async def blocker_of(path: Path, monkeypatch: pytest.MonkeyPatch, members: int = 3, **options: Any) -> str | None:
-    monkeypatch.delenv(OLDER_RELEASE, raising=False)
+    monkeypatch.setattr(SqlNodeStore, "_request_pages", REQUEST_PAGES)
     (directory := path.with_name("node-1")).mkdir(exist_ok=True)
     async with opened(path, **options) as db:
         return await db.methods.check_switch(SwitchRequest(0, directory, range(1, members + 1)))
@@ -216,7 +217,7 @@ async def older_cluster(
 ) -> Cluster[SqliteStore]:
     """Returns a cluster that replicates statements. Each node is upgraded at its next start."""
     with pytest.MonkeyPatch.context() as older:
-        older.setenv(OLDER_RELEASE, "1")
+        older.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)
         cluster = await raft_cluster(lambda node_id: SqliteStore(directory / f"{node_id}.db", **(options or {})))
     await SqliteStore.on(cluster.leader.raft).transaction(statements, timeout=TIMEOUT_S)
     await cluster.settle()
@@ -264,7 +265,7 @@ async def test_an_operator_can_switch_despite_the_schema(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = await older_cluster(raft_cluster, tmp_path, [CHECK_ON_NOW], {"skip_schema_check": True})
-    monkeypatch.delenv(OLDER_RELEASE)
+    monkeypatch.setattr(SqlNodeStore, "_request_pages", REQUEST_PAGES)
     await cluster.restart_all()
     await assert_switches(cluster, tmp_path)
     with pytest.raises(Refused, match="non-deterministic use of date"):
@@ -277,7 +278,7 @@ async def test_a_damaged_leader_does_not_copy_its_file(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, after_first_check: bool
 ) -> None:
     cluster = await older_cluster(raft_cluster, tmp_path, USERS)
-    monkeypatch.delenv(OLDER_RELEASE)
+    monkeypatch.setattr(SqlNodeStore, "_request_pages", REQUEST_PAGES)
     await cluster[1].stop()
     if not after_first_check:
         change_index_page(tmp_path / "1.db", misspelt)
@@ -303,7 +304,7 @@ async def test_one_member_with_a_small_disk_keeps_the_option_to_roll_back(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = await older_cluster(raft_cluster, tmp_path, USERS)
-    monkeypatch.delenv(OLDER_RELEASE)
+    monkeypatch.setattr(SqlNodeStore, "_request_pages", REQUEST_PAGES)
     for node in cluster.nodes[:2]:
         await node.restart()
         await until(lambda: node.status.switch_blocker is None)  # noqa: B023

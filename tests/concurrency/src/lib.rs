@@ -89,12 +89,6 @@ fn closed_is_there_when_its_waiter_goes_on() {
 }
 
 #[test]
-fn the_log_is_written_in_order_by_whoever_has_the_handle() {
-    sample(right::writing::writes_keep_their_order_whoever_makes_them, 10_000);
-    sample(right::writing::the_first_failure_is_the_last_write, 10_000);
-}
-
-#[test]
 fn a_machines_own_thread_never_waits_for_its_end() {
     sample(right::machines::the_machine_waits_for_itself, 5000);
 }
@@ -136,12 +130,6 @@ found! {
     free_tells_no_waiter: queueing::free_races_push_and_wait;
     wait_lets_go_between_look_and_sleep: queueing::drains_only_after_a_wait;
     waiter_not_counted: queueing::drains_only_after_a_wait;
-    written_aside_while_another_write_waits: writing::writes_keep_their_order_whoever_makes_them;
-    handle_released_in_silence: writing::writes_keep_their_order_whoever_makes_them;
-    handle_released_before_it_is_told: writing::writes_keep_their_order_whoever_makes_them;
-    log_thread_ends_before_the_job: writing::writes_keep_their_order_whoever_makes_them;
-    handle_released_after_a_failure: writing::the_first_failure_is_the_last_write;
-    lost_handle_is_waited_for: writing::the_first_failure_is_the_last_write;
     closed_while_the_machine_lives: machines::the_node_ends_while_the_machine_works;
     over_before_closed_is_there: ending::closed_is_in_the_queue_when_a_wait_for_it_ends;
     answered_and_still_open: answering::two_answers_race;

@@ -49,7 +49,7 @@ async def test_no_thread_of_the_library_takes_a_signal_of_the_program(tmp_path: 
                     {} if task.name in before else {(task / "comm").read_text().strip(): await settled(task)}
                 )
         ours = {name: mask for name, mask in threads.items() if name.startswith("raft")}
-        assert {"raftify-net", "raftify-watch"} <= set(ours), threads
+        assert "raftify-net" in ours, threads
         for name, mask in ours.items():
             assert {signal.SIGPIPE, signal.SIGINT, signal.SIGTERM, signal.SIGCHLD, signal.SIGALRM} <= mask, name
             # Signals that a fault of the thread itself raises still end the program.

@@ -6,7 +6,6 @@ Plain SQLite has the version that the nodes use: the bundled one for pages, and 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Iterator
@@ -24,6 +23,7 @@ from sql_nodes import node
 from sqlite_clusters import pages_of, stores
 
 from raftify_ffi import MembershipError, RaftServiceClient, Refused
+from raftify_ffi._sql.node_store import SqlNodeStore
 from raftify_ffi.kit import Database, Rows, SqliteStore
 from raftify_ffi.testing import RaftClusters
 
@@ -137,7 +137,7 @@ class Generator:
 
 
 def replicates_pages() -> bool:
-    return not os.environ.get("RAFTIFY_TEST_SQL_STATEMENTS")
+    return SqlNodeStore._request_pages.__module__ == SqlNodeStore.__module__  # `sql_statements` replaces it
 
 
 def begin(plain: PlainSqlite) -> None:

@@ -247,7 +247,7 @@ async def test_a_restore_from_statements_to_pages_waits_for_room(
     tmp_path: Path, disks: list[Path], monkeypatch: pytest.MonkeyPatch, size: int, free: int, stops: bool
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+        patch.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)
         async with opened(disks[0] / "data.db") as older:
             await older.run(CREATE)
             before = older.rows()

@@ -45,9 +45,9 @@ async def test_the_loop_gets_its_turns(
         monkeypatch.setattr(module, "time", clock)
     store = kind(clock)
     applier = Applier(Node(), NodeLog(1), inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
-    task = applier.start(applier.run())
+    task = asyncio.create_task(applier.run())
     await asyncio.sleep(0)
-    applier.put(batch(micros), 1)
+    applier.put(batch(micros))
     entries = seconds = 0.0
     turns = 0
     while store.applied < len(micros):

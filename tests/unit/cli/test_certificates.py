@@ -52,7 +52,7 @@ def test_what_is_there_stays_and_what_is_missing_is_made(tmp_path: Path) -> None
         (tmp_path / lost).rename(made / lost)
 
 
-def test_a_certificate_that_has_expired_comes_with_the_way_to_a_new_one(tmp_path: Path) -> None:
+def test_expired_certificate_error_explains_renewal(tmp_path: Path) -> None:
     (tmp_path / "ca").mkdir()
     Authority(tmp_path / "ca", -1 / 48).provide("node-1", ["10.0.0.1"], "node")
     told = tls_init(tmp_path, "node-1=10.0.0.1", output="table").stdout

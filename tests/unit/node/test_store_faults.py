@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import sys
 from pathlib import Path
-from types import FrameType
 from typing import Any
 
 import pytest
@@ -32,40 +31,15 @@ async def test_nothing_is_applied_behind_a_request_that_was_lost_on_its_way() ->
     own would never be given those entries."""
     store = Store(Clock())
     applier = Applier(Node(), NodeLog(1), inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
-    task = applier.start(applier.run())
+    task = asyncio.create_task(applier.run())
     await asyncio.sleep(0)
-    applier.put(batch([1, 1]), 1)
+    applier.put(batch([1, 1]))
     while store.applied < 2:
         await asyncio.sleep(0)
-    applier.put(batch([1])._replace(request=3), 2)
+    applier.put(batch([1])._replace(request=3))
     await asyncio.wait_for(task, PATIENCE)
     assert store.applied == 2
     assert "request 2" in str(applier.fault)
-
-
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="a batch never begins inside put() before Python 3.11")
-async def test_a_request_that_was_interrupted_on_its_way_counts_as_lost() -> None:
-    """The handler of a signal raises when the batch is about to be begun."""
-    store = Store(Clock())
-    applier = Applier(Node(), NodeLog(1), inspect_store(store), False, Waiters(asyncio.get_running_loop()))  # type: ignore[arg-type]
-    task = applier.start(applier.run())
-    await asyncio.sleep(0)
-
-    def interrupts(frame: FrameType, event: str, _: object) -> None:
-        if frame.f_code.co_name == "_begin":
-            sys.settrace(None)
-            raise KeyboardInterrupt
-
-    sys.settrace(interrupts)
-    try:
-        with pytest.raises(KeyboardInterrupt):
-            applier.put(batch([1]), 1)
-    finally:
-        sys.settrace(None)
-    applier.put(batch([1])._replace(request=2), 2)
-    await asyncio.wait_for(task, PATIENCE)
-    assert store.applied == 0
-    assert "request 1" in str(applier.fault)
 
 
 async def test_a_node_whose_command_was_lost_stops_also_where_a_snapshot_comes_next(
@@ -105,10 +79,10 @@ async def test_an_exception_that_is_kept_does_not_keep_its_batch() -> None:
     waiters = Waiters(asyncio.get_running_loop())
     waiters.pending[1] = asyncio.get_running_loop().create_future()
     applier = Applier(Library(), NodeLog(1), inspect_store(Refusing(Clock())), False, waiters)  # type: ignore[arg-type]
-    task = applier.start(applier.run())
+    task = asyncio.create_task(applier.run())
     await asyncio.sleep(0)
     payload = bytes(1 << 20)
-    applier.put(ApplyRequest(1, 1, ENTRY.pack(1, 1, 0, ENTRY.size, 4, 1, 0) + payload), 1)
+    applier.put(ApplyRequest(1, 1, ENTRY.pack(1, 1, 0, ENTRY.size, 4, 1, 0) + payload))
     await answered.wait()  # until then the batch is being applied, and needed
     traceback = applier.raised[1].__traceback__
     while traceback is not None:
@@ -196,10 +170,10 @@ async def test_what_a_command_raised_is_kept_for_proposers_of_this_node_alone() 
         applier = Applier(Node(), NodeLog(1), inspect_store(Refusing(Clock())), False, waiters)  # type: ignore[arg-type]
         if waits:
             waiters.pending[7] = asyncio.get_running_loop().create_future()
-        task = applier.start(applier.run())
+        task = asyncio.create_task(applier.run())
         await asyncio.sleep(0)
         entry = ENTRY.pack(5, 1, 0, ENTRY.size, 1, 1, 0)
-        applier.put(ApplyRequest(1, 1, entry + b"x"), 1)
+        applier.put(ApplyRequest(1, 1, entry + b"x"))
         while applier.told_index < 5:
             await asyncio.sleep(0)
         assert list(applier.raised) == ([5] if waits else [])

@@ -98,7 +98,7 @@ async def test_a_node_does_not_start_with_an_extension_that_cannot_be_loaded(
 
     with monkeypatch.context() as older:
         if not has_pages:
-            older.setenv("RAFTIFY_TEST_SQL_STATEMENTS", "1")
+            older.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)
         async with opened(tmp_path / "data.db") as db:
             await db.run("CREATE TABLE t (v)")
     (tmp_path / "text.so").write_text("not a library" * 100)

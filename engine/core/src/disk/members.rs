@@ -121,7 +121,8 @@ impl Members {
             reason: match own.is_blocked {
                 true => format!("node {} is short of disk space, inodes or quota; free some on its disk", local.id),
                 false => reason(local, &now, room, reserve, pipeline.is_durable()),
-            }.into(),
+            }
+            .into(),
         }
     }
 

@@ -82,7 +82,6 @@ impl Driver {
             }
             Input::Setting(name, value) => self.change_setting(&name, &value),
             Input::Written(number) => {
-                self.threads.log.written(number);
                 self.core.written(number);
                 self.answer_greetings();
             }

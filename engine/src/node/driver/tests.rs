@@ -18,7 +18,6 @@ use crate::log::SnapshotMeta;
 use crate::node::open;
 use crate::request::{Reply, Request, Timeout};
 use crate::status::Event;
-use crate::sys::runtime::Runtime;
 use crate::transport::{decode_message, Encoded, Outgoing};
 use crate::wire::{Forward, Frame, Hello, ItemBody, PROTOCOL_VERSION};
 
@@ -52,8 +51,7 @@ async fn driver(core: Core, dir: &tempfile::TempDir) -> (Driver, mpsc::Unbounded
     let opened = open::open(&options).unwrap();
     let (inbox, outbox) = mpsc::unbounded_channel();
     let shared = Arc::new(NodeShared::new(&options, &opened, inbox.clone()));
-    let blocking_jobs = Runtime::new().unwrap().blocking_jobs();
-    let parts = Parts { options, opened, blocking_jobs, inbox, outbox, shared, sink: Arc::new(Caller::default()) };
+    let parts = Parts { options, opened, inbox, outbox, shared, sink: Arc::new(Caller::default()) };
     let (mut driver, outbox, _) = Driver::start(parts).await.unwrap();
     driver.core = core;
     (driver, outbox)

@@ -55,11 +55,8 @@ class PageDatabase(OpenDatabase):
         self.watchdog = Watchdog()
         self._on_connect, limits = settings.on_connect, settings.limits
         self._on_damage = partial(tell, asyncio.get_running_loop(), host.fail)
-        #: The texts of the store's parts, by part.
-        self._notices: dict[str, str] = {}
-        self._alarms: dict[str, str] = {}
         self._writer = self._with_user_functions(file.database.writer())
-        self.leader = PageLeader(file, self._writer, limits, self.watchdog, self._host_for("leader", host))
+        self.leader = PageLeader(file, self._writer, limits, self.watchdog, host)
 
         def open_reader() -> Reader:
             return self._with_user_functions(file.database.reader())
@@ -70,19 +67,7 @@ class PageDatabase(OpenDatabase):
         barriers = Barriers(file.database, settings, host.addr, open_reader)
         queries = Queries(connect, lambda: file.changed_at, limits, self.watchdog, file.workers, barriers.answer)
         super().__init__(queries, watches)
-        self._disk = DiskKeeper(file, settings.path, self._host_for("disk", host), self.queries.end_old_reads)
-
-    def _host_for(self, part: str, host: Host) -> Host:
-        """Gives a part of the store its own share of the node's one notice and one alarm."""
-
-        def report(texts: dict[str, str], set_text: Callable[[str], None], text: str) -> None:
-            texts[part] = text
-            set_text(". Also, ".join(filter(None, texts.values())))
-
-        return host._replace(
-            set_notice=partial(report, self._notices, host.set_notice),
-            set_alarm=partial(report, self._alarms, host.set_alarm),
-        )
+        self._disk = DiskKeeper(file, settings.path, host, self.queries.end_old_reads)
 
     @classmethod
     async def open(

@@ -162,8 +162,7 @@ class DiskKeeper:
             self._host.set_disk_room(room)
         if notice != self._notice:
             self._notice = notice
-            self._host.set_notice(notice)
-            self._host.set_alarm(alarm and f"on {self._host.addr}, {alarm}")
+            self._host.report("disk", f"on {self._host.addr}, {alarm}" if alarm else notice, bool(alarm))
             if alarm:
                 self._host.warn(alarm)
 

@@ -175,7 +175,7 @@ class PageLeader(WriteLock[OpenTransaction]):
         self._has_added = not frees or (self._has_added and self._open is not None)
         # The statements of an interactive transaction log nothing, and its commit waits for the space being freed.
         self._limit_disk(not self._has_added, counts_freed=self._open is not None)
-        quota = None if frees else self._host.state_quota()
+        quota = None if frees else self._host.state_quota() if self._open is None else self._open.quota
         return run if quota is None else partial(run, max_size=quota + _QUOTA_MARGIN_BYTES)
 
     def _limit_disk(self, frees: bool, *, counts_freed: bool = False) -> None:
@@ -328,7 +328,7 @@ class PageLeader(WriteLock[OpenTransaction]):
         except WRITE_FAILURES as error:
             return self._rejection(error)
         self._has_added = False
-        return OpenTransaction(id, options)
+        return OpenTransaction(id, options, quota=self._host.state_quota())
 
     def _roll_back(self) -> None:
         self._writer.rollback()
