@@ -1,7 +1,7 @@
-# Builds the example against the library that `make install` has put on this machine:
+# Builds the example against the library installed by `make install`:
 #   make              kv
-#   make kv-static    the same with the library inside
-# PKG_CONFIG_PATH=PREFIX/lib/pkgconfig finds one that is not where the system has its own. OUT says where the program goes.
+#   make kv-static    kv-static, with the library linked statically
+# For a non-standard install prefix, set PKG_CONFIG_PATH=PREFIX/lib/pkgconfig. OUT is the output directory.
 
 CC ?= cc
 PKG_CONFIG ?= pkg-config
@@ -14,7 +14,7 @@ ALL_CFLAGS = -std=c99 -Wall -Wextra -Wpedantic -Werror -pthread $(CFLAGS)
 
 all: kv
 
-# The shell takes the words of pkg-config as its own arguments, because a directory may have blanks in its name.
+# `eval "set -- ..."` parses the escapes in pkg-config's output, so that paths may contain spaces.
 kv:
 	eval "set -- $$($(PKG_CONFIG) --cflags --libs raftify) -Wl,-rpath,$$($(PKG_CONFIG) --variable=libdir raftify)"; \
 	$(CC) $(ALL_CFLAGS) -o $(OUT)/kv kv.c "$$@" $(LDFLAGS)

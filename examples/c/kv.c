@@ -1,19 +1,19 @@
 /*
- * A replicated key-value store in one file: one process per node, lines of text over TCP.
+ * A replicated key-value store with a line-based TCP protocol. Each process is one node.
  *
  *   kv ID DIRECTORY PORT ID=HOST:PORT [ID=HOST:PORT ...]
  *
- * ID is this node's; DIRECTORY keeps its data; PORT is where clients come in (on 127.0.0.1); the rest is the cluster: the address of every
- * node for the other nodes, this one included. Requests, one per line, on any node:
+ * ID is this node's id, DIRECTORY is its data directory, and PORT is its client port on 127.0.0.1. The remaining arguments are the
+ * Raft addresses of all nodes, including this one. Send requests to any node, one per line:
  *
  *   put KEY VALUE  ->  ok INDEX
  *   get KEY        ->  value VALUE | none          (linearizable: sees every put that was answered anywhere before)
- *   del KEY        ->  ok INDEX
+ *   get KEY        ->  value VALUE | none          (linearizable: sees every write acknowledged by any node)
  *   status         ->  one line of JSON
  *                  or  error NAME JSON
  *
- * How it is built: raftify calls the state machine (apply, snapshot, restore) on a thread of its own; everything else happens in
- * one poll() loop, which the queue's descriptor wakes. The store is shared by the two, under one mutex.
+ * Threading: raftify runs the state machine callbacks (apply, snapshot, restore) on its own thread. Everything else runs in one
+ * poll() loop, which also watches the event queue's file descriptor. A mutex protects the store, which both threads use.
  */
 #define _POSIX_C_SOURCE 200809L
 
@@ -60,7 +60,7 @@ typedef struct pair {
 } pair;
 
 typedef struct store {
-  pthread_mutex_t mutex; /* held to write, and by the poll loop to read; the machine's thread is the only writer */
+  pthread_mutex_t mutex; /* held for writes, and for reads by the poll loop; only the state machine thread writes */
   pair *buckets[BUCKETS];
 } store;
 
@@ -74,7 +74,7 @@ static pair **find(pair **buckets, const char *key) {
   return at;
 }
 
-/* Takes both strings. */
+/* Takes ownership of key and value. */
 static void put(pair **buckets, char *key, char *value) {
   pair **at = find(buckets, key);
   if (*at == NULL) {
@@ -102,11 +102,11 @@ static void clear(pair **buckets) {
     while (buckets[i] != NULL) delete(buckets, buckets[i]->key);
 }
 
-/* ---- the state machine: called by raftify, in log order, never two calls at a time ---- */
+/* ---- state machine callbacks: raftify calls them in log order, never concurrently ---- */
 
 /*
- * A request is a line: "put KEY VALUE", "get KEY" or "del KEY". The line of a put or del is also the command, and the puts that lead to
- * a state are its snapshot. The examples in other languages do the same, so that they can be nodes of one cluster.
+ * A parsed request: "put KEY VALUE", "get KEY" or "del KEY". A put or del line is also the replicated command, and a snapshot is a
+ * list of put commands. The C, C++, Go, Java and Node.js examples share this format, so you can mix them in one cluster.
  */
 typedef struct words {
   char verb; /* 'p', 'g' or 'd' */
@@ -114,7 +114,7 @@ typedef struct words {
   size_t key_len, value_len;
 } words;
 
-/* Returns 1 if the line is a request. */
+/* Returns 1 if the line is a valid request. The key and value in `w` then point into `line`. */
 static int parse(const char *line, size_t len, words *w) {
   const char *end = line + len, *blank;
   if (len < 5 || line[3] != ' ' || memchr(line, '\n', len) != NULL || memchr(line, '\0', len) != NULL) return 0;
@@ -150,7 +150,7 @@ static int32_t machine_apply(void *user_data, const raftify_entry *entries, size
     if (parse((const char *)data + entries[i].offset, entries[i].len, &w) && w.verb != 'g') {
       change(kv->buckets, &w);
     } else {
-      /* A failure of the command, alike on every node; returning non-zero would say that this node has failed. */
+      /* Reject the command. This is deterministic, so every node rejects it. Returning nonzero would stop this node instead. */
       raftify_results_set(results, i, 1, (const uint8_t *)malformed, sizeof malformed - 1);
     }
   }
@@ -176,7 +176,7 @@ static int32_t machine_snapshot(void *user_data, raftify_snapshot_writer *writer
   return 0;
 }
 
-/* Reads the whole snapshot; NULL if it cannot be read. */
+/* Reads the whole snapshot into a buffer that the caller must free. Returns NULL on a read error. */
 static char *read_all(raftify_snapshot_reader *reader, size_t *len) {
   size_t room = 1 << 16, n = 0;
   char *text = must(malloc(room));
@@ -223,10 +223,10 @@ static int32_t machine_restore(void *user_data, raftify_snapshot_reader *reader)
 /* ---- clients ---- */
 
 typedef struct client {
-  int fd; /* -1: free */
-  /* The request that is being answered; 0: none. The next line waits until then. */
+  int fd; /* -1 if this slot is unused */
+  /* The token of the pending request, or 0 if there is none. The next line is not processed until it completes. */
   uint64_t token;
-  /* Of a get: the key that is looked up once the read is done. */
+  /* For a get: the key to look up when raftify_read completes. */
   char *key;
   char in[MAX_LINE];
   size_t in_len;
@@ -267,7 +267,7 @@ static void flush(client *c) {
   }
 }
 
-/* Answers with two words and a newline; what is left of them may be empty. */
+/* Appends the line "WORD REST" to the output buffer. Either part may be empty. */
 static void reply(client *c, const char *word, const char *rest, size_t rest_len) {
   size_t word_len = strlen(word), i;
   char *to;
@@ -287,7 +287,7 @@ static void reply_error(client *c, raftify_status status, const char *json) {
   reply(c, word, json, strlen(json));
 }
 
-/* A request that raftify did not accept has no completion: answered here. */
+/* If raftify rejected the request, no completion will follow, so reply with the error now and free it. */
 static void submitted(client *c, raftify_status status, raftify_error **error) {
   if (status == RAFTIFY_OK) return;
   c->token = 0;
@@ -313,7 +313,7 @@ static void request(server *s, client *c, const char *line, size_t len) {
     reply(c, "error", USE, sizeof USE - 1);
     return;
   }
-  /* Known before it is submitted: the completion may come at any time after. */
+  /* Register the token before submitting the request. The completion carries the same token. */
   c->token = ++s->last_token;
   if (w.verb == 'g') {
     c->key = copy(w.key, w.key_len);
@@ -323,7 +323,7 @@ static void request(server *s, client *c, const char *line, size_t len) {
   }
 }
 
-/* Serves the lines that have come, one at a time, each when the answer to the one before has been taken. */
+/* Processes buffered request lines one at a time, each after the previous response has been sent. */
 static void serve(server *s, client *c) {
   while (c->fd >= 0 && c->token == 0 && c->out_len == 0 && !s->closing) {
     char *end = memchr(c->in, '\n', c->in_len);
@@ -345,22 +345,22 @@ static void receive(server *s, client *c) {
   ssize_t n = recv(c->fd, c->in + c->in_len, sizeof c->in - c->in_len, 0);
   if (n < 0 && (errno == EINTR || errno == EAGAIN || errno == EWOULDBLOCK)) return;
   if (n <= 0) {
-    drop(c); /* its request continues without it */
+    drop(c); /* disconnecting does not cancel a submitted request */
     return;
   }
   c->in_len += (size_t)n;
   serve(s, c);
-  if (c->fd >= 0 && c->in_len == sizeof c->in && memchr(c->in, '\n', c->in_len) == NULL) drop(c); /* no request is that long */
+  if (c->fd >= 0 && c->in_len == sizeof c->in && memchr(c->in, '\n', c->in_len) == NULL) drop(c); /* line too long */
 }
 
-/* ---- what raftify says ---- */
+/* ---- events from raftify ---- */
 
 static void completed(server *s, const raftify_event *e) {
   client *c;
   for (c = s->clients; c < s->clients + MAX_CLIENTS && (c->fd < 0 || c->token != e->token); c++) continue;
-  if (c == s->clients + MAX_CLIENTS) return; /* its client has gone */
+  if (c == s->clients + MAX_CLIENTS) return; /* the client has disconnected */
   if (e->status != RAFTIFY_OK) {
-    /* data is the error as JSON: name, message, and whether the command is in the log all the same. */
+    /* data is the error as JSON: its name, its message, and whether the command was committed despite the error. */
     char *json = copy((const char *)e->data, e->len);
     reply_error(c, e->status, json);
     free(json);
@@ -384,7 +384,7 @@ static void completed(server *s, const raftify_event *e) {
 static void drain(server *s) {
   raftify_event events[EVENTS];
   size_t n = raftify_queue_drain(s->queue, events, EVENTS), i;
-  /* What is left, if anything, wakes the next poll. */
+  /* If more events remain in the queue, its descriptor stays readable and the next poll() returns immediately. */
   for (i = 0; i < n; i++) {
     const raftify_event *e = &events[i];
     switch (e->kind) {
@@ -407,13 +407,13 @@ static void drain(server *s) {
   }
 }
 
-/* ---- the process ---- */
+/* ---- startup, event loop and shutdown ---- */
 
 static int stop_pipe[2];
 
 static void on_signal(int signal_number) {
   (void)signal_number;
-  if (write(stop_pipe[1], "x", 1) < 0) return; /* full: a stop is on its way already */
+  if (write(stop_pipe[1], "x", 1) < 0) return; /* the pipe is full, so a shutdown is already pending */
 }
 
 static void fail(const char *what) {
@@ -451,7 +451,7 @@ static void welcome(server *s, int listener) {
   else c->fd = fd;
 }
 
-/* One turn of the loop: waits, then does what there is to do. */
+/* Runs one iteration of the event loop: waits in poll(), then handles the descriptors that are ready. */
 static void turn(server *s, int listener) {
   struct pollfd polled[3 + MAX_CLIENTS];
   size_t i;
@@ -462,7 +462,7 @@ static void turn(server *s, int listener) {
   for (i = 0; i < MAX_CLIENTS; i++) {
     const client *c = &s->clients[i];
     polled[3 + i].fd = c->fd;
-    /* A client that waits for its answer, or does not take it, is not read from: it cannot fill our memory. */
+    /* Backpressure: do not read from a client that has a pending request or an unsent response. This bounds memory use. */
     polled[3 + i].events = (short)(c->out_len > 0 ? POLLOUT : c->token == 0 && !s->closing ? POLLIN : 0);
   }
   if (poll(polled, 3 + MAX_CLIENTS, -1) < 0) {
@@ -483,12 +483,15 @@ static void turn(server *s, int listener) {
   if (polled[2].revents & POLLIN) welcome(s, listener);
   if (polled[1].revents & POLLIN) {
     s->closing = 1;
-    raftify_node_close(s->node, RAFTIFY_TIMEOUT_DEFAULT); /* CLOSED comes when all is done */
+    raftify_node_close(s->node, RAFTIFY_TIMEOUT_DEFAULT); /* asynchronous: RAFTIFY_EVENT_CLOSED follows when the node has stopped */
   }
   if (polled[0].revents & POLLIN) drain(s);
 }
 
-/* Takes where the error is, not the error: C may evaluate the arguments of a call in any order. */
+/*
+ * Exits on failure. It takes the address of `error` because C evaluates arguments in an unspecified order: check(f(&error), error)
+ * could read `error` before f sets it.
+ */
 static void check(raftify_status status, raftify_error **error) {
   if (status == RAFTIFY_OK) return;
   fprintf(stderr, "%s: %s\n", raftify_status_name(status), raftify_error_message(*error));
@@ -511,7 +514,7 @@ static uint64_t number(const char *text, uint64_t most) {
 }
 
 int main(int argc, char **argv) {
-  static server s; /* zeroed, and too large for a small stack */
+  static server s; /* static: zero-initialized, and too large for a small stack */
   raftify_peer peers[MAX_NODES];
   raftify_config *config;
   raftify_runtime *runtime = NULL;
@@ -558,7 +561,7 @@ int main(int argc, char **argv) {
   action.sa_handler = on_signal;
   sigaction(SIGTERM, &action, NULL);
   sigaction(SIGINT, &action, NULL);
-  action.sa_handler = SIG_IGN; /* a client that has gone is an error of send() */
+  action.sa_handler = SIG_IGN; /* make send() fail with EPIPE if the client has disconnected */
   sigaction(SIGPIPE, &action, NULL);
 
   config = must(raftify_config_new());

@@ -1,6 +1,6 @@
-# Builds the example against the library that `make install` has put on this machine:
+# Builds the example against the library installed by `make install`:
 #   make              kv
-# PKG_CONFIG_PATH=PREFIX/lib/pkgconfig finds one that is not where the system has its own. OUT says where the program goes.
+# For a non-standard install prefix, set PKG_CONFIG_PATH=PREFIX/lib/pkgconfig. OUT is the output directory.
 
 PKG_CONFIG ?= pkg-config
 OUT ?= .
@@ -12,7 +12,7 @@ ALL_CXXFLAGS = -std=c++17 -Wall -Wextra -Wpedantic -Werror -pthread $(CXXFLAGS)
 
 all: kv
 
-# The shell takes the words of pkg-config as its own arguments, because a directory may have blanks in its name.
+# `eval "set -- ..."` parses the escapes in pkg-config's output, so that paths may contain spaces.
 kv:
 	eval "set -- $$($(PKG_CONFIG) --cflags --libs raftify) -Wl,-rpath,$$($(PKG_CONFIG) --variable=libdir raftify)"; \
 	$(CXX) $(ALL_CXXFLAGS) -o $(OUT)/kv kv.cpp "$$@" $(LDFLAGS)

@@ -1,19 +1,19 @@
 /*
- * A replicated key-value store: one process per node, lines of text over TCP.
+ * A replicated key-value store with a line-based TCP protocol. Each process is one node.
  *
  *   kv ID DIRECTORY PORT ID=HOST:PORT [ID=HOST:PORT ...]
  *
- * ID is this node's; DIRECTORY keeps its data; PORT is where clients come in (on 127.0.0.1); the rest is the cluster:
- * the address of every node for the other nodes, this one included. Requests, one per line, on any node:
+ * ID is this node's id, DIRECTORY is its data directory, and PORT is its client port on 127.0.0.1. The remaining
+ * arguments are the Raft addresses of all nodes, including this one. Send requests to any node, one per line:
  *
  *   put KEY VALUE  ->  ok INDEX
- *   get KEY        ->  value VALUE | none          (linearizable: sees every put that was answered anywhere before)
+ *   get KEY        ->  value VALUE | none          (linearizable: sees every write acknowledged by any node)
  *   del KEY        ->  ok INDEX
  *   status         ->  one line of JSON
  *                  or  error NAME JSON
  *
- * How it is built: the node (raftify.hpp) applies commands on its own thread; each client has a thread that asks the
- * node and waits.
+ * Threading: the node (raftify.hpp) applies commands on its own thread. Each client connection has a thread that
+ * submits a request and blocks until it completes.
  */
 #include <netinet/in.h>
 #include <poll.h>
@@ -42,7 +42,7 @@ struct Request {
   std::string_view verb, key, value;
 };
 
-/// The parts of `put KEY VALUE`, `get KEY` or `del KEY`; nothing if it is none of them.
+/// Parses `put KEY VALUE`, `get KEY` or `del KEY`. Returns std::nullopt for any other line.
 std::optional<Request> parse(std::string_view line) {
   const size_t first = line.find(' ');
   if (first == line.npos || line.find_first_of("\n\0"sv) != line.npos) return {};
@@ -55,7 +55,7 @@ std::optional<Request> parse(std::string_view line) {
   return request;
 }
 
-/// A command is the line of its client as it is, and a snapshot is the commands that make the state, one a line.
+/// A command is the client's request line, and a snapshot is a list of `put` commands, one per line.
 class Store : public raftify::StateMachine {
  public:
   std::string apply(std::string_view command) override {
@@ -65,7 +65,7 @@ class Store : public raftify::StateMachine {
   }
 
   std::string snapshot() override {
-    std::string state;  // no lock: the only thread that writes is this one
+    std::string state;  // no lock needed: this thread is the only writer
     for (const auto& [key, value] : pairs_) state += "put " + key + ' ' + value + '\n';
     return state;
   }
@@ -96,7 +96,7 @@ class Store : public raftify::StateMachine {
       pairs.erase(std::string(request->key));
   }
 
-  mutable std::mutex mutex_;  // held to write, and by clients to read
+  mutable std::mutex mutex_;  // held for writes, and for reads by client threads
   Pairs pairs_;
 };
 
@@ -125,12 +125,12 @@ bool send_all(int fd, std::string_view text) {
   return true;
 }
 
-/// Answers line by line, each when the answer to the one before has been taken: a client that takes none cannot fill
-/// our memory. noexcept: a node that is out of memory ends, which its cluster survives like any crash.
+/// Serves requests sequentially. The blocking send applies backpressure, so a slow client cannot exhaust memory.
+/// Because of noexcept, std::bad_alloc terminates the process, which the cluster tolerates like any other crash.
 void serve(int fd, raftify::Node& node, const Store& store) noexcept {
   std::string in;
   std::array<char, 4096> piece;
-  while (in.size() < max_line) {  // no request is that long
+  while (in.size() < max_line) {  // disconnect the client if a line is too long
     const ssize_t n = recv(fd, piece.data(), piece.size(), 0);
     if (n <= 0) return;
     in.append(piece.data(), static_cast<size_t>(n));
@@ -149,7 +149,7 @@ struct Client {
   Client(int accepted, raftify::Node& node, const Store& store)
       : fd(accepted), served(std::async(std::launch::async, [accepted, &node, &store] {
           serve(accepted, node, store);
-          shutdown(accepted, SHUT_RDWR);  // closed by the destructor: until then the number is not another's
+          shutdown(accepted, SHUT_RDWR);  // only the destructor closes it, so the descriptor cannot be reused early
         })) {}
   ~Client() {
     shutdown(fd, SHUT_RDWR);
@@ -174,9 +174,9 @@ int listen_on(uint16_t port) {
   return fd;
 }
 
-// ---- the process
+// ---- startup and shutdown
 
-int stop_pipe[2];  // readable: the program is to end
+int stop_pipe[2];  // becomes readable when a shutdown is requested
 
 void stop(int = 0) {
   if (write(stop_pipe[1], "x", 1) < 0) return;
@@ -197,7 +197,7 @@ int run(uint32_t id, const std::string& directory, uint16_t port, const std::map
   if (pipe(stop_pipe) != 0) throw std::system_error(errno, std::generic_category(), "pipe");
   std::signal(SIGTERM, stop);
   std::signal(SIGINT, stop);
-  std::signal(SIGPIPE, SIG_IGN);  // a client that has gone is an error of send()
+  std::signal(SIGPIPE, SIG_IGN);  // make send() fail with EPIPE if the client has disconnected
 
   Store store;
   raftify::Node node(id, members, {{"log_dir", directory}, {"log_level", "warning"}}, store,
@@ -217,18 +217,18 @@ int run(uint32_t id, const std::string& directory, uint16_t port, const std::map
     if (polled[1].revents != 0) break;
     clients.remove_if([](const Client& client) { return client.served.wait_for(0s) == std::future_status::ready; });
     const int fd = accept(listener, nullptr, nullptr);
-    if (fd < 0) continue;  // it has gone already
+    if (fd < 0) continue;  // for example, the client has already disconnected
     if (clients.size() < max_clients) {
       try {
         clients.emplace_back(fd, node, store);
         continue;
-      } catch (const std::system_error&) {  // no thread to be had: as if there were too many clients
+      } catch (const std::system_error&) {  // cannot start a thread: reject the connection
       }
     }
     close(fd);
   }
 
-  // Requests under way are answered still; a client that does not take its answer within a second is cut off.
+  // In-flight requests still get a response. After the node closes, clients have one second to read it.
   for (const Client& client : clients) shutdown(client.fd, SHUT_RD);
   int status = 0;
   try {

@@ -1,6 +1,6 @@
-# Builds ./kv against the library that `make install` has put on this machine:
+# Builds ./kv against the library installed by `make install`:
 #   make
-# PKG_CONFIG_PATH=PREFIX/lib/pkgconfig finds one that is not where the system has its own. OUT says where the program goes.
+# For a non-standard install prefix, set PKG_CONFIG_PATH=PREFIX/lib/pkgconfig. OUT is the output directory.
 
 GO ?= go
 PKG_CONFIG ?= pkg-config

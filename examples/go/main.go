@@ -1,12 +1,12 @@
-// A replicated key-value store: one process per node, lines of text over TCP.
+// A replicated key-value store with a line-based TCP protocol. Each process is one node.
 //
 //	kv ID DIRECTORY PORT ID=HOST:PORT [ID=HOST:PORT ...]
 //
-// ID is this node's; DIRECTORY keeps its data; PORT is where clients come in (on 127.0.0.1); the rest is the cluster: the
-// address of every node for the other nodes, this one included. Requests, one per line, on any node:
+// ID is this node's id, DIRECTORY is its data directory, and PORT is its client port on 127.0.0.1. The remaining arguments are the
+// Raft addresses of all nodes, including this one. Send requests to any node, one per line:
 //
 //	put KEY VALUE  ->  ok INDEX
-//	get KEY        ->  value VALUE | none    (linearizable: sees every put that was answered anywhere before)
+//	get KEY        ->  value VALUE | none    (linearizable: sees every write acknowledged by any node)
 //	del KEY        ->  ok INDEX
 //	status         ->  one line of JSON
 //	               or  error NAME JSON
@@ -38,11 +38,11 @@ const (
 type server struct {
 	node  *raftify.Node
 	store *store
-	// leaving is done when the node has closed. Clients then get the answers that they wait for, and no more.
+	// leaving is cancelled once the node has closed. Connections then stop reading, and send their pending responses.
 	leaving context.Context
 }
 
-// accept serves clients until the listener is closed. Each has one of the places that it returns.
+// accept serves clients until the listener is closed. It returns a semaphore in which each open connection holds one slot.
 func (s *server) accept(listener net.Listener) (places chan struct{}) {
 	places = make(chan struct{}, maxClients)
 	for {
@@ -67,8 +67,8 @@ func (s *server) accept(listener net.Listener) (places chan struct{}) {
 	}
 }
 
-// serve answers a client's requests one after another. While the client does not take an answer, nothing more is read from it: it
-// cannot fill our memory.
+// serve handles a client's requests sequentially. The blocking write applies backpressure, so a client that does not read its
+// responses cannot exhaust memory.
 func (s *server) serve(conn net.Conn) {
 	defer conn.Close()
 	defer context.AfterFunc(s.leaving, func() {
@@ -78,12 +78,12 @@ func (s *server) serve(conn net.Conn) {
 	in := bufio.NewReaderSize(conn, maxLine)
 	for {
 		line, err := in.ReadSlice('\n')
-		for err == bufio.ErrBufferFull { // longer than any request, and answered like an empty one
+		for err == bufio.ErrBufferFull { // line too long: discard it and reply with the usage error
 			_, err = in.ReadSlice('\n')
 			line = []byte("\n")
 		}
 		if err != nil {
-			return // the client has gone, and a line without its end is no request
+			return // disconnected or shutting down; discard any incomplete line
 		}
 		answer, err := s.answer(strings.TrimSuffix(string(line[:len(line)-1]), "\r"))
 		var failure *raftify.Error
@@ -97,7 +97,7 @@ func (s *server) serve(conn net.Conn) {
 }
 
 func (s *server) answer(line string) (string, error) {
-	ctx := context.Background() // the node has deadlines of its own, and ends every call when it closes
+	ctx := context.Background() // the node applies its default timeout, and fails pending calls when it closes
 	r, ok := parse(line)
 	switch {
 	case !ok:
@@ -167,7 +167,7 @@ func main() {
 		Log:      func(line string) { fmt.Fprintln(os.Stderr, line) },
 	}, store)
 	if errors.Is(err, context.Canceled) {
-		return // a signal came first, and the node is closed
+		return // a signal interrupted startup, and Start has closed the node
 	}
 	if err != nil {
 		fail(1, "%v", err)
@@ -187,7 +187,7 @@ func main() {
 	err = node.Close()
 	leave()
 	for i := 0; i < maxClients; i++ {
-		places <- struct{}{} // all are free when the last client has left
+		places <- struct{}{} // acquire every slot, to wait for all connections to close
 	}
 	if err != nil {
 		fail(1, "the node has ended: %v", err)

@@ -9,7 +9,7 @@ import (
 	"sync"
 )
 
-// store is the state machine: a map of strings. Only the node writes to it, and clients read meanwhile.
+// store is the state machine: a map of strings. The node is the only writer, and clients read it concurrently.
 type store struct {
 	mu     sync.RWMutex
 	values map[string]string
@@ -22,8 +22,8 @@ func (s *store) get(key string) (value string, found bool) {
 	return value, found
 }
 
-// Apply takes the lines "put KEY VALUE" and "del KEY", as clients send them. The examples in other languages do the same, so that they
-// can be nodes of one cluster.
+// Apply executes a command, which is the client's request line: "put KEY VALUE" or "del KEY". The C, C++, Go, Java and Node.js
+// examples share this format, so you can mix them in one cluster.
 func (s *store) Apply(command []byte) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -73,7 +73,7 @@ func (s *store) Restore(r io.Reader) error {
 	return nil
 }
 
-// request is one line of a client. Keys have no blanks, values may.
+// request is a parsed request line. Values may contain spaces, but keys may not.
 type request struct{ verb, key, value string }
 
 func parse(line string) (r request, ok bool) {

@@ -18,17 +18,18 @@ import raftify.Node;
 import raftify.RaftifyException;
 
 /**
- * A replicated key-value store: one process per node, lines of text over TCP.
+ * A replicated key-value store with a line-based TCP protocol. Each process is one node.
  *
  * <pre>
  * put KEY VALUE  ->  ok INDEX
- * get KEY        ->  value VALUE | none    (sees every put that was answered anywhere before)
+ * get KEY        ->  value VALUE | none    (linearizable: sees every acknowledged write)
  * del KEY        ->  ok INDEX
  * status         ->  one line of JSON
  *                or  error NAME JSON
  * </pre>
  *
- * Each client has a virtual thread that takes a line, waits for the node, and writes the answer.
+ * Each connection has a virtual thread that reads a request, blocks until the node completes it,
+ * and writes the response.
  */
 public final class Kv {
   private static final int MAX_CLIENTS = 256, MAX_LINE = 65536;
@@ -43,7 +44,7 @@ public final class Kv {
 
   private final Semaphore clients = new Semaphore(MAX_CLIENTS);
 
-  /** A client holds one from a request to its answer. Fair: whoever wants all of them gets them. */
+  /** Each in-flight request holds a permit. Fair, so that shutdown can acquire them all. */
   private final Semaphore answers = new Semaphore(MAX_CLIENTS, true);
 
   private Kv(String[] args) {
@@ -86,13 +87,13 @@ public final class Kv {
     Thread main = Thread.currentThread();
     Runtime.getRuntime().addShutdownHook(new Thread(() -> stop(main)));
     int status = kv.run();
-    // Every request has its answer now: a second for the clients to take them.
+    // All requests have completed. Allow one second for their responses to be written.
     kv.answers.tryAcquire(MAX_CLIENTS, 1, TimeUnit.SECONDS);
-    // Not exit(), which waits for the hook. After a signal only this makes the status 0.
+    // exit() would deadlock with the shutdown hook, and only halt() can exit with 0 after a signal.
     Runtime.getRuntime().halt(status);
   }
 
-  /** The shutdown hook, which SIGTERM and SIGINT start: has `main` close the node and halt. */
+  /** The shutdown hook for SIGTERM and SIGINT. Interrupts `main`, which closes the node. */
   private static void stop(Thread main) {
     main.interrupt();
     try {
@@ -102,7 +103,7 @@ public final class Kv {
     }
   }
 
-  /** Serves until the node has ended; returns the status of the process. */
+  /** Serves clients until the node stops, and returns the exit code. */
   private int run() {
     String address = members.get(id);
     var settings = Map.of("log_dir", directory, "log_level", "warning");
@@ -112,7 +113,7 @@ public final class Kv {
       System.out.println("ready {\"addr\":\"" + address + "\"}");
       node.awaitEnd();
     } catch (InterruptedException e) {
-      return 0; // a signal came, and the node was closed in order
+      return 0; // interrupted by the shutdown hook; the node has shut down gracefully
     } catch (RaftifyException e) {
       System.err.println("the node has ended: " + e.name() + ": " + e.getMessage());
       if (e.getCause() != null) e.getCause().printStackTrace();
@@ -130,13 +131,13 @@ public final class Kv {
         Socket client = listener.accept();
         if (clients.tryAcquire()) Thread.startVirtualThread(() -> serve(client, node));
         else client.close();
-      } catch (IOException e) { // closed, or out of descriptors for now
+      } catch (IOException e) { // the listener is closed, or file descriptors have run out
         LockSupport.parkNanos(100_000_000);
       }
     }
   }
 
-  /** Does not read on before an answer is taken, so that no client can fill the memory. */
+  /** Serves requests sequentially. The blocking write applies backpressure to a slow client. */
   private void serve(Socket client, Node node) {
     try (client) {
       var in = new BufferedInputStream(client.getInputStream());
@@ -149,13 +150,13 @@ public final class Kv {
         }
       }
     } catch (IOException | InterruptedException e) {
-      // The client has gone. What it asked for goes on without it.
+      // The client disconnected. That does not cancel a submitted request.
     } finally {
       clients.release();
     }
   }
 
-  /** Null at the end, or if the line is longer than a request may be. */
+  /** Returns the next line, or null at the end of the stream or if the line exceeds MAX_LINE. */
   private static String readLine(InputStream in) throws IOException {
     var line = new StringBuilder();
     for (int next = in.read(); next != '\n'; next = in.read()) {
@@ -182,7 +183,7 @@ public final class Kv {
     }
   }
 
-  /** The characters that stand for the bytes of a text in UTF-8. */
+  /** Encodes text as UTF-8 with one character per byte, for writing as ISO 8859-1. */
   private static String bytewise(String text) {
     return new String(text.getBytes(UTF_8), ISO_8859_1);
   }

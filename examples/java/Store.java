@@ -8,15 +8,15 @@ import java.util.stream.Collectors;
 import raftify.StateMachine;
 
 /**
- * The replicated state: a map. A command is the line with which a client asks for it, `put KEY
- * VALUE` or `del KEY`, in ISO 8859-1: there every byte is a character, and comes back as it was. The
- * examples in other languages do the same, so that they can be nodes of one cluster.
+ * The replicated state: a map. A command is the client's request line, `put KEY VALUE` or `del
+ * KEY`. It is decoded as ISO 8859-1, so that every byte round-trips unchanged. The C, C++, Go, Java
+ * and Node.js examples share this format, so you can mix them in one cluster.
  */
 final class Store implements StateMachine {
   private static final Pattern COMMAND =
       Pattern.compile("put ([^ \0\n]+) ([^\0\n]*)|del ([^ \0\n]+)");
 
-  /** Clients read it while commands are applied, and never see one that is half restored. */
+  /** Client threads read this concurrently with apply. A restore replaces the map atomically. */
   private volatile Map<String, String> pairs = new ConcurrentHashMap<>();
 
   static boolean isCommand(String line) {
@@ -36,7 +36,7 @@ final class Store implements StateMachine {
     return new byte[0];
   }
 
-  /** The puts that lead to this state. */
+  /** A snapshot is a list of `put` commands. */
   @Override
   public byte[] snapshot() {
     return pairs.entrySet().stream()

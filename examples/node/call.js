@@ -1,10 +1,10 @@
 #!/usr/bin/env node
 /**
- * Calls a method of a Python class that a cluster runs, by its name:
+ * Calls a method of a replicated Python class by name:
  *
  *   call.js HOST:PORT[,HOST:PORT...] METHOD [NAME=VALUE ...]
  *
- * The cluster says itself what methods there are. docs/internals/objects-format.md describes the bytes.
+ * It queries the cluster for the available methods. docs/internals/objects-format.md describes the wire format.
  */
 import { decode, encode } from '@msgpack/msgpack';
 import { Client, RaftifyError } from './raftify.js';
@@ -15,7 +15,7 @@ if (name === undefined) {
   process.exit(2);
 }
 
-// In a session a command counts once, also if it has to be sent again.
+// With a session, each command is applied at most once, even if the client retries it.
 const client = new Client(addrs, { session: true });
 try {
   const known = decode(await client.query(encode(['raftify', 1, 'interface', {}])));
@@ -27,14 +27,18 @@ try {
   const answer = method.kind === 'command' ? await client.propose(call) : await client.query(call);
   console.log(JSON.stringify(decode(answer)));
 } catch (error) {
-  // Also what the method refused.
+  // This includes exceptions that the Python method raised.
   console.error(error instanceof RaftifyError ? `${error.code}: ${error.message}` : error.message);
   process.exitCode = 1;
 } finally {
   await client.close();
 }
 
-/** Text as it is, anything else as JSON. @param {{ name: string, type: string, default?: unknown }[]} parameters @param {string[]} given */
+/**
+ * Parses NAME=VALUE arguments. Values of `str` parameters are used verbatim, and all others are parsed as JSON.
+ * @param {{ name: string, type: string, default?: unknown }[]} parameters
+ * @param {string[]} given
+ */
 function values(parameters, given) {
   const texts = new Map(given.map((one) => [one.slice(0, one.indexOf('=')), one.slice(one.indexOf('=') + 1)]));
   const all = parameters.map((parameter) => {

@@ -1,14 +1,14 @@
 #!/usr/bin/env node
 /**
- * A replicated key-value store: one process per node, lines of text over TCP.
+ * A replicated key-value store with a line-based TCP protocol. Each process is one node.
  *
  *   kv.js ID DIRECTORY PORT ID=HOST:PORT [ID=HOST:PORT ...]
  *
- * ID is this node's; DIRECTORY keeps its data; PORT is where clients come in (on 127.0.0.1); the rest is the cluster: the
- * address of every node for the other nodes, this one included. Requests, one per line, on any node:
+ * ID is this node's id, DIRECTORY is its data directory, and PORT is its client port on 127.0.0.1. The remaining
+ * arguments are the Raft addresses of all nodes, including this one. Send requests to any node, one per line:
  *
  *   put KEY VALUE  ->  ok INDEX
- *   get KEY        ->  value VALUE | none          (linearizable: sees every put that was answered anywhere before)
+ *   get KEY        ->  value VALUE | none          (linearizable: sees every write acknowledged by any node)
  *   del KEY        ->  ok INDEX
  *   status         ->  one line of JSON
  *                  or  error NAME JSON
@@ -20,7 +20,7 @@ import { Node, RaftifyError } from './raftify.js';
 import { Store } from './store.js';
 
 const USE = 'error use: put KEY VALUE, get KEY, del KEY, status';
-/** Bytes of a request. */
+/** The maximum length of a request line in bytes, including the newline. */
 const MAX_LINE = 65536;
 
 /** @param {string} message @param {number} status @returns {never} */
@@ -53,11 +53,11 @@ const store = new Store();
 /** @type {Set<import('node:net').Socket>} */
 const clients = new Set();
 
-// The port first: a directory is not worth opening for a program that nobody can reach.
+// Bind the port first, so that a port conflict fails before the data directory is opened.
 const server = createServer({ allowHalfOpen: true });
 server.listen(port, '127.0.0.1');
 await once(server, 'listening').catch((error) => fail(`${error.message}; take another PORT`, 1));
-// Whoever read the notices may go: that is no reason to end.
+// Keep running if the process that reads stderr exits (EPIPE).
 process.stderr.on('error', () => {});
 
 const starting = Node.start({
@@ -80,11 +80,11 @@ for (const signal of ['SIGINT', 'SIGTERM']) {
 server.on('connection', (socket) => {
   clients.add(socket);
   socket.once('close', () => clients.delete(socket));
-  // Keys and values are bytes to us: a character each.
+  // Treat keys and values as bytes: latin1 maps each byte to one character.
   socket.setEncoding('latin1').setDefaultEncoding('latin1');
-  // The pipeline asks for the next answer when the client has taken those before: one that takes none fills no memory.
+  // The pipeline applies backpressure, so a client that does not read its responses cannot exhaust memory.
   pipeline(socket, answers, socket).catch((error) => {
-    // The client has gone, and its request goes on without it. Anything else is a bug.
+    // An error with a code means that the client disconnected, which does not cancel its request. Any other is a bug.
     if (error.code === undefined) throw error;
   });
 });
@@ -97,17 +97,17 @@ if (error !== null) {
   console.error(`the node has ended: ${error.json}`);
   process.exitCode = 1;
 }
-// Nothing is left that keeps the process.
+// Close the remaining sockets so that the process can exit.
 server.close();
 for (const client of clients) client.destroy();
 
-/** Answers the lines of a client, each when the one before has its answer. @param {AsyncIterable<string>} chunks */
+/** Yields one response per request line, processing requests sequentially. @param {AsyncIterable<string>} chunks */
 async function* answers(chunks) {
   const node = await starting;
   let rest = '';
   for await (const chunk of chunks) {
     const lines = (rest + chunk).split('\n');
-    if (lines.some((line) => line.length >= MAX_LINE)) return; // no request is that long: the client is dropped
+    if (lines.some((line) => line.length >= MAX_LINE)) return; // line too long: disconnect the client
     rest = lines.pop() ?? '';
     for (const line of lines) yield `${await answer(node, line.replace(/\r$/, ''))}\n`;
   }
@@ -131,7 +131,7 @@ async function answer(node, line) {
   }
 }
 
-/** Our own texts, as a client's connection takes them. @param {string} text */
+/** Encodes text as UTF-8 with one character per byte, for writing to a latin1 socket. @param {string} text */
 function latin1(text) {
   return Buffer.from(text).toString('latin1');
 }

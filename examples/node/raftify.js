@@ -1,15 +1,17 @@
 /**
- * A Raft node and a client of a cluster for Node.js, over include/raftify.h and koffi. Made to be copied: nothing in here knows the example.
+ * Node.js bindings for include/raftify.h, built on koffi: a Raft node and a cluster client. This file does not depend
+ * on the rest of the example, so you can copy it into your project.
  *
- * The event loop is never blocked: a thread of libuv's pool waits for the node's queue, then the loop drains it and calls
- * the state machine (the header's pull form). Commands are applied on the thread that reads the state: nothing needs a lock.
+ * A libuv worker thread waits on the node's event queue, so waiting never blocks the event loop. The event loop then
+ * drains the queue and calls the state machine (the "pull form" in raftify.h). Commands are applied on the same thread
+ * that reads the state, so no locks are needed.
  *
- * Numbers of 64 bits are plain numbers here: exact up to 2^53, which no index of a log gets to.
+ * 64-bit integers are represented as numbers. They are exact up to 2^53, far above any realistic log index.
  */
 import koffi from 'koffi';
 
 const ABI_VERSION = 1;
-/** By its ABI name, as `make install` leaves it where the system looks for libraries. */
+/** The library to load: RAFTIFY_LIBRARY if set, otherwise its ABI-versioned name on the system's search path. */
 const LIBRARY =
   process.env.RAFTIFY_LIBRARY ??
   (process.platform === 'darwin' ? `libraftify_capi.${ABI_VERSION}.dylib` : `libraftify_capi.so.${ABI_VERSION}`);
@@ -17,11 +19,12 @@ const LIBRARY =
 const [COMPLETION, APPLY, SNAPSHOT, RESTORE, NOTICE, LOG, CLOSED] = [1, 2, 3, 4, 5, 6, 7]; // RAFTIFY_EVENT_*
 const DEFAULT = -2; // RAFTIFY_TIMEOUT_DEFAULT
 const [EVENT, ENTRY] = [64, 48]; // sizes of raftify_event and raftify_entry on 64-bit systems
-const CAPACITY = 256; // records of one drain; the loop has its turn between two
-const PIECE = 1 << 20; // bytes of a snapshot that are read at a time
+const CAPACITY = 256; // maximum events per drain; other event loop tasks run between drains
+const PIECE = 1 << 20; // chunk size for reading a snapshot, in bytes
 const ENDED = '{"code":-24,"name":"Closed","message":"the node was closed","committed":false,"retryable":true}';
 
-// A node is started on a thread of the pool. koffi gives such calls 256 KiB of stack, which is little for a library that is not optimised.
+// raftify_node_start runs on a worker thread. koffi's default stack for async calls may be too small for a debug build
+// of the library.
 koffi.config({ async_stack_size: 1 << 20 });
 const library = load();
 const abi = library.func('uint32_t raftify_abi_version()')();
@@ -32,7 +35,7 @@ if (abi !== ABI_VERSION) {
 koffi.struct('raftify_peer', { id: 'uint64_t', addr: 'const char *', addr_len: 'size_t' });
 koffi.disposable('raftify_text', 'str', library.func('void raftify_string_free(void *text)'));
 
-/** The functions of the header, by their names. */
+/** The C functions, by name. */
 const c = Object.fromEntries(
   [
     'const char *raftify_error_json(void *error)',
@@ -67,55 +70,60 @@ const c = Object.fromEntries(
     'int32_t raftify_machine_failed(void *node, uint64_t request, uint64_t index, const char *, size_t, void *error)',
   ].map((declaration) => [/\w+(?=\()/.exec(declaration)?.[0], library.func(declaration)]),
 );
-/** Copies what is borrowed. (koffi.decode would keep a few bytes of each call for ever.) */
+/** Copies borrowed C memory into a Buffer. (koffi.decode would leak a few bytes per call.) */
 const memcpy = koffi.load(null).func('void memcpy(void *to, void *from, size_t len)');
 
-/** What the library refused, or what became of a request. */
+/** An error from the library: a rejected call, a failed request, or the reason why a node stopped. */
 export class RaftifyError extends Error {
-  /** @param {string} json  as of raftify_error_json @param {{ cause: unknown }} [options] */
+  /**
+   * @param {string} json  in the format of raftify_error_json
+   * @param {{ cause: unknown }} [options]
+   */
   constructor(json, options) {
     const facts = JSON.parse(json);
     super(facts.message, options);
     this.name = 'RaftifyError';
     /** @type {string} "Timeout", "NotLeader", ... */
     this.code = facts.name;
-    /** @type {boolean | null} Whether the command is in the log for good; null: nobody can say. */
+    /** @type {boolean | null} Whether the command was committed, or null if the outcome is unknown. */
     this.committed = facts.committed;
-    /** @type {boolean} It certainly was not done, and trying again can help. */
+    /** @type {boolean} Whether a retry is safe and may succeed: the request was definitely not executed. */
     this.retryable = facts.retryable;
-    /** All there is to know of it. */
+    /** All fields of the error, as JSON. */
     this.json = json;
   }
 }
 
-/** For `apply` to throw where a command makes no sense: its proposer hears of it, and the cluster goes on. */
+/** Throw this from `apply` to reject a command. The proposer gets an error, and the node keeps running. */
 export class CommandFailed extends Error {}
 
 /**
- * The program's state. All is called on the event loop, in the order of the log.
+ * The application's replicated state. All methods are called on the event loop, in log order.
  *
  * @typedef {object} StateMachine
- * @property {(command: Buffer) => Uint8Array | string | void} apply  Returns the result for the proposer. Has to come to the
- *   same on every node. Whatever it throws but a CommandFailed is a fault of this node, and stops it.
- * @property {() => Uint8Array | Promise<Uint8Array>} snapshot  The state as it is when called. While a promise is pending,
- *   commands are applied: what it brings must be a copy, which they do not change.
- * @property {(state: Buffer) => void | Promise<void>} restore  Replaces the state.
+ * @property {(command: Buffer) => Uint8Array | string | void} apply  Applies a committed command and returns its result
+ *   for the proposer. It must be deterministic. Any exception other than CommandFailed stops this node.
+ * @property {() => Uint8Array | Promise<Uint8Array>} snapshot  Serializes the state as of the call. Commands are still
+ *   applied while a returned promise is pending, so copy the state before the first `await`.
+ * @property {(state: Buffer) => void | Promise<void>} restore  Replaces the state with a snapshot.
  */
 
 /** One member of a cluster. */
 export class Node {
   #machine;
-  /** @type {unknown} null once it has ended */
+  /** @type {unknown} The native handle, or null once the node has stopped. */
   #node;
   /** @type {Map<number, { resolve: (event: Event) => void, reject: (error: unknown) => void }>} by token */
   #pending = new Map();
   #lastToken = 0;
-  /** @type {Promise<unknown>} The newest call that writes a snapshot. */
+  /** @type {Promise<unknown>} The latest snapshot write, which is awaited before the node is freed. */
   #writing = Promise.resolve();
-  /** @type {{ cause: unknown } | undefined} What the machine threw. Nothing is asked of it any more. */
+  /** @type {{ cause: unknown } | undefined} The state machine's fatal error. Once set, no more commands are applied. */
   #fault;
 
-  /** @type {Promise<RaftifyError | null>} Resolves when the node has ended: with the reason, or null after `close`. */
+  /**
+   * @type {Promise<RaftifyError | null>} Resolves with the error that stopped the node, or null after a normal close.
+   */
   closed;
 
   /** Use Node.start. @param {StateMachine} machine @param {{ [name: string]: any }} started */
@@ -126,15 +134,15 @@ export class Node {
   }
 
   /**
-   * Starts a node and waits until it serves.
+   * Starts a node. Resolves once it has restored its snapshot, if any, and is listening.
    *
    * @param {object} options
    * @param {number} options.id
-   * @param {string} options.addr  host:port that the other members dial
-   * @param {{ id: number, addr: string }[]} [options.peers]  the members that the cluster begins with, this one included
-   * @param {Record<string, string | number | boolean>} [options.settings]  log_dir and others: raftify_config_set in the header
+   * @param {string} options.addr  the host:port that other members connect to
+   * @param {{ id: number, addr: string }[]} [options.peers]  the initial members, including this node
+   * @param {Record<string, string | number | boolean>} [options.settings]  such as log_dir; see raftify_config_set
    * @param {StateMachine} options.machine
-   * @param {(event: object) => void} [options.notify]  gets what nobody asked for: notices, and lines for the log
+   * @param {(event: object) => void} [options.notify]  callback for notices (such as leader changes) and log records
    */
   static async start({ id, addr, peers, settings = {}, machine, notify = () => {} }) {
     const [runtime, queue, node] = [[null], [null], [null]];
@@ -154,40 +162,45 @@ export class Node {
       c.raftify_config_free(config);
     }
     const started = new Node(machine, { runtime: runtime[0], queue: queue[0], node: node[0], notify });
-    // A COMPLETION of token 0 says that it serves.
+    // A COMPLETION with token 0 signals that the node is ready.
     await new Promise((resolve, reject) => started.#pending.set(0, { resolve, reject }));
     return started;
   }
 
   /**
-   * Puts a command into the log. Resolves when a majority has it on disk and it is applied here, with what `apply` returned.
+   * Proposes a command. Once it is committed and applied on this node, resolves with its log index and the result of
+   * `apply`.
    * @param {Uint8Array} command
-   * @param {{ timeout?: number }} [options]  milliseconds; the setting request_timeout, if not given
+   * @param {{ timeout?: number }} [options]  in milliseconds; defaults to the request_timeout setting
    */
   async propose(command, { timeout = DEFAULT } = {}) {
     const { index, data } = await this.#request(c.raftify_propose, command, command.byteLength, timeout);
     return { index, result: data };
   }
 
-  /** Afterwards the state here has all that was answered anywhere before the call. @param {{ timeout?: number }} [options] */
+  /**
+   * Prepares a linearizable read. Resolves once the local state includes every write that any node acknowledged before
+   * this call.
+   * @param {{ timeout?: number }} [options]
+   */
   async read({ timeout = DEFAULT } = {}) {
     await this.#request(c.raftify_read, timeout);
   }
 
-  /** Takes a snapshot now. @param {{ timeout?: number }} [options] */
+  /** Takes a snapshot, unless nothing has changed since the last one. @param {{ timeout?: number }} [options] */
   async snapshot({ timeout = DEFAULT } = {}) {
     const { data } = await this.#request(c.raftify_snapshot, timeout);
     return JSON.parse(String(data));
   }
 
-  /** Role, term, indexes, peers: see raftify_node_status. */
+  /** Returns the node's role, term, indexes and peers. See raftify_node_status. */
   status() {
     const status = [null];
     call(c.raftify_node_status, this.#open(), status, null);
     return JSON.parse(String(status[0]));
   }
 
-  /** Ends it in order; requests that are pending end with an error. Resolves as `closed` does. */
+  /** Shuts down gracefully, and rejects pending requests that do not complete first. Returns the `closed` promise. */
   close() {
     if (this.#node !== null) c.raftify_node_close(this.#node, DEFAULT);
     return this.closed;
@@ -203,16 +216,17 @@ export class Node {
     return new Promise((resolve, reject) => {
       const token = ++this.#lastToken;
       call(submit, this.#open(), token, ...args);
-      // Soon enough: this thread drains, in a later turn of the loop. One that was refused has no completion.
+      // Registering after the call is safe, because this thread drains the queue in a later event loop iteration. If
+      // the library rejects the request, `call` throws and no completion follows.
       this.#pending.set(token, { resolve, reject });
     });
   }
 
-  /** Serves the node until it has ended. @param {unknown} queue @param {(event: object) => void} notify */
+  /** Dispatches events until the node stops. @param {unknown} queue @param {(event: object) => void} notify */
   async #run(queue, notify) {
     const events = Buffer.alloc(CAPACITY * EVENT);
     for (;;) {
-      // Not for ever: process.exit() waits for the threads of the pool.
+      // Use a timeout, because process.exit() waits for worker threads.
       await inPool(c.raftify_queue_wait, queue, 500);
       const end = c.raftify_queue_drain(queue, events, CAPACITY) * EVENT;
       for (let at = 0; at < end; at += EVENT) {
@@ -222,7 +236,7 @@ export class Node {
         else if (event.kind === SNAPSHOT) this.#save(event);
         else if (event.kind === RESTORE) await this.#restore(event);
         else if (event.kind === CLOSED) return event;
-        // Later, so that what it throws does not end up here.
+        // Defer the callback, so that its exceptions do not propagate into this loop.
         else if (event.kind === NOTICE || event.kind === LOG) process.nextTick(notify, JSON.parse(String(event.data)));
       }
     }
@@ -236,7 +250,7 @@ export class Node {
     else request?.reject(new RaftifyError(String(event.data)));
   }
 
-  /** @param {Event} event  its data: `count` times raftify_entry, then the commands */
+  /** @param {Event} event  its data holds `count` raftify_entry structs, followed by the commands */
   #apply({ token, count, data }) {
     if (this.#fault !== undefined) return;
     const outcomes = [];
@@ -263,7 +277,7 @@ export class Node {
       }
     }
     const packed = Buffer.concat(outcomes);
-    // As all answers, refused only by a node that is ending: CLOSED says why.
+    // The status can be ignored: this fails only if the node is stopping, and CLOSED reports the reason.
     c.raftify_apply_done_packed(this.#node, token, packed, packed.length, null);
   }
 
@@ -273,7 +287,7 @@ export class Node {
     let failure = '';
     try {
       const made = this.#machine.snapshot();
-      // Copied now: the machine may hand out its own memory, and the commands that follow change it.
+      // Copy a synchronous result now: it may be the state machine's own buffer, which later commands modify.
       const state = made instanceof Uint8Array ? Buffer.from(made) : await made;
       await (this.#writing = callInPool(c.raftify_snapshot_chunk, this.#node, token, state, state.byteLength));
     } catch (error) {
@@ -310,21 +324,21 @@ export class Node {
   /** @param {Event} closed @param {unknown} queue @param {unknown} runtime */
   async #end({ status, data }, queue, runtime) {
     const node = this.#node;
-    this.#node = null; // nothing may use it while it is freed
+    this.#node = null; // prevent further calls with the handle before freeing it
     await this.#writing.catch(() => {});
     await inPool(c.raftify_node_free, node);
     c.raftify_queue_free(queue);
     await inPool(c.raftify_runtime_free, runtime);
     const error = status === 0 ? null : new RaftifyError(String(data), this.#fault);
-    // Every request has had its answer; what may still wait is Node.start.
+    // All requests have completed by now. Only Node.start may still be waiting.
     this.#pending.get(0)?.reject(error ?? new RaftifyError(ENDED));
     return error;
   }
 }
 
-/** A client of a cluster, which is not a member itself. It finds the leader, and follows it. */
+/** A client that connects to a cluster without joining it. It finds the leader and follows leader changes. */
 export class Client {
-  /** @type {unknown} null once it is closed */
+  /** @type {unknown} The native handle, or null once the client is closed. */
   #client;
   /** @type {Map<number, { resolve: (event: Event) => void, reject: (error: unknown) => void }>} by token */
   #pending = new Map();
@@ -332,8 +346,8 @@ export class Client {
   #ended;
 
   /**
-   * @param {string} addrs  host:port of one or more members, with commas between them
-   * @param {Record<string, string | number | boolean>} [settings]  those of raftify_client_new_with
+   * @param {string} addrs  the host:port of one or more members, comma-separated
+   * @param {Record<string, string | number | boolean>} [settings]  see raftify_client_new_with
    */
   constructor(addrs, settings = {}) {
     const [runtime, queue, client] = [[null], [null], [null]];
@@ -355,7 +369,7 @@ export class Client {
   }
 
   /**
-   * Puts a command into the log. Resolves with what the leader's state machine returned for it.
+   * Proposes a command. Once it is committed and applied, resolves with the result from the leader's state machine.
    * @param {Uint8Array} command
    * @param {{ timeout?: number }} [options]  milliseconds
    */
@@ -364,13 +378,13 @@ export class Client {
     return data;
   }
 
-  /** Asks the cluster's state machine. @param {Uint8Array} question @param {{ timeout?: number }} [options] */
+  /** Runs a read-only query on any node. @param {Uint8Array} question @param {{ timeout?: number }} [options] */
   async query(question, { timeout = DEFAULT } = {}) {
     const { data } = await this.#request(c.raftify_client_query, question, question.byteLength, 0, null, timeout);
     return data;
   }
 
-  /** Ends the client, and requests that are pending with an error. */
+  /** Closes the client and rejects its pending requests. */
   async close() {
     const client = this.#client;
     this.#client = null;
@@ -410,7 +424,7 @@ export class Client {
 
 /** @typedef {{ kind: number, token: number, index: number, status: number, count: number, data: Buffer }} Event */
 
-/** Reads a raftify_event. @param {Buffer} bytes @param {number} at @returns {Event} */
+/** Decodes a raftify_event and copies its data. @param {Buffer} bytes @param {number} at @returns {Event} */
 function eventAt(bytes, at) {
   const data = Buffer.allocUnsafe(u64(bytes, at + 32));
   if (data.length > 0) memcpy(data, bytes.readBigUInt64LE(at + 24), data.length);
@@ -421,16 +435,20 @@ function eventAt(bytes, at) {
 /** @param {Buffer} bytes @param {number} at */
 const u64 = (bytes, at) => bytes.readUInt32LE(at) + bytes.readUInt32LE(at + 4) * 2 ** 32;
 
-/** Text as pointer and length. @param {unknown} value */
+/** Converts a value to the (pointer, length) arguments for a UTF-8 string. @param {unknown} value */
 const text = (value) => [String(value), Buffer.byteLength(String(value))];
 
-/** Calls a function that ends with `raftify_error **`, and throws what that gets. @param {Function} f @param {unknown[]} args */
+/**
+ * Calls a C function whose last parameter is `raftify_error **`. Throws a RaftifyError on failure.
+ * @param {Function} f
+ * @param {unknown[]} args
+ */
 function call(f, ...args) {
   const error = [null];
   check(f(...args, error), error);
 }
 
-/** The same for one that may block. @param {any} f @param {unknown[]} args */
+/** Like `call`, but on a worker thread, for functions that may block. @param {any} f @param {unknown[]} args */
 async function callInPool(f, ...args) {
   const error = [null];
   check(await inPool(f, ...args, error), error);
@@ -444,11 +462,11 @@ function check(status, [error]) {
   throw new RaftifyError(json);
 }
 
-/** Runs a function on a thread of the pool. @param {any} f @param {unknown[]} args @returns {Promise<number>} */
+/** Runs a C function on libuv's thread pool. @param {any} f @param {unknown[]} args @returns {Promise<number>} */
 function inPool(f, ...args) {
   return new Promise((resolve, reject) => {
     f.async(...args, (/** @type {unknown} */ failure, /** @type {number} */ status) => {
-      args.length = 0; // held until now: the thread used the buffers among them
+      args.length = 0; // this reference keeps the buffers from being garbage-collected during the call
       if (failure) reject(failure);
       else resolve(status);
     });

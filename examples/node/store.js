@@ -2,12 +2,13 @@
 import { setImmediate } from 'node:timers/promises';
 import { CommandFailed } from './raftify.js';
 
-/** Pairs that are written or read at a time: the event loop has its turn in between. */
+/** The number of pairs that snapshot and restore process before yielding to the event loop. */
 const SLICE = 100;
 
 /**
- * A command is the line of its client, and the puts that lead to a state are its snapshot. The examples in other languages do the same,
- * so that they can be nodes of one cluster. Keys and values are bytes to us: a character each.
+ * A command is the client's request line, and a snapshot is a list of `put` commands. The C, C++, Go, Java and Node.js
+ * examples share this format, so you can mix them in one cluster. Keys and values are bytes, stored as latin1 strings
+ * (one character per byte).
  */
 const COMMAND = /^(?:put ([^ \0\n]+) ([^\0\n]*)|del ([^ \0\n]+))$/;
 
@@ -29,7 +30,7 @@ export class Store {
   }
 
   async snapshot() {
-    // A copy, for later commands are applied while the lines are made.
+    // Copy the entries first, because new commands can be applied at each `await`.
     const pairs = [...this.#pairs];
     const pieces = [];
     for (let i = 0; i < pairs.length; i += SLICE) {
@@ -55,7 +56,7 @@ export class Store {
 /** @param {Map<string, string>} pairs @param {string} command */
 function change(pairs, command) {
   const [whole, key, value, gone] = COMMAND.exec(command) ?? [];
-  // Comes to this on every node alike. Anything else that is thrown says that this node has failed.
+  // The check is deterministic, so every node rejects the command. Any other exception from `apply` stops this node.
   if (whole === undefined) throw new CommandFailed('malformed command');
   if (gone === undefined) pairs.set(key, value);
   else pairs.delete(gone);

@@ -1,10 +1,10 @@
-"""Counters, a dict and a set that all processes share, as in PySyncObj's batteries: `python batteries.py 1`, likewise 2
-and 3. Members and clients call the commands:
+"""Replicated counters, a dict and a set, like PySyncObj's batteries. Start three nodes with `python batteries.py ID`,
+where ID is 1, 2 or 3. Both members and clients can call the commands:
 
     await raft.call(Batteries.add, "visits")
     await raft.call(Batteries.replace, "colour", "red", "blue")     # True, if it was red
 
-A program of yours has fields and commands with names of its own, for instance `visits: int`.
+In your own program, use application-specific fields and commands, such as `visits: int`.
 """
 
 import sys
@@ -33,7 +33,7 @@ class Batteries(Replicated):
 
     @command
     def replace(self, key: str, old: str | None, new: str) -> bool:
-        """Changes the value only if it is still the old one. None stands for no value."""
+        """Compare-and-set: stores `new` only if the current value is `old`. None matches a missing key."""
         if self.table.get(key) != old:
             return False
         self.table[key] = new

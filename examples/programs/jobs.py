@@ -1,13 +1,13 @@
-"""A queue of jobs on three nodes: `python jobs.py 1`, likewise 2 and 3.
+"""A job queue on three nodes. Start each with `python jobs.py ID`, where ID is 1, 2 or 3.
 
-Programs put jobs in, and workers do them, from anywhere:
+Producers and workers connect as clients:
 
     async with RaftServiceClient.connect(*jobs.NODES.values()) as client:
         await client.call(Jobs.put, "resize cat.jpg")
-        await jobs.work(client, resize)     # for ever; `resize` is a function of yours
+        await jobs.work(client, resize)     # runs forever; `resize` is your job handler
 
-A job is done at least once. If its worker dies, fails or takes longer than its lease, the next one gets the job, up to
-five times in all.
+Delivery is at least once, so handlers should be idempotent. If a worker crashes, raises or outlasts its lease, the job
+is retried after the lease expires, for up to five attempts in total.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 
 
 class Jobs(Replicated):
-    #: By lease: the job, the time from which any worker may take it, and how many times it was taken.
+    #: Maps a lease id to (job, time at which it becomes available to workers, number of attempts).
     jobs: dict[int, tuple[str, float, int]]
 
     def __init__(self) -> None:
@@ -35,7 +35,7 @@ class Jobs(Replicated):
         """Returns a lease and its job, or None if there is nothing to do."""
         for lease, (job, free, taken) in self.jobs.items():
             if free <= self.raft.now and taken < 5:
-                del self.jobs[lease]  # whoever had it has it no more
+                del self.jobs[lease]  # invalidate the previous lease
                 self.jobs[self.raft.index] = job, self.raft.now + seconds, taken + 1
                 return self.raft.index, job
         return None

@@ -1,10 +1,11 @@
-"""A lock service on three nodes. Each of them is started with one command, and so is a program that needs a lock:
+"""A distributed lock service on three nodes. This script either starts a node or runs a program under a lock:
 
     python locks.py 1                           # node 1; likewise 2 and 3
-    python locks.py backup ./backup.sh /home    # runs ./backup.sh while it has the lock "backup"
+    python locks.py backup ./backup.sh /home    # runs ./backup.sh while holding the lock "backup"
 
-The program finds its fencing token in `TOKEN`. It passes it on with everything that it changes, and whatever it changes
-refuses lower tokens than it has seen: a program that sleeps past its time may not know that it has lost the lock.
+The program gets its fencing token in the environment variable `TOKEN`, and should send it with every write. The
+protected resource must reject tokens lower than the highest it has seen, because a paused process may not know that
+its lease has expired.
 """
 
 import asyncio
@@ -26,8 +27,8 @@ T = TypeVar("T")
 
 
 class Locks(Replicated):
-    #: By lock and owner: the owner's token, and until when its claim counts. The first owner has the lock, the others
-    #: wait in the order in which they came.
+    #: Maps lock name -> owner -> (fencing token, lease expiry time). The first owner holds the lock, and the others
+    #: wait in FIFO order.
     queues: dict[str, dict[str, tuple[int, float]]]
 
     def __init__(self) -> None:
@@ -61,7 +62,7 @@ async def locked(client: RaftServiceClient, name: str, work: Callable[[int], Awa
         while True:
             await asyncio.sleep(ttl / 3)
             before, sent = sent, time.monotonic()
-            # The lock is this owner's for ttl seconds from when the last claim was sent. This call ends by then.
+            # The lease is valid for ttl seconds from when the previous claim was sent. Time out the renewal by then.
             if await client.within(max(0.0, before + ttl - sent)).call(Locks.claim, name, owner, ttl) != token:
                 raise TimeoutError(f"the lock {name} has passed to somebody else")
 
@@ -83,8 +84,8 @@ async def locked(client: RaftServiceClient, name: str, work: Callable[[int], Awa
     finally:
         for task in tasks:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)  # the work has ended before others get the lock
-        with suppress(RaftError):  # a claim that is not released ends with its time
+        await asyncio.gather(*tasks, return_exceptions=True)  # wait for the work to stop before releasing the lock
+        with suppress(RaftError):  # if the release fails, the lease expires anyway
             await client.call(Locks.release, name, owner)
 
 
@@ -95,7 +96,7 @@ async def run_locked(name: str, program: list[str]) -> int:
         try:
             return await process.wait()
         except asyncio.CancelledError:
-            os.killpg(process.pid, signal.SIGKILL)  # with all that it has started
+            os.killpg(process.pid, signal.SIGKILL)  # kill its child processes too
             await process.wait()
             raise
 

@@ -1,10 +1,10 @@
-"""An SQLite database on three nodes: `python sql.py 1`, likewise 2 and 3. Ask any of them:
+"""An SQLite database on three nodes. Start each with `python sql.py ID`, where ID is 1, 2 or 3. Then query any node:
 
     raftify_cli sql 127.0.0.1:7001 "CREATE TABLE stock (item TEXT PRIMARY KEY, number INTEGER)"
     raftify_cli sql 127.0.0.1:7002 "INSERT INTO stock VALUES (?, ?)" chair 4
     raftify_cli sql 127.0.0.1:7003 "SELECT * FROM stock"
 
-Every node has the rows in a file of its own, `1.sqlite` to `3.sqlite`.
+Each node stores its replica in its own file, `1.sqlite` to `3.sqlite`.
 """
 
 import sys

@@ -1,9 +1,9 @@
-"""A web service whose processes share a dict: `python web_service.py 1`, likewise 2 and 3.
+"""A web service whose processes share a dict. Start each with `python web_service.py ID`, where ID is 1, 2 or 3.
 
     curl -X PUT http://127.0.0.1:8001/colour -d blue
     curl http://127.0.0.1:8002/colour
 
-Each process is a node of the cluster. Its state machine is that of `batteries.py`.
+Each process is a node of the cluster, and uses the state machine from `batteries.py`.
 """
 
 import sys

@@ -15,11 +15,11 @@ else:
 
 
 class WrongUse(Exception):
-    """What was asked for cannot be; its text says what to do instead."""
+    """A usage or configuration error. The message says how to fix it."""
 
 
 def load_peers(path: Path) -> Peers:
-    """The `[[raft.peers]]` tables; `WrongUse` when the file cannot be used."""
+    """Parses the `[[raft.peers]]` tables. Raises `WrongUse` if the file is unreadable or invalid."""
     try:
         document: dict[str, Any] = tomllib.loads(path.read_text(encoding="utf-8-sig"))
         return Peers(

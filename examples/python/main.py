@@ -50,7 +50,7 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def stop_requested() -> asyncio.Event:
-    """Set by Ctrl-C and by SIGTERM. Signals are ours: the library installs none."""
+    """Returns an event that Ctrl-C or SIGTERM sets. `Raft` installs no signal handlers itself."""
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
@@ -58,12 +58,12 @@ def stop_requested() -> asyncio.Event:
 
 
 async def run_node(args: argparse.Namespace, stop: asyncio.Event) -> None:
-    """Starts the node and serves until cancelled, or until the node ends; raises what ended it."""
+    """Runs the node until it stops or this task is cancelled. Raises the error that stopped it, if any."""
     store = HashStore()
     config = Config(log_dir=args.log_dir)
     node_id, peers, ticket = 1, None, None
     if args.peer_addr:
-        # A ticket for the address of a member is that member's id: a joined node is restarted with the same command.
+        # For an existing member's address, request_id returns that member's id, so the same command restarts the node.
         ticket = await Raft.request_id(args.raft_addr, *args.peer_addr)
         node_id = ticket.get_reserved_id()
     elif not args.ignore_static_bootstrap:
@@ -91,7 +91,7 @@ async def main(args: argparse.Namespace) -> None:
     await asyncio.wait({node, asked}, return_when=asyncio.FIRST_COMPLETED)
     asked.cancel()
     if not node.done():
-        # Cancelling leaves the contexts in order: the web server stops, then the node closes.
+        # Cancelling exits the context managers: the web server stops first, then the node closes.
         node.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await node

@@ -6,7 +6,7 @@ import json
 
 
 class SetCommand:
-    """Set `key` to `value`. Travels as JSON: readable in `raftify_cli debug persisted`, and never a risk to load."""
+    """Sets `key` to `value`. Encoded as JSON, which is safe to decode and readable in `raftify_cli debug persisted`."""
 
     def __init__(self, key: str, value: str) -> None:
         self.key = key

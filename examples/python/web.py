@@ -1,7 +1,6 @@
 """The example's HTTP server: reads, writes, the cluster's status, and a page that shows it live.
 
-It binds where it is told, has no authentication, and `GET /put` changes data: for one's own machine, not for the open
-network.
+It has no authentication, and `GET /put` modifies data, so bind it to localhost only.
 """
 
 from __future__ import annotations
@@ -26,8 +25,7 @@ REFRESH = 0.5
 
 
 class ClusterView:
-    """What every member says of itself. Asked at most once per REFRESH however many pages are open, and never if none
-    is."""
+    """The status of every member. It is fetched on demand and cached, so all open pages share one poll."""
 
     def __init__(self, raft: Raft[HashStore], clients: AsyncExitStack) -> None:
         self._raft = raft
@@ -66,7 +64,7 @@ def status_dict(raft: Raft[HashStore]) -> dict[str, Any]:
 async def from_this_page_alone(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Any page that is open in a browser on this machine can send requests here; none but our own may."""
+    """CSRF protection: rejects cross-origin browser requests to every path except `/`."""
     came_from = request.headers.get("Sec-Fetch-Site", "none")
     _, _, origin = request.headers.get("Origin", f"://{request.host}").partition("://")
     foreign = came_from not in ("none", "same-origin") or origin != request.host
@@ -79,7 +77,7 @@ async def from_this_page_alone(
 async def errors_as_json(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """A RaftError becomes a status that says whether to try again: 503 certainly not done, 504 outcome unknown."""
+    """Maps a RaftError to an HTTP status: 400 if rejected, 503 if safe to retry, 504 for other timeouts, else 500."""
     try:
         return await handler(request)
     except RaftError as error:
@@ -124,8 +122,7 @@ class Handlers:
         ]
 
     async def get(self, request: web.Request) -> web.Response:
-        """The value as it is now, on whichever node this is: a read waits until all that was acknowledged before it is
-        applied here."""
+        """A linearizable read: waits until this node has applied every write acknowledged before the request."""
         key = request.match_info["key"]
         value = await self.raft.read(lambda store: store.get(key))
         if value is None:
@@ -164,7 +161,7 @@ class Handlers:
     async def leave(self, _: web.Request) -> web.Response:
         """Removes this node from the cluster permanently, and exits the process."""
         await self.raft.leave()
-        # After the answer is on its way, not before.
+        # Delay the shutdown so that the response is sent first.
         asyncio.get_running_loop().call_later(0.2, self.stop.set)
         return web.Response(text="OK")
 
@@ -193,7 +190,7 @@ class Handlers:
 async def serve_web(
     raft: Raft[HashStore], store: HashStore, address: str | None, stop: asyncio.Event
 ) -> AsyncIterator[None]:
-    """The server runs in the program's own loop, for as long as the context is open."""
+    """Runs the HTTP server on the current event loop until the context exits."""
     if address is None:
         yield
         return

@@ -5,16 +5,16 @@ import "C"
 
 import "encoding/json"
 
-// Error is a failure as the library tells it.
+// Error is an error reported by the library.
 type Error struct {
-	Name    string // "Timeout", "NotLeader", ...: RAFTIFY_ERR_* of the header
+	Name    string // "Timeout", "NotLeader", ...; see RAFTIFY_ERR_* in raftify.h
 	Code    int
 	Message string
-	// Committed is true if the command is permanently in the log, false if it never will be, and nil if unknown.
+	// Committed is true if the command was committed, false if it never will be, and nil if the outcome is unknown.
 	Committed *bool
-	// Retryable: it certainly was not done, and the cause may pass.
+	// Retryable reports whether a retry is safe and may succeed: the request was definitely not executed.
 	Retryable bool
-	// JSON is everything that is known, on one line; raftify_error_json in the header names the keys.
+	// JSON holds all fields of the error on one line. See raftify_error_json for the keys.
 	JSON string `json:"-"`
 }
 
@@ -28,7 +28,7 @@ func newError(text string) *Error {
 	return e
 }
 
-// check makes an error of a status, and frees the library's own.
+// check converts a status to a Go error. It takes ownership of failure and frees it.
 func check(status C.raftify_status, failure *C.raftify_error) error {
 	if status == C.RAFTIFY_OK {
 		return nil

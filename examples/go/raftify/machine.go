@@ -12,34 +12,34 @@ import (
 	"unsafe"
 )
 
-// StateMachine is the program's state. Every node applies the same commands in the same order, so what Apply does may follow
-// from nothing but the command and the state: not from the clock, randomness or the order of a map.
+// StateMachine is the application's replicated state. Every node applies the same commands in the same order, so Apply must be
+// deterministic: it may depend only on the command and the state, not on the clock, randomness or map iteration order.
 //
-// One goroutine calls the three methods, one at a time; whoever else looks at the state needs a lock. A panic in Apply or
-// Restore says that this machine has failed, not the command: its node stops, and Close tells the panic.
+// A single goroutine calls all three methods. Use a lock if other goroutines read the state. A panic in Apply or Restore stops the
+// node, and Close returns it as an error.
 type StateMachine interface {
-	// Apply returns what Propose is to return. An error is the command's failure, on every node alike. The command is part of
-	// a larger buffer: copy what is kept.
+	// Apply applies a committed command and returns the result for Propose. An error rejects the command, and must be deterministic
+	// too. The command is a slice of a larger buffer, so copy any bytes that you retain.
 	Apply(command []byte) ([]byte, error)
 	// Snapshot writes out the state. After an error, the node keeps running and retries later.
 	Snapshot(w io.Writer) error
-	// Restore replaces the state by one that Snapshot wrote. An error stops the node.
+	// Restore replaces the state with one that Snapshot wrote. An error stops the node.
 	Restore(r io.Reader) error
 }
 
 const chunk = 256 << 10
 
-// request is what the node wants of its machine: a record of the pull form.
+// request is an APPLY, SNAPSHOT or RESTORE event for the state machine (the "pull form" in raftify.h).
 type request struct {
 	kind  C.int32_t
 	token C.uint64_t
-	index C.uint64_t // where the machine stands afterwards; while it applies, the entry at hand
+	index C.uint64_t // the log index after this request; during Apply, the index of the current entry
 	count C.uint32_t
 	data  []byte
 }
 
-// serve carries out a request and answers it; false: the machine has failed. An answer is refused only when the node has closed
-// meanwhile.
+// serve executes a request and reports the outcome to the library. It returns false if the state machine has failed. It ignores the
+// library's status, which is an error if the node has closed or a snapshot could not be written.
 func (n *Node) serve(r request) bool {
 	outcomes, err := n.carryOut(&r)
 	var failed C.int32_t
@@ -61,7 +61,7 @@ func (n *Node) serve(r request) bool {
 	return true
 }
 
-// carryOut calls the machine; a panic becomes an error.
+// carryOut calls the state machine, and converts a panic to an error.
 func (n *Node) carryOut(r *request) (outcomes []byte, err error) {
 	defer func() {
 		if reason := recover(); reason != nil {

@@ -1,6 +1,6 @@
-// Package raftify puts a Raft node into a Go program: a thin layer over raftify.h, to be copied and changed.
+// Package raftify embeds a Raft node in a Go program. It is a thin cgo wrapper around raftify.h that you can copy and adapt.
 //
-// pkg-config finds the installed library. PKG_CONFIG_PATH says where, if that is not where the system has its own.
+// The build finds the library with pkg-config. Set PKG_CONFIG_PATH if it is installed under a non-standard prefix.
 package raftify
 
 /*
@@ -19,19 +19,20 @@ import (
 	"unsafe"
 )
 
-// Config says which node to start.
+// Config configures a node.
 type Config struct {
 	ID   uint64
 	Addr string // host:port that the other members dial
-	// Peers are the members that the cluster begins with, this one included; nil if a member will add this node.
+	// Peers are the initial members, including this node. They are used only if the data directory is empty. With nil, node 1
+	// bootstraps a single-node cluster, and any other node waits until a member adds it.
 	Peers map[uint64]string
-	// Settings by name, as text; raftify_config_set in the header lists them.
+	// Settings maps setting names to values. See raftify_config_set in raftify.h.
 	Settings map[string]string
-	// Log gets notices and lines for the log, each a JSON object. Calls get their answers when it has returned.
+	// Log is an optional callback for notices and log records, each a JSON object. Keep it fast: no request completes while it runs.
 	Log func(line string)
 }
 
-// Node is one member of a cluster. Any goroutine may call its methods; only the state machine may not, it would wait for itself.
+// Node is one member of a cluster. It is safe for concurrent use. Do not call it from the state machine, which could deadlock.
 //
 // A context's deadline becomes the request's deadline (the default is the request_timeout setting). If it passes,
 // the Error reports the outcome. Cancelling a context only stops the wait: the request continues.
@@ -40,15 +41,15 @@ type Node struct {
 	log     func(line string)
 	runtime *C.raftify_runtime
 	queue   *C.raftify_queue
-	node    *C.raftify_node // nil when it is freed
+	node    *C.raftify_node // nil once freed
 	using   sync.RWMutex    // read-locked by calls that use node, locked to free it
 	ready   chan struct{}
 	done    chan struct{}
-	err     error // what ended the node; set before done is closed
+	err     error // the error that stopped the node; set before done is closed
 }
 
-// Start opens the node's directory and returns once the node has restored its own snapshot and listens; no other member has
-// to run for that. Cancelling ctx closes a node that still starts, and later does nothing.
+// Start opens the data directory, and returns once the node has restored its snapshot and is listening. It does not wait for other
+// members. Cancelling ctx during startup closes the node; after Start returns, it has no effect.
 func Start(ctx context.Context, config Config, machine StateMachine) (*Node, error) {
 	if abi := C.raftify_abi_version(); abi != C.RAFTIFY_ABI_VERSION {
 		return nil, fmt.Errorf("the raftify library has ABI %d, this program was built for %d: build it with that library's header",
@@ -83,7 +84,7 @@ func (n *Node) open(config Config) error {
 	}
 	var peers []C.raftify_peer
 	for id, addr := range config.Peers {
-		text := C.CString(addr) // Go memory that C gets may not point to other Go memory
+		text := C.CString(addr) // cgo forbids passing Go memory that contains unpinned Go pointers
 		defer C.free(unsafe.Pointer(text))
 		peers = append(peers, C.raftify_peer{id: C.uint64_t(id), addr: text, addr_len: C.size_t(len(addr))})
 	}
@@ -102,7 +103,8 @@ func (n *Node) open(config Config) error {
 	return check(status, failure)
 }
 
-// Propose replicates a command. It returns what Apply made of it on this node, and the index of its entry in the log.
+// Propose replicates a command, and blocks until it is committed and applied on this node. It returns the result of Apply and the
+// command's log index.
 func (n *Node) Propose(ctx context.Context, command []byte) (result []byte, index uint64, err error) {
 	a := n.request(ctx, func(token C.uint64_t, timeout C.int64_t, failure **C.raftify_error) C.raftify_status {
 		return C.raftify_propose(n.node, token, octets(command), C.size_t(len(command)), timeout, failure)
@@ -110,22 +112,22 @@ func (n *Node) Propose(ctx context.Context, command []byte) (result []byte, inde
 	return a.data, a.index, a.err
 }
 
-// Read returns when the state machine of this node holds everything that was acknowledged on any node before the call: what
-// the program then reads from it is linearizable.
+// Read prepares a linearizable read. It blocks until the local state machine includes every write that any node acknowledged before
+// the call. Then read the state machine directly.
 func (n *Node) Read(ctx context.Context) error {
 	return n.request(ctx, func(token C.uint64_t, timeout C.int64_t, failure **C.raftify_error) C.raftify_status {
 		return C.raftify_read(n.node, token, timeout, failure)
 	}).err
 }
 
-// Snapshot takes a snapshot now, instead of when the settings say so.
+// Snapshot takes a snapshot now, unless nothing has changed since the last one.
 func (n *Node) Snapshot(ctx context.Context) error {
 	return n.request(ctx, func(token C.uint64_t, timeout C.int64_t, failure **C.raftify_error) C.raftify_status {
 		return C.raftify_snapshot(n.node, token, timeout, failure)
 	}).err
 }
 
-// Status returns the node's role, term, leader, indexes and peers as JSON, with the keys that raftify_node_status names.
+// Status returns the node's role, term, leader, indexes and peers as JSON. See raftify_node_status for the keys.
 func (n *Node) Status() (string, error) {
 	var text *C.char
 	err := n.use(func(failure **C.raftify_error) C.raftify_status {
@@ -138,7 +140,7 @@ func (n *Node) Status() (string, error) {
 // Done is closed when the node has stopped, whether through Close or on its own.
 func (n *Node) Done() <-chan struct{} { return n.done }
 
-// Close ends the node in order, and with it every call that waits. It returns what had ended the node before, if anything had.
+// Close shuts the node down gracefully. Pending requests complete or fail. It returns the error that stopped the node, if any.
 func (n *Node) Close() error {
 	n.use(func(**C.raftify_error) C.raftify_status {
 		return C.raftify_node_close(n.node, C.RAFTIFY_TIMEOUT_DEFAULT)
@@ -153,20 +155,20 @@ type answer struct {
 	err   error
 }
 
-// request submits what has a completion, and waits for it.
+// request submits an asynchronous request and waits for its completion.
 func (n *Node) request(ctx context.Context, submit func(C.uint64_t, C.int64_t, **C.raftify_error) C.raftify_status) answer {
 	if err := ctx.Err(); err != nil {
 		return answer{err: err}
 	}
 	var timeout C.int64_t = C.RAFTIFY_TIMEOUT_DEFAULT
 	if deadline, ok := ctx.Deadline(); ok {
-		timeout = C.int64_t(max(0, time.Until(deadline).Milliseconds())) // numbers below 0 mean something else
+		timeout = C.int64_t(max(0, time.Until(deadline).Milliseconds())) // negative values are special, e.g. RAFTIFY_TIMEOUT_NONE
 	}
 	answers := make(chan answer, 1) // buffered, in case the caller has stopped waiting
 	token := cgo.NewHandle(answers)
 	err := n.use(func(failure **C.raftify_error) C.raftify_status { return submit(C.uint64_t(token), timeout, failure) })
 	if err != nil {
-		token.Delete() // a refused request has no completion
+		token.Delete() // a rejected request gets no completion
 		return answer{err: err}
 	}
 	select {
@@ -174,13 +176,13 @@ func (n *Node) request(ctx context.Context, submit func(C.uint64_t, C.int64_t, *
 		return a
 	case <-ctx.Done():
 		if ctx.Err() == context.DeadlineExceeded {
-			return <-answers // comes now, by the same deadline, and says whether the command is committed
+			return <-answers // the library has the same deadline, and its error says whether the command was committed
 		}
 		return answer{err: ctx.Err()}
 	}
 }
 
-// use calls the library with the node, and keeps it from being freed meanwhile.
+// use calls the library while holding a lock that prevents the node from being freed.
 func (n *Node) use(call func(failure **C.raftify_error) C.raftify_status) error {
 	n.using.RLock()
 	defer n.using.RUnlock()
@@ -192,15 +194,15 @@ func (n *Node) use(call func(failure **C.raftify_error) C.raftify_status) error 
 	return check(status, failure)
 }
 
-// run takes what the library has to say until the node has ended.
+// run dispatches the library's events until the node stops.
 func (n *Node) run() {
-	// The machine has a goroutine of its own, so that calls end by their deadlines also while it is busy.
+	// Run the state machine on its own goroutine, so that requests can still time out while it is busy.
 	requests, served := make(chan request, 16), make(chan struct{})
 	go func() {
 		defer close(served)
 		works := true
 		for r := range requests {
-			works = works && n.serve(r) // what follows a command that was not applied may not be applied either
+			works = works && n.serve(r) // after a failure, skip later requests: they depend on unapplied commands
 		}
 	}()
 	const room = 256
@@ -209,7 +211,7 @@ func (n *Node) run() {
 	for ended := false; !ended; {
 		C.raftify_queue_wait(n.queue, -1)
 		for _, e := range events[:C.raftify_queue_drain(n.queue, &events[0], room)] {
-			data := C.GoBytes(unsafe.Pointer(e.data), C.int(e.len)) // the library's own goes with the next drain
+			data := C.GoBytes(unsafe.Pointer(e.data), C.int(e.len)) // copy: e.data is only valid until the next drain
 			var err error
 			if e.status != C.RAFTIFY_OK {
 				err, data = newError(string(data)), nil
@@ -249,6 +251,6 @@ func (n *Node) free() {
 	n.node = nil
 }
 
-// The library copies what it is given before a call returns: it may be Go's memory.
+// These helpers pass Go memory directly, which is safe because the library copies its inputs before a call returns.
 func chars(text string) *C.char     { return (*C.char)(unsafe.Pointer(unsafe.StringData(text))) }
 func octets(data []byte) *C.uint8_t { return (*C.uint8_t)(unsafe.SliceData(data)) }

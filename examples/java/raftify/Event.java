@@ -7,14 +7,14 @@ import java.lang.foreign.MemorySegment;
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 
-/** raftify_event. Its data is borrowed until the next drain; failure is null where all went well. */
+/** A raftify_event. `data` is borrowed until the next drain. `failure` is null on success. */
 record Event(
     long token, long index, MemorySegment data, int kind, int count, RaftifyException failure) {
   static final int SIZE = 64;
   static final int COMPLETION = 1, APPLY = 2, SNAPSHOT = 3, RESTORE = 4, CLOSED = 7;
 
-  /** Reads field after field: the struct has no padding. */
-  @SuppressWarnings("restricted") // pointer and length are the library's
+  /** Reads the fields sequentially, which works because the struct has no padding. */
+  @SuppressWarnings("restricted") // the library guarantees a valid pointer and length
   static Event read(MemorySegment event) {
     ByteBuffer from = event.asByteBuffer().order(ByteOrder.nativeOrder());
     long token = from.getLong(), index = from.getLong(), term = from.getLong();

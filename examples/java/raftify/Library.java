@@ -19,10 +19,10 @@ import java.util.List;
 import java.util.Locale;
 
 /**
- * The functions of raftify.h that the binding uses: what each returns, then what it takes. A size_t
- * is taken for a long, as it is on 64 bits.
+ * The raftify.h functions that this binding uses. Each constant lists the return type (null for
+ * void), then the parameter types. size_t is mapped to long, which assumes a 64-bit platform.
  */
-@SuppressWarnings("restricted") // native access is what this class is for
+@SuppressWarnings("restricted") // this class needs native access
 enum Library {
   ABI_VERSION(JAVA_INT),
   EVENT_ERROR(ADDRESS, ADDRESS),
@@ -90,7 +90,7 @@ enum Library {
             .asType(MethodType.methodType(Object.class, Object[].class));
   }
 
-  /** Calls the function, and returns what it does. */
+  /** Calls the function and returns its result. */
   Object call(Object... arguments) {
     try {
       return function.invokeExact(arguments);
@@ -102,8 +102,9 @@ enum Library {
   }
 
   /**
-   * Calls a function that returns a status and takes last where to put an error. Text and bytes
-   * become pointer and length. They live as long as the call, which copies what it keeps.
+   * Calls a function that returns a status and whose last parameter is `raftify_error **`, and
+   * throws on failure. Each String or byte[] is passed as a pointer and a length. That memory is
+   * freed after the call, which is safe because the library copies its inputs.
    */
   void check(Object... arguments) throws RaftifyException {
     try (Arena arena = Arena.ofConfined()) {
@@ -127,11 +128,11 @@ enum Library {
     return ((MemorySegment) endsWithNul).reinterpret(Long.MAX_VALUE).getString(0);
   }
 
-  /** Loaded before the first constant looks for its function. */
+  /** A holder class, so that the library is loaded before the enum constants look up symbols. */
   private static final class Loaded {
     static final SymbolLookup SYMBOLS = load();
 
-    /** By its ABI name where the system looks for libraries, or from where RAFTIFY_LIBRARY says. */
+    /** Loads RAFTIFY_LIBRARY if it is set, and otherwise searches the system's library path. */
     private static SymbolLookup load() {
       String library = System.getenv("RAFTIFY_LIBRARY");
       if (library == null) {

@@ -24,11 +24,11 @@ import java.util.function.Supplier;
 import raftify.StateMachine.CommandException;
 
 /**
- * One member of a cluster. Calls block until they are answered or their time is over; any number of
- * threads may make them, virtual ones too.
+ * One member of a cluster. Requests block until they complete or time out. This class is
+ * thread-safe, and can be used from virtual threads.
  */
 public final class Node implements AutoCloseable {
-  /** Where a command is in the log, and what apply returned for it. */
+  /** A command's log index, and the result that apply returned for it. */
   public record Applied(long index, byte[] result) {}
 
   private static final int WAKE_NONE = 0;
@@ -50,12 +50,12 @@ public final class Node implements AutoCloseable {
   }
 
   /**
-   * Starts a node and returns when it serves.
+   * Starts a node. Returns once it has restored its snapshot, if any, and is listening.
    *
-   * @param address host:port where the other members reach it
-   * @param members the addresses of those that the cluster begins with, by id
-   * @param settings as in raftify_config_set in the header
-   * @param log takes notices and log lines, each a JSON object
+   * @param address the host:port that other members connect to
+   * @param members the addresses of the initial members, by node id
+   * @param settings see raftify_config_set in raftify.h
+   * @param log callback for notices and log records, each a JSON object
    */
   public static Node start(
       long id,
@@ -67,7 +67,7 @@ public final class Node implements AutoCloseable {
       throws RaftifyException, InterruptedException {
     var node = new Node(machine, log);
     var ready = new CompletableFuture<Applied>();
-    node.pending.put(0L, ready); // the token of the completion that says so
+    node.pending.put(0L, ready); // a completion with token 0 signals that the node is ready
     node.open(id, address, members, settings);
     Thread.ofPlatform().daemon().name("raftify-" + id).start(node::run);
     try {
@@ -79,15 +79,15 @@ public final class Node implements AutoCloseable {
     }
   }
 
-  /** Returns when a majority has the command on its disks and this node has applied it. */
+  /** Proposes a command, and blocks until it is committed and this node has applied it. */
   public Applied propose(byte[] command, Duration timeout)
       throws RaftifyException, InterruptedException {
     return request(Library.PROPOSE, timeout, command);
   }
 
   /**
-   * Linearizable read: looks at the state machine once that holds everything that was answered
-   * anywhere before this call.
+   * Performs a linearizable read. Waits until the local state includes every write that any node
+   * acknowledged before this call, then runs {@code look} on the calling thread.
    */
   public <T> T read(Supplier<T> look, Duration timeout)
       throws RaftifyException, InterruptedException {
@@ -95,12 +95,15 @@ public final class Node implements AutoCloseable {
     return look.get();
   }
 
-  /** Takes a snapshot now; returns its index, size and path as JSON. */
+  /**
+   * Takes a snapshot, unless nothing has changed since the last one. Returns the latest snapshot's
+   * index, term, size and path as JSON.
+   */
   public String snapshot(Duration timeout) throws RaftifyException, InterruptedException {
     return new String(request(Library.SNAPSHOT, timeout).result(), UTF_8);
   }
 
-  /** Role, term, leader, indexes and peers as JSON. */
+  /** Returns the node's role, term, leader, indexes and peers as JSON. */
   public String status() throws RaftifyException {
     try (Arena arena = Arena.ofConfined()) {
       MemorySegment out = arena.allocate(ADDRESS);
@@ -111,13 +114,13 @@ public final class Node implements AutoCloseable {
     }
   }
 
-  /** Waits until the node has ended; throws what ended it, unless that was {@link #close}. */
+  /** Blocks until the node stops. Throws the error that stopped it, if there was one. */
   public void awaitEnd() throws RaftifyException, InterruptedException {
     RaftifyException reason = await(end);
     if (reason != null) throw reason;
   }
 
-  /** Ends the node in order, and before it returns every call that waits. */
+  /** Shuts down gracefully. All pending requests complete or fail before this returns. */
   @Override
   public void close() {
     synchronized (this) {
@@ -145,7 +148,8 @@ public final class Node implements AutoCloseable {
       runtime = out.get(ADDRESS, 0);
       Library.QUEUE_NEW.check(WAKE_NONE, NULL, NULL, NULL, out);
       queue = out.get(ADDRESS, 0);
-      // No machine: its requests come as events, and the library never calls into the JVM.
+      // A NULL machine selects the pull form: state machine requests arrive as events, and the
+      // library never calls back into the JVM.
       Library.NODE_START.check(
           runtime, queue, config, id, address, peers, (long) members.size(), 1, NULL, out);
       node = out.get(ADDRESS, 0);
@@ -166,7 +170,7 @@ public final class Node implements AutoCloseable {
     Library.RUNTIME_FREE.call(runtime);
   }
 
-  /** Makes a call that does not block, on a node that is not freed meanwhile. */
+  /** Makes a non-blocking native call. The lock prevents the node from being freed during it. */
   private synchronized void use(Library function, Object... arguments) throws RaftifyException {
     if (freed) throw RaftifyException.closed(false);
     function.check(arguments);
@@ -177,13 +181,13 @@ public final class Node implements AutoCloseable {
     long token = lastToken.incrementAndGet();
     var arguments = new ArrayList<Object>(List.of(node, token));
     arguments.addAll(List.of(command));
-    arguments.add(Math.max(0, timeout.toMillis())); // a negative one would say TIMEOUT_NONE
+    arguments.add(Math.max(0, timeout.toMillis())); // negative timeouts have special meanings
     var answer = new CompletableFuture<Applied>();
-    pending.put(token, answer); // the completion may come before the call has returned
+    pending.put(token, answer); // register first: the completion can race with the call
     try {
       use(function, arguments.toArray());
     } catch (Throwable e) {
-      pending.remove(token); // refused: no completion
+      pending.remove(token); // a rejected request gets no completion
       throw e;
     }
     return await(answer);
@@ -194,16 +198,16 @@ public final class Node implements AutoCloseable {
     try {
       return answer.get();
     } catch (ExecutionException e) {
-      throw (RaftifyException) e.getCause().fillInStackTrace(); // shows the caller, not `run`
+      throw (RaftifyException) e.getCause().fillInStackTrace(); // use the caller's stack trace
     }
   }
 
-  /** The node's own thread: it drains, calls the machine, and frees everything at the end. */
+  /** The event thread: drains the queue, calls the state machine, and frees the handles on exit. */
   private void run() {
     RaftifyException reason;
     try {
       reason = drain();
-    } catch (Throwable e) { // `log` has thrown, or memory is out: nobody would drain any more
+    } catch (Throwable e) { // e.g. `log` threw or memory ran out; the node needs this thread
       reason = RaftifyException.closed(true);
       reason.initCause(e);
     }
@@ -213,7 +217,7 @@ public final class Node implements AutoCloseable {
     end.complete(reason);
   }
 
-  /** Returns what has ended the node; null: it was closed. */
+  /** Dispatches events until the node stops. Returns the error, or null after a normal close. */
   private RaftifyException drain() {
     try (Arena arena = Arena.ofConfined()) {
       MemorySegment events = arena.allocate(EVENTS * Event.SIZE, 8);
@@ -222,7 +226,7 @@ public final class Node implements AutoCloseable {
         long count = (long) Library.QUEUE_DRAIN.call(queue, events, EVENTS);
         for (long i = 0; i < count; i++) {
           Event event = Event.read(events.asSlice(i * Event.SIZE, Event.SIZE));
-          // A machine that has failed holds a state that no log leads to: it is asked nothing more.
+          // After a failure the state may be inconsistent with the log, so skip further requests.
           if (machineFailure != null && event.isForMachine()) continue;
           switch (event.kind()) {
             case Event.COMPLETION -> complete(event);
@@ -249,7 +253,7 @@ public final class Node implements AutoCloseable {
   private void apply(Event batch) {
     var outcomes = new ByteArrayOutputStream();
     ByteBuffer entries = batch.data().asByteBuffer().order(ByteOrder.nativeOrder());
-    for (int i = 0; i < batch.count(); i++) { // each a raftify_entry
+    for (int i = 0; i < batch.count(); i++) { // read one raftify_entry per iteration
       long index = entries.getLong(), term = entries.getLong(), time = entries.getLong();
       long offset = entries.getLong();
       int length = entries.getInt(), wanted = entries.getInt();
@@ -268,7 +272,7 @@ public final class Node implements AutoCloseable {
     reply(Library.APPLY_DONE_PACKED, node, batch.token(), outcomes.toByteArray());
   }
 
-  /** As raftify_apply_done_packed wants it. */
+  /** Appends one outcome in the format that raftify_apply_done_packed expects. */
   private static void add(ByteArrayOutputStream outcomes, long index, int failed, byte[] data) {
     ByteBuffer head = ByteBuffer.allocate(16).order(ByteOrder.LITTLE_ENDIAN);
     outcomes.writeBytes(head.putLong(index).putInt(failed).putInt(data.length).array());
@@ -303,11 +307,14 @@ public final class Node implements AutoCloseable {
   }
 
   private void machineFailed(Event event, long index, Throwable failure) {
-    machineFailure = failure; // with its stack trace, for whoever asks what ended the node
+    machineFailure = failure; // becomes the cause of the exception that awaitEnd throws
     reply(Library.MACHINE_FAILED, node, event.token(), index, failure.toString());
   }
 
-  /** Answers a request to the machine. A node that is ending may refuse: CLOSED says the rest. */
+  /**
+   * Responds to a state machine request. Errors are only logged: if the node is stopping, the
+   * CLOSED event reports the reason.
+   */
   private void reply(Library function, Object... arguments) {
     try {
       function.check(arguments);

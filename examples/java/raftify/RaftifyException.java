@@ -6,7 +6,10 @@ import java.lang.foreign.MemorySegment;
 public final class RaftifyException extends Exception {
   private static final long serialVersionUID = 1;
 
-  /** Whether the command is in the log for good, certainly never will be, or nobody can say. */
+  /**
+   * Whether the command was committed. NO is final. With UNKNOWN, a retry could apply the command
+   * twice, so retry only if it is idempotent.
+   */
   public enum Committed {
     YES,
     NO,
@@ -29,7 +32,7 @@ public final class RaftifyException extends Exception {
     this.json = json;
   }
 
-  /** Makes one of a raftify_error, and frees that. */
+  /** Converts a raftify_error to an exception. Takes ownership of the error and frees it. */
   static RaftifyException take(MemorySegment error) {
     int code = (int) Library.ERROR_CODE.call(error);
     var committed =
@@ -50,7 +53,7 @@ public final class RaftifyException extends Exception {
     return taken;
   }
 
-  /** For a call that does not reach the library any more, or whose answer does not come. */
+  /** Creates a Closed error. If the request was already submitted, its outcome is unknown. */
   static RaftifyException closed(boolean submitted) {
     String json =
         """
@@ -65,7 +68,7 @@ public final class RaftifyException extends Exception {
         json.formatted(submitted ? null : false, !submitted));
   }
 
-  /** RAFTIFY_ERR_* of raftify.h. */
+  /** One of the RAFTIFY_ERR_* codes in raftify.h. */
   public int code() {
     return code;
   }
@@ -79,12 +82,12 @@ public final class RaftifyException extends Exception {
     return committed;
   }
 
-  /** It certainly was not done, and trying again can help. */
+  /** Whether a retry is safe and may succeed: the request was definitely not executed. */
   public boolean retryable() {
     return retryable;
   }
 
-  /** All that the library knows about it; raftify_error_json lists the keys. */
+  /** All fields of the error, as JSON. See raftify_error_json for the keys. */
   public String json() {
     return json;
   }

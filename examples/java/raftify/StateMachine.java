@@ -1,28 +1,27 @@
 package raftify;
 
 /**
- * What the cluster replicates. One thread calls it, in the order of the log, while others may read
- * it. It must not wait for calls on its own node.
+ * The application's replicated state. The node calls these methods from a single thread, in log
+ * order, while other threads may read the state. They must not make blocking calls on their own
+ * node, which would deadlock.
  */
 public interface StateMachine {
   /**
-   * Applies a command and returns its result for the proposer; null is an empty one. It has to come
-   * to the same on every node: from the command and the state alone.
+   * Applies a committed command and returns its result for the proposer; null means an empty
+   * result. It must be deterministic: it may depend only on the command and the current state.
    *
-   * @throws CommandException if the command fails, on every node alike. Anything else that is
-   *     thrown is a failure of this machine, and stops its node.
+   * @throws CommandException to reject the command, which must also be deterministic. Any other
+   *     exception stops this node.
    */
   byte[] apply(byte[] command) throws CommandException;
 
-  /** The whole state. If this throws, there is no snapshot until a later try. */
+  /** Serializes the whole state. If this throws, the node keeps running and retries later. */
   byte[] snapshot();
 
-  /**
-   * Replaces the whole state by one that {@link #snapshot} gave. If this throws, the node stops.
-   */
+  /** Replaces the whole state with the output of {@link #snapshot}. An exception stops the node. */
   void restore(byte[] state);
 
-  /** A command that fails; its proposer gets the message. */
+  /** Thrown by apply to reject a command. The proposer gets an error with this message. */
   final class CommandException extends Exception {
     private static final long serialVersionUID = 1;
 
