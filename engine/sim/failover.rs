@@ -5,8 +5,10 @@ use std::time::Duration;
 use raftify_core::{Committed, ErrorCode};
 
 use crate::sim::act::Act;
-use crate::sim::finish;
-use crate::sim::world::{Profile, World, MILLI, SECOND};
+use crate::sim::profile::Profile;
+use crate::sim::run::finish;
+use crate::sim::units::{MILLI, SECOND};
+use crate::sim::world::World;
 
 const TICK: u64 = 100 * MILLI;
 const ELECTION_TIMEOUT: u64 = 30 * TICK;

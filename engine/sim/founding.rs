@@ -9,8 +9,11 @@ use raftify_core::types::status::Role;
 use raftify_core::ErrorCode;
 
 use crate::sim::act::{Act, Alter};
-use crate::sim::finish;
-use crate::sim::world::{Event, Profile, World, MILLI, SECOND};
+use crate::sim::event::Event;
+use crate::sim::profile::Profile;
+use crate::sim::run::finish;
+use crate::sim::units::{MILLI, SECOND};
+use crate::sim::world::World;
 
 impl World {
     /// Runs in small steps until the condition holds.

@@ -7,11 +7,12 @@ use raftify_core::FRAGMENT_FORMAT;
 use raftify_core::{Committed, Error, ErrorCode};
 
 use crate::sim::act::Act;
-use crate::sim::clients::Op;
-use crate::sim::finish;
-use crate::sim::fragments::fragment_count;
-use crate::sim::machine::raises;
-use crate::sim::world::{Profile, World, MILLI, SECOND};
+use crate::sim::client_state::Op;
+use crate::sim::machine::{fragment_count, raises};
+use crate::sim::profile::Profile;
+use crate::sim::run::finish;
+use crate::sim::units::{MILLI, SECOND};
+use crate::sim::world::World;
 
 const FRAGMENTS: usize = 6;
 

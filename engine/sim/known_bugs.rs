@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use raftify_core::known_bugs::{put_back, Bug};
 
-use crate::sim::disk::Sabotage;
+use crate::sim::profile::Sabotage;
 use crate::sim::record::{try_seed, Failure};
 use crate::sim::shrink::Shrinker;
 

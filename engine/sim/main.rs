@@ -118,10 +118,10 @@ fn seeds_keep_every_promise() {
 #[test]
 fn a_seed_means_the_same_run_every_time() {
     for seed in [3, 4, 20] {
-        assert_eq!(sim::run(seed, false), sim::run(seed, false));
-        assert_eq!(sim::fingerprint(seed), sim::fingerprint(seed));
+        assert_eq!(sim::run::run(seed, false), sim::run::run(seed, false));
+        assert_eq!(sim::run::fingerprint(seed), sim::run::fingerprint(seed));
     }
-    assert_ne!(sim::fingerprint(3), sim::fingerprint(4));
+    assert_ne!(sim::run::fingerprint(3), sim::run::fingerprint(4));
 }
 
 /// S20 (separate random streams): the script of a run repeats that run.
@@ -130,8 +130,8 @@ fn the_script_of_a_seed_is_the_same_run() {
     for seed in 1..=40 {
         let mut draws = sim::draws::Draws::new(seed);
         let profile = Profile::drawn(&mut draws);
-        let mut world = sim::drawing(seed, profile.clone(), draws, false);
-        let drawn = sim::live(&mut world);
+        let mut world = sim::run::drawing(seed, profile.clone(), draws, false);
+        let drawn = sim::run::live(&mut world);
         let script = Script { what: String::new(), bug: None, seed, profile, steps: world.steps };
         let text = serde_json::to_string(&script).unwrap();
         let read: Script = serde_json::from_str(&text).unwrap();

@@ -21,7 +21,7 @@ fn main() {
         return;
     }
     if args.iter().any(|a| a == "--fingerprint") {
-        (seed..seed + count).for_each(|seed| println!("{seed} {:016x}", sim::fingerprint(seed)));
+        (seed..seed + count).for_each(|seed| println!("{seed} {:016x}", sim::run::fingerprint(seed)));
         return;
     }
     let quiet = args.iter().any(|a| a == "--quiet");
@@ -30,7 +30,7 @@ fn main() {
     for seed in seed..seed + count {
         if count == 1 {
             let started = std::time::Instant::now();
-            let summary = sim::run(seed, !quiet);
+            let summary = sim::run::run(seed, !quiet);
             println!("seed {seed} in {:?}: {summary:?}", started.elapsed());
         } else {
             match sim::record::try_seed(seed, sim::profile::Profile::stretch) {

@@ -5,9 +5,11 @@ use raftify_core::types::prepare::PrepareMode;
 use raftify_core::types::request::{AdminCommand, MemberChange, Reply, Request, Token};
 use raftify_core::{Error, ErrorCode};
 
-use crate::sim::clients::Op;
-use crate::sim::finish;
-use crate::sim::world::{Profile, World, MILLI, SECOND};
+use crate::sim::client_state::Op;
+use crate::sim::profile::Profile;
+use crate::sim::run::finish;
+use crate::sim::units::{MILLI, SECOND};
+use crate::sim::world::World;
 
 const DEADLINE: Option<u64> = Some(10 * SECOND);
 

@@ -8,11 +8,14 @@ use raftify_core::types::status::Role;
 use raftify_core::{Committed, ErrorCode};
 
 use crate::sim::act::Act;
-use crate::sim::clients::Op;
+use crate::sim::client_state::Op;
+use crate::sim::event::Event;
 use crate::sim::files::Spoil;
-use crate::sim::finish;
-use crate::sim::lie::Lie;
-use crate::sim::world::{Event, Profile, World, MILLI, SECOND};
+use crate::sim::machine::Lie;
+use crate::sim::profile::Profile;
+use crate::sim::run::finish;
+use crate::sim::units::{MILLI, SECOND};
+use crate::sim::world::World;
 
 fn quiet(nodes: u64) -> World {
     World::scripted(7, Profile::quiet(nodes))

@@ -5,10 +5,11 @@ use raftify_core::types::prepare::PrepareMode;
 use raftify_core::types::request::Request;
 use raftify_core::{Committed, Core, Error, ErrorCode, PREPARE_FORMAT};
 
-use crate::sim::clients::Op;
-use crate::sim::finish;
-use crate::sim::small_disks::RESERVE_BYTES;
-use crate::sim::world::{Profile, World, MILLI, SECOND};
+use crate::sim::client_state::Op;
+use crate::sim::profile::{Profile, RESERVE_BYTES};
+use crate::sim::run::finish;
+use crate::sim::units::{MILLI, SECOND};
+use crate::sim::world::World;
 
 /// Leaves room for commands that free space, but not for others.
 const SHORT_BYTES: u64 = RESERVE_BYTES * 7 / 8;

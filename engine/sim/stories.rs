@@ -10,9 +10,12 @@ use raftify_core::types::verification::RepairPhase;
 use raftify_core::Committed;
 
 use crate::sim::act::{Act, Alter};
-use crate::sim::clients::Op;
-use crate::sim::finish;
-use crate::sim::world::{Event, Profile, World, MILLI, SECOND};
+use crate::sim::client_state::Op;
+use crate::sim::event::Event;
+use crate::sim::profile::Profile;
+use crate::sim::run::finish;
+use crate::sim::units::{MILLI, SECOND};
+use crate::sim::world::World;
 
 const LONG: Option<u64> = Some(10 * SECOND);
 

@@ -6,10 +6,12 @@ use raftify_core::ClusterState;
 use raftify_core::ErrorCode;
 
 use crate::sim::act::Act;
-use crate::sim::clients::Op;
-use crate::sim::finish;
-use crate::sim::switch::SWITCH_VERSION;
-use crate::sim::world::{Profile, World, MILLI, SECOND};
+use crate::sim::client_state::Op;
+use crate::sim::machine::SWITCH_VERSION;
+use crate::sim::profile::Profile;
+use crate::sim::run::finish;
+use crate::sim::units::{MILLI, SECOND};
+use crate::sim::world::World;
 
 fn cluster(world: &World, id: u64) -> &ClusterState {
     world.hosts[&id].life.as_ref().unwrap().core.cluster()

@@ -7,10 +7,12 @@ use raftify_core::types::request::{Reply, Request};
 use raftify_core::PREPARE_FORMAT;
 use raftify_core::{Committed, ErrorCode};
 
-use crate::sim::clients::Op;
-use crate::sim::finish;
-use crate::sim::transactions::{is_statement, Transaction};
-use crate::sim::world::{Profile, World, MILLI, SECOND};
+use crate::sim::client_state::Op;
+use crate::sim::machine::{is_statement, Transaction};
+use crate::sim::profile::Profile;
+use crate::sim::run::finish;
+use crate::sim::units::{MILLI, SECOND};
+use crate::sim::world::World;
 
 const DRAIN: u64 = 2 * SECOND;
 const DEADLINE: Option<u64> = Some(10 * SECOND);

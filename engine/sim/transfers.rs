@@ -2,9 +2,11 @@
 
 use raftify_core::types::request::{Reply, Request};
 
-use crate::sim::clients::Op;
-use crate::sim::finish;
-use crate::sim::world::{Profile, World, SECOND};
+use crate::sim::client_state::Op;
+use crate::sim::profile::Profile;
+use crate::sim::run::finish;
+use crate::sim::units::SECOND;
+use crate::sim::world::World;
 
 fn transfer(world: &mut World, leader: u64) -> u64 {
     let token = world.ask(leader, Op::Transfer, Request::TransferLeader(None), Some(SECOND)).unwrap();

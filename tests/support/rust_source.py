@@ -1,9 +1,10 @@
-"""Reads the Rust source of the core, for the tests of its design."""
+"""Reads Rust source, for the tests of its design."""
 
 import re
 import runpy
 from collections.abc import Iterator
 from functools import cache
+from pathlib import Path
 
 from locations import ROOT
 
@@ -16,10 +17,10 @@ production_code = _COUNTER["production_code"]
 
 
 @cache
-def rust_files() -> dict[str, str]:
-    """Maps each file of the core to its production code."""
-    files = (file for file in sorted(CORE.rglob("*.rs")) if not RUST_TEST_FILE.fullmatch(file.stem))
-    return {file.relative_to(CORE).as_posix(): production_code(file.read_text(encoding="utf-8")) for file in files}
+def rust_files(folder: Path = CORE) -> dict[str, str]:
+    """Maps each file under `folder` to its production code."""
+    files = (file for file in sorted(folder.rglob("*.rs")) if not RUST_TEST_FILE.fullmatch(file.stem))
+    return {file.relative_to(folder).as_posix(): production_code(file.read_text(encoding="utf-8")) for file in files}
 
 
 def module_path(file: str) -> list[str]:
@@ -35,6 +36,12 @@ def first_names(code: str, start: int) -> Iterator[str]:
     while "{" in paths:
         paths = re.sub(r"\{[^{}]*\}", "", paths)
     yield from re.findall(r"(?:^|,)\s*(\w+|\*)", paths)
+
+
+def inherent_impls(code: str) -> Iterator[tuple[str, str]]:
+    """Yields the type name and the body of each `impl` block that implements no trait."""
+    for header in re.finditer(r"(?m)^ *impl(?!.* for )(?:<.*?>)? (?:\w+::)*(\w+)[^{;]*", code):
+        yield header[1], code[header.end() : end_of_item(code, header.end())]
 
 
 def module_imports(files: dict[str, str]) -> dict[str, set[str]]:

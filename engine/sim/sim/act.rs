@@ -6,7 +6,7 @@ use raftify_core::types::request::MemberChange;
 use serde::{Deserialize, Serialize};
 
 use super::files::Spoil;
-use super::world::{World, MILLI};
+use super::units::MILLI;
 
 /// A [`MemberChange`] as it is stored in a script.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -396,18 +396,4 @@ impl Act {
 pub struct Step {
     pub at: u64,
     pub act: Act,
-}
-
-impl World {
-    /// Performs an act and records it. Everything that comes from outside passes through here.
-    pub fn perform(&mut self, act: Act) {
-        self.tell(|| format!("# {act:?}"));
-        if act.is_fault() {
-            self.fault(&act);
-        } else {
-            self.client(&act);
-        }
-        let at = self.now;
-        self.steps.push(Step { at, act });
-    }
 }

@@ -10,11 +10,13 @@ use raftify_core::types::request::{Completion, Reply};
 use raftify_core::SnapshotFile;
 use raftify_core::{Error, ErrorCode};
 
-use super::disk::Sabotage;
 use super::draws::skewed;
-use super::switch::SWITCH_VERSION;
-use super::world::{Event, Place, World};
-use super::{integrity, machine};
+use super::event::Event;
+use super::integrity;
+use super::machine::{self, SWITCH_VERSION};
+use super::profile::Sabotage;
+use super::units::Place;
+use super::world::World;
 
 impl World {
     pub(super) fn run_machine(&mut self, at: Place) {

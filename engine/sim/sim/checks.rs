@@ -3,10 +3,12 @@
 
 use raft::eraftpb::{Message, MessageType};
 use raftify_core::types::status::Role;
-use raftify_core::{Core, Outbound, PeerMessage};
+use raftify_core::{Outbound, PeerMessage};
 
-use super::machine;
-use super::world::{Place, World};
+use super::host::voters_of;
+use super::machine::SWITCH_VERSION;
+use super::units::Place;
+use super::world::World;
 
 impl World {
     /// Checks that `snapshot <= applied <= core_applied <= commit <= last`, that no position goes
@@ -30,7 +32,8 @@ impl World {
             "VIOLATION: node {} goes back: (term, commit, applied, snapshot) {old:?} -> {p:?}",
             at.0
         );
-        self.trace = machine::mix(self.trace, p.term ^ p.commit.rotate_left(16) ^ p.applied.rotate_left(32) ^ self.now);
+        self.trace =
+            super::draws::mix(self.trace, p.term ^ p.commit.rotate_left(16) ^ p.applied.rotate_left(32) ^ self.now);
         let fresh = self.oracle.commits(at.0, &mut life.shadow, p.commit, p.term);
         let voters_after = voters_of(&life.core);
         for (index, term) in fresh {
@@ -183,10 +186,17 @@ impl World {
             at.0
         );
     }
-}
 
-/// Returns the halves of the configuration. Each of them must agree.
-pub(super) fn voters_of(core: &Core) -> Vec<Vec<u64>> {
-    let cluster = core.cluster();
-    vec![cluster.voters.clone(), cluster.voters_outgoing.clone()]
+    /// Checks that a version came into force only when every member had once told that it knows it.
+    pub fn check_version(&mut self, node: u64, index: u64, version: u32) {
+        if version == SWITCH_VERSION {
+            self.check_switch(index);
+        }
+        let members = self.oracle.members_then(index);
+        let never: Vec<u64> = members.into_iter().filter(|id| !self.hosts[id].knew.contains(&version)).collect();
+        assert!(
+            never.is_empty(),
+            "VIOLATION: version {version} comes into force at node {node}, and {never:?} have never known it (S22)"
+        );
+    }
 }

@@ -4,6 +4,8 @@
 //!
 //! Invariants checked here: entries are contiguous, a stored commit index or term never goes back,
 //! and nothing above the named snapshot is compacted.
+//!
+//! A disk may have a limited size, which the node and another process fill (S38, disk space).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,11 +13,12 @@ use std::sync::Arc;
 use raft::eraftpb::{EntryType, HardState};
 use raftify_core::new_log;
 use raftify_core::types::cluster::ClusterState;
+use raftify_core::types::disk::DiskUsage;
 use raftify_core::types::entry::Entry;
 use raftify_core::types::log_state::{ClusterRecord, Identity, LogState, LogWrite, SnapshotMeta};
-use serde::{Deserialize, Serialize};
 
 use super::files::Files;
+use super::profile::Sabotage;
 
 /// The log as a reader sees it.
 #[derive(Clone)]
@@ -192,23 +195,6 @@ impl Image {
     }
 }
 
-/// Known faults of the disk and the operator, put back to prove that the simulator finds them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Sabotage {
-    /// The content of the page cache is believed at open without a sync (S5, sync
-    /// before trusting).
-    OpenDoesNotSync,
-    /// A write counts as durable when it is issued (S1, persist before send).
-    WrittenTooEarly,
-    /// A wiped directory comes back under its old identity (S11, cluster bootstrap).
-    WipedKeepsItsName,
-    /// A snapshot file is restored without a check (S6, snapshot before log).
-    RestoresUnchecked,
-    /// The last two snapshot files are kept, and the older one stands in even if the log does not
-    /// continue from it (S6, snapshot before log).
-    StandsInOverAGap,
-}
-
 pub struct Disk {
     /// The content that survives a power loss.
     pub synced: Image,
@@ -374,4 +360,35 @@ impl Disk {
         }
         Some((log, entries))
     }
+
+    /// `None` if the disk has no limit, and is never measured.
+    pub fn usage(&self, now: u64) -> Option<DiskUsage> {
+        let size = self.size?;
+        let log = self.synced.entries().map(stored_bytes).sum::<u64>();
+        let files = self.files.sizes();
+        let snapshots = files.iter().sum::<u64>();
+        let taken = if now < self.ballast.1 { self.ballast.0 } else { 0 };
+        let free = size.saturating_sub(log + snapshots + taken);
+        let older_snapshots = files.iter().rev().skip(1).sum();
+        Some(DiskUsage { free, size, log, snapshots, older_snapshots, unfinished_snapshots: 0 })
+    }
+
+    /// Lets another process take all but `left` bytes, until this time.
+    pub fn fill(&mut self, now: u64, left: u64, until: u64) {
+        self.ballast = (0, 0);
+        self.ballast = (self.usage(now).map_or(0, |usage| usage.free.saturating_sub(left)), until);
+    }
+
+    pub fn fits(&self, now: u64, bytes: u64) -> bool {
+        self.usage(now).is_none_or(|usage| bytes <= usage.free)
+    }
+
+    pub fn fits_writes(&self, now: u64) -> bool {
+        let entries = self.in_flight.iter().flat_map(|write| write.entries.iter().flat_map(|entries| entries.iter()));
+        self.size.is_none() || self.fits(now, entries.map(stored_bytes).sum())
+    }
+}
+
+fn stored_bytes(entry: &Entry) -> u64 {
+    (entry.data.len() + entry.context.len()) as u64 + 20
 }

@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 
 use raftify_core::Rng;
 
-use super::machine::mix;
-
 pub struct Draws {
     /// Draws the profile of the run.
     pub profile: Rng,
@@ -79,4 +77,8 @@ pub fn skewed(rng: &mut Rng, low: u64, high: u64) -> u64 {
 /// Draws one of these values.
 pub fn pick<T: Copy>(rng: &mut Rng, of: &[T]) -> T {
     of[rng.range(0, of.len() as u64) as usize]
+}
+
+pub fn mix(hash: u64, value: u64) -> u64 {
+    (hash ^ value).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29) ^ value
 }

@@ -1,4 +1,4 @@
-//! Resets, refused connections, and the check for needless elections (S31, fast failover).
+//! The checks for needless elections and slow recovery from resets (S31, fast failover).
 //!
 //! An election is *needless* if the leader is running, and a majority of the voters has been in uninterrupted
 //! contact with it. Lost messages, pauses and hung disks can cause one in any Raft cluster, so most runs only count
@@ -7,55 +7,15 @@
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::checks::voters_of;
-use super::world::{Event, Place, World, MILLI};
+use super::host::{voters_of, Contact};
+use super::units::{Place, MILLI};
+use super::world::World;
 
 /// How long a request may take in a steady run once connections work again. It covers a redial, a heartbeat and a few
 /// round trips, and is shorter than the election timeout of such a run.
 const RECOVERY: u64 = 300 * MILLI;
 
-/// A period in which a node has regularly heard from the leader of a term, and was not refused by it.
-#[derive(Clone, Copy)]
-pub struct Contact {
-    leader: u64,
-    term: u64,
-    since: u64,
-    last: u64,
-}
-
 impl World {
-    /// Ends the streams of a node whose process has died. The peers see a reset, and their redials are refused,
-    /// unless the machine has lost power or its network went away with the process.
-    pub fn end_streams_of(&mut self, id: u64, power: bool) {
-        let resets = self.profile.resets;
-        if !power && resets > 0.0 && self.draws.node(id).chance(resets) {
-            self.count("deaths with a reset");
-            self.network.closed_ports.insert(id);
-            self.break_streams(|_, peer| peer == id, (self.profile.delay.0, self.profile.delay.0 + 500));
-        } else {
-            self.count("deaths without a reset");
-            self.break_streams(|_, peer| peer == id, (MILLI, 30 * MILLI));
-        }
-    }
-
-    /// Resets the connections between `node` and `peers`, and refuses new ones for `long`, like a firewall.
-    pub fn reset(&mut self, node: u64, peers: &[u64], long: u64) {
-        self.count("resets without a death");
-        for link in peers.iter().flat_map(|peer| [(node, *peer), (*peer, node)]) {
-            self.reset_stream(link.0, link.1);
-            let until = self.network.rejected.entry(link).or_default();
-            *until = (self.now + long).max(*until);
-        }
-    }
-
-    /// Resets the stream in one direction. The messages in flight are lost.
-    pub fn reset_stream(&mut self, from: u64, to: u64) {
-        self.break_streams(|sender, receiver| (sender, receiver) == (from, to), (0, MILLI));
-        if let Some(life) = self.place(to).and_then(|at| self.life(at)) {
-            life.accepted.retain(|(sender, _)| *sender != from);
-        }
-    }
-
     /// Checks that a command or read that has just ended did not wait for a timeout because of a reset.
     pub fn check_recovery(&self, token: u64, asked_at: u64, asked_in_term: u64) {
         // A leader that loses its majority steps down. A request may then wait for an election, and for its grace period.
@@ -67,31 +27,6 @@ impl World {
         let Some(last_reset) = self.network.rejected.values().max() else { return };
         let waited = self.now.saturating_sub(asked_at.max(*last_reset));
         assert!(waited <= RECOVERY, "VIOLATION: request {token} still waited {waited} µs after a reset (S15)");
-    }
-
-    /// Whether a dial from one node to another is refused now.
-    pub fn is_refused(&self, from: u64, to: u64) -> bool {
-        let is_closed = self.network.closed_ports.contains(&to) && self.place(to).is_none();
-        let is_rejected = self.network.rejected.get(&(from, to)).is_some_and(|until| self.now < *until);
-        (is_closed || is_rejected) && !self.is_cut(from, to) && !self.is_cut(to, from)
-    }
-
-    /// Tells a node that its redial was refused. Like the real transport, it reports this only once the streams
-    /// from that peer have ended too.
-    pub fn refused(&mut self, at: Place, peer: u64) {
-        self.tell(|| format!("node {} is refused by {peer}", at.0));
-        let (now, wall) = self.clock(at.0);
-        let Some(life) = self.life(at) else { return };
-        life.accepted.retain(|(from, _)| *from != peer);
-        life.contact.take_if(|contact| contact.leader == peer);
-        let by_leader = life.core.positions().leader == peer;
-        life.core.begin_turn(now, wall);
-        life.core.connection_refused(peer);
-        if by_leader {
-            self.count("redials that a leader refused");
-        }
-        self.wake(at);
-        self.after(0, Event::DialFailed { at, peer });
     }
 
     /// The longest silence that does not interrupt a [`Contact`], and the time after which one counts.

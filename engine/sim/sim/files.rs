@@ -7,7 +7,7 @@ use std::sync::Arc;
 use raftify_core::types::log_state::{LogState, SnapshotMeta};
 use serde::{Deserialize, Serialize};
 
-use super::disk::Sabotage;
+use super::profile::Sabotage;
 
 /// The damage to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,16 +1,17 @@
-//! Silent corruption, and the checks of state digests (S25) and repairs (S26).
+//! Silent corruption, and the checks of state digests (S25), repairs (S26) and the switch to a version that needs the
+//! same bytes on every node (S35).
 //!
 //! A corrupt machine has a *taint*, which changes its digests and snapshots but none of its results.
+//!
+//! A machine that is told of the switch gets a *layout* of its own, which only a snapshot passes on. Every later command
+//! must be applied to the same layout on all nodes.
 
 use raftify_core::types::log_state::SnapshotMeta;
-use raftify_core::types::status::Status;
-use raftify_core::types::verification::{Difference, DigestPart, RepairPhase, SliceDigest};
+use raftify_core::types::verification::{Difference, DigestPart, SliceDigest};
 use raftify_core::Core;
 
-use super::act::Act;
-use super::draws::pick;
 use super::machine::Machine;
-use super::world::{World, SECOND};
+use super::world::World;
 
 /// Hashes the commands in the first slice, and the taint in the second and in its finer slice.
 pub fn digest(machine: &Machine, cursor: &[u8]) -> SliceDigest {
@@ -45,22 +46,6 @@ pub fn check_backup(id: u64, machine: &Machine, meta: &SnapshotMeta, saved: u64)
 }
 
 impl World {
-    /// Draws a corruption, a request to verify or a repair, and carries it out.
-    pub fn draw_integrity(&mut self) {
-        let alive = self.alive();
-        if alive.is_empty() {
-            return;
-        }
-        let rng = &mut self.draws.deploys;
-        let (node, source) = (pick(rng, &alive), pick(rng, &alive));
-        match rng.range(0, 8) {
-            0 | 1 => self.perform(Act::Corrupt { node }),
-            2 => self.perform(Act::Verify { node }),
-            3 | 4 => self.perform(Act::Repair { node, source }),
-            _ => {}
-        }
-    }
-
     /// Checks that an alarm names nodes whose states really differed at its index.
     pub fn check_alarm(&mut self, Difference { label, index, groups }: &Difference) {
         let taint = |node: &u64| self.oracle.taints.get(&(*index, *node));
@@ -72,55 +57,31 @@ impl World {
         self.count("alarms");
     }
 
-    fn statuses(&self, members: &[u64]) -> Vec<Status> {
-        members.iter().filter_map(|id| self.hosts[id].life.as_ref()).map(|life| life.core.status()).collect()
-    }
-
-    /// Waits until every member has finished the latest repair. If its source is gone, the operator repairs
-    /// from the leader instead.
-    pub fn finish_repairs(&mut self, limit: u64) {
-        let end = self.now + limit;
-        while self.now < end {
-            if let Some(members) = self.settled() {
-                let statuses = self.statuses(&members);
-                let mut repairs = statuses.iter().filter_map(|status| Some((status, status.repair.as_ref()?)));
-                let Some((status, repair)) = repairs.find(|(_, repair)| repair.phase != RepairPhase::Done) else {
-                    return;
-                };
-                if let Some(leader) = status.leader_id.filter(|_| !members.contains(&repair.source)) {
-                    self.ask_repair(leader, leader);
-                }
-            }
-            self.run_for(2 * SECOND);
+    /// Checks that a majority has had the copy when some node first applies its confirmation.
+    pub fn check_copies(&mut self, id: u64) {
+        let Some(core) = self.hosts[&id].life.as_ref().map(|life| &life.core) else { return };
+        let oracle = &mut self.oracle;
+        let newest = oracle.copies.entry(id).or_default();
+        *newest = core.snapshot().map_or(0, |meta| meta.cluster.repair_index()).max(*newest);
+        let Some(index) = core.cluster().copy_index.filter(|index| *index > 0) else { return };
+        if !std::mem::replace(&mut oracle.is_copy_confirmed, true) {
+            let has_copy = |id: &&u64| oracle.copies.get(id) >= Some(&index);
+            let mut voters = oracle.voters_since(index).chain([&core.cluster().voters]);
+            assert!(
+                voters.any(|voters| voters.iter().filter(has_copy).count() > voters.len() / 2),
+                "VIOLATION: the copy at {index} is confirmed before a majority has it (S35)"
+            );
         }
-        panic!("VIOLATION: liveness: a repair does not finish (S26){}", self.describe());
     }
 
-    /// Checks that the alarm ends up telling the truth on every member, and that the checks then stop.
-    pub fn check_verdict(&mut self, limit: u64) {
-        let truthful = |world: &mut World| {
-            let Some(members) = world.settled() else { return false };
-            let lives = || members.iter().filter_map(|id| world.hosts[id].life.as_ref());
-            let differ = lives().any(|one| lives().any(|other| one.machine.taint != other.machine.taint));
-            world.statuses(&members).iter().all(|status| {
-                let Some(found) = status.verification.as_ref().filter(|found| found.waiting_for.is_empty()) else {
-                    return true;
-                };
-                // A member that is lost may keep an old alarm standing.
-                let all_here = status.peers.len() + 1 == members.len();
-                if differ {
-                    !found.differences.is_empty()
-                } else {
-                    found.differences.is_empty() || !all_here
-                }
-            })
-        };
-        assert!(self.run_until_so(limit, truthful), "VIOLATION: the alarm is wrong (S25){}", self.describe());
-        let quiet = |world: &mut World| {
-            let hashed = world.oracle.taints.len();
-            world.run_for(SECOND);
-            world.oracle.taints.len() == hashed
-        };
-        assert!(self.run_until_so(limit, quiet), "VIOLATION: an idle cluster keeps checking (S25){}", self.describe());
+    /// Checks that every member has hashed its state before the switch at this index.
+    pub fn check_switch(&mut self, index: u64) {
+        self.count("switches");
+        let members = self.oracle.members_then(index);
+        let is_compared = |id: &u64| self.oracle.taints.keys().any(|(at, node)| *at < index && node == id);
+        assert!(
+            members.iter().all(is_compared),
+            "VIOLATION: the switch at {index} copies states that were not compared (S35)"
+        );
     }
 }

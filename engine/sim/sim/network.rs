@@ -12,58 +12,11 @@ use raftify_core::types::wire::{Hello, Verdict, Welcome};
 use raftify_core::{Outbound, PeerMessage, SnapshotSend};
 
 use super::draws::skewed;
+use super::event::Event;
 use super::files;
-use super::world::{Event, Place, World, MILLI};
-
-#[derive(Default)]
-pub struct Network {
-    /// Links on which nothing passes from the first node to the second.
-    pub cut: BTreeSet<(u64, u64)>,
-    /// The same for faults. Each of these cuts ends by itself.
-    pub cuts: Vec<Cut>,
-    /// The next nodes that are elected are cut off for these times.
-    pub cut_leaders: Vec<u64>,
-    /// The nodes whose machines refuse connections while their process is down.
-    pub closed_ports: BTreeSet<u64>,
-    /// Links on which a firewall refuses connections, each until this time.
-    pub rejected: BTreeMap<(u64, u64), u64>,
-    streams: u64,
-    /// The nodes whose messages pass slowly.
-    pub narrow: BTreeMap<u64, Narrow>,
-    /// The number of snapshots that are still to be broken off.
-    pub break_snapshots: u64,
-}
-
-pub struct Cut {
-    pub number: u64,
-    pub open: bool,
-    pub links: BTreeSet<(u64, u64)>,
-}
-
-/// A limit for the appends and forwards of a node: on each stream, so many bytes pass in a
-/// millisecond, and so many may wait (S18, bounded send queues).
-pub struct Narrow {
-    pub rate: u64,
-    pub room: u64,
-    pub until: u64,
-}
-
-/// A node's stream to a peer.
-#[derive(Default)]
-pub struct Stream {
-    pub number: u64,
-    pub open: bool,
-    dialling: bool,
-    /// The number of dials in a row that failed. Every second dial goes to the address that the
-    /// `peers` of this start have.
-    failed: u64,
-    /// The life of the peer that the stream goes to.
-    to_life: u64,
-    /// The arrival time of the last message in each lane.
-    arrival: [u64; 2],
-    /// The time when everything that waits in the bulk lane of a narrow link will have left.
-    passed: u64,
-}
+use super::links::{Cut, Stream};
+use super::units::{Place, MILLI};
+use super::world::World;
 
 impl World {
     fn delay(&mut self, from: u64, to: u64) -> u64 {
@@ -486,6 +439,96 @@ impl World {
             life.core.snapshot_sent(peer, delivered);
             self.wake(at);
         }
+    }
+
+    /// Ends the streams of a node whose process has died. The peers see a reset, and their redials are refused,
+    /// unless the machine has lost power or its network went away with the process.
+    pub fn end_streams_of(&mut self, id: u64, power: bool) {
+        let resets = self.profile.resets;
+        if !power && resets > 0.0 && self.draws.node(id).chance(resets) {
+            self.count("deaths with a reset");
+            self.network.closed_ports.insert(id);
+            self.break_streams(|_, peer| peer == id, (self.profile.delay.0, self.profile.delay.0 + 500));
+        } else {
+            self.count("deaths without a reset");
+            self.break_streams(|_, peer| peer == id, (MILLI, 30 * MILLI));
+        }
+    }
+
+    /// Resets the connections between `node` and `peers`, and refuses new ones for `long`, like a firewall.
+    pub fn reset(&mut self, node: u64, peers: &[u64], long: u64) {
+        self.count("resets without a death");
+        for link in peers.iter().flat_map(|peer| [(node, *peer), (*peer, node)]) {
+            self.reset_stream(link.0, link.1);
+            let until = self.network.rejected.entry(link).or_default();
+            *until = (self.now + long).max(*until);
+        }
+    }
+
+    /// Resets the stream in one direction. The messages in flight are lost.
+    pub fn reset_stream(&mut self, from: u64, to: u64) {
+        self.break_streams(|sender, receiver| (sender, receiver) == (from, to), (0, MILLI));
+        if let Some(life) = self.place(to).and_then(|at| self.life(at)) {
+            life.accepted.retain(|(sender, _)| *sender != from);
+        }
+    }
+
+    /// Whether a dial from one node to another is refused now.
+    pub fn is_refused(&self, from: u64, to: u64) -> bool {
+        let is_closed = self.network.closed_ports.contains(&to) && self.place(to).is_none();
+        let is_rejected = self.network.rejected.get(&(from, to)).is_some_and(|until| self.now < *until);
+        (is_closed || is_rejected) && !self.is_cut(from, to) && !self.is_cut(to, from)
+    }
+
+    /// Tells a node that its redial was refused. Like the real transport, it reports this only once the streams
+    /// from that peer have ended too.
+    pub fn refused(&mut self, at: Place, peer: u64) {
+        self.tell(|| format!("node {} is refused by {peer}", at.0));
+        let (now, wall) = self.clock(at.0);
+        let Some(life) = self.life(at) else { return };
+        life.accepted.retain(|(from, _)| *from != peer);
+        life.contact.take_if(|contact| contact.leader == peer);
+        let by_leader = life.core.positions().leader == peer;
+        life.core.begin_turn(now, wall);
+        life.core.connection_refused(peer);
+        if by_leader {
+            self.count("redials that a leader refused");
+        }
+        self.wake(at);
+        self.after(0, Event::DialFailed { at, peer });
+    }
+
+    pub(super) fn cut_links(&mut self, links: BTreeSet<(u64, u64)>, long: u64, gap: u64, times: u64) {
+        let number = self.network.cuts.last().map_or(1, |cut| cut.number + 1);
+        self.network.cuts.push(Cut { number, open: true, links });
+        self.after(long, Event::Heal { cut: number, long, gap, times });
+    }
+
+    /// Notes that this node was elected. It has not told any other node yet.
+    pub fn elected(&mut self, id: u64) {
+        if let Some(long) = self.network.cut_leaders.pop() {
+            self.tell(|| format!("node {id} is cut off for {long}: it was elected"));
+            let others = self.hosts.keys().filter(|other| **other != id);
+            let links = others.flat_map(|other| [(id, *other), (*other, id)]).collect();
+            self.cut_links(links, long, 0, 1);
+        }
+    }
+
+    pub fn cut(&mut self, cut: u64, long: u64, gap: u64, times: u64) {
+        if let Some(found) = self.network.cuts.iter_mut().find(|c| c.number == cut) {
+            found.open = true;
+            self.after(long, Event::Heal { cut, long, gap, times });
+        }
+    }
+
+    pub fn heal(&mut self, cut: u64, long: u64, gap: u64, times: u64) {
+        let Some(found) = self.network.cuts.iter_mut().find(|c| c.number == cut) else { return };
+        found.open = false;
+        if times > 1 {
+            return self.after(gap, Event::Cut { cut, long, gap, times: times - 1 });
+        }
+        self.network.cuts.retain(|c| c.number != cut);
+        self.tell(|| format!("cut {cut} is whole again"));
     }
 }
 

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use raftify_core::types::entry::Entry;
 use raftify_core::ClusterState;
 
+use super::draws::mix;
 use super::history::History;
-use super::machine::mix;
 use super::session_order::SessionOrder;
 
 /// The log of a running node as it was written, synced or not: (term, hash) of each entry.

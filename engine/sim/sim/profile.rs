@@ -12,11 +12,31 @@ use raftify_core::types::prepare::PrepareMode;
 use raftify_core::{FRAGMENT_FORMAT, SWITCH_FORMAT};
 use serde::{Deserialize, Serialize};
 
-use super::disk::Sabotage;
 use super::draws::{pick, Draws};
-use super::preparing::QUOTA_BYTES;
-use super::small_disks::RESERVE_BYTES;
-use super::world::{MILLI, SECOND};
+use super::units::{MILLI, SECOND};
+
+/// The quota of runs that have one. The size of the state rises above it and then starts again from 0.
+pub const QUOTA_BYTES: u64 = 50_000;
+
+/// The setting `disk_reserve` in runs with small disks.
+pub const RESERVE_BYTES: u64 = 256 << 10;
+
+/// Known faults of the disk and the operator, put back to prove that the simulator finds them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Sabotage {
+    /// The content of the page cache is believed at open without a sync (S5, sync
+    /// before trusting).
+    OpenDoesNotSync,
+    /// A write counts as durable when it is issued (S1, persist before send).
+    WrittenTooEarly,
+    /// A wiped directory comes back under its old identity (S11, cluster bootstrap).
+    WipedKeepsItsName,
+    /// A snapshot file is restored without a check (S6, snapshot before log).
+    RestoresUnchecked,
+    /// The last two snapshot files are kept, and the older one stands in even if the log does not
+    /// continue from it (S6, snapshot before log).
+    StandsInOverAGap,
+}
 
 /// The kinds of faults. [`super::faults`] carries them out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::act::Step;
 use super::draws::Draws;
+use super::event::Event;
 use super::profile::Profile;
-use super::world::{Event, World};
-use super::{drawing, live, Summary};
+use super::run::{drawing, live, Summary};
+use super::world::World;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Script {

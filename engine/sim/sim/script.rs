@@ -4,7 +4,9 @@ use raftify_core::types::request::Reply;
 use raftify_core::Error;
 
 use super::draws::Draws;
-use super::world::{Profile, World, SECOND};
+use super::profile::Profile;
+use super::units::SECOND;
+use super::world::World;
 
 /// The time within which everything happens in a quiet cluster.
 pub const SOON: u64 = 20 * SECOND;
@@ -17,11 +19,6 @@ impl World {
         let mut world = World::new(seed, profile, draws, told);
         world.clients.keep = true;
         world
-    }
-
-    pub fn leader(&self) -> Option<u64> {
-        let leading = self.hosts.iter().filter_map(|(id, h)| Some((h.life.as_ref()?, *id)));
-        leading.filter(|(l, _)| l.core.is_leader()).max_by_key(|(l, _)| l.core.term()).map(|(_, id)| id)
     }
 
     pub fn term(&self, id: u64) -> u64 {
@@ -79,7 +76,7 @@ impl World {
     /// Joins a new node: reserves an id, starts the node, and waits until it is a voter. Returns
     /// its id.
     pub fn grow(&mut self, via: u64, addr: &str) -> u64 {
-        use super::clients::Op;
+        use super::client_state::Op;
         use raftify_core::types::request::Request;
         let addr = addr.to_string();
         let token = self.ask(via, Op::Reserve(addr.clone()), Request::ReserveId { addr }, Some(10 * SECOND)).unwrap();

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::world::Place;
+use super::units::Place;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sender {

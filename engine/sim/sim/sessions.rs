@@ -2,43 +2,14 @@
 //! oracle checks that each command is applied once, and that each answer is the outcome of that one
 //! time.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use raftify_core::types::request::{Attempt, InSession, Reply, Request};
 use raftify_core::{Committed, Error, ErrorCode};
 
-use super::clients::Op;
+use super::client_state::{Customer, Op, Retry, Seat};
+use super::event::Event;
 use super::machine;
-use super::world::{Event, Retry, World, MILLI};
-
-/// The number of times that a command is sent again before its client gives it up.
-pub const SENDINGS: u64 = 8;
-
-/// The place of a command in a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Seat {
-    pub session: u64,
-    pub sequence: u64,
-}
-
-#[derive(Default)]
-struct Customer {
-    session: Option<u64>,
-    opening: bool,
-    next: u64,
-    /// Commands that were sent and have not ended.
-    open: BTreeSet<Seat>,
-    /// Commands of which a node may have taken one sending, so that it is not certain that they are
-    /// not done.
-    doubtful: BTreeSet<Seat>,
-    /// Commands that wait until there is a session.
-    waiting: Vec<Retry>,
-}
-
-#[derive(Default)]
-pub struct Sessions {
-    customers: BTreeMap<u64, Customer>,
-}
+use super::units::MILLI;
+use super::world::World;
 
 impl World {
     fn customer(&mut self, retry: &Retry) -> &mut Customer {

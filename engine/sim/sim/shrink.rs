@@ -142,7 +142,7 @@ impl Shrinker {
             tail_bytes
         );
         changes.push(Box::new(move |p: &mut Profile| {
-            p.turmoil = p.turmoil.min(last.saturating_sub(super::world::SECOND) + 10_000);
+            p.turmoil = p.turmoil.min(last.saturating_sub(super::units::SECOND) + 10_000);
         }));
         for change in changes {
             let mut script = self.best.clone();

@@ -3,218 +3,28 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
-use std::sync::Arc;
 
-use raft::eraftpb::Message;
-use raftify_core::types::cluster::ClusterState;
-use raftify_core::types::cluster::Uid;
-use raftify_core::types::disk::DiskUsage;
-use raftify_core::types::log_state::{Identity, SnapshotMeta};
-use raftify_core::types::verification::TransferPurpose;
-use raftify_core::types::wire::{Hello, Welcome};
-use raftify_core::{founding_digest, Fetch, PeerMessage};
+use raftify_core::founding_digest;
+use raftify_core::types::cluster::{ClusterState, Uid};
+use raftify_core::types::log_state::Identity;
 
-use super::act::{Act, Step};
-use super::clients::Clients;
+use super::act::Step;
+use super::client_state::{Clients, Sessions};
 use super::disk::{Disk, Image};
-use super::draws::Draws;
-use super::host::Host;
-use super::machine::mix;
-use super::network::Network;
+use super::draws::{mix, Draws};
+use super::event::Event;
+use super::host::{Host, Life};
+use super::links::Network;
 use super::oracle::Oracle;
-pub use super::profile::Profile;
-use super::sessions::{Seat, Sessions};
+use super::profile::Profile;
+use super::units::{Place, EPOCH, SECOND};
 
-pub const MILLI: u64 = 1000;
-pub const SECOND: u64 = 1_000_000;
-/// The base of the wall clock: the beginning of 2020.
-pub const EPOCH: u64 = 1_577_836_800_000_000;
-
-/// The place of an event: a node in one of its lives. In another life the event does not happen.
-pub type Place = (u64, u64);
-
-pub enum Event {
-    Tick(Place),
-    Poll(Place),
-    Deadline(Place),
-    Synced(Place),
-    Machine(Place),
-    /// The next answer of the state machine has passed the inbox.
-    Answered(Place),
-    SnapshotFile {
-        at: Place,
-        id: u64,
-        bytes: Vec<u8>,
-    },
-    Measured {
-        at: Place,
-        usage: DiskUsage,
-    },
-    Fetched {
-        at: Place,
-        fetch: Fetch,
-    },
-    Dial {
-        at: Place,
-        to: u64,
-    },
-    Hello {
-        from: Place,
-        to: Place,
-        stream: u64,
-        hello: Hello,
-    },
-    Welcome {
-        at: Place,
-        peer: Place,
-        stream: u64,
-        welcome: Welcome,
-    },
-    DialFailed {
-        at: Place,
-        peer: u64,
-    },
-    Refused {
-        at: Place,
-        peer: u64,
-    },
-    Broken {
-        at: Place,
-        peer: u64,
-        stream: u64,
-    },
-    Deliver {
-        from: u64,
-        to: Place,
-        stream: u64,
-        body: PeerMessage,
-    },
-    DeliverBytes {
-        from: u64,
-        to: Place,
-        stream: u64,
-        bytes: Vec<u8>,
-    },
-    Snapshot {
-        send: u64,
-        from: Place,
-        to: Place,
-        stream: u64,
-        meta: Arc<SnapshotMeta>,
-        file: Option<Arc<Vec<u8>>>,
-        message: Box<Message>,
-        purpose: Option<TransferPurpose>,
-    },
-    SnapshotSent {
-        at: Place,
-        peer: u64,
-        send: u64,
-        delivered: bool,
-    },
-    /// An old message comes once more.
-    Late {
-        from: u64,
-        to: u64,
-        body: PeerMessage,
-    },
-    Restart(u64),
-    Move(u64, String),
-    /// A command that was certainly not done is proposed again.
-    Retry(Retry),
-    Client,
-    Fault,
-    /// An operator installs another program, or sets a version of the state machine.
-    Deploy,
-    /// An act of a script.
-    Act(Box<Act>),
-    /// The links of a cut go down, so many more times.
-    Cut {
-        cut: u64,
-        long: u64,
-        gap: u64,
-        times: u64,
-    },
-    Heal {
-        cut: u64,
-        long: u64,
-        gap: u64,
-        times: u64,
-    },
-    /// The power fails at a machine whose process is down.
-    Power(u64),
-}
-
-#[derive(Clone, Copy, Debug)]
-pub struct Retry {
-    pub node: u64,
-    pub command: u64,
-    pub padding: u64,
-    pub timeout: Option<u64>,
-    pub left: u64,
-    /// The number of the client that keeps a session. 0 means that there is none.
-    pub customer: u64,
-    pub seat: Option<Seat>,
-    /// Whether this is a second sending beside the first one.
-    pub spare: bool,
-    /// Whether the node sends the command in a session of its own.
-    pub once: bool,
-}
-
-impl Retry {
-    pub fn of(node: u64, command: u64, padding: u64, timeout: Option<u64>, left: u64) -> Self {
-        Retry { node, command, padding, timeout, left, customer: 0, seat: None, spare: false, once: false }
-    }
-}
-
-impl Event {
-    fn place(&self) -> Option<Place> {
-        match self {
-            Event::Tick(at) | Event::Poll(at) | Event::Deadline(at) | Event::Machine(at) | Event::Answered(at) => {
-                Some(*at)
-            }
-            Event::SnapshotFile { at, .. }
-            | Event::Fetched { at, .. }
-            | Event::Measured { at, .. }
-            | Event::Dial { at, .. }
-            | Event::Welcome { at, .. }
-            | Event::DialFailed { at, .. }
-            | Event::Refused { at, .. }
-            | Event::Broken { at, .. }
-            | Event::SnapshotSent { at, .. } => Some(*at),
-            Event::Hello { to, .. }
-            | Event::Deliver { to, .. }
-            | Event::DeliverBytes { to, .. }
-            | Event::Snapshot { to, .. } => Some(*to),
-            // The kernel continues a sync while the process is paused. The process hears of it
-            // later.
-            Event::Synced(at) => Some(*at),
-            Event::Late { .. }
-            | Event::Restart(_)
-            | Event::Move(..)
-            | Event::Retry(_)
-            | Event::Client
-            | Event::Fault
-            | Event::Deploy
-            | Event::Act(_)
-            | Event::Cut { .. }
-            | Event::Heal { .. }
-            | Event::Power(_) => None,
-        }
-    }
-
-    /// Returns the class of the event. What comes from outside happens before everything else of
-    /// the same moment, both in a run that draws it and in one that replays it.
-    fn class(&self) -> u8 {
-        u8::from(!matches!(self, Event::Client | Event::Fault | Event::Deploy | Event::Act(_)))
-    }
-}
-
-struct Scheduled {
-    at: u64,
-    class: u8,
-    number: u64,
+pub(super) struct Scheduled {
+    pub(super) at: u64,
+    pub(super) class: u8,
+    pub(super) number: u64,
     /// The event has an allocation of its own, because the queue moves its elements.
-    event: Box<Event>,
+    pub(super) event: Box<Event>,
 }
 
 impl PartialEq for Scheduled {
@@ -256,8 +66,8 @@ pub struct World {
     /// Computed only on request, because it is slow.
     pub fingerprint: Option<super::fingerprint::Fingerprint>,
     pub lives: u64,
-    queue: BinaryHeap<Reverse<Scheduled>>,
-    number: u64,
+    pub(super) queue: BinaryHeap<Reverse<Scheduled>>,
+    pub(super) number: u64,
 }
 
 impl World {
@@ -336,85 +146,64 @@ impl World {
         self.hosts.get(&at.0).is_some_and(|h| h.life.as_ref().is_some_and(|l| l.number == at.1))
     }
 
-    /// Runs until this time.
-    pub fn run_until(&mut self, until: u64) {
-        while self.queue.peek().is_some_and(|Reverse(next)| next.at <= until) {
-            let Some(Reverse(next)) = self.queue.pop() else { break };
-            self.now = next.at;
-            if let Some(place) = next.event.place() {
-                if !self.is_alive(place) {
-                    continue;
-                }
-                let paused = self.hosts[&place.0].paused_until;
-                if paused > self.now {
-                    self.number += 1;
-                    self.queue.push(Reverse(Scheduled {
-                        at: paused,
-                        class: next.class,
-                        number: self.number,
-                        event: next.event,
-                    }));
-                    continue;
-                }
-            }
-            self.events += 1;
-            self.happen(*next.event);
-        }
-        self.now = self.now.max(until);
+    pub fn count(&mut self, what: &'static str) {
+        *self.clients.counts.entry(what).or_default() += 1;
     }
 
-    pub fn run_for(&mut self, time: u64) {
-        self.run_until(self.now + time);
+    pub fn alive(&self) -> Vec<u64> {
+        self.hosts.iter().filter(|(_, h)| h.life.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// Runs until the condition holds. Returns false if it does not hold in time.
-    pub fn run_until_so(&mut self, limit: u64, mut so: impl FnMut(&mut World) -> bool) -> bool {
-        let end = self.now + limit;
-        loop {
-            if so(self) {
-                return true;
-            }
-            if self.now >= end {
-                return false;
-            }
-            self.run_for(self.profile.tick.min(end - self.now));
-        }
+    pub fn life(&mut self, at: Place) -> Option<&mut Life> {
+        self.hosts.get_mut(&at.0)?.life.as_mut().filter(|l| l.number == at.1)
     }
 
-    fn happen(&mut self, event: Event) {
-        match event {
-            Event::Tick(at) => self.tick(at),
-            Event::Poll(at) => self.poll(at),
-            Event::Deadline(at) => self.deadline(at),
-            Event::Synced(at) => self.synced(at),
-            Event::Machine(at) => self.machine_done(at),
-            Event::Answered(at) => self.answered(at),
-            Event::SnapshotFile { at, id, bytes } => self.snapshot_file_done(at, id, bytes),
-            Event::Fetched { at, fetch } => self.fetched(at, fetch),
-            Event::Measured { at, usage } => self.disk_measured(at, usage),
-            Event::Dial { at, to } => self.dial(at, to),
-            Event::Hello { from, to, stream, hello } => self.hello(from, to, stream, &hello),
-            Event::Welcome { at, peer, stream, welcome } => self.welcome(at, peer, stream, &welcome),
-            Event::DialFailed { at, peer } => self.dial_failed(at, peer),
-            Event::Refused { at, peer } => self.refused(at, peer),
-            Event::Broken { at, peer, stream } => self.broken(at, peer, stream),
-            Event::Deliver { from, to, stream, body } => self.deliver(from, to, stream, body),
-            Event::DeliverBytes { from, to, stream, bytes } => self.deliver_bytes(from, to, stream, &bytes),
-            Event::Snapshot { send, from, to, stream, meta, file, message, purpose } => {
-                self.snapshot_arrives(send, from, to, stream, meta, file, *message, purpose);
-            }
-            Event::SnapshotSent { at, peer, send, delivered } => self.snapshot_sent(at, peer, send, delivered),
-            Event::Restart(id) => self.start(id),
-            Event::Move(id, addr) => self.relocate(id, addr),
-            Event::Late { from, to, body } => self.late(from, to, body),
-            Event::Retry(retry) => self.retry(retry),
-            Event::Client => self.client_acts(),
-            Event::Fault => self.fault_strikes(),
-            Event::Deploy => self.deploys(),
-            Event::Act(act) => self.perform(*act),
-            Event::Cut { cut, long, gap, times } => self.cut(cut, long, gap, times),
-            Event::Heal { cut, long, gap, times } => self.heal(cut, long, gap, times),
-            Event::Power(id) => self.kill(id, true),
+    /// Returns the place where this node runs now.
+    pub fn place(&self, id: u64) -> Option<Place> {
+        let life = self.hosts.get(&id)?.life.as_ref()?;
+        Some((id, life.number))
+    }
+
+    pub fn wake(&mut self, at: Place) {
+        let delay = self.draws.node(at.0).range(0, 150);
+        let Some(life) = self.life(at).filter(|l| !l.poll_due) else { return };
+        life.poll_due = true;
+        self.after(delay, Event::Poll(at));
+    }
+
+    pub fn clock(&self, id: u64) -> (u64, u64) {
+        let host = &self.hosts[&id];
+        let now = (u128::from(self.now) * u128::from(host.rate) / 1000) as u64;
+        (now, EPOCH + now + host.wall)
+    }
+
+    /// Returns the members, if there is a leader that all of them follow.
+    pub fn settled(&self) -> Option<Vec<u64>> {
+        let cores = || self.hosts.values().filter_map(|h| h.life.as_ref()).map(|l| &l.core);
+        let leader = cores().filter(|c| c.is_leader()).max_by_key(|c| c.term())?;
+        let members: Vec<u64> = leader.cluster().members().iter().map(|m| m.id).collect();
+        let stays = |id: &u64| self.hosts.get(id).is_some_and(|h| !h.retired && !h.lost);
+        let follow = |id: &u64| {
+            self.hosts.get(id).and_then(|h| h.life.as_ref()).is_some_and(|l| {
+                let p = l.core.positions();
+                p.term == leader.term() && p.leader == leader.id()
+            })
+        };
+        let members: Vec<u64> = members.into_iter().filter(stays).collect();
+        (!members.is_empty() && members.iter().all(follow)).then_some(members)
+    }
+
+    pub fn describe(&self) -> String {
+        let mut out = String::new();
+        for (id, host) in &self.hosts {
+            let state = host.life.as_ref().map(|l| serde_json::to_string(&l.core.status()).unwrap_or_default());
+            out += &format!("\n  node {id}: retired {} {}", host.retired, state.unwrap_or_else(|| "down".into()));
         }
+        out
+    }
+
+    pub fn leader(&self) -> Option<u64> {
+        let leading = self.hosts.iter().filter_map(|(id, h)| Some((h.life.as_ref()?, *id)));
+        leading.filter(|(l, _)| l.core.is_leader()).max_by_key(|(l, _)| l.core.term()).map(|(_, id)| id)
     }
 }

@@ -1,14 +1,16 @@
 //! A node's writes to its disk, and its reads from there. One sync is in flight at a time, and the
 //! writes that are queued meanwhile form the next one.
 
+use raftify_core::types::disk::DiskUsage;
 use raftify_core::types::log_state::LogWrite;
-use raftify_core::Fetch;
-use raftify_core::{Error, ErrorCode};
+use raftify_core::{Error, ErrorCode, Fetch};
 
-use super::disk::Sabotage;
 use super::draws::skewed;
+use super::event::Event;
 use super::oracle::Shadow;
-use super::world::{Event, Place, World, MILLI};
+use super::profile::Sabotage;
+use super::units::{Place, MILLI};
+use super::world::World;
 
 impl World {
     pub(super) fn issue_writes(&mut self, at: Place, writes: Vec<LogWrite>) {
@@ -126,6 +128,23 @@ impl World {
             } else {
                 life.core.fetched(fetch.id, entries);
             }
+        }
+        self.wake(at);
+    }
+
+    /// Measures now, and tells the core a little later.
+    pub(super) fn measure_disk(&mut self, at: Place) {
+        let Some(usage) = self.hosts[&at.0].disk.usage(self.now) else { return };
+        let (low, high) = self.profile.sync;
+        let delay = skewed(self.draws.disk(at.0), low, high);
+        self.after(delay, Event::Measured { at, usage });
+    }
+
+    pub fn disk_measured(&mut self, at: Place, usage: DiskUsage) {
+        let Some(life) = self.life(at) else { return };
+        life.core.disk.measured(usage);
+        if life.core.disk.is_behind() {
+            self.count("measurements on paused nodes");
         }
         self.wake(at);
     }
