@@ -109,7 +109,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   snapshot_entries              100000     snapshot after this many entries; 0: disabled
 ///   snapshot_bytes                67108864   snapshot after this many bytes; 0: disabled
 ///   snapshot_interval             0          snapshot after this much time; 0: disabled
-///   trailing_entries              1000000000 entries kept before a snapshot; their bytes are always limited
+///   trailing_entries              1000000000  entries kept before a snapshot; their bytes are always limited
 ///   max_proposal_size             16777216   maximum size of a command; must match on all nodes
 ///   max_pending_proposals         100000     limit on pending proposals and reads on this node
 ///   max_pending_bytes             268435456  limit on their total size

@@ -14,7 +14,7 @@ from .._errors import Closed
 from .._ffi.library import call, ffi, lib
 from .._ffi.pointer import Pointer
 from .._model.store import contiguous_bytes
-from .._util.address_space import check_headroom
+from .._util.allocator import check_headroom
 from .._util.threads import in_thread
 
 CHUNK_BYTES: Final = 1 << 20

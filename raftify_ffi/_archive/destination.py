@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import Final, Protocol
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, Protocol, TypeVar
+
+from .._errors import StorageError
 
 #: The number of bytes in which large objects are read and written.
 PIECE_BYTES: Final = 1 << 20
+
+T = TypeVar("T")
+
+#: How long a read may fail without making progress.
+_PATIENCE_S: Final = 600.0
+_FIRST_PAUSE_S: Final = 0.5
+_LONGEST_PAUSE_S: Final = 5.0
 
 
 class Destination(Protocol):
@@ -34,3 +44,56 @@ class Destination(Protocol):
 
     def delete(self, keys: Iterable[str]) -> None:
         """Deletes objects, and ignores those that are gone already."""
+
+
+# Lets a restore wait for a destination that is temporarily unavailable.
+
+
+class Patient:
+    """A `Destination` that retries the reads of another, and resumes downloads and listings where they were cut off."""
+
+    def __init__(self, inner: Destination, report: Callable[[str], None]) -> None:
+        self.name, self.location = inner.name, inner.location
+        self.inner, self._report = inner, report
+
+    def put(self, key: str, pieces: Iterable[bytes], size: int) -> None:
+        self.inner.put(key, pieces, size)
+
+    def get(self, key: str, offset: int = 0) -> Iterator[bytes]:
+        def rest() -> Iterator[bytes]:
+            return self.inner.get(key, offset)
+
+        for piece in self._resuming(rest):
+            offset += len(piece)
+            yield piece
+
+    def objects(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
+        def rest() -> Iterator[tuple[str, int]]:
+            return self.inner.objects(folder, after)
+
+        for found in self._resuming(rest):
+            after = found[0]
+            yield found
+
+    def folders(self, folder: str) -> list[str]:
+        return list(self._resuming(lambda: self.inner.folders(folder)))
+
+    def delete(self, keys: Iterable[str]) -> None:
+        self.inner.delete(keys)
+
+    def _resuming(self, read_rest: Callable[[], Iterable[T]]) -> Iterator[T]:
+        failed_at: float | None = None
+        while True:
+            try:
+                for item in read_rest():
+                    failed_at = None
+                    yield item
+                return
+            except StorageError as error:
+                waited = 0 if failed_at is None else time.monotonic() - failed_at
+                if not error.retryable or waited > _PATIENCE_S:
+                    raise
+                if failed_at is None:
+                    failed_at = time.monotonic()
+                    self._report(f"retrying for up to {_PATIENCE_S / 60:g} minutes: {error}")
+            time.sleep(min(_FIRST_PAUSE_S + waited, _LONGEST_PAUSE_S))

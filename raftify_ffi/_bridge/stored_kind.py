@@ -14,8 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from .._errors import StorageError, WrongDirectory
-from .._ffi.log_inspection import inspect
-from .._ffi.offline import check
+from .._ffi.offline import check, inspect
 from .._model.call_format import is_call
 from .._model.store_kind import BYTE_STORE, CLASS_PREFIX, KIT_STORE, SQL_PAGES_NAME, SQL_STORE, sqlite_version_hash
 

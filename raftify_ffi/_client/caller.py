@@ -27,7 +27,7 @@ from .._model.watch import Question, Watch, answer_to
 from .._model.wrong_cluster import check_cluster_kind, unreadable_result
 from .._replicated.calls import Path
 from .._replicated.methods import Method, Query
-from .abandoned_batches import AbandonedBatches
+from .batcher import AbandonedBatches
 from .call_marks import LATEST
 from .routes import Route, Routes
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from .._model.certificate_expiry import certificate_warning
 from .._model.quota import WARNING_FRACTION, quota_warning
 from .._model.status import Status
+from .._model.tls import certificate_warning
 from .._telemetry.metrics import Disk
 from .overview import MAX_NAMED_ROWS, Overview, shown_name
 

@@ -21,8 +21,8 @@ from .._model.tls import pinned
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import within_seconds
 from .lifecycle import RunningNode
+from .raft_base import RaftBase
 from .raft_commands import RaftCommands
-from .raft_legacy import RaftLegacy
 from .raft_maintenance import RaftMaintenance
 from .raft_membership import RaftMembership
 from .raft_monitoring import RaftMonitoring
@@ -34,6 +34,25 @@ if TYPE_CHECKING:
 
 S = TypeVar("S")
 T = TypeVar("T")
+
+if TYPE_CHECKING:
+    from .legacy_handle import RaftNode
+
+
+class RaftLegacy(RaftBase[S]):
+    """Names from raftify-py."""
+
+    def get_raft_node(self) -> RaftNode:
+        """Returns a new `RaftNode`, the handle that raftify-py uses. Handles do not share prepared arguments."""
+        from .legacy_handle import RaftNode
+
+        return RaftNode(cast("Raft[S]", self))
+
+    def prepare_member_bootstrap_ready(self, leader_addr: str, node_id: int) -> None:
+        """Does nothing, because initial members find each other. Kept for compatibility with raftify-py."""
+
+    async def member_bootstrap_ready(self) -> None:
+        """Does nothing; see `prepare_member_bootstrap_ready`."""
 
 
 class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[S], RaftCommands[S]):

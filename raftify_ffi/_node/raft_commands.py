@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from .._bridge.proposals import outcomes_of
 from .._client.selections import NodeAt, Within
 from .._ffi.library import lib
-from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
+from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
 from .._model.native_config import checked
 from .._model.prepare import quota_bytes
 from .._model.reentrancy import inside_store, refuse_inside_store
@@ -18,7 +19,6 @@ from .._model.watch import Watch
 from .._replicated.calls import Path
 from .._replicated.methods import Method, P, Query, R
 from .._replicated.query_calls import question_of
-from .pending_format import wait_for_format
 from .raft_base import RaftBase
 from .read import Read, run_reader
 
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 
 S = TypeVar("S")
 T = TypeVar("T")
+
+if TYPE_CHECKING:
+    from .raft import Raft
 
 
 class RaftCommands(RaftBase[S]):
@@ -237,3 +240,19 @@ class RaftCommands(RaftBase[S]):
             ```
         """
         return self._caller.watch(question_of(what, args, kwargs))
+
+
+# Orders the activation of a class version after that of the library format that it needs.
+
+
+async def wait_for_format(raft: Raft[Any], version: int, needed: int, timeout: float | None) -> float | None:
+    """Waits while the leader is about to activate the format that a version needs. Returns the remaining timeout."""
+    limit, begun = timeout, time.monotonic()
+    while timeout != 0:
+        status = await raft.wait_for(ready=True, timeout=timeout)
+        is_active = status.versions is not None and status.versions.in_force >= version
+        if is_active or status.format is None or status.format.active >= needed or status.format.waiting_for:
+            break
+        await asyncio.sleep(raft.config.tick_interval)
+        timeout = remaining(limit, begun)
+    return timeout

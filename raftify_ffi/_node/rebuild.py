@@ -11,7 +11,7 @@ from pathlib import Path
 
 from .._apply.faults import LocalFault
 from .._errors import RaftError, StateDiverged
-from .._ffi.log_inspection import inspect
+from .._ffi.offline import inspect
 from .._model.store_interface import Store
 from .._util.threads import in_thread
 

@@ -18,11 +18,10 @@ from .._replicated.machine import Machine
 from .._util.cancel_scope import cancel_all
 from .alarm_clock import keep_time
 from .caller import NodeCaller
-from .eviction import evict
 from .initial_state import found
 from .leadership import Member
 from .lifecycle import RunningNode
-from .size_monitor import monitor_size
+from .size_monitor import evict, monitor_size
 
 #: The delay before a failed snapshot is retried, in seconds.
 _RETRY_DELAY_S: Final = 1.0

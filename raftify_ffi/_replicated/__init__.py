@@ -4,7 +4,7 @@
   on first use.
 - `codec/generics.py`: classes with type parameters. `codec/hints.py`: resolving annotations.
 - `codec/annotations.py`: the types that survive a round trip.
-- `signature.py`: a method in one class version. `arguments.py`: its arguments. `query_check.py`: queries that write.
+- `signature.py`: a method in one class version. `arguments.py`: its arguments.
 - `layout.py`: the fields of a class and its parts. `part_paths.py`: finding a part and running its methods.
 - `codec/values.py`: encoding and decoding. `codec/validation.py`: validation of untrusted calls.
 - `codec/stored.py`: decoding that preserves stored values. `codec/compare.py`: detecting values changed by decoding.

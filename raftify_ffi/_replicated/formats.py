@@ -17,7 +17,7 @@ library format instead, which rises once every member requests the next one. One
 
 A store supports every format up to `NEWEST_FORMAT`, but requests only the newest one that changes it, because a cluster
 cannot roll back past its format. A class requests the newest format that any of these markers names, in itself or in
-one of its parts, or that it needs in order to activate a version (`requested_format.py`).
+one of its parts, or that it needs in order to activate a version (`machine.py`).
 
 A field that users mark with `Since` works the same way: in the versions that lack it, it counts as `Added(NO_FORMAT, …)`.
 

@@ -5,6 +5,6 @@
 - `client/` and `node/`: the two sides of a call. They do not import each other.
 - `controls.py` checks statements that control a transaction, and `dumps.py` describes a database as SQL.
 - `syntax.py` classifies statements.
-- `format.py` encodes messages. Logs store them, so they must stay readable.
+- `format.py` and `commands.py` encode messages. Logs store them, so they must stay readable.
 - `errors.py`, `flags.py` and `tokens.py`: shared refusals, flags that travel as SQL text, and the tokeniser.
 """

@@ -17,8 +17,9 @@ from .._model.native_config import checked
 from .._model.paths import expand_path, resolved
 from .._node.raft import Raft
 from .client.database import BlockingDatabase, Database
+from .commands import read_command
 from .flags import SINGLE_CALLER_FLAG
-from .format import read_command, read_entry
+from .format import read_entry
 from .node.limits import (
     DEFAULT_MAX_POOL_MEMORY,
     DEFAULT_MAX_RESULT_BYTES,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import mmap
 import threading
 from contextlib import suppress
 from typing import Final
@@ -12,6 +14,11 @@ _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
 _LARGE_BUFFER_BYTES: Final = 2 << 20
 _SMALL_STACK_BYTES: Final = 2 << 20
+
+#: Enough for a thread's stack, a chunk and the objects that are decoded from one row.
+_HEADROOM_BYTES: Final = 12 << 20
+#: Enough to log the failure and shut down.
+_RESERVE_BYTES: Final = 4 << 20
 
 
 def release_free_memory() -> None:
@@ -45,3 +52,21 @@ def use_small_threads() -> None:
         import ctypes
 
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+
+
+# Manages the memory of a restore. One that runs out must fail while the process can still report it.
+
+
+def reserve(size: int = _RESERVE_BYTES) -> mmap.mmap:
+    """Maps memory that counts towards the limits of the process, but uses no RAM. Raises `MemoryError` if it cannot."""
+    try:
+        return mmap.mmap(-1, size, access=mmap.ACCESS_COPY)
+    except OSError as error:
+        if error.errno != errno.ENOMEM:
+            raise
+    raise MemoryError
+
+
+def check_headroom() -> None:
+    """Raises `MemoryError` shortly before small allocations fail, which would abort the engine or hang a new thread."""
+    reserve(_HEADROOM_BYTES).close()

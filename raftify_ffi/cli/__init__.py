@@ -2,7 +2,7 @@
 changes a cluster.
 
 This package has the arguments, tables, JSON output and exit codes. It has nothing that knows the
-disk format or the network protocol. That is in the library, reached through `raftify_ffi._ffi.log_inspection`,
+disk format or the network protocol. That is in the library, reached through `raftify_ffi._ffi.offline`,
 `_import` and `_offline` (offline) and `RaftServiceClient` (online).
 
 Invariants:

@@ -280,7 +280,7 @@ def export(file: str, output: str | None, **at: Any) -> None:
 
 async def _replay(node_id: int, node: Path, database: Path, report: Mapping[str, Any]) -> str:
     """Runs a restored node until it has applied its log, and returns the path of its snapshot."""
-    from .._ffi.log_inspection import inspect
+    from .._ffi.offline import inspect
     from .._model.config import Config
     from .._node.raft import Raft
     from .._sql.store import SqliteStore

@@ -13,8 +13,8 @@ from typing import Final
 import click
 
 from .._archive.catalog import Catalog, Extent, open_destination
+from .._archive.destination import Patient
 from .._archive.layout import Base, Chunk, Period
-from .._archive.patient import Patient
 from .._errors import CorruptData, FormatTooNew, StorageError
 from . import _arguments, _options, _progress, _render
 from ._exit import CliError, InvalidUsage, code_of, one_line

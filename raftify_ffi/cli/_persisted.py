@@ -39,7 +39,7 @@ def report(directory: str, start: int, limit: int) -> dict[str, Any]:
         ) from error
     if empty:
         raise CliError(f"{directory}: the directory is empty: no node has been started there; check the path")
-    from .._ffi.log_inspection import inspect
+    from .._ffi.offline import inspect
 
     return inspect(path, start, limit)
 

@@ -256,7 +256,7 @@ def _check_default_peers(log_dir: str, node_id: int) -> None:
 
     A node announces the address it was started with to its cluster, so a default must never replace a stored one.
     """
-    from .._ffi.log_inspection import inspect
+    from .._ffi.offline import inspect
 
     own = f"node-{node_id}"
     parent = Path(expand_path("log_dir", log_dir, holding=own))

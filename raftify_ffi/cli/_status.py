@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from .._model.certificate_expiry import certificate_warning
 from .._model.quota import quota_usage, quota_warning
 from .._model.status import not_joined
 from .._model.store_kind import STORE_MISMATCH_ADVICE
+from .._model.tls import certificate_warning
 from . import _differences, _render
 from ._cluster import node_status, split_addrs
 from ._exit import CliError, ExitCode, code_of, one_line

@@ -10,11 +10,10 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from .._client.call_marks import LATEST
+from .._client.call_marks import LATEST, ReadScope, scope_began
 from .._errors import ClusterMismatch, InvalidArgument, InvalidConfig, RaftError, Refused
 from .._ffi.durations import Duration
 from .._sql.client.blocking_sessions import BlockingSession
-from .._sql.client.read_scopes import ReadScope, scope_began
 from .._sql.client.results import Result
 from .._sql.client.scripts import statements_of
 from .._sql.client.sessions import Session

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from raftify_ffi import RaftError
-from raftify_ffi._ffi.log_inspection import inspect
+from raftify_ffi._ffi.offline import inspect
 
 #: A node that sends no report for this many seconds is "silent". The page shows it as paused.
 MAX_SILENCE_S: Final = 1.5

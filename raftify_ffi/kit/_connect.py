@@ -37,8 +37,7 @@ from ._leases.keeper import Keeper
 from ._leases.listing import Listing
 from ._leases.partition import Partition
 from ._leases.state import ANY, Claimant, Holder, LeaseInfo
-from ._limiters.handles import Limiter
-from ._limiters.listing import limiters_in_use
+from ._limiters.handles import Limiter, limiters_in_use
 from ._limiters.state import LimiterInfo
 from ._limiters.waiters import Waiters
 from ._prefixes import PrefixQuotas, PrefixUsage

@@ -5,8 +5,7 @@ are not deterministic.
 
 Internal modules:
 
-- `_cluster.py`: in-process clusters. `_links.py`: their network links, which can be cut. `_clusters.py`: the value
-  of the pytest fixture.
+- `_cluster.py`: in-process clusters. `_links.py`: their network links, which can be cut.
 - `_states.py`: formats states as text. `_equality.py`: compares a cluster's states.
 - `_check.py`: `check`. `_script.py`: its commands and messages. `_replay.py`: the runs in its processes.
   `_trace.py`: traces the lines that a command runs.
@@ -19,8 +18,7 @@ Internal modules:
 from __future__ import annotations
 
 from ._check import CheckFailed, check
-from ._cluster import Cluster, Node, quick_config
-from ._clusters import RaftClusters
+from ._cluster import Cluster, Node, RaftClusters, quick_config
 from ._ports import free_ports
 from ._script import Call, at, call
 

@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import shutil
+import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, Final, Generic, TypeVar
 
@@ -486,3 +489,23 @@ class Cluster(Generic[S]):
             # A command may have been applied while a snapshot was awaited.
             if all(node.status.applied_index == index for node in nodes) or time.monotonic() > deadline:
                 return first_difference(states)
+
+
+# The value of the pytest fixture `raft_cluster`.
+
+
+class RaftClusters:
+    """The value of the `raft_cluster` pytest fixture. It starts clusters, which are closed when the test ends."""
+
+    def __init__(self) -> None:
+        self._stack = AsyncExitStack()
+
+    async def __call__(self, store: Callable[..., S], nodes: int = 3, **settings: Any) -> Cluster[S]:
+        """Starts a cluster: `cluster = await raft_cluster(Accounts, nodes=3)`. The arguments are those of `Cluster`."""
+        log_dir = tempfile.mkdtemp(prefix="raft-cluster-")
+        self._stack.callback(shutil.rmtree, log_dir, ignore_errors=True)
+        return await self._stack.enter_async_context(Cluster(store, log_dir, nodes, **settings))
+
+    async def close(self) -> None:
+        """Closes all the clusters."""
+        await self._stack.aclose()

@@ -17,7 +17,7 @@ from typing import IO, Any, Final
 import msgspec
 
 from .._errors import FormatTooNew, InvalidArgument
-from .._ffi.log_inspection import inspect
+from .._ffi.offline import inspect
 from .._model.store import Applied
 from ._session_table import SessionTable, fields_of
 

@@ -46,7 +46,7 @@ KIT_LAYERS = [
 SQL_LAYERS = [
     ["__init__", "errors", "flags", "tokens"],
     ["format"],
-    ["syntax"],
+    ["commands", "syntax"],
     ["controls", "dumps"],
     ["client", "node"],
     ["legacy", "local"],

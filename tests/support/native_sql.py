@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from raftify_ffi._sql.format import read_answers, read_rows, with_single_caller_flag, write_command
+from raftify_ffi._sql.commands import with_single_caller_flag, write_command
+from raftify_ffi._sql.format import read_answers, read_rows
 from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi._sql.node.pages import native
 from raftify_ffi.kit import Rows

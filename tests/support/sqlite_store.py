@@ -15,7 +15,8 @@ from raftify_ffi._capacity.plan import AMPLE_PLAN, NodePlan
 from raftify_ffi._model.prepare import WAIT, Fragment, PrepareBatch, Proposal, Reply
 from raftify_ffi._model.store import placed
 from raftify_ffi._model.store_interface import Batch
-from raftify_ffi._sql.format import read_answers, read_rows, write_command, write_query
+from raftify_ffi._sql.commands import write_command, write_query
+from raftify_ffi._sql.format import read_answers, read_rows
 from raftify_ffi.kit import SqliteStore
 
 #: Some day in 2033.

@@ -21,7 +21,8 @@ from locations import DATA
 from sqlite_store import opened
 
 from raftify_ffi import Config, Raft, RaftConfig, RaftError, __version__
-from raftify_ffi._sql.format import Action, write_request, write_statement
+from raftify_ffi._sql.commands import write_statement
+from raftify_ffi._sql.format import Action, write_request
 from raftify_ffi.kit import SqliteStore
 
 ARCHIVE = DATA / "zeroed_changes.tar.xz"

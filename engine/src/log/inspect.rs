@@ -14,7 +14,7 @@ use super::describe::describe;
 use super::files;
 use super::lmdb::view::LmdbView;
 use super::segment::{is_segment_log, SegmentView};
-use super::view::{Small, View};
+use super::traits::{Small, View};
 use crate::cluster::ClusterState;
 use crate::config::LogEngine;
 use crate::core::{in_session, Context, EntryKind};

@@ -35,7 +35,6 @@ mod segment;
 #[cfg(test)]
 mod tests;
 mod traits;
-mod view;
 
 /// Reads LMDB files with pread, including those written by other applications.
 pub mod lmdb_reading {
@@ -52,6 +51,6 @@ pub use open::{check, open_or_create, NewLog, OpenedLog};
 pub use options::LogOptions;
 pub(crate) use raftify_py::is_raftify_py;
 pub use traits::{LogReader, LogWriter};
-pub(crate) use view::{Small, View};
+pub(crate) use traits::{Small, View};
 
 pub use crate::log_state::{ClusterRecord, Identity, LogState, LogWrite, SnapshotMeta};

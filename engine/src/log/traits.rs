@@ -1,8 +1,10 @@
 //! The writer and reader traits that every log engine implements.
 
+use raft::eraftpb::HardState;
+
 use crate::entry::Entry;
-use crate::error::Error;
-use crate::log_state::LogWrite;
+use crate::error::{Error, Result};
+use crate::log_state::{ClusterRecord, Identity, LogWrite, SnapshotMeta};
 
 /// The writing half of a log. Only the writer thread owns it.
 pub trait LogWriter: Send {
@@ -21,4 +23,24 @@ pub trait LogReader: Send {
     /// `max_bytes`, so the limit never makes the result empty. If the log does not contain the entries, or no
     /// longer does, returns `Ok` with fewer entries or none.
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, Error>;
+}
+
+// The engine-independent trait that `inspect` uses to read a log while its node may be writing.
+
+/// The small records of a log, and the first and last index that can be read.
+pub(crate) struct Small {
+    pub identity: Identity,
+    pub hard_state: HardState,
+    pub cluster: ClusterRecord,
+    pub snapshot: Option<SnapshotMeta>,
+    pub first: u64,
+    pub last: u64,
+}
+
+/// A read-only view of a log that may be written concurrently.
+pub(crate) trait View {
+    fn small(&mut self) -> Result<Small>;
+
+    /// Returns the entries `low..high`, or none if they have since been compacted.
+    fn entries(&mut self, low: u64, high: u64) -> Result<Vec<Entry>>;
 }

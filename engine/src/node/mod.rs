@@ -19,7 +19,6 @@
 
 mod chunks;
 mod commit_timer;
-mod disk_usage;
 mod driver;
 mod durations;
 mod inbox;

@@ -324,7 +324,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         digest_notes: outcomes.read(),
         outcomes,
         replaced_states: replaced::list(&dir)?,
-        disk_usage: super::disk_usage::measure(&dir),
+        disk_usage: super::threads::measure(&dir),
         directory: dir,
     })
 }

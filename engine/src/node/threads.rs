@@ -2,7 +2,7 @@
 //! removes old snapshot files and measures the disk.
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{channel, Receiver, Sender};
 use std::sync::Arc;
 
@@ -10,16 +10,17 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
 use super::chunks::ChunkJob;
-use super::disk_usage::measure;
 use super::durations::Histograms;
 use super::inbox::Input;
 use super::log_writer::write_log;
 use super::snapshot_io::SnapshotFiles;
 use crate::core::Fetch;
+use crate::disk::DiskUsage;
 use crate::error::{Error, ErrorCode, Result};
+use crate::log::files::{disk_space, LOG_DIR};
 use crate::log::outcome_files::{clear_suspect, Page};
 use crate::log::{LogReader, LogWrite, SnapshotMeta};
-use crate::snapshots::replaced;
+use crate::snapshots::{replaced, SnapshotDir};
 use crate::sys::threads;
 
 /// A task for the worker thread.
@@ -113,6 +114,28 @@ fn do_work(
             // On failure, the next start reports the backup again.
             Work::Acknowledge(backup) => drop(replaced::acknowledge(&backup)),
         }
+    }
+}
+
+// Measures the disk of a node's directory (S38, disk space).
+
+/// The space of a file system that reports none. It fits into a signed integer.
+const UNLIMITED_BYTES: u64 = 1 << 62;
+
+/// Files that cannot be listed count as empty.
+pub(super) fn measure(directory: &Path) -> DiskUsage {
+    let log_files = std::fs::read_dir(directory.join(LOG_DIR)).into_iter().flatten().flatten();
+    let log = log_files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
+    let (whole, unfinished_snapshots) = SnapshotDir::beside(directory).sizes();
+    // The free space is measured last, so that a growing snapshot is never counted before it has taken its space.
+    let (free, size) = disk_space(directory).unwrap_or((UNLIMITED_BYTES, UNLIMITED_BYTES));
+    DiskUsage {
+        free,
+        size,
+        log,
+        snapshots: whole.iter().sum::<u64>().saturating_add(unfinished_snapshots),
+        older_snapshots: whole.iter().rev().skip(1).sum(),
+        unfinished_snapshots,
     }
 }
 

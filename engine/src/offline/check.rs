@@ -1,7 +1,7 @@
 //! Verifies and describes a node's directory or a backup. Writes nothing and takes no lock, so the node may be
 //! running.
 
-use std::io::{ErrorKind, Read};
+use std::io::{ErrorKind, Read, Write as _};
 use std::path::Path;
 
 use serde_json::{json, Map, Value as Json};
@@ -12,6 +12,7 @@ use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::{engine_of, without_remedy};
 use crate::log::{find, open_view, outcome_files, Small, SnapshotMeta, View};
 use crate::snapshots::{begins_as_snapshot, open_backup, SnapshotDir, SnapshotReader};
+use crate::sys::private;
 
 /// How many times to check a directory whose running node keeps changing it.
 const TRIES: usize = 10;
@@ -233,4 +234,28 @@ pub(super) fn last_term(view: &mut dyn View, small: &Small) -> Result<u64> {
     let entries = view.entries(small.last, small.last.saturating_add(1))?;
     let named = small.snapshot.as_ref().map_or(0, |snapshot| snapshot.term);
     Ok(entries.last().map_or(named, |entry| entry.term))
+}
+
+// Writes the state in a backup to a file of its own, without the library's header and session table.
+
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Verifies the backup, and creates `into` with the bytes that the state machine wrote. On error, `into` is removed.
+pub fn extract_state(backup: &Path, into: &Path) -> Result<()> {
+    must_be_backup(backup)?;
+    let (_, mut state) = open_backup(backup)?;
+    state.verify()?;
+    let mut file =
+        private::file().write(true).create_new(true).open(into).map_err(|e| Error::io(into, "create the file", &e))?;
+    let mut copy = || {
+        let (mut piece, mut offset) = (vec![0; PIECE_BYTES], 0u64);
+        loop {
+            let count = state.read_state_at(offset, &mut piece)?;
+            let Some(bytes) = piece.get(..count).filter(|bytes| !bytes.is_empty()) else { break };
+            file.write_all(bytes).map_err(|e| Error::io(into, "write the file", &e))?;
+            offset = offset.saturating_add(count as u64);
+        }
+        file.sync_all().map_err(|e| Error::io(into, "sync the file", &e))
+    };
+    copy().inspect_err(|_| drop(std::fs::remove_file(into)))
 }

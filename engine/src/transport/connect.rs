@@ -19,7 +19,6 @@ use super::socket::Socket;
 use super::tcp::Tcp;
 use super::tls::reason::{handshake, Side};
 use super::tls::DialConfig;
-use super::unreachable::Unreachable;
 use crate::error::ErrorCode;
 
 /// Timeouts for an outgoing connection.
@@ -135,6 +134,32 @@ pub async fn connect(
     };
     let late = |_| Err(failed(&format!("no connection within {:?}", patience.connect)));
     timeout_at(deadline, connected).await.unwrap_or_else(late)
+}
+
+// The error for a failed connection attempt.
+
+/// Why a node is unreachable, or is not the intended node. The code is `Tls`, `ClusterMismatch` or
+/// `ConnectionFailed`. No request was sent.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct Unreachable {
+    pub code: ErrorCode,
+    pub reason: String,
+    /// Whether the host refused the TCP connection, as it does when no process listens on the port. If it has several
+    /// addresses, the one that accepted the last connection decides.
+    pub refused: bool,
+}
+
+impl From<String> for Unreachable {
+    fn from(reason: String) -> Self {
+        Unreachable { code: ErrorCode::ConnectionFailed, reason, refused: false }
+    }
+}
+
+impl From<&str> for Unreachable {
+    fn from(reason: &str) -> Self {
+        reason.to_owned().into()
+    }
 }
 
 #[cfg(test)]

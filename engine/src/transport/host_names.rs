@@ -15,8 +15,8 @@ use tokio::net::{lookup_host, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{timeout, Instant};
 
+use super::connect::Unreachable;
 use super::dial_any::{dial_any, open_tcp, LastReached};
-use super::unreachable::Unreachable;
 use crate::sys::locks::lock;
 
 /// How long a cached result is used without a new lookup.

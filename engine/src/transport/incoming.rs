@@ -3,10 +3,10 @@
 use tokio::sync::{oneshot, OwnedSemaphorePermit};
 
 use super::config::Lane;
+use super::connect::Unreachable;
 use super::peer::outgoing::Outgoing;
 use super::rpc::answer_slot::AnswerSlot;
 use super::rpc::backup_stream::BackupRequest;
-use super::unreachable::Unreachable;
 use crate::budget::FrameCharge;
 use crate::cluster::NodeId;
 use crate::error::{Error, Result};

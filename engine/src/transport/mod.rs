@@ -62,7 +62,6 @@ mod tcp;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod tls;
-mod unreachable;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -83,6 +82,7 @@ pub use rpc::answer_slot::AnswerSlot;
 pub use crate::config::TlsFiles;
 pub use crate::core::types::raft_message::{decode_message, encode_entries, Encoded};
 use bind::Bound;
+pub use connect::Unreachable;
 use peer::dial::{self, Local, Slot, Target};
 pub use peer::outgoing::{Outgoing, OutgoingKind};
 use peer::snapshot;
@@ -90,7 +90,6 @@ pub use peer::snapshot::{IntakeFile, SnapshotIntake, SnapshotSource, CHUNK};
 pub use rpc::calls_codec::MembersWire;
 use service::TransportShared;
 pub use tls::files::validate;
-pub use unreachable::Unreachable;
 
 struct Peer {
     target: watch::Sender<Target>,

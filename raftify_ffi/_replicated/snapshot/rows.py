@@ -17,7 +17,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._errors import FormatTooNew, WrongDirectory
-from ..._util.address_space import check_headroom
+from ..._util.allocator import check_headroom
 from ..._util.collector import without_collections
 from ..context import Moment
 from ..formats import NEWEST_FORMAT

@@ -19,13 +19,13 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from ..._client.abandoned_batches import AbandonedBatches
-from ..._client.batcher import ByName
+from ..._client.batcher import AbandonedBatches, ByName
 from ..._client.caller import Caller
 from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout, milliseconds, remaining
+from ..commands import join_commands, read_command, with_single_caller_flag
 from ..errors import NOT_PREPARED, failed_statement, mark_retryable
-from ..format import Begin, Rows, join_commands, read_answers, read_command, with_single_caller_flag
+from ..format import Begin, Rows, read_answers
 from ..syntax import is_leader_only
 from .attempts import Attempt
 from .transactions import SqlTransaction

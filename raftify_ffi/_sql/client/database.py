@@ -11,7 +11,8 @@ from ..._client.caller import Caller, Cluster, caller_of
 from ..._errors import InvalidArgument, InvalidConfig
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Plain
-from ..format import Begin, Parameters, Rows, read_rows, write_command, write_query, write_statement
+from ..commands import write_command, write_query, write_statement
+from ..format import Begin, Parameters, Rows, read_rows
 from .calls import calls_of
 from .queries import run_query
 from .results import in_memory

@@ -19,19 +19,9 @@ from ..._errors import RaftTimeout, Refused
 from ..._ffi.timeouts import remaining
 from ..._model.quota import format_size
 from ..._model.wrong_cluster import check_cluster_kind
+from ..commands import read_parameters, read_query, write_query, write_session_query
 from ..errors import CURSOR_LOST, NO_QUERY, NODE_BUSY
-from ..format import (
-    ID_BYTES,
-    BatchHeader,
-    Fetch,
-    read_parameters,
-    read_query,
-    read_rows,
-    split_batch,
-    write_fetch,
-    write_query,
-    write_session_query,
-)
+from ..format import ID_BYTES, BatchHeader, Fetch, read_rows, split_batch, write_fetch
 from .attempts import FIRST_BATCH, RETRY_DELAY_S, start_cancel
 from .results import Result, Spool
 

@@ -23,6 +23,7 @@ from ..._client.caller import Caller
 from ..._errors import Closed, RaftError, Refused
 from ..._model.tls import TlsConfig
 from ..._util.cancel_scope import Interrupter
+from ..commands import write_command, write_query, write_session_query, write_statement
 from ..controls import Savepoints
 from ..errors import NO_QUERY, failed_statement, mark_retryable, may_replay, sql_error
 from ..format import (
@@ -35,16 +36,11 @@ from ..format import (
     read_indexed_rows,
     read_rows,
     split_counters,
-    write_command,
-    write_query,
     write_request,
-    write_session_query,
-    write_statement,
 )
 from ..syntax import CONTROL_VERBS, SETTING_PRAGMAS, Kind, Syntax, classify, parse_control
 from ..tokens import quoted, words_of
 from .attempts import FIRST_BATCH, cancel_sql
-from .batches import execute_in_batches
 from .calls import calls_of
 from .counters import SessionCounters, unpinned
 from .database import Database
@@ -52,7 +48,7 @@ from .like import CaseSensitiveLike
 from .pragmas import connection_pragma, run_pragma
 from .queries import QueryTransfer
 from .results import Result, in_memory
-from .transactions import SessionTransaction, abort
+from .transactions import SessionTransaction, abort, execute_in_batches
 
 T = TypeVar("T")
 

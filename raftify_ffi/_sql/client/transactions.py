@@ -14,9 +14,10 @@ import asyncio
 import contextlib
 import hashlib
 import time
-from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from operator import length_hint
+from typing import Any, Final, TypeVar
 
 from ..._client.blocking import BlockingClient, threads_of
 from ..._client.caller import Caller, Cluster, caller_of
@@ -24,21 +25,10 @@ from ..._client.client import RaftServiceClient
 from ..._errors import InvalidArgument, RaftError, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds, remaining
 from ..._model.background import spawn
+from ..commands import read_texts, write_command, write_statement
 from ..controls import check_in_transaction
 from ..errors import FENCED, may_replay, sql_error
-from ..format import (
-    NO_RESULTS,
-    Action,
-    Begin,
-    Counters,
-    Parameters,
-    Rows,
-    counters_in,
-    read_answers,
-    read_texts,
-    write_command,
-    write_statement,
-)
+from ..format import NO_RESULTS, Action, Begin, Counters, Parameters, Rows, counters_in, read_answers
 from .attempts import RETRY_DELAY_S, Attempt, transaction_ended
 from .replay import Journal, digest_of_error, hash_batch, not_replayed
 from .results import Activity, Result, Spool, in_memory
@@ -46,6 +36,11 @@ from .scripts import located_statements, naming_lines
 from .write_gate import WriteGate
 
 T = TypeVar("T")
+
+#: A character takes up to four bytes, so a batch stays below the default `max_proposal_size`.
+_MAX_BATCH_CHARS: Final = 2 << 20
+#: The most that a number, or the header of a row or a string, takes in a command.
+_OVERHEAD_CHARS: Final = 9
 
 
 def _only_answer(answers: bytes) -> Rows:
@@ -372,3 +367,30 @@ class BlockingSqlTransaction:
     def commit(self, *, timeout: Timeout = DEFAULT) -> None:
         """Commits the transaction. If this raises, the error's `committed` is the outcome."""
         self._run("commit()", lambda transaction: transaction.commit(timeout=timeout))
+
+
+# Splits a connection's `executemany` into requests, because `sqlite3` accepts any number of rows.
+
+
+async def execute_in_batches(tx: SessionTransaction, sql: str, rows: Sequence[Parameters], timeout: float) -> Result:
+    """Runs a statement once for each row of parameters. Each request has its own `timeout`."""
+    batches = _batches(rows)
+    result = await tx.executemany(sql, next(batches), timeout=timeout)
+    for batch in batches:
+        part = await tx.executemany(sql, batch, timeout=timeout)
+        result.extend(part)
+        result.rowcount, result.lastrowid = result.rowcount + part.rowcount, None
+    return result
+
+
+def _batches(rows: Sequence[Parameters]) -> Iterator[Sequence[Parameters]]:
+    """Yields at least one batch. A row above the limit is a batch of its own."""
+    start = total = 0
+    for position, row in enumerate(rows):
+        items = [*row, *row.values()] if isinstance(row, Mapping) else row
+        size = sum(map(length_hint, items)) + _OVERHEAD_CHARS * (len(items) + 1)
+        if total and total + size > _MAX_BATCH_CHARS:
+            yield rows[start:position]
+            start, total = position, 0
+        total += size
+    yield rows[start:]

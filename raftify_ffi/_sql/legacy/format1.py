@@ -16,9 +16,10 @@ from msgspec import msgpack
 from ..._apply.faults import has_memory, is_of_this_node
 from ..._errors import Refused
 from ..._model.store import Applied
+from ..commands import read_command
 from ..errors import refusal_of
 from ..flags import OLD_BATCH_FLAG, OLD_PREVENTS_BATCHING
-from ..format import MAX_ROW_ID, OWN_TABLE, read_command
+from ..format import MAX_ROW_ID, OWN_TABLE
 from ..syntax import ROW_ID_NAMES
 from ..tokens import quoted
 from .budget import EncodedRows

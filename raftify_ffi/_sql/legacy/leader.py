@@ -18,9 +18,10 @@ from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
 from ..._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
 from ..._model.store_interface import Host
+from ..commands import read_command, write_command
 from ..controls import check_command, check_in_transaction, frees_space
 from ..errors import refusal_of, stale_snapshot
-from ..format import NO_RESULTS, Action, Begin, Call, Entry, Request, read_command, write_command, write_entry
+from ..format import NO_RESULTS, Action, Begin, Call, Entry, Request, write_entry
 from ..node.limits import LimitExceeded, WriteLimits
 from ..node.lock_holder import OpenTransaction
 from ..node.write_lock import BATCH_TIME_LIMIT_S, WriteLock

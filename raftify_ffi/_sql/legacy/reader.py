@@ -13,8 +13,9 @@ from msgspec import msgpack
 
 from ..._apply.faults import is_of_this_node
 from ..._errors import Refused
+from ..commands import read_parameters
 from ..errors import QUERY_WRITES, refusal_of
-from ..format import OWN_TABLE, SessionQuery, read_parameters
+from ..format import OWN_TABLE, SessionQuery
 from ..node.limits import Watchdog, WriteLimits
 from ..node.queries import KnownQuery, Reader, stopped_by_limit
 from ..syntax import classify

@@ -21,8 +21,9 @@ from ..._model.status import Status
 from ..._model.url import ClusterUrl
 from ..._util.cancel_scope import cancel_all
 from ..._util.threads import in_thread, tell
+from ..commands import BARRIER_QUERY
 from ..errors import NO_QUERY, sql_error
-from ..format import BARRIER_QUERY, BarrierReply, FileDescription, read_barrier_reply
+from ..format import BarrierReply, FileDescription, read_barrier_reply
 from ..node.pages.barriers import host_id
 from .readers import ReaderPool
 

@@ -26,7 +26,8 @@ from ..._util.threads import in_thread
 from ..client.blocking_sessions import BlockingSession
 from ..client.results import Result, Spool
 from ..client.sessions import Session
-from ..format import BATCH_BYTES, Parameters, Rows, checked_statement, read_rows
+from ..commands import checked_statement
+from ..format import BATCH_BYTES, Parameters, Rows, read_rows
 from ..node.pages.library import Damaged, Stopped
 from .node import BARRIER_TIMEOUT_S, Barrier, LocalNode
 from .readers import LocalReader, forks_without_hooks

@@ -30,8 +30,9 @@ from typing import Final, NamedTuple
 from ..._errors import Refused
 from ..._util.threads import tell
 from ..._util.tracebacks import drop_tracebacks
+from ..commands import read_query
 from ..errors import sql_error, stale_snapshot
-from ..format import CANCEL_PREFIX, ID_BYTES, Fetch, RequestHeader, SessionQuery, read_fetch, read_query
+from ..format import CANCEL_PREFIX, ID_BYTES, Fetch, RequestHeader, SessionQuery, read_fetch
 from .backlog import Backlog
 from .limits import Watchdog, WriteLimits
 from .transfers import Transfer, cursor_lost

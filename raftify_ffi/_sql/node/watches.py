@@ -7,7 +7,7 @@ import struct
 from typing import Final
 
 from ..._errors import Refused
-from ..format import read_query
+from ..commands import read_query
 from .queries import MAX_KNOWN_SQL_LENGTH, Queries
 
 #: The index is cleared at this size, which is above a node's limit on concurrent watches.

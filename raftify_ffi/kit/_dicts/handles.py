@@ -19,12 +19,11 @@ from .._common.typed import V, ValueCodec
 from .._common.values import result_of, size_of, text_of, time_of
 from . import history
 from .caches import CacheInfo
-from .calls import DictCalls
+from .calls import DictCalls, StoredDict
 from .feed import PAGE_KEYS, Copies, Copy
 from .feed import BeginAgain as BeginAgain
 from .items import Item
 from .state import Dicts
-from .stored import StoredDict
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import islice, starmap, takewhile
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 
-from ... import Replicated
+from ... import Refused, Replicated
 from ..._capacity.ledger import Sizes
 from ..._replicated.costs import reserve_result
 from ..._replicated.formats import Added, Derived, Removed
@@ -29,6 +29,7 @@ from ..._replicated.table.table_dict import read_only_dict
 from .._common.declaration import is_within_exemption
 from .._common.grouped_rows import GroupedRows
 from .._common.rows import pair
+from .._common.values import number_in
 
 #: The header of a record is twice the version. An odd number is followed by the deadline, on the clock of the alarms.
 _HEADER: Final = struct.Struct("<Q")
@@ -44,6 +45,9 @@ _INDEX_ENTRY_BYTES: Final = 30
 _LARGE_VALUE_BYTES: Final = 1 << 17
 #: How many characters of a name or key a message quotes.
 QUOTED_CHARS: Final = 100
+
+#: The integers that MessagePack can store.
+_INTEGERS: Final = range(-(1 << 63), 1 << 64)
 
 
 class Item(NamedTuple):
@@ -348,3 +352,17 @@ def _linked_items(table: GroupedTable) -> Iterator[Step]:
 def _ends(table: GroupedTable) -> Iterator[Step]:
     for row in table.ends():
         yield row and (row[0], (decode_text(row[1]), decode_text(row[2]), row[3]), sum(map(len, row[:3])))
+
+
+# Arithmetic on the keys of a dict that hold integers.
+
+
+def incremented(name: str, key: str, item: Item | None, amount: int) -> int:
+    """Returns the integer in a key plus `amount`. An absent key counts as 0."""
+    before = 0 if item is None else number_in(item.data)
+    if type(before) is not int:
+        text = f"{describe_key(name, key)} does not hold an integer; set it to one, or delete it"
+        raise Refused(text, code="not_an_integer")
+    if (total := before + amount) not in _INTEGERS:
+        raise Refused(f"{describe_key(name, key)} would exceed 64 bits; set it to a smaller number", code="overflow")
+    return total

@@ -50,8 +50,7 @@ from . import history
 from .caches import CACHE_ALARM_PREFIX, CacheInfo, Caches
 from .growth import replacement_growth, touch_growth, write_growth
 from .history import MAX_REPLY_BYTES, Change, Changes, Recorder
-from .integers import incremented
-from .items import QUOTED_CHARS, Item, Items, describe_key
+from .items import QUOTED_CHARS, Item, Items, describe_key, incremented
 from .windows import exceeds_sliding_window, moving_window_hit
 
 #: The maximum number of keys or names in a page.

@@ -9,8 +9,7 @@ from msgspec import msgpack
 
 from .._common.steps import max_step_chars
 from .._common.values import number_in
-from .integers import incremented
-from .items import Items
+from .items import Items, incremented
 
 #: The most hits that one command deletes. The others expire.
 _MAX_DISPLACED_HITS: Final = 1000

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
-from ..._errors import InvalidArgument
+from typing import Final
+
+from ..._errors import InvalidArgument, Refused
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout, seconds
+from .._common.part import PartProxy
 from .._common.runner import BlockingHandle
+from .._common.upgrade import OLDER_RELEASE
 from .._common.values import count_of, text_of
-from .state import MAX_PERMITS, MAX_RATE, MIN_RATE, Limits
+from .state import MAX_PERMITS, MAX_RATE, MIN_RATE, LimiterInfo, Limits
 from .waiters import Rule, Waiters
+
+#: The limiters that one query reads. Commands wait while a node answers it.
+_LIMITERS_PER_QUERY: Final = 1000
 
 
 class Limiter:
@@ -71,3 +78,21 @@ class BlockingLimiter(BlockingHandle[Limiter]):
         See `Limiter.reset` for details.
         """
         return self._run("reset()", lambda limiter: limiter.reset())
+
+
+# Lists the rate limiters in use. Any number of idle ones may lie between them, so it can take several queries.
+
+
+async def limiters_in_use(part: PartProxy, prefix: str, after: str | None, limit: int) -> list[LimiterInfo]:
+    found: list[LimiterInfo] = []
+    while len(found) < limit:
+        try:
+            page, after = await part.call(Limits.limit_scan, prefix, after, _LIMITERS_PER_QUERY)
+        except Refused as error:
+            if error.code != OLDER_RELEASE:
+                raise
+            return found + await part.call(Limits.limit_page, prefix, after, limit - len(found))
+        found += page
+        if after is None:
+            break
+    return found[:limit]

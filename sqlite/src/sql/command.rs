@@ -1,7 +1,6 @@
 //! The commands of `format.py`: `[[sql, parameters, parameters, …], …]`. Any client can send arbitrary bytes.
 
 use super::error::{Error, Result};
-use super::flags::{BATCH_FLAG_START, NEW_BATCH_CONDITION, SINGLE_CALLER_FLAG};
 use super::msgpack::{Decoder, Item, Value};
 
 /// A command that has been validated.
@@ -72,3 +71,14 @@ pub fn skip_parameters(decoder: &mut Decoder<'_>) -> Result<usize> {
     }
     Ok(count)
 }
+
+// The flags that clients pass as special SQL text. `raftify_ffi/_sql/flags.py` explains them. Never change or add one.
+
+pub const SINGLE_CALLER_FLAG: &str = "--2";
+/// The common prefix of `BATCH_FLAG` and `OLD_BATCH_FLAG`, and the text that follows it in `BATCH_FLAG`.
+pub const BATCH_FLAG_START: &str = "SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE ";
+pub const NEW_BATCH_CONDITION: &str = "type != 'index' AND (";
+/// Finds a part of the schema that lets one caller's statement observe another's in the same transaction.
+pub const PREVENTS_BATCHING: &str = "SELECT 1 FROM sqlite_master WHERE type != 'index' AND (sql LIKE '%deferred%' \
+    OR sql LIKE '%last_insert_rowid%' OR sql LIKE CASE type WHEN 'table' THEN '%(%changes%(%' ELSE '%changes%(%' END)";
+pub const DECLARED_TYPES_FLAG: &str = "/*decltypes*/";

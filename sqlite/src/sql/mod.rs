@@ -10,7 +10,6 @@ mod command;
 mod connection;
 mod error;
 mod extensions;
-mod flags;
 mod functions;
 mod handles;
 mod limit_clause;

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::ffi::c_int;
 
 use super::call::{Call, QUICK_MAX_BYTES};
+use super::command::DECLARED_TYPES_FLAG;
 use super::error::{Error, Result};
-use super::flags::DECLARED_TYPES_FLAG;
 use super::limit_clause;
 use super::msgpack::{Decoder, Encode, Item, Value};
 use super::raw::{Db, Statement};

@@ -1,10 +1,10 @@
 //! Runs the statements of a command in the open transaction of the write connection, and encodes their answers.
 
 use super::call::Call;
+use super::command::PREVENTS_BATCHING;
 use super::command::{skip_parameters, Command};
 use super::connection::Connection;
 use super::error::{Error, Result, Stop};
-use super::flags::PREVENTS_BATCHING;
 use super::msgpack::{Decoder, Encode, Value};
 use super::prepared::{Prepared, Rows};
 use super::raw::Db;

@@ -21,8 +21,8 @@ use rusqlite::{ErrorCode, Row};
 
 use super::damage::with_suffix;
 use super::disk::Disk;
+use super::error::Failure;
 use super::error::Result;
-use super::failure::Failure;
 use super::page::PAGE_BYTES;
 use super::pager::{Pager, BUSY_TIMEOUT};
 use super::{lock, locks};

@@ -1,11 +1,12 @@
 //! The errors of the storage layer.
 
-use std::fmt;
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
 
 use rusqlite::{ffi, ErrorCode};
+
+use super::damage;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -126,5 +127,32 @@ impl From<rusqlite::Error> for Error {
             _ => ErrorKind::Storage,
         };
         Error::new(kind, error.to_string())
+    }
+}
+
+// The error that has stopped a database. The thread for checkpoints shares it with the database's users.
+
+pub(super) struct Failure {
+    path: PathBuf,
+    first: OnceLock<Error>,
+}
+
+impl Failure {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Failure { path, first: OnceLock::new() }
+    }
+
+    pub(super) fn check(&self) -> Result<()> {
+        self.first.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Stops the database, and returns the error with the file's path.
+    pub(super) fn stop(&self, error: Error) -> Error {
+        let error = error.at(&self.path);
+        if error.needs_rebuild() {
+            damage::mark(&self.path);
+        }
+        self.first.get_or_init(|| error.clone());
+        error
     }
 }

@@ -11,7 +11,6 @@ mod diff;
 mod disk;
 mod entry;
 mod error;
-mod failure;
 mod file;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

@@ -21,9 +21,9 @@ from raftify_ffi import (
     Replicated,
     command,
 )
-from raftify_ffi._client.log_stream import read_log
+from raftify_ffi._archive.cluster_log import read_log
 from raftify_ffi._ffi.chunks import Chunk, read_chunks
-from raftify_ffi._ffi.log_inspection import inspect
+from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._node.log_restore import restore_log
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters

@@ -12,7 +12,8 @@ from msgspec import msgpack
 from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import Refused
-from raftify_ffi._sql.format import join_commands, read_answers, with_single_caller_flag, write_command, write_statement
+from raftify_ffi._sql.commands import join_commands, with_single_caller_flag, write_command, write_statement
+from raftify_ffi._sql.format import read_answers
 from raftify_ffi._sql.legacy.statements import Statements
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters

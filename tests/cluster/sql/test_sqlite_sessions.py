@@ -14,10 +14,8 @@ from sqlite_clusters import stores
 from sqlite_store import Alone, opened
 
 from raftify_ffi import Refused
-from raftify_ffi._sql.format import (
-    read_indexed_rows,
-    write_session_query,
-)
+from raftify_ffi._sql.commands import write_session_query
+from raftify_ffi._sql.format import read_indexed_rows
 from raftify_ffi._sql.legacy import checkpoints
 from raftify_ffi._sql.node import queries
 from raftify_ffi.kit import SqliteStore

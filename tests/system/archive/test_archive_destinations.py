@@ -17,7 +17,7 @@ from stores import KeyValue
 
 from raftify_ffi import InvalidConfig, StorageError
 from raftify_ffi._archive.catalog import open_destination
-from raftify_ffi._archive.patient import Patient
+from raftify_ffi._archive.destination import Patient
 
 pytestmark = pytest.mark.xdist_group("archive_destinations")
 

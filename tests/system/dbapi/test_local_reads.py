@@ -30,9 +30,8 @@ from sql_nodes import drop_all
 from sqlite_clusters import stores
 
 from raftify_ffi import dbapi, kit
-from raftify_ffi._client.call_marks import LATEST, LatestCall
+from raftify_ffi._client.call_marks import LATEST, LatestCall, ReadScope
 from raftify_ffi._sql.client import attempts
-from raftify_ffi._sql.client.read_scopes import ReadScope
 from raftify_ffi._sql.local import node as local_node
 from raftify_ffi._sql.local import queries as local_queries
 from raftify_ffi._sql.local.node import LocalNode

@@ -146,7 +146,7 @@ async def test_all_members_come_back_from_copies_made_one_after_the_other_where_
 
 def kept(directory: Path) -> set[str]:
     """Returns the commands in a directory that no node has open."""
-    from raftify_ffi._ffi.log_inspection import inspect
+    from raftify_ffi._ffi.offline import inspect
 
     found: dict[str, Any] = inspect(directory)
     commands = (bytes.fromhex(entry["data"]) for entry in found["entries"] if entry["kind"] == "command")

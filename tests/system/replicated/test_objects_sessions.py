@@ -13,7 +13,7 @@ from members import Member, cluster_of
 from stores import Purses
 
 from raftify_ffi import InvalidConfig, NotLeader
-from raftify_ffi._ffi.log_inspection import inspect
+from raftify_ffi._ffi.offline import inspect
 from raftify_ffi.testing import RaftClusters
 
 

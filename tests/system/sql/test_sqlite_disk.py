@@ -26,14 +26,8 @@ from raftify_ffi._capacity.host import disk_size
 from raftify_ffi._capacity.plan import MIB, DiskPlan
 from raftify_ffi._model.prepare import WAIT, DiskRoom, Fragment, PrepareBatch, Proposal, Reply
 from raftify_ffi._model.store_interface import Host
-from raftify_ffi._sql.format import (
-    ID_BYTES,
-    Action,
-    read_indexed_rows,
-    write_command,
-    write_request,
-    write_session_query,
-)
+from raftify_ffi._sql.commands import write_command, write_session_query
+from raftify_ffi._sql.format import ID_BYTES, Action, read_indexed_rows, write_request
 from raftify_ffi._sql.node.pages import disk as disk_keeper
 from raftify_ffi._sql.node.pages import leader as page_leader
 from raftify_ffi.cli._status import assess

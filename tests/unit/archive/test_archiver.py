@@ -21,8 +21,8 @@ from raftify_ffi import HistoryLost, RaftServiceClient, StorageError
 from raftify_ffi._archive import archiver as archiver_module
 from raftify_ffi._archive import bases, port, uploads
 from raftify_ffi._archive.archiver import Archiver
+from raftify_ffi._archive.cluster_log import read_log
 from raftify_ffi._archive.follower import now_us
-from raftify_ffi._client.log_stream import read_log
 from raftify_ffi._ffi.offline import check
 from raftify_ffi.cli._exit import ExitCode
 

@@ -12,7 +12,7 @@ from cluster import one_node
 from stores import KeyValue
 
 from raftify_ffi import RaftServiceClient, RaftTimeout
-from raftify_ffi._ffi.log_inspection import inspect
+from raftify_ffi._ffi.offline import inspect
 
 
 class DelayingProxy:

@@ -15,7 +15,8 @@ from sql_spellings import SAVEPOINT_NAMES, Spellings
 from sqlite_store import opened
 
 from raftify_ffi import Refused, dbapi
-from raftify_ffi._sql.format import Action, write_request, write_statement
+from raftify_ffi._sql.commands import write_statement
+from raftify_ffi._sql.format import Action, write_request
 from raftify_ffi._sql.legacy.statements import KnownStatement
 from raftify_ffi._sql.syntax import Kind
 from raftify_ffi.kit import SqliteStore

@@ -9,8 +9,7 @@ import pytest
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, RaftError, kit
 from raftify_ffi._client import batcher as _together
-from raftify_ffi._client.abandoned_batches import AbandonedBatches
-from raftify_ffi._client.batcher import Together, Traffic
+from raftify_ffi._client.batcher import AbandonedBatches, Together, Traffic
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 

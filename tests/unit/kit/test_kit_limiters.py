@@ -10,7 +10,7 @@ from polling import until
 
 from raftify_ffi import Closed, InvalidArgument, Refused, Replicated, kit
 from raftify_ffi._replicated import machine
-from raftify_ffi.kit._limiters import listing
+from raftify_ffi.kit._limiters import handles
 from raftify_ffi.kit._limiters.schedule import permits_behind
 
 pytestmark = pytest.mark.smoke
@@ -157,10 +157,10 @@ def test_a_scan_reads_only_its_own_limits_even_if_they_are_idle(limits):
 
 @pytest.mark.parametrize("is_older_release", [False, True])
 async def test_a_listing_continues_past_idle_limiters(cluster, monkeypatch, is_older_release):
-    monkeypatch.setattr(listing, "_LIMITERS_PER_QUERY", 2)
+    monkeypatch.setattr(handles, "_LIMITERS_PER_QUERY", 2)
     if is_older_release:
         scan = kit.Limits.limit_scan
-        monkeypatch.setattr(listing, "Limits", SimpleNamespace(limit_scan=scan, limit_page=kit.Limits.limit_page))
+        monkeypatch.setattr(handles, "Limits", SimpleNamespace(limit_scan=scan, limit_page=kit.Limits.limit_page))
         monkeypatch.delattr(kit.Limits, "limit_scan")
     async with kit.connect(cluster.addrs[1]) as shared:
         for name in "abcdefgh":

@@ -11,7 +11,6 @@ from polling import until
 
 from raftify_ffi import ProposalTooLarge, Refused, kit
 from raftify_ffi.kit import SharedState, _sets
-from raftify_ffi.kit._dicts import stored
 from raftify_ffi.testing import RaftClusters
 
 
@@ -21,7 +20,7 @@ async def test_one_large_call_is_split_or_rejected_before_it_is_logged(
     cluster = await raft_cluster(SharedState, nodes=1)
     async with kit.connect(*cluster.addrs.values()) as connection:
         shared = connection.within(60)
-        for module in (stored, _sets):
+        for module in (dict_calls, _sets):
             monkeypatch.setattr(module, "MAX_COMMAND_ITEMS", 2)
         with pytest.raises(Refused, match="has 3 keys, but the limit is 2") as caught:
             await shared.dict("d").update(dict.fromkeys("abc", 1))

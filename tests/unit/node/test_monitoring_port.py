@@ -14,7 +14,7 @@ from monitoring import request
 from polling import TIMEOUT
 
 from raftify_ffi import Config, Replicated, kit, run
-from raftify_ffi._monitor import kit_metrics, kit_readers, port, web
+from raftify_ffi._monitor import kit_metrics, port, web
 from raftify_ffi._monitor.overview import Section
 from raftify_ffi.testing import RaftClusters
 
@@ -47,8 +47,8 @@ async def test_embedded_queues_are_found_and_their_series_are_bounded(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module, name, value in (
-        (kit_readers, "_MAX_QUEUES", 7),
-        (kit_readers, "_PAGE_QUEUES", 2),
+        (kit_metrics, "_MAX_QUEUES", 7),
+        (kit_metrics, "_PAGE_QUEUES", 2),
         (kit_metrics, "MAX_NAMED_ROWS", 2),
     ):
         monkeypatch.setattr(module, name, value)

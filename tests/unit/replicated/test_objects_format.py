@@ -21,7 +21,7 @@ from modules import module_of
 
 from raftify_ffi import Applied, FormatTooNew, cli_main
 from raftify_ffi._apply.faults import is_of_this_node
-from raftify_ffi._ffi.log_inspection import inspect
+from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import interface_of
 from raftify_ffi._replicated.snapshot.rows import whole

@@ -14,7 +14,7 @@ from helpers.sql.sqlite_batching import Answering, done, together
 from raftify_ffi import InvalidArgument, RaftTimeout, connect_blocking
 from raftify_ffi._sql.client import calls as _calls
 from raftify_ffi._sql.client.database import Database
-from raftify_ffi._sql.format import join_commands, read_command, write_command
+from raftify_ffi._sql.commands import join_commands, read_command, write_command
 from raftify_ffi.kit import SqliteStore
 
 

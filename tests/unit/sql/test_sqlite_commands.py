@@ -18,8 +18,9 @@ from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi import DirectoryInUse, InvalidArgument, InvalidConfig, Refused, WrongDirectory
 from raftify_ffi._sql.client.scripts import statements_of
+from raftify_ffi._sql.commands import write_command, write_query
 from raftify_ffi._sql.controls import NO_TRANSACTION
-from raftify_ffi._sql.format import read_answers, write_command, write_query
+from raftify_ffi._sql.format import read_answers
 from raftify_ffi._sql.legacy import copies as _copies
 from raftify_ffi.kit import Rows, SqliteStore
 

@@ -13,7 +13,7 @@ from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi._model.prepare import DiskRoom, PrepareBatch, Proposal
 from raftify_ffi._model.store_interface import Host
-from raftify_ffi._sql.format import write_command
+from raftify_ffi._sql.commands import write_command
 from raftify_ffi.kit import SqliteStore
 
 SECRET = "passport number"

@@ -14,7 +14,7 @@ from polling import until
 from sqlite_clusters import TIMEOUT_S
 
 from raftify_ffi import RaftError, RaftServiceClient
-from raftify_ffi._sql.format import write_query, write_statement
+from raftify_ffi._sql.commands import write_query, write_statement
 from raftify_ffi.kit import SqliteStore
 
 SIZE_BYTES = 4 << 20

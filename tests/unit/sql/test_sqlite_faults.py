@@ -17,8 +17,9 @@ from sqlite_store import Alone, copied, opened
 from raftify_ffi import RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._client.caller import Caller
 from raftify_ffi._model.prepare import WAIT
+from raftify_ffi._sql.commands import with_single_caller_flag, write_statement
 from raftify_ffi._sql.errors import NOT_PREPARED
-from raftify_ffi._sql.format import Action, read_answers, with_single_caller_flag, write_request, write_statement
+from raftify_ffi._sql.format import Action, read_answers, write_request
 from raftify_ffi._sql.legacy.leader import StatementLeader
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters

@@ -18,7 +18,8 @@ from sqlite_store import Alone, copied, opened
 from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._apply.faults import is_of_this_node
 from raftify_ffi._sql.client.scripts import statements_of
-from raftify_ffi._sql.format import Action, join_commands, read_answers, write_query, write_request, write_statement
+from raftify_ffi._sql.commands import join_commands, write_query, write_statement
+from raftify_ffi._sql.format import Action, read_answers, write_request
 from raftify_ffi._sql.legacy.file import connect
 from raftify_ffi._sql.legacy.functions import Functions
 from raftify_ffi._sql.legacy.rules import QueryRules, WriteRules

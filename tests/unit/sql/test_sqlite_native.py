@@ -16,9 +16,10 @@ from msgspec import msgpack
 from native_sql import NativeSql, command
 
 from raftify_ffi import Refused
+from raftify_ffi._sql.commands import join_commands, write_statement
 from raftify_ffi._sql.dumps import TableRows, dump_steps, literal
 from raftify_ffi._sql.flags import BATCH_FLAG, OLD_BATCH_FLAG
-from raftify_ffi._sql.format import join_commands, read_answers, write_statement
+from raftify_ffi._sql.format import read_answers
 from raftify_ffi._sql.legacy.regexp import regexp
 
 BINDINGS = "Incorrect number of bindings supplied. The current statement uses"

@@ -20,18 +20,9 @@ from sqlite_store import Alone, opened
 
 from raftify_ffi import InvalidConfig, Refused
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
+from raftify_ffi._sql.commands import write_command, write_query, write_session_query
 from raftify_ffi._sql.errors import NODE_BUSY
-from raftify_ffi._sql.format import (
-    ID_BYTES,
-    Fetch,
-    RequestHeader,
-    read_indexed_rows,
-    split_batch,
-    write_command,
-    write_fetch,
-    write_query,
-    write_session_query,
-)
+from raftify_ffi._sql.format import ID_BYTES, Fetch, RequestHeader, read_indexed_rows, split_batch, write_fetch
 from raftify_ffi._sql.node import backlog
 from raftify_ffi.kit import SqliteStore
 

@@ -12,7 +12,7 @@ import pytest
 from sqlite_store import copied, opened
 
 from raftify_ffi import Refused
-from raftify_ffi._sql.format import write_query
+from raftify_ffi._sql.commands import write_query
 from raftify_ffi._sql.legacy.regexp import Pattern, regexp
 
 TOKENS = [

@@ -14,15 +14,8 @@ from sqlite_store import opened
 
 from raftify_ffi import Refused
 from raftify_ffi._sql.client import attempts
-from raftify_ffi._sql.format import (
-    CANCEL_PREFIX,
-    ID_BYTES,
-    Action,
-    Begin,
-    read_indexed_rows,
-    write_request,
-    write_session_query,
-)
+from raftify_ffi._sql.commands import write_session_query
+from raftify_ffi._sql.format import CANCEL_PREFIX, ID_BYTES, Action, Begin, read_indexed_rows, write_request
 from raftify_ffi._sql.node import queries
 from raftify_ffi.kit import SqliteStore
 

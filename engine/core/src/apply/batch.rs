@@ -5,8 +5,8 @@ use std::sync::Arc;
 use prost::Message as _;
 use raft::eraftpb::EntryType;
 
+use super::pipeline::Staged;
 use super::sessions::{CommandName, SessionVerdict, Sessions};
-use super::staged::Staged;
 use crate::known_bugs::{self, Bug};
 use crate::types::cluster::ClusterState;
 use crate::types::entry::Entry;

@@ -11,4 +11,3 @@ pub(super) mod pipeline;
 mod result_index;
 pub(super) mod session_notes;
 pub(super) mod sessions;
-mod staged;

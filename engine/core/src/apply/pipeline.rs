@@ -10,7 +10,6 @@ use std::sync::Arc;
 use super::batch::{BatchBuilder, BatchResult};
 use super::delay::ApplyDelay;
 use super::sessions::{CommandName, Sessions};
-use super::staged::Staged;
 use crate::actions::{Actions, Fetch};
 use crate::compatibility::{can_restore, entry_too_new, is_version_before_switch};
 use crate::consensus::Consensus;
@@ -19,6 +18,8 @@ use crate::local::Local;
 use crate::result_digest::notes::DigestNotes;
 use crate::result_digest::ResultDigest;
 use crate::types::entry::Entry;
+use crate::types::entry_context::Context;
+use crate::types::entry_kind::EntryKind;
 use crate::types::error::Error;
 use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::{ApplyBatch, MachineRequest};
@@ -430,5 +431,32 @@ impl ApplyPipeline {
         if is_awaited && entries.first().map(|e| e.index) == Some(self.next_index) {
             self.fetched = Arc::new(entries);
         }
+    }
+}
+
+// The fragments that the state machine has been given, and whose command has not completed yet (S34, fragments).
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Staged {
+    pub first_index: u64,
+    term: u64,
+    pub time_us: u64,
+    pub bytes: u64,
+}
+
+impl Staged {
+    /// Whether this is the empty entry that begins a later term. The command can then never complete.
+    pub fn is_cut_off_by(&self, entry: &Entry) -> bool {
+        entry.term != self.term && entry.data.is_empty() && !known_bugs::on(Bug::KeepsFragmentsOfOldTerms)
+    }
+
+    /// Returns the staged fragments after an entry for the state machine.
+    pub fn after(staged: Option<Staged>, entry: &Entry, context: &Context) -> Option<Staged> {
+        if context.kind != EntryKind::Fragment || entry.data.is_empty() {
+            return None;
+        }
+        let first = Staged { first_index: entry.index, term: entry.term, time_us: context.time_us, bytes: 0 };
+        let staged = staged.unwrap_or(first);
+        Some(Staged { time_us: context.time_us, bytes: staged.bytes.saturating_add(entry.data.len() as u64), ..staged })
     }
 }

@@ -3,7 +3,6 @@
 mod admin;
 mod cluster;
 mod committed;
-mod disk;
 mod divergence;
 mod forward;
 mod handshake;

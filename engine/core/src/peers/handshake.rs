@@ -11,13 +11,13 @@
 //! ```
 
 use super::bootstrap::{founded_before, is_fresh};
-use super::store_kind;
 use super::table::PeerTable;
 use crate::compatibility::check_peer_format;
 use crate::consensus::Consensus;
 use crate::known_bugs::{self, Bug};
 use crate::local::Local;
 use crate::types::cluster::{NodeId, Uid};
+use crate::types::config::{language_name, Config};
 use crate::types::log_state::FOUNDING_INDEX;
 use crate::types::wire::{Hello, Verdict, PROTOCOL_VERSION};
 
@@ -89,7 +89,7 @@ fn other_founding(local: &Local) -> String {
 /// Returns the reason why the peer's state machine cannot apply this cluster's commands, if there is one.
 pub(crate) fn check_store(local: &Local, hello: &Hello) -> Option<String> {
     let format = || check_peer_format(local, hello.node_id, hello.format).err().map(|error| error.message);
-    store_kind::check(&local.config, hello).or_else(format)
+    check_store_kind(&local.config, hello).or_else(format)
 }
 
 /// Whether to ignore the responding node, because it is at a member's old address from this start's
@@ -272,4 +272,22 @@ impl PeerTable {
             None => true,
         }
     }
+}
+
+// The check that two nodes run the same kind of state machine, such as a database and not a counter.
+
+/// Rejects a peer that announces another `store_kind`. A node that announces none is compatible with any.
+fn check_store_kind(config: &Config, hello: &Hello) -> Option<String> {
+    let (ours, theirs) = (config.store_kind.as_str(), hello.store_kind.as_str());
+    if ours == theirs || ours.is_empty() || theirs.is_empty() {
+        return None;
+    }
+    // Sorting gives both nodes the same message, so that each reports it only once.
+    let mut named = [(hello.to, language_name(ours)), (hello.node_id, language_name(theirs))];
+    named.sort_unstable();
+    let [(one, its), (other, others)] = named;
+    Some(format!(
+        "node {one} runs {its}, but node {other} runs {others}; give every member the same `store` argument, or \
+         with raftify_cli serve, use --sql on every node or on none"
+    ))
 }

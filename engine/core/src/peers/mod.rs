@@ -1,7 +1,6 @@
 //! Peers: their identities, their handshakes, and which of them this node listens to (S11, cluster bootstrap).
 
 pub(super) mod bootstrap;
-pub(super) mod code;
 pub(crate) mod handshake;
 #[cfg(test)]
 pub(crate) mod handshake_tests;
@@ -11,6 +10,5 @@ pub(super) mod rivals;
 #[cfg(test)]
 mod rivals_tests;
 pub(super) mod roll_calls;
-mod store_kind;
 pub(super) mod table;
 mod unknown;

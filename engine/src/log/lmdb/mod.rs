@@ -6,7 +6,6 @@
 //! deleted or repaired, except that an unfinished commit, which was never acknowledged, is replaced by an empty
 //! one.
 
-mod bounds;
 pub(super) mod changes;
 mod env;
 pub(super) mod file;
@@ -36,12 +35,12 @@ use super::pending_state::PendingState;
 use super::record::{Bounds, Meta};
 use crate::error::Result;
 use crate::log_state::{LogState, LogWrite};
-use bounds::RecentBounds;
 use env::translate;
 use file::PageFile;
 use proof::{Newest, Prover};
 use reader::LmdbReader;
 use shared::LmdbShared;
+use shared::RecentBounds;
 use writer::LmdbWriter;
 
 /// Creates a log containing `records` in the empty directory `fresh`. On return the log's content is durable, but

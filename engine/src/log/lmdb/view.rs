@@ -15,7 +15,7 @@ use crate::log::files::{self, corrupt, missing_entry, NumberFile};
 use crate::log::lmdb;
 use crate::log::load::record_error;
 use crate::log::record::{self, Key, SmallRecords};
-use crate::log::view::{Small, View};
+use crate::log::traits::{Small, View};
 
 pub(crate) struct LmdbView {
     log_dir: PathBuf,

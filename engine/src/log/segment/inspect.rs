@@ -12,7 +12,7 @@ use crate::error::Result;
 use crate::log::files::NumberFile;
 use crate::log::load::record_error;
 use crate::log::record;
-use crate::log::view::{Small, View};
+use crate::log::traits::{Small, View};
 
 use super::frame::{Claim, HEADER};
 use super::open::{read, Found};

@@ -20,13 +20,13 @@ use super::queue::{LaneBody, LaneQueue};
 use crate::cluster::NodeId;
 use crate::sys::locks::lock;
 use crate::transport::config::{Lane, CONTROL_BYTES, PEER, SMALL};
+use crate::transport::connect::Unreachable;
 use crate::transport::connect::{chain, connect, of_status, DialTimeouts};
 use crate::transport::envelope::{Open, Parts, OVERHEAD};
 use crate::transport::incoming::Incoming;
 use crate::transport::message_stream::MessageWriter;
 use crate::transport::sanitized_channel::SanitizedChannel;
 use crate::transport::service::TransportShared;
-use crate::transport::unreachable::Unreachable;
 use crate::wire::{Hello, StreamKind, Verdict, Welcome, PROTOCOL_VERSION};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);

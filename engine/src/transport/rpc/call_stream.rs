@@ -32,9 +32,9 @@ use crate::error::Result;
 use crate::request::{Reply, Request, Token};
 use crate::sys::locks::lock;
 use crate::transport::config::{CALLS, CALLS_MESSAGE, OPEN_CALLS};
+use crate::transport::connect::Unreachable;
 use crate::transport::envelope::{Envelope, Parts};
 use crate::transport::sanitized_channel::SanitizedChannel;
-use crate::transport::unreachable::Unreachable;
 
 /// The overhead of a reply in bytes: its number, the length prefixes and the envelope.
 const AROUND: usize = 64;

@@ -14,9 +14,10 @@ from ...._errors import DiskFull, QuotaExceeded, Refused
 from ...._model.prepare import FULL, WAIT, DiskRoom, Fragment, PrepareBatch, Proposal, Reply, Verdict
 from ...._model.quota import format_size
 from ...._model.store_interface import Host
+from ...commands import count_statements, read_texts
 from ...controls import check_command, check_in_transaction, frees_space
 from ...errors import stale_snapshot
-from ...format import NO_RESULTS, Action, Begin, Request, count_statements, read_request, read_texts, with_counters
+from ...format import NO_RESULTS, Action, Begin, Request, read_request, with_counters
 from ...syntax import Kind, classify, is_write
 from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
 from ..lock_holder import OpenTransaction

@@ -21,7 +21,8 @@ import msgspec
 
 from ...._errors import Closed
 from ...._util.threads import start_daemon
-from ...format import BATCH_BYTES, Counters, FileDescription, Parameters, Rows, read_answers, read_rows, write_statement
+from ...commands import write_statement
+from ...format import BATCH_BYTES, Counters, FileDescription, Parameters, Rows, read_answers, read_rows
 from ..limits import WriteLimits
 from .functions import UserFunctions
 from .library import call

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from ...._util.escape import escape
-from ...format import write_statement
+from ...commands import write_statement
 from ...tokens import quoted
 from ..files import sync_directory
 from .file import PageFile

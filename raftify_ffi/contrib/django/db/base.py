@@ -18,14 +18,13 @@ from django.db.backends.sqlite3 import base, features, operations, schema
 from django.utils.asyncio import async_unsafe
 
 from .... import dbapi
-from ...._client.call_marks import LATEST
-from ...._sql.client.read_scopes import ReadScope
+from ...._client.call_marks import LATEST, ReadScope
 from ...._sql.client.sessions import Session
 from ...._util.frameworks import version_problem
-from . import _migration_lock, _request_scope
+from . import _migration_lock
 from ._batches import rows_that_fit
 from ._checks import check_databases
-from ._connection import Connection, Cursor
+from ._connection import Connection, Cursor, install_request_scope
 from ._settings import checked_url, setting_name, url_of
 from ._test_databases import DatabaseCreation, refuse_real_database_in_tests
 
@@ -209,4 +208,4 @@ class DatabaseWrapper(base.DatabaseWrapper):  # type: ignore[misc]
 # Django imports this module for ENGINE, so no entry in INSTALLED_APPS is needed.
 checks.register(check_databases)
 _migration_lock.install()
-_request_scope.install()
+install_request_scope()

@@ -10,7 +10,7 @@ from msgspec import msgpack
 
 from raftify_ffi._client.client_caller import ClientCaller
 from raftify_ffi._model.url import ClusterUrl
-from raftify_ffi._sql.format import read_command
+from raftify_ffi._sql.commands import read_command
 
 
 async def together(*calls: Any) -> list[Any]:

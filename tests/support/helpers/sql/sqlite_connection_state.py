@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 from sqlite_store import Alone, opened
 
-from raftify_ffi._sql.format import Action, read_answers, write_command, write_request
+from raftify_ffi._sql.commands import write_command
+from raftify_ffi._sql.format import Action, read_answers, write_request
 
 SCHEMA = [
     "CREATE TABLE t (id INTEGER PRIMARY KEY, v)",
