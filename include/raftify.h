@@ -1150,7 +1150,7 @@ struct raftify_config *raftify_config_new(void);
  *   snapshot_entries              100000     snapshot after this many entries; 0: disabled
  *   snapshot_bytes                67108864   snapshot after this many bytes; 0: disabled
  *   snapshot_interval             0          snapshot after this much time; 0: disabled
- *   trailing_entries              1000000000 entries kept before a snapshot; their bytes are always limited
+ *   trailing_entries              1000000000  entries kept before a snapshot; their bytes are always limited
  *   max_proposal_size             16777216   maximum size of a command; must match on all nodes
  *   max_pending_proposals         100000     limit on pending proposals and reads on this node
  *   max_pending_bytes             268435456  limit on their total size
@@ -1333,8 +1333,7 @@ raftify_status raftify_config_validate(const struct raftify_config *config, stru
 void raftify_config_free(struct raftify_config *config);
 
 /**
- * Starts a runtime. It has one worker thread, and a watchdog thread that starts another worker if the
- * first one blocks on the disk.
+ * Starts a runtime. It has one worker thread.
  *
  * out: receives the runtime on success; owned, free with raftify_runtime_free.
  * error: optional; receives an error object on failure.

@@ -61,7 +61,7 @@ class Preparer:
         else:
             self._dirty = True
             result = step.prepare(batch)
-            verdicts = result if isinstance(result, (list, Sequence)) else await result  # `list` is the fast check
+            verdicts = result if isinstance(result, list) else await result
         packed = [_pack(verdict, command) for verdict, (command, _) in zip(verdicts, proposals, strict=True)]
         return b"".join(packed), step is not None and step.in_transaction
 

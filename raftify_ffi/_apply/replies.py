@@ -56,7 +56,7 @@ class Replies:
         self._call_library(lib.raftify_node_set, setting.encode(), len(setting), value.encode(), len(value))
 
     def send_state_size(self) -> None:
-        if self.state_size != self._sent_state_size:
+        if self.state_size is not None:
             self._sent_state_size = self.state_size
             self._call_library(lib.raftify_report_state_size, self.state_size)
 
@@ -92,7 +92,8 @@ class Replies:
         self._answer(lib.raftify_restore_done, request)
 
     def _answer(self, function: Any, request: int, *arguments: Any) -> bool:
-        self.send_state_size()
+        if self.state_size != self._sent_state_size:
+            self.send_state_size()
         return self._call_library(function, request, *arguments)
 
     def _call_library(self, function: Any, *arguments: Any) -> bool:

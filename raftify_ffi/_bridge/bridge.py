@@ -97,7 +97,8 @@ class Bridge:
                 else:
                     sources.deliver(record)
         finally:
-            waiters.tell_others()
+            if waiters.elsewhere:
+                waiters.tell_others()
             if records:
                 self.loop.call_soon(self._dispatch)
 

@@ -116,7 +116,7 @@ class Waiters:
         self._firsts: list[int] = []
         self._lock = RLock()
         #: Outcomes for futures on other event loops, buffered until `tell_others`.
-        self._elsewhere: dict[asyncio.AbstractEventLoop, list[Resolved]] = {}
+        self.elsewhere: dict[asyncio.AbstractEventLoop, list[Resolved]] = {}
         self.withdrawals = Withdrawals()
 
     def __len__(self) -> int:
@@ -189,11 +189,11 @@ class Waiters:
                 self.fail(batch, token, failure())
         elif (future := self.foreign.pop(token, None)) is not None:
             outcome = (future, data, failure() if failure is not None else None)
-            self._elsewhere.setdefault(future.get_loop(), []).append(outcome)
+            self.elsewhere.setdefault(future.get_loop(), []).append(outcome)
 
     def tell_others(self) -> None:
         """Sends the buffered outcomes to other event loops, waking each loop once."""
-        elsewhere, self._elsewhere = self._elsewhere, {}
+        elsewhere, self.elsewhere = self.elsewhere, {}
         for loop, resolved in elsewhere.items():
             in_loop(loop, resolved)
 

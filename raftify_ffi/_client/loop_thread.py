@@ -89,11 +89,7 @@ class ThreadCall(Generic[T]):
 
     # ---- on the loop's thread --------------------------------------------------------------------------
 
-    def begin(self, loop: asyncio.AbstractEventLoop, work: Callable[[C], Awaitable[T]], subject: C) -> None:
-        if not self._given_up:
-            self._task = loop.create_task(self._run(work, subject))
-
-    async def _run(self, work: Callable[[C], Awaitable[T]], subject: C) -> None:
+    async def run(self, work: Callable[[C], Awaitable[T]], subject: C) -> None:
         # The task wakes the caller itself. A done callback would cost another iteration of the event loop.
         try:
             self._result = await work(subject)
@@ -166,7 +162,7 @@ class LoopThread(Generic[C]):
         """Runs `work` with the object on the event loop, and returns its result or raises its error. If the caller is
         interrupted, the work is cancelled, or with `must_finish` continues in the background.
         """
-        loop = self.started_loop()
+        loop = self._loop or self.started_loop()
         call: ThreadCall[T] = ThreadCall()
         try:
             self._calls.add(call)
@@ -239,8 +235,8 @@ class LoopThread(Generic[C]):
             await asyncio.wait(tasks, timeout=_CLOSE_GRACE_S)
 
     def _begin(self, loop: asyncio.AbstractEventLoop, call: ThreadCall[T], work: Callable[[C], Awaitable[T]]) -> None:
-        if self._takes_calls:
-            call.begin(loop, work, self.subject)
+        if self._takes_calls and not call._given_up:
+            call._task = loop.create_task(call.run(work, self.subject))
 
     def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         try:

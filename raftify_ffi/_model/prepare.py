@@ -6,6 +6,8 @@ import enum
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+
 from .._errors import InvalidArgument, Refused
 
 #: The first library format that has the prepare step and the state quota.
@@ -55,13 +57,13 @@ class PrepareBatch(NamedTuple):
     interrupted: bool = False
 
 
-class Reply(NamedTuple):
+class Reply(Struct, frozen=True):
     """A result for a command that is not logged. A delayed copy of the command must be harmless."""
 
     result: bytes
 
 
-class Immediate(NamedTuple):
+class Immediate(Struct, frozen=True):
     """A result or rejection that does not wait for a majority (S36, transactions).
 
     The command must prove that its caller has received a `Reply` in the same open transaction.

@@ -115,7 +115,7 @@ class Prepare(ABC):
         return False
 
     @abstractmethod
-    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
+    def prepare(self, batch: PrepareBatch) -> list[Verdict] | Awaitable[list[Verdict]]:
         """Returns one verdict for each command."""
 
     @abstractmethod

@@ -11,6 +11,8 @@ from bisect import bisect_left
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+
 from .store import Applied
 
 #: The fields of a `raftify_entry` that every `apply` needs: index, offset, len, wanted, token.
@@ -36,7 +38,7 @@ class ApplyRequest(NamedTuple):
     format: int = 1
 
 
-class PrepareRequest(NamedTuple):
+class PrepareRequest(Struct):
     request: int
     #: The number of commands to judge. A request without any discards the store's uncommitted work.
     commands: int

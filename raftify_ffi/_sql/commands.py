@@ -51,10 +51,10 @@ def _value(value: Any, name: object) -> Value:
 
 def _parameters(given: Any) -> Sequence[Value] | dict[str, Value]:
     if type(given) in (list, tuple):
-        kinds = set(map(type, given))
-        if kinds <= VALUE_TYPES and (
-            int not in kinds or all(type(one) is not int or MIN_INTEGER <= one <= MAX_ROW_ID for one in given)
-        ):
+        for one in given:
+            if type(one) not in VALUE_TYPES or (type(one) is int and not MIN_INTEGER <= one <= MAX_ROW_ID):
+                break
+        else:
             return given  # type: ignore[no-any-return]
     if isinstance(given, Mapping):
         return {_key(name): _value(value, name) for name, value in given.items()}

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -317,7 +317,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
     def in_transaction(self) -> bool:
         return self.opened is not None and self.opened.leader.in_transaction
 
-    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
+    def prepare(self, batch: PrepareBatch) -> list[Verdict] | Awaitable[list[Verdict]]:
         return self._database.leader.prepare(batch)
 
     def discard(self) -> Awaitable[None] | None:

@@ -176,7 +176,8 @@ class Connection:
             raise sqlite3.ProgrammingError(CLOSED)
 
     def _call(self, work: Callable[[Session], Awaitable[T]]) -> T:
-        self._check_open()
+        if self._closed:
+            raise sqlite3.ProgrammingError(CLOSED)
         try:
             return self._runner.call(work)
         except RaftError as error:
@@ -478,9 +479,11 @@ def _adapted(sql: str, rows: Iterable[Any]) -> list[Parameters]:
 
     def adapt_row(row: Any) -> Parameters:
         nonlocal names
+        if type(row) in (list, tuple) and plain.issuperset(map(type, row)):
+            return list(row)
         if not hasattr(row, "__getitem__"):
             raise sqlite3.ProgrammingError(f"parameters must be a sequence or a mapping, not {type(row).__name__}")
-        if isinstance(row, (list, tuple)) or not isinstance(row, Mapping):
+        if not isinstance(row, Mapping):
             return list(map(adapt, row))
         # As in `sqlite3`, a mapping can have defaults, and unused values of any type.
         if names is None:

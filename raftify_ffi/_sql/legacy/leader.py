@@ -10,7 +10,7 @@ import contextlib
 import random
 import sqlite3
 import time
-from collections.abc import Awaitable, Iterator, Sequence
+from collections.abc import Awaitable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -56,7 +56,7 @@ class StatementLeader(WriteLock[StatementTransaction]):
         self._writer = writer
         self._wal = writer.file.path.with_name(f"{writer.file.path.name}-wal")
 
-    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
+    def prepare(self, batch: PrepareBatch) -> list[Verdict] | Awaitable[list[Verdict]]:
         if self._open is None and not batch.waiting and not batch.full and (verdicts := self._prepare_on_loop(batch)):
             return verdicts
         return self._prepare_later(batch)

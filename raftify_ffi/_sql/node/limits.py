@@ -74,7 +74,7 @@ class WriteLimits:
         wal = disk.max_wal_bytes if isinstance(wal, PlannedSize) else wal
         return replace(self, max_pool_memory=pool, max_write_memory=write, max_wal_bytes=wal)
 
-    @property
+    @cached_property
     def heartbeat_timeout(self) -> float:
         """How many seconds a transaction keeps a contended write lock without any sign of life from its client."""
         return max(self.idle_timeout / 3, 3 * MAX_HEARTBEAT_INTERVAL_S)

@@ -89,7 +89,7 @@ class WriteLock(ABC, Generic[T]):
         return LockUsage(self._total_held_seconds, time.monotonic() - tx.began, tx.blocked_seconds)
 
     @abstractmethod
-    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]: ...
+    def prepare(self, batch: PrepareBatch) -> list[Verdict] | Awaitable[list[Verdict]]: ...
 
     @abstractmethod
     async def discard(self) -> None:

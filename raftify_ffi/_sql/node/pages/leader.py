@@ -6,7 +6,7 @@ Every command is its own transaction, so any failure is a rejection without an e
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -19,7 +19,7 @@ from ...controls import check_command, check_in_transaction, frees_space
 from ...errors import stale_snapshot
 from ...format import NO_RESULTS, Action, Begin, Request, read_request, with_counters
 from ...syntax import Kind, classify, is_write
-from ..limits import DEADLINE_PASSED, LimitExceeded, Watchdog, WriteLimits
+from ..limits import DEADLINE_PASSED, LimitExceeded, RunningSql, Watchdog, WriteLimits
 from ..lock_holder import OpenTransaction
 from ..transfers import Transfer, batch_bytes, cursor_lost
 from ..write_lock import BATCH_TIME_LIMIT_S, WriteLock
@@ -72,11 +72,11 @@ class PageLeader(WriteLock[OpenTransaction]):
         #: Whether the current batch has a commit that waits for disk space.
         self._is_commit_waiting = False
 
-    def prepare(self, batch: PrepareBatch) -> Sequence[Verdict] | Awaitable[Sequence[Verdict]]:
+    def prepare(self, batch: PrepareBatch) -> list[Verdict] | Awaitable[list[Verdict]]:
         self._has_logged, self._disk = False, batch.disk
         self._is_reusing = batch.full and self._may_use_free_pages(batch)
         if self._has_fragments:
-            return self._continue_fragments(batch)
+            return self._prepare_later(batch, lambda: [self._next_entry()])
         verdicts: list[Verdict] = []
         if self._open is None:
             self._writer.start_round()
@@ -107,24 +107,17 @@ class PageLeader(WriteLock[OpenTransaction]):
         return verdicts
 
     async def _prepare_later(self, batch: PrepareBatch, judge: Callable[[], list[Verdict]]) -> list[Verdict]:
-        self._is_commit_waiting = False
-        verdicts = self._schedule_waiting(batch, await self._on_thread(judge))
-        if self._is_commit_waiting:
-            batch.wake()
-        return verdicts
-
-    async def _continue_fragments(self, batch: PrepareBatch) -> list[Verdict]:
-        verdict = await self._on_thread(self._next_entry)
-        if not self._has_fragments:
-            batch.wake()  # this batch does not count the waiting commands
-        return [verdict]
-
-    async def _on_thread(self, judge: Callable[[], T]) -> T:
+        had_fragments, self._is_commit_waiting = self._has_fragments, False
         try:
-            return await self._file.workers.run(judge, writes=True, block_s=_LOOP_WAIT_S)
+            verdicts = await self._file.workers.run(judge, writes=True, block_s=_LOOP_WAIT_S)
         finally:
             transfer = None if self._open is None else self._open.transfer
             self._writer.delivered(0 if transfer is None else transfer.kept_bytes)
+        if not had_fragments:  # the batch of a fragment does not count the waiting commands
+            self._schedule_waiting(batch, verdicts)
+        if self._is_commit_waiting or (had_fragments and not self._has_fragments):
+            batch.wake()
+        return verdicts
 
     def forget_transaction(self) -> None:
         if self._open is not None:
@@ -160,7 +153,7 @@ class PageLeader(WriteLock[OpenTransaction]):
 
     def _watched(self, run: Callable[..., T], *arguments: object, deadline: float | None) -> T:
         """Makes a call of the writer that stops if its transaction is cancelled or the node stops."""
-        with self._watchdog.watching(self._writer, self._interruption):
+        with RunningSql(self._watchdog, self._writer, self._interruption):
             return run(*arguments, None if deadline is None else max(0.0, deadline - time.monotonic()))
 
     def _read_texts(self, command: bytes, deadline: float | None) -> list[list[Any]]:
