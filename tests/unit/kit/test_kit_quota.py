@@ -11,6 +11,7 @@ from polling import until
 
 from raftify_ffi import ProposalTooLarge, Refused, kit
 from raftify_ffi.kit import SharedState, _sets
+from raftify_ffi.kit._dicts import calls as dict_calls
 from raftify_ffi.testing import RaftClusters
 
 
