@@ -1,4 +1,4 @@
-"""The files in deploy/, and the scripts of docs/operations/containers.md, which lists what these tests leave out."""
+"""The files in deploy/, and the scripts of docs/operations/containers.md. CONTRIBUTING.md lists what is not tested."""
 
 from __future__ import annotations
 
