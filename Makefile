@@ -56,8 +56,8 @@ test: $(SETUP) ## start: run the quick Python tests, and the main flows on three
 	@echo "==> Running the quick tests (about 4 minutes on two cores)"
 	$(BIN)/pytest -n 4 $(PYTEST_OPTIONS)
 
-docs: $(VENV)/docs/.packages $(DEVELOP) ## start: build the documentation site in target/site; a broken link fails the build
-	RAFTIFY_PYTHON=$(BIN)/python NO_MKDOCS_2_WARNING=1 $(VENV)/docs/bin/mkdocs build --strict
+docs: $(VENV)/docs/.packages ## start: build the documentation site in target/site; a broken link fails the build
+	NO_MKDOCS_2_WARNING=1 $(VENV)/docs/bin/mkdocs build --strict
 	@echo "to read it, run: $(PYTHON) -m http.server --bind 127.0.0.1 --directory target/site"
 
 clean: ## start: remove everything that the other targets created

@@ -1,10 +1,10 @@
-"""MkDocs hook: generates the CLI reference, and fails the build if a public Python name is missing from the reference."""
+"""MkDocs hook: expands the API reference, and fails the build if a public Python name is missing from it."""
 
 from __future__ import annotations
 
 import logging
-import os
-import subprocess
+import re
+import runpy
 from pathlib import Path
 
 import griffe
@@ -12,18 +12,18 @@ from mkdocs.config.defaults import MkDocsConfig
 
 ROOT = Path(__file__).resolve().parents[2]
 PUBLIC_MODULES = ("raftify_ffi", "raftify_ffi.kit", "raftify_ffi.testing", "raftify_ffi.compat")
-CLI_MARKER = "<!-- generated: commands -->"
+GENERATOR = runpy.run_path(str(ROOT / "tools" / "generate_reference.py"))
 
 log = logging.getLogger("mkdocs.hooks.reference")
 
 
+def directive(entry: re.Match[str]) -> str:
+    return f"::: {GENERATOR['import_path'](entry['name'])}\n    options: {entry['options'] or '{}'}\n\n"
+
+
 def on_page_markdown(markdown: str, **_: object) -> str:
-    if CLI_MARKER not in markdown:
-        return markdown
-    # The environment of MkDocs does not have the package.
-    python = os.environ.get("RAFTIFY_PYTHON", ROOT / ".venv" / "bin" / "python")
-    commands = subprocess.check_output([python, Path(__file__).with_name("cli_reference.py")], encoding="utf-8")
-    return markdown.replace(CLI_MARKER, commands)
+    """Replaces the entries that `make reference` wrote by mkdocstrings' full ones."""
+    return re.sub(GENERATOR["ENTRY"], directive, markdown)
 
 
 def on_post_build(config: MkDocsConfig) -> None:
@@ -35,4 +35,4 @@ def on_post_build(config: MkDocsConfig) -> None:
             member = module[name]
             # An object that two modules export needs only one entry.
             if not {member.path, member.canonical_path} & handlers.inventory.keys():
-                log.warning(f"{member.path} is public but not in the reference; add `::: {member.path}` to a page")
+                log.warning(f"{member.path} is not in the reference; add `<!-- api: {member.path} -->` to a page")

@@ -114,7 +114,7 @@ def test_every_error_is_listed_everywhere_with_the_engines_code() -> None:
         places = {
             "the imports of raftify_ffi/__init__.py": hasattr(raftify_ffi, name),
             "__all__ in raftify_ffi/__init__.py": name in raftify_ffi.__all__,
-            "docs/reference/errors.md": f"::: raftify_ffi.{name}\n" in read("docs/reference/errors.md"),
+            "docs/reference/errors.md": f"<!-- api: raftify_ffi.{name} " in read("docs/reference/errors.md"),
         }
         problems += [f"{name} is missing from {place}" for place, is_there in places.items() if not is_there]
     assert not problems, "\n".join(problems)

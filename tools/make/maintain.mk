@@ -1,6 +1,6 @@
 # Generated files, and reports on the code.
 
-.PHONY: lock header blocking lines coverage
+.PHONY: lock header blocking reference lines coverage
 
 UPGRADE ?= --upgrade
 COMPILE = $(BIN)/uv pip compile --system-certs --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock"
@@ -23,6 +23,9 @@ header: $(TOOLS) ## maintain: regenerate include/raftify.h after a change to the
 
 blocking: $(DEVELOP) $(VENV)/.lint-packages ## maintain: regenerate the blocking methods that only forward to an async one (a test fails while they are stale)
 	$(BIN)/python tools/generate_blocking.py
+
+reference: $(DEVELOP) ## maintain: regenerate docs/reference after a change to a public docstring or the CLI (a test fails while it is stale)
+	$(BIN)/python tools/generate_reference.py
 
 lines: ## maintain: print the product's lines of code by area, without tests, comments and blanks
 	@$(PYTHON) tools/count_lines.py
