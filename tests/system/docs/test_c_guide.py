@@ -1,0 +1,32 @@
+"""Compiles and runs the program of "Use it from C" against the library that the package has loaded."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from doc_examples import blocks_of
+from locations import ROOT
+from processes import free_ports, run_command
+from skips import need
+
+from raftify_ffi._ffi.library import library_path
+
+
+def text_of(directive: str) -> str:
+    return "".join(block.text for block in blocks_of("guides", "c.md") if block.directive == directive)
+
+
+def test_the_program_compiles_without_warnings_and_prints_what_the_guide_shows(tmp_path: Path) -> None:
+    need("cc", "pkg-config")
+    prefix = tmp_path / "prefix"
+    installed = run_command([str(ROOT / "packaging" / "lay_out.sh"), str(prefix), str(library_path())], tmp_path)
+    assert installed.returncode == 0, installed.stderr
+
+    (port,) = free_ports(1)
+    program = text_of("save sum.c").replace("7001", str(port)).replace("RAFTIFY_TIMEOUT_DEFAULT", "60000")
+    (tmp_path / "sum.c").write_text(program)
+    script = text_of("build and run").replace("cc ", "cc -std=c99 -Wall -Wextra -Wpedantic -Werror ")
+    paths = {"PKG_CONFIG_PATH": str(prefix / "lib" / "pkgconfig"), "LD_LIBRARY_PATH": str(prefix / "lib")}
+    done = run_command(["sh", "-ec", script], tmp_path, os.environ | paths)
+    assert (done.returncode, done.stdout) == (0, text_of("output")), done.stderr
