@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from pathlib import Path
 
 import pytest
-from doc_examples import README, TUTORIAL, blocks
+from doc_examples import README, TUTORIAL, blocks, directed
 from locations import ROOT
 
 DOCUMENTS = [
@@ -21,11 +22,18 @@ DOCUMENTS = [
 
 KNOWN = {
     "save counter.py",
-    "serve",
-    "run while it serves",
+    "output",
+    "save total.py",
+    "call total.py",
+    "inspect total.py",
+    "part of sum.c",
     "save kv.py",
     "three processes",
-    "run while the three processes run",
+    "inspect the cluster",
+    "inspect the log",
+    "output after the kill",
+    "write without node 1",
+    "output after the restart",
     "in a node",
     "in a client",
     "a fourth process",
@@ -38,8 +46,8 @@ def test_every_block_is_one_that_these_tests_run(page: Path) -> None:
     for block in blocks(page):
         if block.directive:
             assert block.directive in KNOWN, f"{page.name}:{block.line}: nothing runs {block.directive!r}"
-        else:
-            # The other blocks are the set-up commands, which the next test checks.
+        elif "│" not in block.text:
+            # Apart from diagrams, the other blocks are the set-up commands, which the next test checks.
             assert block.language == "sh", f"{page.name}:{block.line}: say in a comment before it how to run this block"
 
 
@@ -68,5 +76,10 @@ def test_every_link_between_the_documents_leads_somewhere(document: Path) -> Non
 
 
 def test_demo_and_test_are_the_commands_shown_first() -> None:
-    shown = [line for block in blocks(README) if not block.directive for line in block.text.splitlines()]
+    shown = [line for block in blocks(README) if block.language == "sh" for line in block.text.splitlines()]
     assert [line.partition("#")[0].strip() for line in shown] == ["make demo", "make test"]
+
+
+def test_the_c_lines_of_the_readme_come_from_the_tested_program() -> None:
+    (excerpt,) = directed("part of sum.c")
+    assert textwrap.indent(excerpt.text, "  ") in (ROOT / "docs" / "guides" / "c.md").read_text()

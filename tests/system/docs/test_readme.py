@@ -1,5 +1,5 @@
 """Runs the README and the tutorial. Every fenced block runs as written, except that it gets free
-ports and longer deadlines, so that it also passes on a loaded machine.
+ports and longer deadlines, so that it also passes on a loaded machine. Its output is compared with the page.
 
 A comment before a block says how to run it (`<!-- test: ... -->`). A block that no test here knows
 how to run is a failure.
@@ -7,6 +7,9 @@ how to run is a failure.
 
 from __future__ import annotations
 
+import ast
+import itertools
+import json
 import re
 import shutil
 import signal
@@ -14,11 +17,12 @@ import subprocess
 import sys
 import textwrap
 import time
-from collections.abc import Iterator
+from collections import Counter
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from doc_examples import START_TIMEOUT, Block, Workspace, blocks, directed, three_in, workspace_in
+from doc_examples import README, START_TIMEOUT, TUTORIAL, Block, Workspace, blocks, directed, three_in, workspace_in
 from locations import ROOT
 from processes import Process, run_command
 
@@ -28,112 +32,155 @@ def workspace(tmp_path: Path) -> Workspace:
     return workspace_in(tmp_path)
 
 
-@pytest.fixture
-def three(workspace: Workspace) -> Iterator[list[Process]]:
-    with three_in(workspace) as nodes:
-        yield nodes
+#: What differs between runs, and what replaces it before a comparison.
+VARIABLE_OUTPUT = {
+    r"^\d{4}-\d\d-\d\d \S+ ": "",
+    r"\b(term|count|leader) \d+": r"\1 N",
+    r"node \d is the leader": "node N is the leader",
+    r"node \d at (\S+) belongs(.*) \1": r"node N at ADDR belongs\2 ADDR",
+    r"^\d+ +\d+ +(\w+) +\d+": r"INDEX TERM \1 SIZE",
+    r"([ ━─])\1+": r"\1",
+}
 
 
-def test_the_readme_and_the_tutorial_work_in_one_directory(workspace: Workspace) -> None:
-    check_that_the_counter_keeps_its_value_across_runs(workspace)
-    check_the_kit_commands_against_serve(workspace)
-    with three_in(workspace):
-        pass
+def normalized(line: str) -> str:
+    if line.startswith("{'"):
+        return str(sorted(ast.literal_eval(line).items()))
+    for pattern, replacement in VARIABLE_OUTPUT.items():
+        line = re.sub(pattern, replacement, line)
+    return line.strip()
 
 
-def check_that_the_counter_keeps_its_value_across_runs(workspace: Workspace) -> None:
-    (program,) = directed("save counter.py")
-    text = program.text.replace("raft.call(", "raft.within(60).call(")
-    (workspace.directory / "counter.py").write_text(workspace.adapt(text))
-    for expected in ("1\n", "2\n"):
-        done = run_command([sys.executable, "counter.py"], workspace.directory, workspace.environment())
-        assert (done.returncode, done.stdout) == (0, expected), done.stderr
+def text_of(directive: str) -> str:
+    (block,) = directed(directive)
+    return block.text
 
 
-def check_the_kit_commands_against_serve(workspace: Workspace) -> None:
-    (serve,), (commands,) = directed("serve"), directed("run while it serves")
-    printed = []
-    # --peers moves the node from its default address to a free port.
-    with workspace.start(f"{serve.text} --peers 1=127.0.0.1:7001") as node:
-        node.wait_for_line("serves at", START_TIMEOUT)
-        for line in commands.text.splitlines():
-            done = workspace.run(line)
-            assert done.returncode == 0, f"{line}\n{done.stderr}"
-            printed.append(done.stdout.strip())
-    assert printed[1:] == ['"blue"', "only one process runs this at a time"]
+def output_of(directive: str) -> str:
+    """Returns the output that the page shows after the blocks with this directive."""
+    pairs = itertools.pairwise(blocks(README) + blocks(TUTORIAL))
+    shown = [after.text for block, after in pairs if (block.directive, after.directive) == (directive, "output")]
+    assert shown, f"no output follows {directive!r}"
+    return "".join(shown)
 
 
-def test_the_first_program_runs_in_three_processes_and_outlives_one(workspace: Workspace, three: list[Process]) -> None:
-    three[0].kill()
-    (block,) = directed("three processes")
-    with workspace.start(block.text.splitlines()[0]) as node:
-        line = node.wait_for_line("'node-1': 'was here'", START_TIMEOUT)
-        for node_id in (1, 2, 3):
-            assert f"'node-{node_id}': 'was here'" in line
-        node.interrupt(signal.SIGINT)
-        assert node.wait(START_TIMEOUT) == 0
-    assert "Traceback" not in node.text()
+def expect(workspace: Workspace, process: Process, shown: str, since_line: int = 0) -> None:
+    """Waits until the process has printed these lines. Its log and its own output may interleave in any order."""
+    expected = Counter(map(normalized, workspace.adapt(shown).splitlines()))
+    deadline = time.monotonic() + START_TIMEOUT
+    while missing := expected - Counter(map(normalized, process.output[since_line:])):
+        try:
+            process.wait_for_line("", deadline - time.monotonic())
+        except AssertionError:
+            pytest.fail(f"the output lacks {list(missing)}:\n{process.text()}")
 
 
-def test_a_fourth_node_says_which_command_makes_it_a_member(workspace: Workspace, three: list[Process]) -> None:
-    program = workspace.directory / "kv.py"
-    program.write_text(program.read_text().replace("NODES = {", workspace.adapt('NODES = {4: "127.0.0.1:7004", ')))
-    (start,), (command,) = directed("a fourth process"), directed("run while the fourth process runs")
-    shown = workspace.adapt(command.text)
-    with workspace.start(start.text) as node:
-        # Any member may be named.
-        said = node.wait_for_line("raftify_cli member add", START_TIMEOUT)
-        assert re.search(rf"raftify_cli member add \S+ {re.escape(' '.join(shown.split()[-2:]))}\b", said), said
-        done = workspace.run(command.text)
-        assert done.returncode == 0, done.stderr
-        assert "'node-1': 'was here'" in node.wait_for_line("'node-4': 'was here'", START_TIMEOUT)
-        alarming = [line for line in node.text().splitlines() if "ERROR" in line or "majority" in line]
-        assert alarming == [] and "remove" not in node.text()
-        assert node.text().count("member add") == 1 and "node 1: " not in node.text()
+def run_until_successful(workspace: Workspace, command: str) -> str:
+    """Returns the output of a command. `health`, for example, fails until every node knows of a new leader."""
+    deadline = time.monotonic() + START_TIMEOUT
+    while (done := workspace.run(command)).returncode != 0:
+        assert time.monotonic() < deadline, f"{command}\n{done.stdout}{done.stderr}"
+        time.sleep(0.1)
+    return done.stdout
 
 
-def test_the_shell_commands_succeed_while_it_runs(workspace: Workspace, three: list[Process]) -> None:
-    (block,) = directed("run while the three processes run")
-    for line in block.text.splitlines():
-        done = workspace.run(line)
-        assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
+def check_console(workspace: Workspace, directive: str) -> None:
+    """Runs each `$` line of a block, and checks that it prints the lines below it."""
+    for step in text_of(directive).split("$ ")[1:]:
+        command, _, shown = step.partition("\n")
+        if re.search("health|member list|debug entries", command):
+            command += " -o table"  # the default in a terminal
+        printed = run_until_successful(workspace, command)
+        expected = {normalized(line) for line in workspace.adapt(shown).splitlines() if line != "..."}
+        assert expected <= set(map(normalized, printed.splitlines())), f"{command}\n{printed}"
+
+
+def save(workspace: Workspace, name: str) -> None:
+    (workspace.directory / name).write_text(workspace.adapt(text_of(f"save {name}")))
+
+
+def run_client(workspace: Workspace, directive: str) -> str:
+    program = text_of(directive).replace("client.call(", "client.within(60).call(").replace('b"7"', 'b"7", timeout=60')
+    (workspace.directory / "client.py").write_text(workspace.adapt(program))
+    done = workspace.run("python client.py")
+    assert done.returncode == 0, done.stderr
+    return done.stdout
 
 
 def wrapped(body: str, indent: int) -> str:
     return textwrap.indent(body, " " * indent)
 
 
-def run_python(workspace: Workspace, text: str) -> None:
-    path = workspace.directory / f"block-{time.monotonic_ns()}.py"
-    path.write_text(workspace.adapt(text))
-    done = run_command([sys.executable, str(path)], workspace.directory, workspace.environment())
-    assert done.returncode == 0, f"{text}\n{done.stdout}{done.stderr}"
+def test_the_counter_keeps_counting_after_its_leader_is_killed(workspace: Workspace) -> None:
+    save(workspace, "counter.py")
+    with ExitStack() as stack:
+        nodes = {node_id: stack.enter_context(workspace.start(f"python counter.py {node_id}")) for node_id in "123"}
+        first_lines = [node.wait_for_line(", leader ", START_TIMEOUT) for node in nodes.values()]
+        leader = first_lines[-1].split()[-1]
+        nodes.pop(leader).kill()
+        for node in nodes.values():
+            while node.wait_for_line(", leader ", START_TIMEOUT).split()[-1] not in nodes:
+                pass
+            expect(workspace, node, output_of("save counter.py"))
+        counts = [int(count) for node in nodes.values() for count in re.findall(r"count (\d+)", node.text())]
+        assert len(counts) == len(set(counts))
+        with workspace.start(f"python counter.py {leader}") as restarted:
+            assert int(restarted.wait_for_line(", leader ", START_TIMEOUT).split()[1].rstrip(",")) > max(counts)
+    assert not (workspace.directory / "logs").exists(), "the tutorial needs this directory for its own cluster"
 
 
-STORE = "from kv import Store\nfrom raftify_ffi import Config, Raft\n"
+def test_the_byte_level_store_answers_a_client_and_restores_its_snapshot(workspace: Workspace) -> None:
+    save(workspace, "total.py")
+    with workspace.start("python total.py") as node:
+        node.wait_for_line("serves at", START_TIMEOUT)
+        assert run_client(workspace, "call total.py") == text_of("call total.py").rpartition("# ")[2]
+        check_console(workspace, "inspect total.py")
+        run_until_successful(workspace, "raftify_cli snapshot create 127.0.0.1:7004")
+    with workspace.start("python total.py") as node:
+        node.wait_for_line("serves at", START_TIMEOUT)
+        assert run_client(workspace, "call total.py") == "b'14'\n"
 
 
-@pytest.mark.parametrize("number", range(len(directed("in a node"))))
-def test_what_is_shown_inside_a_node_runs_inside_a_node(workspace: Workspace, number: int) -> None:
-    body = directed("in a node")[number].text
-    run_python(
-        workspace,
-        "import asyncio\n"
-        + STORE
-        + "async def main():\n"
-        + "    async with Raft.build(1, '127.0.0.1:7001', Store(), Config(log_dir='./one'), None) as raft:\n"
-        + "        await raft.wait_for(leader=True, timeout=60)\n"
-        + wrapped(body, 8)
-        + "asyncio.run(main())\n",
-    )
+def test_each_step_of_the_tutorial_prints_what_it_shows(workspace: Workspace) -> None:
+    program = workspace.directory / "kv.py"
+    with three_in(workspace) as nodes, ExitStack() as stack:
+        log, _, contents = output_of("three processes").rstrip().rpartition("\n")
+        expect(workspace, nodes[0], log)
+        # Only the node that wrote last is certain to print all three keys.
+        assert normalized(contents) in [normalized(line) for node in nodes for line in node.output]
+
+        run_until_successful(workspace, "raftify_cli leader transfer 127.0.0.1:7001 3")  # the leader on the page
+        check_console(workspace, "inspect the cluster")
+        check_console(workspace, "inspect the log")
+
+        term = json.loads(run_until_successful(workspace, "raftify_cli debug node 127.0.0.1:7001"))["term"]
+        nodes[1].wait_for_line(f"is the leader in term {term}", START_TIMEOUT)
+        nodes[0].kill()
+        expect(workspace, nodes[1], text_of("output after the kill"), since_line=len(nodes[1].output))
+        check_console(workspace, "write without node 1")
+        with workspace.start("python kv.py 1") as node:
+            expect(workspace, node, text_of("output after the restart"))
+            node.interrupt(signal.SIGINT)
+            assert node.wait(START_TIMEOUT) == 0
+
+        # A terminal shows each line as it is printed, but a pipe needs a flush.
+        added = workspace.adapt("".join(block.text for block in directed("in a node"))) + "sys.stdout.flush()\n"
+        program.write_text(program.read_text().replace("\n\nif __name__", wrapped(added, 4) + "\n\nif __name__"))
+        expect(workspace, stack.enter_context(workspace.start("python kv.py 1")), output_of("in a node"))
+        assert run_client(workspace, "in a client") == output_of("in a client")
+        check_adding_a_node(workspace)
 
 
-def test_what_is_shown_beside_the_cluster_runs_beside_it(workspace: Workspace, three: list[Process]) -> None:
-    for block in directed("in a client"):
-        run_python(
-            workspace,
-            "import asyncio\n" + STORE + "async def main():\n" + wrapped(block.text, 4) + "asyncio.run(main())\n",
-        )
+def check_adding_a_node(workspace: Workspace) -> None:
+    program = workspace.directory / "kv.py"
+    program.write_text(program.read_text().replace("NODES = {", workspace.adapt('NODES = {4: "127.0.0.1:7004", ')))
+    with workspace.start(text_of("a fourth process")) as node:
+        expect(workspace, node, output_of("a fourth process"))
+        check_console(workspace, "run while the fourth process runs")
+        expect(workspace, node, output_of("run while the fourth process runs"))
+        alarming = [line for line in node.output if "ERROR" in line or "majority" in line]
+        assert alarming == [] and "remove" not in node.text()
+        assert node.text().count("member add") == 1 and "node 1: " not in node.text()
 
 
 def local(text: str) -> str:
