@@ -1,6 +1,6 @@
 # The documentation site. Build it with `make docs`.
 site_name: raftify_ffi
-site_description: An embeddable Raft library for Python's asyncio
+site_description: An embeddable Raft library for Python's asyncio and for C
 site_dir: target/site
 
 # A page that is not listed here is added to the end of its folder's section.
@@ -8,9 +8,10 @@ nav:
   - Start:
       - index.md
       - tutorial.md
+      - how-it-works.md
       - choosing.md
-      - guides/coming-from.md
       - guides/raftify-py.md
+      - guides/coming-from.md
   - Replicate a class:
       - guides/objects.md
       - guides/embedding.md
@@ -18,33 +19,15 @@ nav:
       - guides/parts.md
       - guides/tables.md
       - guides/versions.md
+      - guides/testing-your-store.md
+  - Bytes, clients and C:
+      - guides/stores.md
       - guides/clients.md
       - operations/web-servers.md
-      - guides/testing-your-store.md
-      - guides/stores.md
-  - Coordinate processes:
-      - kit/kit.md
-      - kit/locks.md
-      - kit/queues.md
-      - kit/timers.md
-      - kit/dicts.md
-      - kit/rate-limits.md
-      - kit/channels.md
-  - Use SQL:
-      - guides/sqlite.md
-      - guides/sql-shell.md
-      - guides/sqlalchemy.md
-      - guides/sql-transactions.md
-      - guides/sql-local-reads.md
-      - guides/sql-functions.md
-      - guides/sql-limits.md
-  - Connect a framework:
-      - integrations/django-three-machines.md
-      - integrations/django-database.md
-      - integrations/django.md
-      - integrations/celery.md
-      - integrations/apscheduler.md
-      - integrations/limits.md
+      - guides/c.md
+  - Guarantees:
+      - reference/guarantees.md
+      - reference/performance.md
   - Run in production:
       - Deploy:
           - operations/deploy.md
@@ -65,6 +48,30 @@ nav:
           - operations/recovery.md
           - operations/continuous-backup.md
           - operations/verify.md
+  - Built on top:
+      - Coordinate processes:
+          - kit/kit.md
+          - kit/locks.md
+          - kit/queues.md
+          - kit/timers.md
+          - kit/dicts.md
+          - kit/rate-limits.md
+          - kit/channels.md
+      - Use SQL:
+          - guides/sqlite.md
+          - guides/sql-shell.md
+          - guides/sqlalchemy.md
+          - guides/sql-transactions.md
+          - guides/sql-local-reads.md
+          - guides/sql-functions.md
+          - guides/sql-limits.md
+      - Connect a framework:
+          - integrations/django-three-machines.md
+          - integrations/django-database.md
+          - integrations/django.md
+          - integrations/celery.md
+          - integrations/apscheduler.md
+          - integrations/limits.md
   - Reference:
       - Python API:
           - reference/api/node.md
@@ -80,8 +87,6 @@ nav:
       - reference/events.md
       - reference/cli.md
       - reference/settings.md
-      - reference/guarantees.md
-      - reference/performance.md
       - reference/glossary.md
   - Internals:
       - internals/architecture.md
