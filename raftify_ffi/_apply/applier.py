@@ -170,7 +170,8 @@ class Applier:
                             break
                     await self._serve(self._requests.popleft())
                     self._on_progress()
-                    await self.scheduler.between()
+                    if self._requests or self.scheduler.readers:
+                        await self.scheduler.between()
                     continue
                 self._wake = asyncio.get_running_loop().create_future()
                 try:

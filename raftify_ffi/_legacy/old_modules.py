@@ -11,6 +11,7 @@ from typing import Any, Final
 #: The modules of earlier releases that pickles name, and the modules that define their contents now.
 MOVED: Final = {
     "_blocking": "_client.blocking",
+    "_client.abandoned_batches": "_client.batcher",
     "_config": "_model.config",
     "_deserializers": "_legacy.deserializers",
     "_events": "_model.events",
@@ -35,6 +36,7 @@ MOVED: Final = {
     "_types": "_legacy.messages",
     "_util.sorted_rows": "_legacy.old_modules",
     "kit._dict_handles": "kit._dicts.handles",
+    "kit._dicts.stored": "kit._dicts.calls",
     "kit._keeper": "kit._common.errors",
     "kit._queue_handles": "kit._queues.handles",
     "kit._sqlite": "_sql",
@@ -43,6 +45,7 @@ MOVED: Final = {
     "kit._sqlite.limits": "_sql.node.limits",
     "kit._sqlite.store": "_sql.store",
     "kit._sqlite.transactions": "_sql.client.transactions",
+    "testing._clusters": "testing._cluster",
 }
 
 

@@ -22,7 +22,7 @@ class Proposal(NamedTuple):
     deadline: float | None
 
 
-class DiskRoom(NamedTuple):
+class DiskRoom(Struct, frozen=True):
     """How many bytes of disk space commands may still take, on a node or in a cluster (S38, disk space)."""
 
     #: For commands that add data.
@@ -35,7 +35,7 @@ class DiskRoom(NamedTuple):
     being_freed: int = 0
 
 
-class PrepareBatch(NamedTuple):
+class PrepareBatch(Struct, frozen=True):
     """Commands for the leader's store to judge, on the state that all earlier commands have produced."""
 
     proposals: list[Proposal]

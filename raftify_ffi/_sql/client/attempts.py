@@ -38,6 +38,7 @@ from ..format import (
     ID_BYTES,
     NO_RESULTS,
     Action,
+    BatchHeader,
     Begin,
     Counters,
     RequestHeader,
@@ -59,7 +60,6 @@ RETRY_DELAY_S: Final = 0.02
 HEARTBEAT_INTERVAL_S: Final = 0.05
 #: A heartbeat without a reply for this long may have gone to a silent leader.
 _SLOW_HEARTBEAT_S: Final = 0.25
-FIRST_BATCH: Final = RequestHeader(BATCH_BYTES)
 _LOGGED_ACTIONS: Final = (Action.COMMIT, Action.WRITE)
 
 #: The rollbacks and cancellations that are being sent, on any event loop.
@@ -68,6 +68,10 @@ _cleanups: Final[set[asyncio.Task[None]]] = set()
 
 #: Gets each batch of a result but the last.
 OnBatch = Callable[[bytes], object]
+
+
+def request_header(after: BatchHeader | None = None) -> RequestHeader:
+    return RequestHeader(BATCH_BYTES, after)
 
 
 def this_process() -> str:
@@ -195,7 +199,7 @@ class Attempt:
     async def send(self, action: Action, command: bytes, limit: float | None, on_batch: OnBatch = len) -> bytes:
         """Sends a statement or the commit, and returns the last batch of its result. If `on_batch` raises, the attempt
         is rolled back, because the statement may have written."""
-        started, left, header = time.monotonic(), limit, FIRST_BATCH
+        started, left, header = time.monotonic(), limit, RequestHeader(BATCH_BYTES)
         self._requests += 1
         try:
             if action in _LOGGED_ACTIONS:

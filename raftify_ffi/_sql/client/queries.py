@@ -12,8 +12,6 @@ import random
 import time
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from ..._client.caller import Caller
 from ..._errors import RaftTimeout, Refused
 from ..._ffi.timeouts import remaining
@@ -22,7 +20,7 @@ from ..._model.wrong_cluster import check_cluster_kind
 from ..commands import read_parameters, read_query, write_query, write_session_query
 from ..errors import CURSOR_LOST, NO_QUERY, NODE_BUSY
 from ..format import ID_BYTES, BatchHeader, Fetch, read_rows, split_batch, write_fetch
-from .attempts import FIRST_BATCH, RETRY_DELAY_S, start_cancel
+from .attempts import RETRY_DELAY_S, request_header, start_cancel
 from .results import Result, Spool
 
 _MAX_RETRY_DELAY_S: Final = 1.0
@@ -36,7 +34,7 @@ async def run_query(
 ) -> Result:
     """Runs a query outside any transaction. `limit` is for the whole result, unless `per_batch` is set."""
     id = os.urandom(ID_BYTES)
-    query = write_session_query(id, sql, parameters, limit, header=FIRST_BATCH)
+    query = write_session_query(id, sql, parameters, limit, header=request_header())
     transfer = QueryTransfer(caller, id, limit, is_stale=is_stale, per_batch=per_batch)
     try:
         last = await transfer.receive(query)
@@ -130,9 +128,7 @@ class QueryTransfer:
         if limit == 0:
             raise RaftTimeout("the deadline has passed")
         try:
-            return await self._caller.ask_stale(
-                write_fetch(Fetch(self._id, limit, replace(FIRST_BATCH, after=after))), limit
-            )
+            return await self._caller.ask_stale(write_fetch(Fetch(self._id, limit, request_header(after))), limit)
         except Refused as error:
             if error.code == CURSOR_LOST or str(error).startswith(NO_QUERY):  # the node may run an older release
                 return None

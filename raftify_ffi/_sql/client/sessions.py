@@ -40,7 +40,7 @@ from ..format import (
 )
 from ..syntax import CONTROL_VERBS, SETTING_PRAGMAS, Kind, Syntax, classify, parse_control
 from ..tokens import quoted, words_of
-from .attempts import FIRST_BATCH, cancel_sql
+from .attempts import cancel_sql, request_header
 from .calls import calls_of
 from .counters import SessionCounters, unpinned
 from .database import Database
@@ -326,7 +326,7 @@ class Session:
         if self.in_transaction and read_index is None:
             known_index = (await self._caller.ask(write_query("SELECT 1", (), timeout), None, timeout)).index
         query = write_session_query(
-            id, sql, parameters, timeout, self.in_transaction, read_index, known_index, FIRST_BATCH
+            id, sql, parameters, timeout, self.in_transaction, read_index, known_index, request_header()
         )
         transfer = QueryTransfer(self._caller, id, timeout, keeps_snapshot=read_index is not None)
         try:

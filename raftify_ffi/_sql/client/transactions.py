@@ -73,7 +73,7 @@ class SqlTransaction:
         self._journal = Journal(options)
         #: The replay that no call has finished waiting for, and the error that had rolled the transaction back.
         self._replay: tuple[asyncio.Task[RaftError | None], Refused] | None = None
-        self._has_begun = self._active = False
+        self._has_begun = self._active = self._is_sending = False
         #: Whether the caller has called `commit` or `rollback`.
         self._finished = False
         #: The outcome so far. None if that of the commit is unknown.
@@ -92,7 +92,7 @@ class SqlTransaction:
 
     async def __aenter__(self) -> SqlTransaction:
         if not self._has_begun:
-            await self._send(Action.BEGIN, b"", self._caller.limit(self._timeout))
+            await self._send_in_turn(Action.BEGIN, b"", self._timeout)
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -122,7 +122,7 @@ class SqlTransaction:
 
     async def commit(self, *, timeout: Timeout = DEFAULT) -> None:
         """Commits the transaction. If this raises, the error's `committed` is the outcome."""
-        await self._send(Action.COMMIT, b"", self._caller.limit(self._timeout if timeout is DEFAULT else timeout))
+        await self._send_in_turn(Action.COMMIT, b"", self._timeout if timeout is DEFAULT else timeout)
         self._finished = self._committed = True
         self._end()
 
@@ -161,7 +161,7 @@ class SqlTransaction:
         except Refused as error:
             error.committed, error.data = False, {**(error.data or {}), "in_transaction": True}
             raise
-        return [await in_memory(one) for one in await self._send(Action.RUN, command, self._caller.limit(timeout))]
+        return [await in_memory(one) for one in await self._send_in_turn(Action.RUN, command, timeout)]
 
     async def _abort(self) -> None:
         async with self._one_at_a_time:
@@ -169,11 +169,15 @@ class SqlTransaction:
                 self._fail(Action.RUN, asyncio.CancelledError())
             await self._roll_back()
 
+    async def _send_in_turn(self, action: Action, command: bytes, timeout: Timeout) -> Sequence[Result]:
+        async with self._one_at_a_time:
+            return await self._send(action, command, self._caller.limit(timeout))
+
     async def _send(self, action: Action, command: bytes, limit: float | None) -> Sequence[Result]:
         """Returns the result of each statement that has run. Only a command with one statement has several batches."""
-        self._has_begun |= action is Action.BEGIN
-        await self._one_at_a_time.acquire()
-        self._active |= action is Action.BEGIN
+        if action is Action.BEGIN:
+            self._has_begun = self._active = True
+        self._is_sending = True
         was_active, started, left = self._active, time.monotonic(), limit
         try:
             if not was_active:
@@ -205,7 +209,7 @@ class SqlTransaction:
                 self._record_failure(action, command, error)
             raise
         finally:
-            self._one_at_a_time.release()
+            self._is_sending = False
             if self._attempt.loss is not None:
                 self._replay_if_lost()
 
@@ -229,7 +233,7 @@ class SqlTransaction:
 
     def _replay_if_lost(self) -> None:
         """Starts a replay between calls, if a heartbeat has found that the leader has changed."""
-        is_busy = self._one_at_a_time.locked() or (self._replay is not None and not self._replay[0].done())
+        is_busy = self._is_sending or (self._replay is not None and not self._replay[0].done())
         if self._attempt.loss is not None and self._active and not is_busy:
             self._start_replay(self._attempt.loss)
 
@@ -271,7 +275,7 @@ class SqlTransaction:
 
 
 class SessionTransaction(SqlTransaction):
-    """The transaction of a `Session`, which checks its own statements, and leaves large results in their spool."""
+    """The transaction of a `Session`, which checks its statements and sends one at a time. Large results stay spooled."""
 
     send = SqlTransaction._send
 

@@ -225,6 +225,8 @@ class WriteLock(ABC, Generic[T]):
     def _schedule_waiting(self, batch: PrepareBatch, verdicts: list[Verdict]) -> list[Verdict]:
         """Asks the engine to offer the waiting writers again once the lock may be free. Returns `verdicts`."""
         self._monitor.batch_ended()
+        if self._timer is None and not (WAIT in verdicts or batch.waiting):
+            return verdicts
         tx = self._open
         free_at = self._reserved_until if tx is None else min(tx.idle_deadline, tx.heartbeat_deadline)
         if not (WAIT in verdicts or batch.waiting):

@@ -130,3 +130,42 @@ async def test_a_second_new_leader_also_reserves_the_lock_for_the_replay(raft_cl
             await node.raft.transfer_leader(node.id, timeout=TIMEOUT_S)
             await until(lambda node=node: node.store._node.opened.leader._reserved_until or waiting.done())
     assert (await waiting).lastrowid == 3
+
+
+async def test_savepoints_travel_with_the_next_write(tmp_path):
+    sent = []
+
+    async def network(request, send):
+        sent.append(request.action.name)
+        return await send()
+
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft, connect(raft.addr) as client:
+        db, session = SqliteStore.on(client), session_of(client)
+        await db.executescript(SCHEMA)
+        intercept(client, network)
+        for sql in ("BEGIN IMMEDIATE", "SAVEPOINT a", "UPDATE t SET v = 1", "RELEASE a", "SAVEPOINT b"):
+            await session.execute(sql)
+        with pytest.raises(Refused, match="no such savepoint: a"):
+            await session.execute("RELEASE a")
+        with pytest.raises(Refused, match="UNIQUE"):
+            await session.execute("INSERT OR FAIL INTO t VALUES (2, 0), (1, 0)")
+        for sql in ("ROLLBACK TO b", "RELEASE b", "COMMIT"):
+            await session.execute(sql)
+        assert sent == ["BEGIN", "RUN", "RUN", "RUN", "COMMIT"]
+        assert await db.query("SELECT * FROM t") == [(1, 1)]
+
+
+@pytest.mark.parametrize("ending", ["commit", "rollback"])
+async def test_only_a_commit_confirms_the_begin_that_has_waited_for_it(tmp_path, monkeypatch, ending):
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
+        db, leader, verdicts = SqliteStore.on(raft), raft.store._node.opened.leader, []
+        start = leader._start
+        monkeypatch.setattr(leader, "_start", lambda *given: verdicts.append(start(*given)) or verdicts[-1])
+        await db.executescript(SCHEMA)
+        first = await db.begin()
+        await first.execute("UPDATE t SET v = 1")
+        second = asyncio.ensure_future(db.begin(timeout=TIMEOUT_S))
+        await until(lambda: leader._waiters)
+        await getattr(first, ending)()
+        await (await second).rollback()
+        assert [type(one).__name__ for one in verdicts] == ["Reply", "Immediate" if ending == "commit" else "Reply"]

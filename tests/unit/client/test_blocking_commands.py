@@ -14,7 +14,7 @@ from helpers.client.blocking_commands import PATIENCE, Notes
 from stores import KeyValue
 
 from raftify_ffi import Closed, InvalidArgument, Refused, connect_blocking
-from raftify_ffi._client.loop_thread import ThreadCall
+from raftify_ffi._client.loop_thread import LoopThread, ThreadCall
 from raftify_ffi.testing import RaftClusters
 
 
@@ -81,7 +81,7 @@ async def test_a_call_that_is_cancelled_before_its_task_starts_raises_closed() -
         raise AssertionError("the task has started")
 
     call: ThreadCall[None] = ThreadCall()
-    call.begin(asyncio.get_running_loop(), work, None)
+    LoopThread(None)._begin(asyncio.get_running_loop(), call, work)
     call.cancel()
     with pytest.raises(Closed):
         await asyncio.to_thread(call.outcome)

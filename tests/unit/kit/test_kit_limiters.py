@@ -160,7 +160,9 @@ async def test_a_listing_continues_past_idle_limiters(cluster, monkeypatch, is_o
     monkeypatch.setattr(handles, "_LIMITERS_PER_QUERY", 2)
     if is_older_release:
         scan = kit.Limits.limit_scan
-        monkeypatch.setattr(handles, "Limits", SimpleNamespace(limit_scan=scan, limit_page=kit.Limits.limit_page))
+        monkeypatch.setattr(
+            handles, "Limits", SimpleNamespace(limit_scan=scan, take=kit.Limits.take, limit_page=kit.Limits.limit_page)
+        )
         monkeypatch.delattr(kit.Limits, "limit_scan")
     async with kit.connect(cluster.addrs[1]) as shared:
         for name in "abcdefgh":

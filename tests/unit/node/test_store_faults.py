@@ -48,9 +48,9 @@ async def test_a_node_whose_command_was_lost_stops_also_where_a_snapshot_comes_n
     put = Applier.put
     lost: list[int] = []
 
-    def loses_one(applier: Applier, request: Any, turn: int) -> None:
+    def loses_one(applier: Applier, request: Any) -> None:
         if lost or not isinstance(request, ApplyRequest):
-            put(applier, request, turn)
+            put(applier, request)
         else:
             lost.append(request.request)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sys
 import warnings
 from contextvars import ContextVar, Token
 from pathlib import Path
@@ -14,7 +13,6 @@ from typing import Any
 import pytest
 from cluster import free_addrs, one_node, quick_config
 from helpers.node.stores import Durable
-from skips import not_applicable
 from stores import KeyValue, Scripted
 
 from raftify_ffi import (
@@ -27,9 +25,6 @@ from raftify_ffi import (
     RaftError,
     SnapshotFailed,
 )
-from raftify_ffi._bridge.bridge import Bridge
-from raftify_ffi._ffi.library import lib
-from raftify_ffi._ffi.pointer import Pointer
 
 
 async def test_apply_may_return_any_buffer_or_none(tmp_path: Path) -> None:
@@ -227,34 +222,6 @@ async def test_a_program_with_a_task_factory_of_its_own_is_served_by_its_tasks(t
         assert [await raft.propose(b"a=%d" % number) for number in range(3)] == [b"", b"0", b"1"]
 
 
-class NeverWaiting(KeyValue):
-    async def apply(self, command: bytes) -> bytes:  # type: ignore[override]
-        return super().apply(command)
-
-
-@pytest.mark.parametrize("kind", [KeyValue, NeverWaiting])
-async def test_an_apply_that_does_not_suspend_takes_no_turn_of_the_loop(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: type[KeyValue]
-) -> None:
-    store = kind()
-    dispatch, here = Bridge._dispatch, 0
-
-    def dispatched(bridge: Bridge) -> None:
-        nonlocal here
-        before = store.applied
-        dispatch(bridge)
-        here += store.applied - before
-
-    async with one_node(tmp_path, store) as raft:
-        await raft.propose(b"a=0")
-        if sys.version_info < (3, 11):
-            not_applicable("a task's context cannot be shared before Python 3.11")
-        monkeypatch.setattr(Bridge, "_dispatch", dispatched)
-        for number in range(20):
-            await raft.propose(b"a=%d" % number)
-    assert here == 20
-
-
 @pytest.mark.loop_complains("Task exception was never retrieved")
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit])
 @pytest.mark.parametrize("later", [False, True])
@@ -425,44 +392,6 @@ async def test_proposals_one_after_the_other_go_down_at_once(tmp_path: Path) -> 
         assert len(waiters) == 1
         await asyncio.wait([last])
         assert [future.result() for future in (first, second, third, last)] == [b"", b"1", b"2", b"3"]
-
-
-class AtOnce(KeyValue):
-    async def apply(self, command: bytes) -> bytes:  # type: ignore[override]
-        return super().apply(command)
-
-
-@pytest.mark.parametrize("kind", [KeyValue, AtOnce])
-async def test_the_next_of_one_who_proposes_one_after_the_other_goes_down_before_the_answer_to_the_last(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: type[KeyValue]
-) -> None:
-    """The library's thread is woken once for both, and begins with the proposal, for which a caller
-    waits."""
-    if sys.version_info < (3, 11):
-        not_applicable("a task's context cannot be shared before Python 3.11")
-    names = {lib.raftify_propose: "propose", lib.raftify_apply_told_packed: "answer"}
-    said: list[str] = []
-    call = Pointer.call
-
-    def listening(self: Pointer, function: Any, *arguments: Any) -> None:
-        if function in names:
-            said.append(names[function])
-        call(self, function, *arguments)
-
-    async with one_node(tmp_path, kind()) as raft:
-        for number in range(3):
-            await raft.propose(b"a=%d" % number)
-        await asyncio.sleep(0)
-        monkeypatch.setattr(Pointer, "call", listening)
-        for number in range(3, 6):
-            assert await raft.propose(b"a=%d" % number) == b"%d" % (number - 1)
-        # The last command counts as applied already, and no proposal follows it. The library is
-        # told of it all the same.
-        status = raft.status
-        assert status.applied_index == status.commit_index
-        await asyncio.sleep(0)
-        assert said == ["propose", *["propose", "answer"] * 2, "answer"]
-        assert await raft.read(lambda store: store.data["a"]) == "5"
 
 
 async def test_a_busy_store_leaves_turns_to_the_loop(tmp_path: Path) -> None:

@@ -139,7 +139,7 @@ def test_without_a_quota_only_a_command_that_exceeds_the_memory_is_rejected() ->
     machine = machine_of(Samples(), None)
     machine.use_plan(NodePlan(MemoryPlan(256 * MIB)))
     machine.size.set_limit(MIB, is_enforced=False)
-    commands = call("Samples", "add", rows=[[]] * 100_000), call("Samples", "remove", groups=[[]] * 400_000)
+    commands = call("Samples", "add", rows=[[]] * 100_000), call("Samples", "remove", groups=[[]] * 800_000)
     assert outcomes(machine, *commands) == ["logged", "raftify.too_large"]
 
 

@@ -21,8 +21,9 @@ from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
 
 from raftify_ffi import LeadershipLost, RaftServiceClient, RaftTimeout, Refused, StorageError
 from raftify_ffi._client.caller import caller_of
-from raftify_ffi._sql import format
-from raftify_ffi._sql.client import attempts, results, write_gate
+from raftify_ffi._ffi import timeouts
+from raftify_ffi._sql import commands, format
+from raftify_ffi._sql.client import attempts, results
 from raftify_ffi._sql.client import queries as client_queries
 from raftify_ffi._sql.errors import CURSOR_LOST
 from raftify_ffi._sql.format import Fetch, Request, RequestHeader, split_batch, write_fetch
@@ -153,7 +154,7 @@ async def test_a_delayed_copy_of_a_query_never_adds_rows_of_another_snapshot(sit
     async def run_copy() -> None:
         await site.other.execute("UPDATE t SET v = 'new'")
         header, _ = split_batch(await type(caller).ask_stale(caller, asked[0], TIMEOUT_S))
-        fetch = Fetch(format.read_query(asked[0]).id, None, RequestHeader(40, header))
+        fetch = Fetch(commands.read_query(asked[0]).id, None, RequestHeader(40, header))
         await type(caller).ask_stale(caller, write_fetch(fetch), TIMEOUT_S)  # it is now at the same position
 
     site.in_mid_transfer(run_copy)
@@ -163,7 +164,9 @@ async def test_a_delayed_copy_of_a_query_never_adds_rows_of_another_snapshot(sit
 
 async def test_headers_may_gain_fields(site: Site) -> None:
     caller, header = caller_of(site.client), {"batch_bytes": 40, "later": 1}
-    reply = await caller.ask_stale(format.write_session_query(b"id", "SELECT * FROM t", (), None, header=header), None)
+    reply = await caller.ask_stale(
+        commands.write_session_query(b"id", "SELECT * FROM t", (), None, header=header), None
+    )
     after, _ = split_batch(reply)
     longer = {**msgpack.decode(msgpack.encode(after)), "later": 2}
     assert split_batch(format.write_batch(longer, b"rows")) == (after, b"rows")
@@ -257,7 +260,7 @@ async def test_the_deadline_is_for_the_whole_result_unless_it_is_for_each_batch(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
-    for module in (client_queries, write_gate):
+    for module in (client_queries, timeouts):
         monkeypatch.setattr(module, "time", clock)
 
     async def slow_network(_: Fetch, send: Send) -> bytes:
@@ -328,7 +331,7 @@ async def test_cancelling_stops_the_search_for_the_next_batch(site: Site) -> Non
 async def test_a_fetch_that_is_cancelled_as_it_completes_is_forgotten(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    query = format.write_session_query(b"id", "SELECT * FROM t", (), None, header=RequestHeader(40))
+    query = commands.write_session_query(b"id", "SELECT * FROM t", (), None, header=RequestHeader(40))
     header, _ = split_batch(await site.queries.answer(query))
     fetch = asyncio.create_task(site.queries.answer(write_fetch(Fetch(b"id", None, RequestHeader(40, header)))))
     keep = site.queries._keep
@@ -340,7 +343,7 @@ async def test_a_fetch_that_is_cancelled_as_it_completes_is_forgotten(
 
 async def test_the_cursor_of_a_dead_client_expires(tmp_path: Path) -> None:
     async with open_site(tmp_path, idle_timeout=0.05) as site:
-        query = format.write_session_query(b"id", "SELECT * FROM t", (), None, header=RequestHeader(40))
+        query = commands.write_session_query(b"id", "SELECT * FROM t", (), None, header=RequestHeader(40))
         assert split_batch(await caller_of(site.client).ask_stale(query, TIMEOUT_S))[0] is not None
         await until(lambda: not site.queries._transactions)
 

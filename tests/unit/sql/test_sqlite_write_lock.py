@@ -178,13 +178,14 @@ async def test_the_waiters_of_a_lost_host_do_not_each_get_the_lock(tmp_path, mon
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
         leader, session = raft.store._node.opened.leader, session_of(raft)
 
-        def begin(name, client="lost", header=attempts.FIRST_BATCH):
+        def begin(name, client="lost"):
+            header = attempts.request_header() if client else None
             request = write_request(name, 1, Action.BEGIN, b"", Begin(client=client), b"", header)
             return asyncio.ensure_future(raft.propose(request, timeout=TIMEOUT_S))
 
         await begin(b"holder")
         dead = [begin(b"%d" % number, f"process {number % 2} on lost") for number in range(4)]
-        old = begin(b"release 0.2.0", "", None)
+        old = begin(b"release 0.2.0", "")
         await until(lambda: len(leader._waiters) == 4)
         healthy = asyncio.create_task(session.execute("CREATE TABLE t (v)"))
         await until(lambda: len(leader._waiters) == 5)
