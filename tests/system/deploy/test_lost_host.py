@@ -3,6 +3,7 @@
 import json
 import random
 import shutil
+import signal
 import sys
 import time
 from collections import Counter
@@ -79,12 +80,13 @@ def test_the_other_hosts_do_not_notice(tmp_path, cuts):
 
         outages, choices = [], random.Random(cuts)
         for cut in range(cuts):
-            leader = HOSTS[json.loads(ann.output(*CLI, "debug", "node", "--json", "ann:7001"))["leader_id"] - 1]
+            leader = HOSTS[json.loads(ann.output(*CLI, "debug", "node", "--output=json", "ann:7001"))["leader_id"] - 1]
             lost = leader if cut % 2 else choices.choice([name for name in HOSTS if name != leader])
             others, began = set(HOSTS) - {lost}, time.monotonic()
             network.set_link(hosts[lost].address, False)
             wait_for_orders(others)
             network.set_link(hosts[lost].address, True)
+            eventually("its node is back", lambda: "3/3 voters up" in ann.run(*CLI, "health", "ann:7001").stdout)
             wait_for_orders(HOSTS)
             outages.append((lost, began, time.monotonic()))
             assert all(workers[name].is_running() for name in others)
@@ -93,9 +95,12 @@ def test_the_other_hosts_do_not_notice(tmp_path, cuts):
             workers[lost] = hosts[lost].start([*MANAGE, "db_worker", "--no-reload"])
         (tmp_path / "stop").touch()
         assert [writer.wait(PATIENCE) for writer in writers] == [0] * 6
+        for site in sites:
+            site.interrupt(signal.SIGTERM)
+            site.wait_for_line("Shutting down", PATIENCE)
         assert [site.text().count("Booting worker") for site in sites] == [2] * 3
         sql = "SELECT name FROM shop_order JOIN shop_product ON product_id = shop_product.id"
-        stored = Counter(row["name"] for row in json.loads(ann.output(*CLI, "sql", "--json", "ann:7001", sql)))
+        stored = Counter(row["name"] for row in json.loads(ann.output(*CLI, "sql", "--output=json", "ann:7001", sql)))
 
     assert set(stored.values()) == {1}
     assert {name for name, is_saved, *_ in outcomes() if is_saved} <= set(stored)

@@ -105,7 +105,7 @@ async def test_a_short_disk(tmp_path, small_disks, kind, advice):
 
         async def shrink():
             fill(disk, min(24 * MIB, shutil.disk_usage(disk).free - MIB // 2))
-            await until(lambda: node.status.disk.free <= shutil.disk_usage(disk).free)
+            await asyncio.sleep(0.5)  # the node notices each step, so it lacks less than half of its data
             return await error_of(data.add)
 
         assert advice in await until(shrink)
