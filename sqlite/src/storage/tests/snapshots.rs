@@ -49,6 +49,21 @@ fn readers_keep_their_state_during_a_restore_and_then_see_the_new_schema() {
 }
 
 #[test]
+fn a_restore_writes_only_the_pages_that_differ() {
+    let (_directory, path) = new_path();
+    let node = Node::open(&path);
+    node.run(&fill(4000, 3000));
+    let (snapshot, before) = (snapshot_bytes(node.database.snapshot().unwrap()).unwrap(), contents(&node.reader));
+    node.run("DELETE FROM t WHERE id % 100 = 0");
+    node.database.empty_wal(true, &mut || ()).unwrap();
+    let mut restore = node.database.restore().unwrap();
+    restore.write(&snapshot).unwrap();
+    assert!(fs::metadata(format!("{}-wal", path.display())).unwrap().len() < 1 << 20);
+    restore.finish().unwrap();
+    assert!(contents(&node.reader) == before);
+}
+
+#[test]
 fn an_invalid_or_abandoned_restore_changes_nothing() {
     let (_directory, path) = new_path();
     let node = Node::open(&path);
