@@ -39,8 +39,10 @@ class Nodes:
         process.terminate()
         process.wait()
 
-    def written(self, node: int) -> int:
-        return int(re.findall(r"\bwrite_bytes: (\d+)", Path(f"/proc/{self.processes[node].pid}/io").read_text())[0])
+    def written(self, node: int, counter: str = "write_bytes") -> int:
+        """Linux has two counters, and both are too high. `write_bytes` charges a whole folio of up to 2 MiB for one
+        changed page, and `wchar` includes what the node sends to the network."""
+        return int(re.findall(rf"\b{counter}: (\d+)", Path(f"/proc/{self.processes[node].pid}/io").read_text())[0])
 
     @asynccontextmanager
     async def settled(self, node: int, index: int) -> AsyncIterator[RaftServiceClient]:
@@ -98,7 +100,7 @@ async def measure(nodes: Nodes, megabytes: int) -> None:
                 await client.snapshot(timeout=TIMEOUT_S)
         nodes.start(3)
         async with nodes.settled(3, index):
-            report("a follower that needs a snapshot, with 1% changed", nodes.written(3))
+            report("a follower that needs a snapshot, with 1% changed", nodes.written(3, "wchar"))
 
 
 def main() -> None:
