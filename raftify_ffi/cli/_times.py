@@ -49,7 +49,7 @@ _NAMED_MONTH: Final = re.compile(
 class Span(click.types.FloatParamType):
     """A period such as `30d`, `4w` or `12 hours`, in seconds."""
 
-    name = "period"
+    name = "text"
 
     def __init__(self, min_seconds: float = 0.001) -> None:
         self._min_seconds = min_seconds

@@ -52,7 +52,7 @@ async def test_a_node_may_start_while_the_last_one_of_the_loop_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     last, coming = node(tmp_path / "last"), node(tmp_path / "coming")
-    leave = _bridge.Bridge.leave
+    leave = _bridge.Bridge.unregister
     starts: list[asyncio.Task[None]] = []
 
     async def while_one_starts(self: _bridge.Bridge, user: Any, left: Callable[[], None]) -> None:
@@ -62,7 +62,7 @@ async def test_a_node_may_start_while_the_last_one_of_the_loop_ends(
             await asyncio.sleep(0)
         await leave(self, user, left)
 
-    monkeypatch.setattr(_bridge.Bridge, "leave", while_one_starts)
+    monkeypatch.setattr(_bridge.Bridge, "unregister", while_one_starts)
     await last.run()
     await last.close()
     await starts[0]
