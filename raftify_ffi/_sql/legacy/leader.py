@@ -63,7 +63,7 @@ class StatementLeader(WriteLock[StatementTransaction]):
 
     async def discard(self) -> None:
         """Drops all uncommitted work."""
-        self.forget_waiters()
+        self.stop_timer()
         self.forget_transaction()
         if self._writer.is_dirty and not self._writer.workers.is_closed:
             await self._writer.on_thread(self._writer.roll_back)

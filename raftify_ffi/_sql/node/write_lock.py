@@ -9,8 +9,7 @@ Invariants:
 - A transaction exists only in this leader's memory until its commit is logged. A request for an unknown transaction
   therefore means that it was rolled back.
 - A transaction begins only in a round that logs nothing, because applying an entry ends it.
-- A majority confirms the replies to `BEGIN` and to the commit, but not those to the statements in between (S36). For a
-  `BEGIN` that has waited, the commit of the previous holder is that confirmation.
+- A majority confirms the replies to `BEGIN` and to the commit, but not those to the statements in between (S36).
 """
 
 from __future__ import annotations
@@ -68,10 +67,8 @@ class WriteLock(ABC, Generic[T]):
         self._reserved_until: float | None = None
         #: Why recent transactions were rolled back, by id.
         self._ended: OrderedDict[bytes, str] = OrderedDict()
-        #: The ids of the waiting transactions whose clients can ask again. Those of release 0.2.0 cannot. Each has the
-        #: value that `_logged_batches` had when it arrived.
-        self._waiters: dict[bytes, int] = {}
-        self._logged_batches = 0
+        #: The ids of the waiting transactions whose clients can ask again. Those of release 0.2.0 cannot.
+        self._waiters: dict[bytes, None] = {}
         #: When the waiting writers must be offered again.
         self._timer: asyncio.TimerHandle | None = None
         self._wake_at = math.inf
@@ -124,11 +121,6 @@ class WriteLock(ABC, Generic[T]):
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._wake_at = None, math.inf
-
-    def forget_waiters(self) -> None:
-        """Called when work is discarded, because the latest batch may then never be committed."""
-        self.stop_timer()
-        self._waiters.clear()
 
     def close(self) -> None:
         self.stop_timer()
@@ -186,13 +178,12 @@ class WriteLock(ABC, Generic[T]):
                 if verdict is not WAIT:
                     self._waiters.pop(request.id, None)
                 elif request.begin and request.begin.client:
-                    self._waiters.setdefault(request.id, self._logged_batches)
+                    self._waiters.setdefault(request.id)
                     if len(self._waiters) > _MAX_ENDED_TRANSACTIONS // 2:
                         del self._waiters[next(iter(self._waiters))]
             must_wait |= verdict is WAIT
             has_logged |= type(verdict) is bytes
             verdicts.append(verdict)
-        self._logged_batches += has_logged
         if (tx := self._open) is not None:
             tx.idle_deadline = min(tx.idle_deadline, time.monotonic() + self._limits.idle_timeout)
             tx.heartbeat_deadline = min(tx.heartbeat_deadline, time.monotonic() + self._limits.heartbeat_timeout)
@@ -272,8 +263,7 @@ class WriteLock(ABC, Generic[T]):
         if isinstance(begun.verdict, Reply) and (begun.transfer is None or begun.transfer.header is None):
             if request.token is not None:
                 begun.verdict = Reply(TOKEN_PREFIX + begun.token + begun.verdict.result)
-            is_confirmed = self._waiters.get(request.id, math.inf) < self._logged_batches
-            return Immediate(begun.verdict) if is_confirmed else begun.verdict
+            return begun.verdict
         if self._open is not None:
             self._abort("its first statement failed")
         del self._ended[request.id]

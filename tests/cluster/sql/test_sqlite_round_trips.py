@@ -153,19 +153,3 @@ async def test_savepoints_travel_with_the_next_write(tmp_path):
             await session.execute(sql)
         assert sent == ["BEGIN", "RUN", "RUN", "RUN", "COMMIT"]
         assert await db.query("SELECT * FROM t") == [(1, 1)]
-
-
-@pytest.mark.parametrize("ending", ["commit", "rollback"])
-async def test_only_a_commit_confirms_the_begin_that_has_waited_for_it(tmp_path, monkeypatch, ending):
-    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
-        db, leader, verdicts = SqliteStore.on(raft), raft.store._node.opened.leader, []
-        start = leader._start
-        monkeypatch.setattr(leader, "_start", lambda *given: verdicts.append(start(*given)) or verdicts[-1])
-        await db.executescript(SCHEMA)
-        first = await db.begin()
-        await first.execute("UPDATE t SET v = 1")
-        second = asyncio.ensure_future(db.begin(timeout=TIMEOUT_S))
-        await until(lambda: leader._waiters)
-        await getattr(first, ending)()
-        await (await second).rollback()
-        assert [type(one).__name__ for one in verdicts] == ["Reply", "Immediate" if ending == "commit" else "Reply"]

@@ -125,7 +125,7 @@ class PageLeader(WriteLock[OpenTransaction]):
             self._writer.rollback()
 
     async def discard(self) -> None:
-        self.forget_waiters()
+        self.stop_timer()
         super().forget_transaction()
         self._has_fragments = False
         if not self._file.workers.is_closed:
