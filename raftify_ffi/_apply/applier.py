@@ -221,16 +221,11 @@ class Applier:
                 self._machine_failed(request.request, request.at, "restore", error)
             if not is_restored:
                 raise MachineStopped
-            self._measure_state()
+            self.report_state_size()
             self._replies.restore_done(request.request)
 
     def report_state_size(self) -> None:
-        """Measures the state, and sends its size to the library right away."""
-        self._measure_state()
-        self._replies.send_state_size()
-
-    def _measure_state(self) -> None:
-        """Records the size of the state for the next reply. If the store cannot tell it, the last size stays."""
+        """Sends the size of the state to the library. If the store cannot tell it, the last size stays."""
         if self._store.quota is None:
             return
         try:
@@ -243,10 +238,10 @@ class Applier:
                 self._log.error(text, text_of(error), exc_info=error)
             self._size_failed = True
         else:
-            self._replies.state_size = size
             self._replies.send_room(self._store.quota.room())
             if self._store.is_durable:
                 self._replies.send_snapshot_overhead(self._store.quota.snapshot_overhead())
+            self._replies.send_state_size(size)
 
     # ---- applying a batch --------------------------------------------------------------------------------------------
 
@@ -344,7 +339,7 @@ class Applier:
             data = table = apply = b""
         self._durations.observe(monotonic() - begun)
         if store.quota is not None:
-            self._measure_state()
+            self.report_state_size()
         if store.watched is not None and (changed := store.watched.changed_by(count)) is not None:
             outcomes.insert(0, OUTCOME.pack(0, 0, len(changed)) + changed)
         self._replies.applied(request, b"".join(outcomes))
@@ -373,7 +368,7 @@ class Applier:
             finally:
                 self.scheduler.busy = False
         self.told_index = index
-        self._measure_state()
+        self.report_state_size()
         self._replies.applied(request, outcomes)
 
     def _command_failed(self, request: int, index: int, table: bytes, error: Exception, token: int, wanted: int) -> str:

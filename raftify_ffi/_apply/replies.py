@@ -31,8 +31,6 @@ class Replies:
     def __init__(self, node: Pointer, log: NodeLog) -> None:
         self._node = node
         self._log = log
-        #: The size of the state, or None if the store reports none. A change is sent ahead of the next reply.
-        self.state_size: int | None = None
         self._sent_state_size: int | None = None
         self._sent_room: int | None = None
         self._sent_overhead = 0
@@ -55,15 +53,15 @@ class Replies:
     def set(self, setting: str, value: str) -> None:
         self._call_library(lib.raftify_node_set, setting.encode(), len(setting), value.encode(), len(value))
 
-    def send_state_size(self) -> None:
-        if self.state_size is not None:
-            self._sent_state_size = self.state_size
-            self._call_library(lib.raftify_report_state_size, self.state_size)
+    def send_state_size(self, size: int) -> None:
+        if size != self._sent_state_size:
+            self._sent_state_size = size
+            self._call_library(lib.raftify_report_state_size, size)
 
     def prepared(self, request: int, answer: tuple[bytes, bool]) -> None:
         verdicts, in_transaction = answer
         done = lib.raftify_prepare_done_in_transaction if in_transaction else lib.raftify_prepare_done
-        self._answer(done, request, verdicts, len(verdicts))
+        self._call_library(done, request, verdicts, len(verdicts))
 
     def wake_waiting(self) -> None:
         """Asks for the commands that are waiting in the prepare step."""
@@ -71,7 +69,7 @@ class Replies:
 
     def applied(self, request: int, outcomes: bytes) -> None:
         """Reports a batch as applied. `outcomes` holds the outcomes that the library asked for."""
-        self._answer(lib.raftify_apply_told_packed, request, outcomes, len(outcomes))
+        self._call_library(lib.raftify_apply_told_packed, request, outcomes, len(outcomes))
 
     def result(self, request: int, index: int, result: bytes) -> None:
         """Delivers the result of one command of a batch that is still being applied."""
@@ -79,22 +77,17 @@ class Replies:
 
     def machine_failed(self, request: int, index: int, reason: bytes) -> bool:
         """Reports that the store failed at `index`, which stops the node. Returns False if it had already stopped."""
-        return self._answer(lib.raftify_machine_failed, request, index, reason, len(reason))
+        return self._call_library(lib.raftify_machine_failed, request, index, reason, len(reason))
 
     def snapshot_done(self, request: int, error: BaseException | None) -> None:
         reason = b"" if error is None else text_of(error).encode("utf-8", "replace")
-        self._answer(lib.raftify_snapshot_done, request, int(error is not None), reason, len(reason))
+        self._call_library(lib.raftify_snapshot_done, request, int(error is not None), reason, len(reason))
 
     def digest_done(self, request: int, digest: Any) -> None:
-        self._answer(lib.raftify_digest_done, request, digest)
+        self._call_library(lib.raftify_digest_done, request, digest)
 
     def restore_done(self, request: int) -> None:
-        self._answer(lib.raftify_restore_done, request)
-
-    def _answer(self, function: Any, request: int, *arguments: Any) -> bool:
-        if self.state_size != self._sent_state_size:
-            self.send_state_size()
-        return self._call_library(function, request, *arguments)
+        self._call_library(lib.raftify_restore_done, request)
 
     def _call_library(self, function: Any, *arguments: Any) -> bool:
         try:

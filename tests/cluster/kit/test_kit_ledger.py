@@ -18,8 +18,7 @@ from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 
 QUOTA = 10**9
-#: Before Python 3.11, a batch cannot begin outside the applier's task, and waking that task takes seven more calls.
-MAX_CALLS_PER_SET = 110 if sys.version_info >= (3, 11) else 117
+MAX_CALLS_PER_SET = 110
 
 
 def sizes(replica: Replica) -> dict[str, int]:
