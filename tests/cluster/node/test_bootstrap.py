@@ -15,6 +15,7 @@ import pytest
 from cli_runner import raftify_cli
 from cluster import free_addrs, quick_config
 from deadlines import times_out
+from polling import until
 from stores import KeyValue
 
 from raftify_ffi import NoLeader, Raft, RaftConfig, WrongDirectory
@@ -32,12 +33,16 @@ async def start(
     return rafts
 
 
-async def trouble(raft: Raft[Any]) -> str:
-    """Returns the error in the status of a node that runs, but is kept from its cluster."""
-    async for _ in raft.events(timeout=PATIENCE):
-        if error := raft.status.error:
-            return error
-    raise AssertionError(f"it has ended: {raft.status}")
+async def trouble(raft: Raft[Any], part: str) -> str:
+    """Waits for an error with this part in a node's status. An earlier error may be based on less information."""
+    return await until(lambda: raft.status.error or "", lambda error: part in error)
+
+
+async def levels_logged(caplog: pytest.LogCaptureFixture, raft: Raft[Any], text: str) -> list[int]:
+    """Waits until a node has logged a text. Its status may show the text earlier."""
+    return await until(
+        lambda: [one.levelno for one in caplog.records if text in one.getMessage() and one.node_id == raft.node_id]
+    )
 
 
 async def test_nodes_whose_peers_have_a_cluster_already_found_no_other_and_say_how_to_join_it(
@@ -52,14 +57,13 @@ async def test_nodes_whose_peers_have_a_cluster_already_found_no_other_and_say_h
         await first.wait_for(leader=True, timeout=PATIENCE)
         for raft in others:
             remedy = f"raftify_cli member add {peers[1]} {raft.node_id} {raft.addr}"
-            assert remedy in await trouble(raft)
+            await trouble(raft, remedy)
             with pytest.raises(NoLeader, match="a cluster already exists") as told:
                 await raft.propose(b"a=2", timeout=0.5)
             assert remedy in str(told.value)
             judged = await asyncio.to_thread(raftify_cli, tmp_path, "health", raft.addr)
             assert (judged.returncode, remedy in judged.stderr) == (5, True), judged.stderr
-            said = [record for record in caplog.records if remedy in record.getMessage() and record.node_id != 1]
-            assert [record.levelno for record in said] == [logging.WARNING]
+            assert await levels_logged(caplog, raft, remedy) == [logging.WARNING]
             await first.members.add(raft.node_id, raft.addr, timeout=PATIENCE)
             assert await raft.propose(b"a=1", timeout=PATIENCE) == b"1"
             assert raft.status.error is None
@@ -108,13 +112,10 @@ async def test_members_of_a_new_cluster_and_one_that_has_the_old_data_both_say_s
         assert await new[0].propose(b"b=1", timeout=PATIENCE) == b""
         (kept,) = await start(stack, tmp_path, peers, 1)
         for raft in [kept, *new]:
-            said = await trouble(raft)
-            for part in ["there are two clusters", "node 1", "still has", "start them with their previous directories"]:
+            said = await trouble(raft, "still has")
+            for part in ["there are two clusters", "node 1", "start them with their previous directories"]:
                 assert part in said, said
-            # The log has its own way to the program, and may come after the status.
-            while not (logged := [record for record in caplog.records if record.getMessage().endswith(said)]):
-                await asyncio.sleep(0.01)
-            assert {record.levelno for record in logged} == {logging.WARNING}, caplog.text
+            assert await levels_logged(caplog, raft, said) == [logging.WARNING], caplog.text
         with pytest.raises(NoLeader, match="there are two clusters"):
             await kept.propose(b"a=2", timeout=0.5)
         told = [record.getMessage() for record in caplog.records if "cluster" in record.getMessage()]

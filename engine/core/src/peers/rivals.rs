@@ -112,11 +112,11 @@ impl PeerTable {
         let (kin, elder) = (is_kin(local, hello), elder(local, place, hello));
         match rival {
             Some(cluster) => {
-                let news = !self.rivals.values().any(|rival| rival.cluster == cluster && !rival.hearsay);
+                let reported = self.rivals(local, consensus);
                 let since = self.rivals.get(&place).map_or(local.now, |rival| rival.since);
                 let hearsay = theirs.is_none();
                 self.rivals.insert(place, Rival { cluster, addr, hearsay, kin, elder, since, heard_at: local.now });
-                if news && !hearsay {
+                if !hearsay && self.rivals(local, consensus) != reported {
                     self.report_rivals(local, consensus, out, place);
                 }
             }
@@ -186,9 +186,10 @@ impl PeerTable {
     /// A message that reports the other cluster and says what to do about it.
     pub(crate) fn rivals(&self, local: &Local, consensus: &Consensus) -> Option<String> {
         let (id, own_addr) = (local.id, &local.addr);
+        // The message names the first peer that was met, until another one reveals more.
+        let rank = |(_, rival): &(&NodeId, &Rival)| (rival.hearsay, rival.elder.is_none(), rival.since);
         if self.is_barred(local, consensus) {
-            let rivals = || self.rivals.iter();
-            let (peer, Rival { addr, hearsay, .. }) = rivals().find(|(_, r)| !r.hearsay).or(rivals().next())?;
+            let (peer, Rival { addr, hearsay, .. }) = self.rivals.iter().min_by_key(rank)?;
             return Some(if *hearsay {
                 format!(
                     "a cluster already exists: node {peer} at {addr} found it at the address of a peer. Node \
@@ -206,7 +207,7 @@ impl PeerTable {
         let is_there = |(id, rival): &(&NodeId, &Rival)| {
             expected_at(local, **id).is_some() && rival.heard_at.saturating_add(PATIENCE) > local.now
         };
-        let (peer, Rival { cluster, addr, elder, .. }) = self.rivals.iter().find(is_there)?;
+        let (peer, Rival { cluster, addr, elder, .. }) = self.rivals.iter().filter(is_there).min_by_key(rank)?;
         let back = "To get that data back, stop all members of the new cluster, and start them with their previous \
              directories";
         match elder {

@@ -226,6 +226,22 @@ fn s11_of_two_clusters_members_say_which_has_the_data_of_before() {
 }
 
 #[test]
+fn s11_the_status_names_the_rival_that_was_logged_in_any_order_of_handshakes() {
+    for (order, delay) in [([2, 3], 0), ([2, 3], 1000), ([3, 2], 0), ([3, 2], 1000)] {
+        for mut core in [lone_founder(Some(Uid(9)), &[2, 3]), fresh_founder(3, &[])] {
+            let mut logged = Vec::new();
+            for (turn, id) in (1..).zip(order) {
+                core.begin_turn(turn * delay, 1);
+                core.receive_hello(&member_of_another(id));
+                logged.extend(told(&mut core));
+                assert!(logged.contains(&core.status().error.unwrap()), "{order:?}, {delay}: {logged:?}");
+            }
+            assert!(delay == 0 || logged.len() == 1, "{logged:?}");
+        }
+    }
+}
+
+#[test]
 fn s11_a_member_is_believed_where_the_peers_of_this_start_have_it_and_others_there_are_nobody_to_speak_of() {
     for (story, id, incarnation, goes_on) in [
         ("the member", 2, Uid(9), true),
