@@ -1,4 +1,8 @@
-"""Each test provokes a message about memory, the disk or a quota, does what it says, and then writes."""
+"""Each test provokes a message about memory, the disk or a quota, does what it says, and then writes.
+
+Messages that need a larger setup are followed where they are provoked: in `test_short_disks.py`, `test_sqlite_disk.py`,
+`test_sqlite_switch_checks.py`, `test_disk_quota.py`, `test_query_memory.py` and `test_restore_out_of_memory.py`.
+"""
 
 import asyncio
 import os
@@ -6,6 +10,7 @@ import re
 import shutil
 import subprocess
 from contextlib import closing, suppress
+from functools import partial
 from itertools import count
 
 import pytest
@@ -19,6 +24,12 @@ from raftify_ffi._capacity import plan
 from raftify_ffi._capacity.plan import MIB
 from raftify_ffi._ffi.offline import check
 from raftify_ffi.cli._status import assess
+
+#: Sorts about this many bytes.
+SORT = (
+    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ? / 1000) "
+    "SELECT i FROM n ORDER BY randomblob(1000)"
+)
 
 
 class Rows:
@@ -75,6 +86,13 @@ def fill(disk, left):
         filler.write(bytes(max(0, shutil.disk_usage(disk).free - left)))
 
 
+def make_room(disk, advice):
+    if advice == "enlarge":
+        subprocess.run(["mount", "-o", "remount,size=128m", disk], check=True)
+    else:
+        (disk / "filler").unlink()
+
+
 async def set_quota(node, directory, *words):
     done = await asyncio.to_thread(raftify_cli, directory, "quota", "set", node.addr, *words)
     assert done.returncode == 0, done.stderr
@@ -92,6 +110,60 @@ async def test_a_quota(tmp_path, kind, options, advice):
         await (data.delete_half() if advice == "delete data" else set_quota(node, tmp_path, "4MiB", *options))
         await until_accepted(data.add)
         assert "quota" not in await health(node)
+
+
+@pytest.mark.parametrize("advice", ["delete data", "raise the state quota"])
+async def test_the_quota_of_a_byte_level_store(tmp_path, advice):
+    class Sized(KeyValue):
+        def state_size(self):
+            return sum(map(len, self.data.values()))
+
+        def frees_space(self, command):
+            return command.endswith(b"=")
+
+    async with one_node(tmp_path, Sized(), state_quota=MIB) as node:
+        await node.propose(b"large=" + b"x" * MIB, timeout=TIMEOUT)
+        write = partial(node.propose, b"key=value", timeout=TIMEOUT)
+        assert advice in await until(lambda: error_of(write))
+        await (node.propose(b"large=") if advice == "delete data" else set_quota(node, tmp_path, "4MiB"))
+        await until_accepted(write)
+
+
+@pytest.mark.parametrize("advice", ["enlarge", "free space"])
+async def test_a_disk_that_will_run_out_before_the_quota(small_disks, advice):
+    disk = small_disks(64)
+    async with one_node(disk, Rows.store(disk), state_quota=12 * MIB) as node:
+        for _ in range(6):
+            await Rows(node).add(MIB)
+        warning = f"will run out of disk space before the state reaches its quota, so[^;]* {advice}"
+        await until(lambda: fill(disk, 15 * MIB) or health(node), lambda text: re.search(warning, text))
+        make_room(disk, advice)
+        await until(lambda: health(node), lambda text: "disk space" not in text)
+        await until_accepted(Rows(node).add)
+
+
+@pytest.mark.parametrize("advice", ["enlarge", "free space"])
+async def test_a_full_archive(tmp_path, small_disks, advice):
+    async with one_node(tmp_path, Rows.store(tmp_path)) as node:
+        await Rows(node).add(MIB)
+        fill(disk := small_disks(16), MIB // 2)
+        archive = partial(raftify_cli, tmp_path, "archive", "run", "--once", node.addr, str(disk / "archive"))
+        failed = await asyncio.to_thread(archive)
+        assert failed.returncode and advice in failed.stderr
+        make_room(disk, advice)
+        await Rows(node).add()
+        assert (await asyncio.to_thread(archive)).returncode == 0
+
+
+async def test_a_query_whose_temporary_files_do_not_fit(tmp_path, small_disks):
+    async with one_node(tmp_path, Rows.store(disk := small_disks(64))) as node:
+        await (data := Rows(node)).add()
+        fill(disk, 16 * MIB)
+        assert "ask for less, or free some disk space" in await error_of(lambda: data.db.query(SORT, [25 * MIB]))
+        await data.db.query(SORT, [MIB])
+        make_room(disk, "free space")
+        await data.db.query(SORT, [25 * MIB])
+        await until_accepted(data.add)
 
 
 @pytest.mark.parametrize("advice", ["delete data", "enlarge", "free space"])
@@ -112,10 +184,8 @@ async def test_a_short_disk(tmp_path, small_disks, kind, advice):
         assert re.search("free space on (this disk|it)", await health(node))
         if advice == "delete data":
             await data.delete_half()
-        elif advice == "enlarge":
-            subprocess.run(["mount", "-o", "remount,size=128m", disk], check=True)
         else:
-            (disk / "filler").unlink()
+            make_room(disk, advice)
         await until_accepted(data.add)
 
 
@@ -193,6 +263,52 @@ async def test_a_limit_of_sql(tmp_path, setting):
         await Rows(node).add(MIB)
     async with one_node(tmp_path, Rows.store(tmp_path, **{setting: 64 * MIB})) as node:
         await Rows(node).add(9 * MIB)
+
+
+@pytest.mark.parametrize(
+    ("setting", "sql"),
+    [
+        ("max_write_bytes", SORT),
+        ("max_result_bytes", "SELECT zeroblob(?)"),
+        ("max_write_memory", "SELECT length(randomblob(?))"),
+        ("max_write_memory", "SELECT " + ", ".join(["length(randomblob(?1 / 8))"] * 8)),
+        ("max_pool_memory", "SELECT length(randomblob(?))"),
+    ],
+    ids=["temporary files", "result", "one value", "many values", "pool"],
+)
+async def test_a_limit_of_sql_queries(tmp_path, setting, sql):
+    settings = {"max_write_memory": 256 * MIB, setting: 32 * MIB}
+    async with one_node(tmp_path, Rows.store(tmp_path, **settings)) as node:
+        query = partial(Rows(node).db.query, sql, timeout=TIMEOUT)
+        assert setting in await error_of(lambda: query([48 * MIB]))
+        assert await query([MIB])
+        await Rows(node).add()
+    async with one_node(tmp_path, Rows.store(tmp_path, **{**settings, setting: 256 * MIB})) as node:
+        assert await Rows(node).db.query(sql, [48 * MIB], timeout=TIMEOUT)
+        await Rows(node).add()
+
+
+async def test_a_vacuum_that_exceeds_a_limit(tmp_path):
+    async with one_node(tmp_path, Rows.store(tmp_path, max_write_bytes=MIB)) as node:
+        for _ in range(5):
+            await Rows(node).add(MIB // 2)
+        advised = re.search(r"max_write_bytes=(\d+)MiB", await error_of(lambda: Rows(node).db.execute("VACUUM")))
+    async with one_node(tmp_path, Rows.store(tmp_path, max_write_bytes=int(advised[1]) * MIB)) as node:
+        await Rows(node).db.execute("VACUUM")
+        await Rows(node).add()
+
+
+async def test_a_node_that_runs_out_of_memory_in_a_command(tmp_path):
+    class Exhausted(KeyValue):
+        def apply(self, command):
+            return bytes(1 << 60)
+
+    with pytest.raises(RaftError, match="give it more memory and restart the node"):
+        async with one_node(tmp_path, Exhausted()) as node:
+            await error_of(lambda: node.propose(b"key=first", timeout=TIMEOUT))
+            await node.wait()
+    async with one_node(tmp_path, KeyValue()) as node:
+        assert await node.propose(b"key=second", timeout=TIMEOUT) == b"first"
 
 
 async def test_the_quota_of_the_log(tmp_path):

@@ -37,5 +37,8 @@ async def test_a_node_that_cannot_restore_its_state_exits_with_the_reason(tmp_pa
             ended = await asyncio.to_thread(run_command, command, tmp_path)
             assert ended.returncode > 0, ended.stderr
             assert "does not fit in the memory" in " ".join(ended.stderr.split())[-600:], ended.stderr
+        # With more memory, as the error advises.
+        async with Raft.build(3, peers[3], kit.SharedState(), config, peers=peers) as third:
+            await third.at("queues").within(60).call(kit.Queues.put_all, "mail", jobs)
     finally:
         await asyncio.gather(first.close(), second.close(), third.close())

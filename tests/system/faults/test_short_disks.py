@@ -96,8 +96,9 @@ async def test_a_full_cluster_names_its_nodes_and_still_deletes_and_backs_up(
 
 
 @pytest.mark.deep
-async def test_a_follower_without_room_for_the_snapshot_catches_up_once_data_is_deleted(
-    tmp_path: Path, small_disks: Callable[[int], Path]
+@pytest.mark.parametrize("remedy", ["delete data", "free space"])
+async def test_a_follower_without_room_for_the_snapshot_catches_up_once_it_fits(
+    tmp_path: Path, small_disks: Callable[[int], Path], remedy: str
 ) -> None:
     class Sized(KeyValue):
         def state_size(self) -> int:
@@ -106,10 +107,13 @@ async def test_a_follower_without_room_for_the_snapshot_catches_up_once_data_is_
         def frees_space(self, command: bytes) -> bool:
             return False
 
-    peers, disk = dict(enumerate(free_addrs(3), start=1)), small_disks(8)
+    peers, disk = dict(enumerate(free_addrs(3), start=1)), small_disks(64)
+    filler = fill(disk, 10 << 20)
 
     def node(node_id: int) -> Raft[KeyValue]:
-        return node_on(disk if node_id == 3 else tmp_path, node_id, peers, Sized(), trailing_entries=0)
+        return node_on(
+            disk if node_id == 3 else tmp_path, node_id, peers, Sized(), trailing_entries=0, disk_reserve=1 << 20
+        )
 
     async with node(1) as one, node(2):
         async with node(3) as three:
@@ -119,8 +123,12 @@ async def test_a_follower_without_room_for_the_snapshot_catches_up_once_data_is_
         await one.snapshot()
         async with node(3) as three:
             await until(lambda: "the leader's snapshot needs" in str(three.status.error))
-            await one.propose(b"key=small", timeout=TIMEOUT_S)
+            if remedy == "delete data":
+                await one.propose(b"key=small", timeout=TIMEOUT_S)
+            else:
+                filler.unlink()
             await until(lambda: health(one), lambda result: result[0])
+            await three.propose(b"other=value", timeout=TIMEOUT_S)
 
 
 @pytest.mark.parametrize("log_engine", ["segment", pytest.param("lmdb", marks=pytest.mark.deep)])

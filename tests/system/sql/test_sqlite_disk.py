@@ -434,6 +434,9 @@ async def test_a_vacuum_without_room_says_what_it_needs(disks: list[Path], monke
         await db.run(CREATE, insert(2 * MIB))
         leave_free(disks[0], PLAN.reserve // 2 + MIB)
         assert "It needs up to 4.0 MiB" in str(*await db.run("VACUUM"))
+        (disks[0] / "filler").unlink()
+        leave_free(disks[0], PLAN.reserve // 2 + 5 * MIB)
+        assert await db.run("VACUUM") == [[]]
 
 
 async def test_deleting_rows_and_a_vacuum_make_room_at_the_default_quota(disks: list[Path]) -> None:
