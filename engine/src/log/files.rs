@@ -120,14 +120,6 @@ pub(crate) fn still_there(file: &File, path: &Path) -> Result<()> {
     Err(Error { committed: Committed::Unknown, ..Error::storage(ErrorCode::WrongDirectory, path, what) })
 }
 
-/// Returns the available and total bytes of the file system that contains `path`. Returns `None` if it does not
-/// report them; for example, an unlimited tmpfs has size 0.
-pub(crate) fn disk_space(path: &Path) -> Option<(u64, u64)> {
-    let stat = rustix::fs::statvfs(path).ok().filter(|stat| stat.f_blocks > 0)?;
-    let unit = if stat.f_frsize == 0 { stat.f_bsize } else { stat.f_frsize };
-    Some((stat.f_bavail.saturating_mul(unit), stat.f_blocks.saturating_mul(unit)))
-}
-
 /// Whether a log write has changed nothing, and can succeed once the disk has room. Waiting does not raise `disk_quota`.
 pub fn awaits_room(error: &Error) -> bool {
     (error.code, error.committed) == (ErrorCode::DiskFull, Committed::No) && !error.message.ends_with(RAISE_QUOTA)
@@ -350,7 +342,7 @@ mod tests {
     fn a_file_system_that_tells_no_size_or_syncs_no_directory_is_neither_full_nor_broken() {
         let without = Path::new("/proc");
         assert_eq!(File::open(without).unwrap().sync_all().unwrap_err().kind(), ErrorKind::InvalidInput);
-        assert_eq!(disk_space(without), None);
+        assert_eq!(crate::sys::space::disk_space(without), None);
         sync_directory(without).unwrap();
     }
 

@@ -17,10 +17,11 @@ use super::snapshot_io::SnapshotFiles;
 use crate::core::Fetch;
 use crate::disk::DiskUsage;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{disk_space, LOG_DIR};
+use crate::log::files::LOG_DIR;
 use crate::log::outcome_files::{clear_suspect, Page};
 use crate::log::{LogReader, LogWrite, SnapshotMeta};
 use crate::snapshots::{replaced, SnapshotDir};
+use crate::sys::space::disk_space;
 use crate::sys::threads;
 
 /// A task for the worker thread.

@@ -17,9 +17,10 @@ use super::readers::{ReadGuard, Readers};
 use super::{remove, SnapshotDir};
 use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{disk_space, sync_parent, without_remedy};
+use crate::log::files::{sync_parent, without_remedy};
 use crate::log::SnapshotMeta;
 use crate::sys::private;
+use crate::sys::space::disk_space;
 
 /// The file name suffix of a backup that is still being written.
 const UNFINISHED: &str = ".part";

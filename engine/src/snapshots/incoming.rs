@@ -8,10 +8,10 @@ use super::file::{chunk_offset, read_chunk, ChunkWriter, HeaderBody, CHUNK, MAX_
 use super::{remove, SnapshotDir, PART};
 use crate::checksum;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::disk_space;
 use crate::log::SnapshotMeta;
 use crate::sys::locks::lock;
 use crate::sys::private;
+use crate::sys::space::disk_space;
 use crate::wire::SnapshotHeader;
 
 /// Receives the bytes of a peer's snapshot in order.

@@ -42,10 +42,11 @@ pub use writer::{Destination, SnapshotWriter};
 use crate::cluster::ClusterState;
 use crate::disk::Reserve;
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{disk_space, make_directory, sync_directory, SNAPSHOTS_DIR};
+use crate::log::files::{make_directory, sync_directory, SNAPSHOTS_DIR};
 use crate::log::SnapshotMeta;
 use crate::sys::locks::lock;
 use crate::sys::removal::{remove_name, Removed};
+use crate::sys::space::disk_space;
 use crate::wire::SnapshotHeader;
 
 /// The file extension of a complete snapshot.

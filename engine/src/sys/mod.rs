@@ -11,4 +11,5 @@ pub(crate) mod private;
 pub mod random;
 pub(crate) mod removal;
 pub mod runtime;
+pub mod space;
 pub(crate) mod threads;

@@ -103,9 +103,7 @@ struct Worker {
 impl Worker {
     fn measure(&self) -> Wal {
         let bytes = fs::metadata(with_suffix(&self.path, "-wal")).map_or(0, |file| file.len());
-        let reserve = self.disk.reserve_bytes();
-        let limit_bytes =
-            if self.disk.is_tight(reserve / 2) { self.max_bytes.min(reserve / 4) } else { self.max_bytes };
+        let limit_bytes = self.max_bytes.min(self.disk.usage().wal_limit(self.disk.free_bytes()).unwrap_or(u64::MAX));
         let wal = &mut lock(&self.progress).wal;
         *wal = Wal { bytes, limit_bytes, pinned_bytes: if bytes < wal.pinned_bytes { 0 } else { wal.pinned_bytes } };
         *wal

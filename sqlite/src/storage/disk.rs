@@ -1,4 +1,4 @@
-//! The disk of a database: how much of it each kind of work may use, and the temporary files on it.
+//! The disk of a database, and the temporary files on it. [`DatabaseUsage`] decides how much of it each kind of work may use.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -9,6 +9,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+pub use raftify_engine::disk::Purpose;
+use raftify_engine::disk::{DatabaseUsage, Reserve};
+use raftify_engine::sys::space::disk_space;
 
 use super::lock;
 
@@ -21,21 +25,10 @@ thread_local! {
     static WAITS_FOR: RefCell<Option<Arc<Disk>>> = const { RefCell::new(None) };
 }
 
-/// What needs disk space. As the disk fills up, they fail in this order.
-#[derive(Clone, Copy)]
-pub enum Purpose {
-    /// A query leaves the reserve free. Large temporary files also leave room for the next snapshot and for writes.
-    Query,
-    /// A write on the leader leaves the reserve free, or half of it if the write frees space.
-    Write,
-    /// Applying leaves a quarter of the reserve free, so that it can finish what the log has accepted.
-    Apply,
-}
-
 pub struct Disk {
     /// The database's directory. The system's temporary directory is often small, or in memory.
     directory: PathBuf,
-    reserve_bytes: u64,
+    reserve: Reserve,
     pub(super) database_bytes: AtomicU64,
     /// Never less than the temporary files take: it grows before they do, and shrinks after them.
     temporary_bytes: Mutex<u64>,
@@ -51,8 +44,8 @@ pub struct Disk {
 impl Disk {
     pub(super) fn new(directory: PathBuf, reserve_bytes: u64) -> Arc<Self> {
         Arc::new(Disk {
+            reserve: Reserve::new(reserve_bytes, disk_space(&directory).map_or(u64::MAX, |(_, size)| size)),
             directory,
-            reserve_bytes,
             database_bytes: AtomicU64::default(),
             temporary_bytes: Mutex::default(),
             credit_bytes: Default::default(),
@@ -62,64 +55,43 @@ impl Disk {
         })
     }
 
-    pub(super) fn reserve_bytes(&self) -> u64 {
-        self.reserve_bytes
+    pub(super) fn usage(&self) -> DatabaseUsage {
+        self.usage_with(*lock(&self.temporary_bytes))
     }
 
-    fn temporary_bytes(&self) -> u64 {
-        *lock(&self.temporary_bytes)
+    fn usage_with(&self, temporary: u64) -> DatabaseUsage {
+        DatabaseUsage { reserve: self.reserve, database: self.database_bytes.load(Relaxed), temporary }
     }
 
     /// Returns the size of the temporary files and [`super::DiskUsage::rooms`], at the same moment.
     pub(super) fn temporary_bytes_and_rooms(&self) -> (u64, [[u64; 2]; 2]) {
-        let (temporary, reserve) = (lock(&self.temporary_bytes), self.reserve_bytes);
-        let free = self.free_bytes();
-        // Temporary files may be gone long before the next report.
-        let alone = [reserve, reserve / 2].map(|kept| free.saturating_add(*temporary).saturating_sub(kept));
-        // These are slightly stricter than the engine's limits, so that the node gives the database's reason.
-        let shared =
-            [self.reserve_and_snapshot_bytes(), reserve / 2].map(|kept| free.saturating_sub(kept + reserve / 8));
-        (*temporary, [alone, shared])
-    }
-
-    /// Returns the room for a write that does not enlarge the file, given the members' room for freeing. It leaves the
-    /// reserve, and only a small write may take the space of the next snapshot.
-    pub(super) fn room_for_free_pages(&self, for_freeing: u64) -> u64 {
-        let beside_snapshot = for_freeing.saturating_sub(self.database_bytes.load(Relaxed));
-        for_freeing.saturating_sub(self.reserve_bytes / 2).min(beside_snapshot.max(self.reserve_bytes / 8))
+        let temporary = lock(&self.temporary_bytes);
+        (*temporary, self.usage_with(*temporary).rooms(self.free_bytes()))
     }
 
     /// The space is unlimited if the file system does not tell.
-    fn free_bytes(&self) -> u64 {
-        let disk = rustix::fs::statvfs(&self.directory).ok().filter(|disk| disk.f_blocks > 0);
-        disk.map_or(u64::MAX, |disk| {
-            disk.f_bavail.saturating_mul(if disk.f_frsize == 0 { disk.f_bsize } else { disk.f_frsize })
-        })
-    }
-
-    fn reserve_and_snapshot_bytes(&self) -> u64 {
-        self.reserve_bytes.saturating_add(self.database_bytes.load(Relaxed))
+    pub(super) fn free_bytes(&self) -> u64 {
+        disk_space(&self.directory).map_or(u64::MAX, |(free, _)| free)
     }
 
     /// Returns whether writing this much would leave too little for the reserve and the next snapshot.
     pub(super) fn is_tight(&self, bytes: u64) -> bool {
-        self.free_bytes() < self.reserve_and_snapshot_bytes().saturating_add(bytes)
+        self.free_bytes() < self.usage().wanted_free().saturating_add(bytes)
     }
 
     /// Fails unless there is room to write this much. Returns whether it has looked, which it does only now and then
     /// for small writes.
     pub(super) fn require(&self, bytes: u64, purpose: Purpose) -> io::Result<bool> {
-        let ([query, write, apply], quarter) = (&self.credit_bytes, self.reserve_bytes / 4);
-        let (credit, kept) = match purpose {
-            Purpose::Query if self.temporary_bytes() > quarter => (query, self.reserve_and_snapshot_bytes() + quarter),
-            Purpose::Query => (query, self.reserve_bytes),
-            Purpose::Write if self.frees_space.load(Relaxed) => (write, 2 * quarter),
-            Purpose::Write => (write, self.reserve_bytes),
-            Purpose::Apply => (apply, quarter),
+        let [query, write, apply] = &self.credit_bytes;
+        let credit = match purpose {
+            Purpose::Query => query,
+            Purpose::Write => write,
+            Purpose::Apply => apply,
         };
         if credit.fetch_update(Relaxed, Relaxed, |credit| credit.checked_sub(bytes)).is_ok() {
             return Ok(false);
         }
+        let kept = self.usage().kept_from(purpose, self.frees_space.load(Relaxed));
         let left = self.free_bytes().saturating_sub(kept).checked_sub(bytes);
         credit.store(left.unwrap_or(0).min(CHECK_INTERVAL_BYTES), Relaxed);
         left.map(|_| true)

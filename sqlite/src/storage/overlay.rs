@@ -88,7 +88,7 @@ impl Overlay {
 
     /// Gives the running command a part of the members' room for freeing, as long as it does not enlarge the file.
     pub fn allow_free_pages(&self, for_freeing: u64) {
-        self.0.state().layers.room_for_free_pages = self.0.disk().room_for_free_pages(for_freeing);
+        self.0.state().layers.room_for_free_pages = self.0.disk().usage().room_for_free_pages(for_freeing);
     }
 
     /// Fails if the running command's limits do not let it rewrite this many bytes of pages.

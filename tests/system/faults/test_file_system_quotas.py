@@ -3,11 +3,12 @@
 import os
 import sqlite3
 import subprocess
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
+from polling import eventually
 from processes import free_ports
-from skips import need
+from skips import need, not_applicable
 from sql_nodes import node
 
 from raftify_ffi import dbapi
@@ -49,6 +50,49 @@ def test_a_node_waits_at_a_quota_as_on_a_full_disk(tmp_path):
             execute(addr, "INSERT INTO t VALUES (1)", seconds=5)
         (tmp_path / "full").unlink()
         assert execute(addr, "SELECT v FROM t") == [(1,)]
+
+
+@pytest.fixture
+def subvolume(tmp_path):
+    need("mkfs.btrfs", "btrfs")
+    with (image := tmp_path / "disk.img").open("xb") as file:
+        file.truncate(4 << 30)
+    (disk := tmp_path / "disk").mkdir()
+    subprocess.run(["mkfs.btrfs", "-q", image], check=True)
+    if subprocess.run(["mount", "-o", "loop,commit=1", image, disk], check=False).returncode:
+        not_applicable("this user may not mount btrfs")
+    try:
+        subprocess.run(["btrfs", "quota", "enable", disk], check=True)
+        subprocess.run(["btrfs", "subvolume", "create", disk / "node"], check=True)
+        yield disk / "node"
+    finally:
+        subprocess.run(["umount", "--lazy", disk], check=True)
+        image.unlink()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("options", [[], ["-e"]], ids=["referenced", "exclusive"])
+def test_a_node_rejects_writes_before_it_reaches_the_quota_of_a_btrfs_subvolume(subvolume, options):
+    addr, insert, rows = f"127.0.0.1:{free_ports(1)[0]}", "INSERT INTO t VALUES (randomblob(200000))", 0
+
+    def is_accepted():
+        with suppress(sqlite3.OperationalError):
+            return execute(addr, insert) == []
+
+    subprocess.run(["btrfs", "qgroup", "limit", *options, "200M", subvolume], check=True)
+    with node(subvolume, 1, [addr]):
+        execute(addr, "CREATE TABLE t (v)")
+        with pytest.raises(sqlite3.OperationalError, match="disk space"):
+            while True:
+                execute(addr, insert)
+                rows += 1
+    assert rows > 100
+    with node(subvolume, 1, [addr]):
+        assert execute(addr, "SELECT count(*) FROM t") == [(rows,)]
+        execute(addr, "DELETE FROM t WHERE rowid = 1")
+        subprocess.run(["btrfs", "qgroup", "limit", *options, "800M", subvolume], check=True)
+        for _ in range(50):
+            eventually("a write is accepted", is_accepted)
 
 
 def test_the_default_quota_does_not_shrink_with_the_disk(tmp_path):

@@ -51,6 +51,65 @@ impl Reserve {
     }
 }
 
+/// What a database needs disk space for. As the disk fills up, they fail in this order.
+#[derive(Clone, Copy)]
+pub enum Purpose {
+    /// A query leaves the reserve free. Large temporary files also leave room for the next snapshot and for writes.
+    Query,
+    /// A write on the leader leaves the reserve free, or half of it if the write frees space.
+    Write,
+    /// Applying leaves a quarter of the reserve free, so that it can finish what the log has accepted.
+    Apply,
+}
+
+/// The use of a disk by a durable state machine, which asks here before it writes. All sizes are in bytes.
+#[derive(Clone, Copy)]
+pub struct DatabaseUsage {
+    pub reserve: Reserve,
+    pub database: u64,
+    pub temporary: u64,
+}
+
+impl DatabaseUsage {
+    /// The free space below which the database gives back what it can: the reserve and the next snapshot.
+    pub fn wanted_free(self) -> u64 {
+        self.reserve.0.saturating_add(self.database)
+    }
+
+    /// The free space that this kind of work must leave.
+    pub fn kept_from(self, purpose: Purpose, frees_space: bool) -> u64 {
+        let quarter = self.reserve.0 / 4;
+        match purpose {
+            Purpose::Query if self.temporary > quarter => self.wanted_free().saturating_add(quarter),
+            Purpose::Write if frees_space => self.reserve.below_commands(),
+            Purpose::Query | Purpose::Write => self.reserve.0,
+            Purpose::Apply => quarter,
+        }
+    }
+
+    /// The room for growth and for freeing, first on a disk of the database's own, and then on the disk of the log.
+    pub fn rooms(self, free: u64) -> [[u64; 2]; 2] {
+        let (reserve, half) = (self.reserve.0, self.reserve.below_commands());
+        // Temporary files may be gone long before the next report.
+        let alone = [reserve, half].map(|kept| free.saturating_add(self.temporary).saturating_sub(kept));
+        // These are slightly stricter than the node's own limits, so that it gives the database's reason.
+        let shared = [self.wanted_free(), half].map(|kept| free.saturating_sub(kept).saturating_sub(reserve / 8));
+        [alone, shared]
+    }
+
+    /// The room for a write that does not enlarge the file, given the members' room for freeing. It leaves the reserve,
+    /// and only a small write may take the space of the next snapshot.
+    pub fn room_for_free_pages(self, for_freeing: u64) -> u64 {
+        let beside_snapshot = for_freeing.saturating_sub(self.database);
+        for_freeing.saturating_sub(self.reserve.below_commands()).min(beside_snapshot.max(self.reserve.0 / 8))
+    }
+
+    /// The size to which the write-ahead log is limited while the disk is nearly full.
+    pub fn wal_limit(self, free: u64) -> Option<u64> {
+        (free < self.wanted_free().saturating_add(self.reserve.below_commands())).then_some(self.reserve.0 / 4)
+    }
+}
+
 /// The bytes of disk space that commands may still take.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Room {

@@ -12,7 +12,8 @@ use heed::types::Bytes;
 use heed::{Database, Env, EnvFlags, EnvOpenOptions, MdbError, WithoutTls};
 
 use crate::error::{Error, ErrorCode, Result};
-use crate::log::files::{corrupt, disk_space, outcome_unknown, too_new};
+use crate::log::files::{corrupt, outcome_unknown, too_new};
+use crate::sys::space::disk_space;
 
 /// The address space reserved for the map. LMDB fixes this size at open, but the file only grows as it fills.
 const MAP_SIZE: usize = if size_of::<usize>() >= 8 { 64 << 30 } else { 1 << 30 };

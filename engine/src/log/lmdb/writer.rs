@@ -13,10 +13,11 @@ use super::proof::Prover;
 use super::shared::LmdbShared;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::fail_stop::{Failure, Store};
-use crate::log::files::{self, disk_space, NumberFile, RAISE_QUOTA};
+use crate::log::files::{self, NumberFile, RAISE_QUOTA};
 use crate::log::pending_state::{PendingState, Step};
 use crate::log::record::{self, Meta};
 use crate::log_state::LogWrite;
+use crate::sys::space::disk_space;
 
 /// How many compacted entries a commit normally deletes, if available. A commit that appends more than half this
 /// number deletes up to twice as many as it appends. A thousand deletions take about a millisecond, which delays

@@ -18,9 +18,10 @@ use std::thread::JoinHandle;
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::fail_stop::Failure;
-use crate::log::files::{disk_space, RAISE_QUOTA};
+use crate::log::files::RAISE_QUOTA;
 use crate::sys::direct_file::IoThrottle;
 use crate::sys::removal::give_back;
+use crate::sys::space::disk_space;
 use crate::sys::threads;
 
 use super::segment_file::SegmentFile;
