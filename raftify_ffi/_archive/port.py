@@ -41,7 +41,11 @@ class ArchiverPort(Server):
         page.counter("archive_uploads_total", "Number of uploaded objects.", archiver.uploads.objects)
         page.counter("archive_uploaded_bytes_total", "The size of the uploaded objects.", archiver.uploads.bytes)
         page.counter("archive_bases_total", "Number of uploaded base backups.", archiver.bases)
-        page.counter("archive_gaps_total", "Number of times that the log had to begin anew.", archiver.follower.gaps)
+        page.counter(
+            "archive_gaps_total",
+            "Number of times that archiving had to restart with a new base backup.",
+            archiver.follower.gaps,
+        )
         page.counter("archive_failures_total", "Number of failed steps that were retried.", archiver.retries.failures)
         return page.text()
 

@@ -7,7 +7,7 @@ use raftify_core::Error;
 
 use super::units::Place;
 
-/// The number of times that a command is sent again before its client gives it up.
+/// The number of times that a command is retried before its client abandons it.
 pub const SENDINGS: u64 = 8;
 
 #[derive(Clone, Debug)]
@@ -37,7 +37,7 @@ pub(super) struct Pending {
     pub(super) deadline: Option<u64>,
     /// When it was asked and in which term, if it is a command or read and its node knew a leader.
     pub(super) asked: Option<(u64, u64)>,
-    /// Whether the client has gone away, so that nobody looks at the answer.
+    /// Whether the client has disconnected, so that the reply is ignored.
     pub(super) gone: bool,
 }
 

@@ -13,7 +13,7 @@ use super::units::{MILLI, SECOND};
 use super::world::World;
 
 impl World {
-    fn anybody(&mut self) -> Option<u64> {
+    fn any_node(&mut self) -> Option<u64> {
         let alive = self.alive();
         (!alive.is_empty()).then(|| pick(&mut self.draws.clients, &alive))
     }
@@ -32,7 +32,7 @@ impl World {
     }
 
     fn draw_request(&mut self) -> Option<Act> {
-        let node = self.anybody()?;
+        let node = self.any_node()?;
         let [reads, leaders, members, snapshots] = self.profile.shares;
         let most = self.profile.padding;
         let retries = self.profile.retries;
@@ -51,7 +51,7 @@ impl World {
             return Some(match rng.range(0, 4) {
                 0 => Act::StepDown { node, timeout },
                 1 => Act::Transfer { node, to: None, timeout },
-                _ => Act::Transfer { node, to: self.anybody(), timeout },
+                _ => Act::Transfer { node, to: self.any_node(), timeout },
             });
         }
         if falls_in(members) {
@@ -111,7 +111,7 @@ impl World {
                 let joiner = pick(rng, &waiting);
                 let learner = rng.chance(0.2);
                 if rng.chance(0.25) {
-                    // The member is added by hand. Its directory is recorded when it greets.
+                    // The member is added manually. Its directory is recorded at its handshake.
                     let addr = self.hosts[&joiner].addr.clone();
                     return change(vec![Alter::Add { id: joiner, addr, learner }]);
                 }
@@ -131,7 +131,7 @@ impl World {
                 }
                 let mut changes = vec![Alter::Remove(pick(rng, &members))];
                 if rng.chance(0.3) {
-                    // Several changes at once take joint consensus.
+                    // Simultaneous changes need joint consensus.
                     let other = pick(rng, &members);
                     if changes[0] != Alter::Remove(other) {
                         changes.push(Alter::Demote(other));

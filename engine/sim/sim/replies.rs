@@ -43,7 +43,7 @@ impl World {
         let Some(pending) = self.clients.pending.remove(&token) else {
             panic!("VIOLATION: node {} answers request {token}, which is not pending: {result:?}", at.0);
         };
-        assert_eq!(pending.at, at, "VIOLATION: request {token} is answered by somebody else");
+        assert_eq!(pending.at, at, "VIOLATION: request {token} is answered by another node");
         if let Some(deadline) = pending.deadline {
             let excused = self.hosts[&at.0].late_until.max(deadline) + deadline / 4;
             assert!(self.now <= excused, "VIOLATION: request {token} ended {} µs late", self.now - deadline);
@@ -118,7 +118,7 @@ impl World {
                 }
             }
             // Whether the change is done, not done or unknown, the node moves. The others believe
-            // the address in its greeting until the log agrees.
+            // the address in its handshake until the log agrees.
             Op::Move(id, addr) => {
                 self.count("moves");
                 self.after(0, Event::Move(id, addr));

@@ -213,7 +213,7 @@ pub fn finish(world: &mut World) {
         "VIOLATION: liveness: {served:?} of {members:?} serve{}",
         world.describe()
     );
-    // Earlier requests of clients go on meanwhile.
+    // Earlier requests of clients continue meanwhile.
     let ok = world.run_until_so(limit, |w| w.settled().is_some_and(|members| w.unended_at(&members).is_empty()));
     assert!(ok, "VIOLATION: requests without an end: {:?}{}", world.unended_at(&members), world.describe());
     let ok = world.run_until_so(limit, |w| {
