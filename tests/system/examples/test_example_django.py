@@ -174,7 +174,8 @@ def test_each_order_commits_with_its_tasks_while_nodes_fail(site: Site, failure:
         site.run(f"python manage.py shell -c '{READ_LOCALLY}'")
     table = "django_tasks_database_dbtaskresult"
     unfinished = f"SELECT 1 FROM {table} WHERE status IN ('READY', 'RUNNING')"
-    eventually("all tasks have finished", lambda: not site.sql(unfinished), PATIENCE_S)
+    while left := len(site.sql(unfinished)):  # the backlog has no fixed size
+        eventually("another task has finished", lambda: len(site.sql(unfinished)) < left, PATIENCE_S)
     orders = site.sql("SELECT id, product_id, packed FROM shop_order ORDER BY id")
     assert [(order, packed) for order, _, packed in orders] == [(order, 1) for order in sorted(acknowledged)]
     tasks = site.sql(f"SELECT task_path, args_kwargs, status, json_array_length(worker_ids) FROM {table}")
