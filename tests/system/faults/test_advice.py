@@ -270,11 +270,10 @@ async def test_a_limit_of_sql(tmp_path, setting):
     [
         ("max_write_bytes", SORT),
         ("max_result_bytes", "SELECT zeroblob(?)"),
-        ("max_write_memory", "SELECT length(randomblob(?))"),
-        ("max_write_memory", "SELECT " + ", ".join(["length(randomblob(?1 / 8))"] * 8)),
+        ("max_write_memory", "SELECT length(randomblob(?1)), length(randomblob(?1)), length(randomblob(?1))"),
         ("max_pool_memory", "SELECT length(randomblob(?))"),
     ],
-    ids=["temporary files", "result", "one value", "many values", "pool"],
+    ids=["temporary files", "result", "memory", "pool"],
 )
 async def test_a_limit_of_sql_queries(tmp_path, setting, sql):
     settings = {"max_write_memory": 256 * MIB, setting: 32 * MIB}
