@@ -270,7 +270,7 @@ async def test_a_limit_of_sql(tmp_path, setting):
     [
         ("max_write_bytes", SORT),
         ("max_result_bytes", "SELECT zeroblob(?)"),
-        ("max_write_memory", "SELECT length(randomblob(?1)), length(randomblob(?1)), length(randomblob(?1))"),
+        ("max_write_memory", "SELECT length(max(randomblob(?1), randomblob(?1), randomblob(?1)))"),
         ("max_pool_memory", "SELECT length(randomblob(?))"),
     ],
     ids=["temporary files", "result", "memory", "pool"],
