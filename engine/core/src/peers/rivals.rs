@@ -115,7 +115,10 @@ impl PeerTable {
                 let reported = self.rivals(local, consensus);
                 let since = self.rivals.get(&place).map_or(local.now, |rival| rival.since);
                 let hearsay = theirs.is_none();
-                self.rivals.insert(place, Rival { cluster, addr, hearsay, kin, elder, since, heard_at: local.now });
+                let known = self.rivals.get(&place).filter(|rival| (rival.hearsay, rival.elder) == (hearsay, elder));
+                let next = self.rivals.values().map(|rival| rival.order + 1).max().unwrap_or(0);
+                let (order, heard_at) = (known.map_or(next, |rival| rival.order), local.now);
+                self.rivals.insert(place, Rival { cluster, addr, hearsay, kin, elder, order, since, heard_at });
                 if !hearsay && self.rivals(local, consensus) != reported {
                     self.report_rivals(local, consensus, out, place);
                 }
@@ -187,7 +190,7 @@ impl PeerTable {
     pub(crate) fn rivals(&self, local: &Local, consensus: &Consensus) -> Option<String> {
         let (id, own_addr) = (local.id, &local.addr);
         // The message names the first peer that was met, until another one reveals more.
-        let rank = |(_, rival): &(&NodeId, &Rival)| (rival.hearsay, rival.elder.is_none(), rival.since);
+        let rank = |(_, rival): &(&NodeId, &Rival)| (rival.hearsay, rival.elder.is_none(), rival.order);
         if self.is_barred(local, consensus) {
             let (peer, Rival { addr, hearsay, .. }) = self.rivals.iter().min_by_key(rank)?;
             return Some(if *hearsay {

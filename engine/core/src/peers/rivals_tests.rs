@@ -234,9 +234,8 @@ fn s11_the_status_names_the_rival_that_was_logged_in_any_order_of_handshakes() {
                 core.begin_turn(turn * delay, 1);
                 core.receive_hello(&member_of_another(id));
                 logged.extend(told(&mut core));
-                assert!(logged.contains(&core.status().error.unwrap()), "{order:?}, {delay}: {logged:?}");
+                assert_eq!(logged, [core.status().error.unwrap()], "{order:?}, {delay}: {logged:?}");
             }
-            assert!(delay == 0 || logged.len() == 1, "{logged:?}");
         }
     }
 }

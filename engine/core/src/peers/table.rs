@@ -45,6 +45,8 @@ pub(crate) struct Rival {
     /// Whether the cluster is known to have the same `cluster_id`.
     pub kin: bool,
     pub elder: Option<Elder>,
+    /// Rises with each handshake that reveals something new. Several can arrive at the same time.
+    pub order: u64,
     pub since: Micros,
     pub heard_at: Micros,
 }
