@@ -7,7 +7,6 @@ import asyncio
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from typing import Any
 import pytest
 from cluster import free_addrs, one_node, quick_config
 from members import CALM, PATIENCE, Member, cluster_of
+from polling import until
 from skips import need, not_applicable
 from stores import KeyValue
 
@@ -225,7 +225,7 @@ async def test_a_join_program_that_is_killed_three_times_leaves_three_voters(
 LOCKER = """
 import fcntl, sys
 with open(sys.argv[1], "r+") as file:
-    fcntl.lockf(file, fcntl.LOCK_EX | (fcntl.LOCK_NB if sys.argv[2] == "now" else 0))
+    fcntl.lockf(file, fcntl.LOCK_EX)
     print("has it", flush=True)
     sys.stdin.read()
 """
@@ -236,10 +236,13 @@ async def test_a_program_that_copies_its_directory_lets_no_other_into_it(tmp_pat
     async with one_node(tmp_path, KeyValue()) as raft:
         await raft.propose(b"a=1")
         shutil.copytree(tmp_path / "node-1", tmp_path / "backup")
-        command = [sys.executable, "-c", LOCKER, str(tmp_path / "node-1" / "lock"), "now"]
-        begun = time.monotonic()
-        while (await asyncio.to_thread(subprocess.run, command, input=b"", capture_output=True)).returncode == 0:
-            assert time.monotonic() < begun + PATIENCE
+        # The probe must not take the lock, because that would stop the node, as in the next test.
+        probe = "import os, sys; os.lockf(os.open(sys.argv[1], os.O_RDWR), os.F_TEST, 0)"
+        command = [sys.executable, "-c", probe, tmp_path / "node-1" / "lock"]
+        await until(
+            lambda: asyncio.to_thread(subprocess.run, command, capture_output=True),
+            lambda done: b"PermissionError" in done.stderr or b"BlockingIOError" in done.stderr,
+        )
         await raft.propose(b"a=2")
 
 
@@ -249,7 +252,7 @@ async def test_a_node_whose_directory_another_process_has_taken_writes_nothing_m
     await raft.run()
     await raft.propose(b"a=1")
     waiting = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", LOCKER, str(lock), "wait", stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        sys.executable, "-c", LOCKER, str(lock), stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     assert waiting.stdout is not None
     has_it = asyncio.create_task(waiting.stdout.readline())
