@@ -170,7 +170,7 @@ async def test_a_write_that_meets_a_suddenly_full_disk_waits_for_room(small_disk
         filler = fill(small_disk)
         write = asyncio.ensure_future(node.propose(b"key=" + b"x" * (3 << 20), timeout=TIMEOUT_S))
         await until_state(node, "paused")
-        with pytest.raises(QuotaExceeded, match="node 1 is short of disk space(, inodes or quota; free|; enlarge)"):
+        with pytest.raises(QuotaExceeded, match=r"node 1 is short of disk space(, inodes or quota; free|; enlarge)"):
             await node.propose(b"key=rejected", timeout=TIMEOUT_S)
         filler.unlink()
         with suppress(QuotaExceeded):
