@@ -65,8 +65,10 @@ def test_the_other_hosts_do_not_notice(tmp_path, cuts):
         for name, host in hosts.items():
             network.publish(name, host.address)
         serve = [*CLI, "serve", "--sql", "--on-connect", "raftify_ffi.contrib.django.db:add_functions"]
-        for id, host in enumerate(hosts.values(), 1):
-            host.start([*serve, "--id", str(id), "--peers", "1=ann:7001,2=bob:7001,3=eve:7001"])
+        serve += ["--peers", "1=ann:7001,2=bob:7001,3=eve:7001"]
+        nodes = [host.start([*serve, "--id", str(id)]) for id, host in enumerate(hosts.values(), 1)]
+        for node in nodes:
+            node.wait_for_line("serves at", PATIENCE)
         ann = hosts["ann"]
         ann.output(*CLI, "sql", "--timeout", "100", "ann:7001", "SELECT 1")
         ann.output(*MANAGE, "migrate")
