@@ -1,22 +1,27 @@
 """Each test provokes a message about memory, the disk or a quota, does what it says, and then writes.
 
 Messages that need a larger setup are followed where they are provoked: in `test_short_disks.py`, `test_sqlite_disk.py`,
-`test_sqlite_switch_checks.py`, `test_disk_quota.py`, `test_query_memory.py` and `test_restore_out_of_memory.py`.
+`test_sqlite_switch_checks.py`, `test_disk_quota.py`, `test_query_memory.py`, `test_large_results.py`,
+`test_restore_out_of_memory.py` and the Rust tests of the LMDB log.
 """
 
+import _sqlite3
 import asyncio
+import ctypes
 import os
 import re
 import shutil
 import subprocess
 from contextlib import closing, suppress
 from functools import partial
-from itertools import count
+from itertools import compress, count
 
 import pytest
 from cli_runner import raftify_cli
 from cluster import one_node
+from full_disks import fill
 from polling import TIMEOUT, until
+from sqlite_store import opened
 from stores import KeyValue
 
 from raftify_ffi import QuotaExceeded, RaftError, dbapi, kit
@@ -81,11 +86,6 @@ async def health(node):
     return "; ".join([view.judge()[1], *map(str, view.advice())])
 
 
-def fill(disk, left):
-    with suppress(OSError), (disk / "filler").open("ab", buffering=0) as filler:
-        filler.write(bytes(max(0, shutil.disk_usage(disk).free - left)))
-
-
 def make_room(disk, advice):
     if advice == "enlarge":
         subprocess.run(["mount", "-o", "remount,size=128m", disk], check=True)
@@ -136,7 +136,7 @@ async def test_a_disk_that_will_run_out_before_the_quota(small_disks, advice):
         for _ in range(6):
             await Rows(node).add(MIB)
         warning = f"will run out of disk space before the state reaches its quota, so[^;]* {advice}"
-        await until(lambda: fill(disk, 15 * MIB) or health(node), lambda text: re.search(warning, text))
+        await until(lambda: fill(disk, 15 * MIB) and health(node), lambda text: re.search(warning, text))
         make_room(disk, advice)
         await until(lambda: health(node), lambda text: "disk space" not in text)
         await until_accepted(Rows(node).add)
@@ -197,7 +197,7 @@ async def test_a_short_disk_takes_every_kind_of_write_into_free_pages_and_no_gro
             await data.add(200_000)
         await data.db.execute("DELETE FROM t WHERE rowid = 1")
         await node.snapshot()
-        await until(lambda: fill(disk, 12 * MIB) or node.status.disk.state == "short")
+        await until(lambda: fill(disk, 12 * MIB) and node.status.disk.state == "short")
 
         def connect_and_write(isolation_level):
             with closing(dbapi.connect(f"raftify://{node.addr}", isolation_level=isolation_level)) as db:
@@ -221,10 +221,10 @@ async def test_a_full_disk_is_backed_up_and_then_freed(tmp_path, small_disks, ki
         data = kind(node)
         for _ in range(7):
             await data.add(MIB)
-        await until(lambda: fill(disk, left) or node.status.disk.state in ("short", "paused"))
+        await until(lambda: fill(disk, left) and node.status.disk.state in ("short", "paused"))
         assert (await node.backup(tmp_path / "backup")).size > 7 * MIB and check(tmp_path / "backup")["whole"]
-        assert "write to another disk" in await error_of(lambda: fill(disk, left) or node.backup(disk / "backup"))
-        assert "free space" in await error_of(lambda: fill(disk, left) or node.snapshot())
+        assert "write to another disk" in await error_of(lambda: fill(disk, left) and node.backup(disk / "backup"))
+        assert "free space" in await error_of(lambda: fill(disk, left) and node.snapshot())
         (disk / "filler").unlink()
         await until_accepted(node.snapshot)
         await until_accepted(data.add)
@@ -310,11 +310,12 @@ async def test_a_node_that_runs_out_of_memory_in_a_command(tmp_path):
         assert await node.propose(b"key=second", timeout=TIMEOUT) == b"first"
 
 
-async def test_the_quota_of_the_log(tmp_path):
-    async with one_node(tmp_path, Rows.store(tmp_path), disk_quota=16 * MIB, max_proposal_size=MIB) as node:
+async def test_the_quota_of_the_log(tmp_path, log_engine):
+    settings = {"log_engine": log_engine, "max_proposal_size": MIB}
+    async with one_node(tmp_path, Rows.store(tmp_path), disk_quota=16 * MIB, **settings) as node:
         assert "split the command or raise the quota" in await error_of(lambda: Rows(node).add(5 * MIB))
         await Rows(node).add(MIB)
-    async with one_node(tmp_path, Rows.store(tmp_path), disk_quota=64 * MIB, max_proposal_size=MIB) as node:
+    async with one_node(tmp_path, Rows.store(tmp_path), disk_quota=64 * MIB, **settings) as node:
         await Rows(node).add(5 * MIB)
 
 
@@ -334,3 +335,55 @@ async def test_calls_that_need_too_much_memory(tmp_path, monkeypatch):
         data = Keys(node)
         assert len(await data.keys.contents()) == 1000
         await data.keys.update(small_keys)
+
+
+@pytest.mark.parametrize("setting", ["max_pending_bytes", "max_buffer_bytes"])
+async def test_a_burst_that_fills_the_buffers(tmp_path, setting):
+    async with one_node(tmp_path, KeyValue(), max_proposal_size=2 * MIB, **{setting: 2 * MIB}) as node:
+        writes = [partial(node.propose, b"%d=" % key + b"x" * MIB, timeout=TIMEOUT) for key in range(30)]
+        errors = await asyncio.gather(*map(error_of, writes))
+        assert any(setting in error and "try again later" in error for error in errors), errors
+        for write in compress(writes, errors):
+            await until_accepted(write)
+        assert len(node.store.data) == len(writes)
+
+
+async def test_a_read_that_outlasts_the_write_ahead_log(tmp_path):
+    endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM t, n"
+    async with one_node(tmp_path, Rows.store(tmp_path, max_wal_bytes=MIB)) as node:
+        await (data := Rows(node)).add()
+        reading = asyncio.create_task(error_of(lambda: data.db.query(endless, timeout=TIMEOUT)))
+        while not reading.done():
+            await data.add(MIB // 4)
+            await asyncio.wait([reading], timeout=0.05)
+        assert "max_wal_bytes=1048576; retry with a shorter read, or raise that setting" in reading.result()
+        [(rows,)] = await data.db.query("SELECT count(*) FROM t")
+        await data.add()
+    async with one_node(tmp_path, Rows.store(tmp_path, max_wal_bytes=1024 * MIB)) as node:
+        reading = asyncio.create_task(Rows(node).db.query(endless, timeout=TIMEOUT))
+        for _ in range(2 * rows):
+            await Rows(node).add(MIB // 4)
+            await asyncio.wait([reading], timeout=0.05)
+        assert reading.cancel(), "the read was stopped"
+
+
+@pytest.mark.usefixtures("sql_statements")
+@pytest.mark.parametrize(("format", "message"), [(1, "more memory than this node has"), (2, "split the work")])
+async def test_a_write_that_exhausts_the_memory_of_the_sql_engine_of_0_2_0(tmp_path, format, message):
+    limit_heap = ctypes.CDLL(getattr(_sqlite3, "__file__", None)).sqlite3_hard_heap_limit64
+    limit_heap.argtypes = [ctypes.c_int64]
+
+    def insert(megabytes):
+        return "INSERT INTO t VALUES (length(max(" + f"hex(zeroblob({MIB // 2})), " * megabytes + "'')))"
+
+    async with opened(tmp_path / "data.db") as db:
+        db.format = format
+        await db.run("CREATE TABLE t (data)")
+        limit_heap(32 * MIB)
+        try:
+            assert message in str(*await db.run(insert(40)))
+            assert await db.run(insert(1)) == [[]]
+        finally:
+            limit_heap(0)
+        assert await db.run(insert(40)) == [[]]
+        assert await db.ask("SELECT count(*) FROM t") == [(2,)]

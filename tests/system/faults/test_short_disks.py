@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import Any
 
 import pytest
 from cluster import free_addrs, one_node, quick_config
+from full_disks import fill
 from polling import until
 from stores import KeyValue
 
@@ -35,15 +35,6 @@ async def nodes_on(disks: Sequence[Path], store: Callable[[], Any], **settings: 
             await stack.enter_async_context(node_on(disk, node_id, peers, store(), **settings))
             for node_id, disk in enumerate(disks, start=1)
         ]
-
-
-def fill(disk: Path, left: int = 0) -> Path:
-    """Takes the free space as another process would."""
-    filler = disk / "filler"
-    with filler.open("ab", buffering=0) as file, suppress(OSError):
-        while (free := shutil.disk_usage(disk).free) > left:
-            file.write(bytes(min(free - left, 1 << 20)))
-    return filler
 
 
 async def until_state(node: Raft[Any], *states: str) -> None:

@@ -8,13 +8,14 @@ import shutil
 import sqlite3
 import subprocess
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from contextlib import ExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from cluster import free_addrs, leader_of, one_node, quick_config
+from full_disks import fill
 from helpers.sql.sqlite_disk import CREATE, NUMBERS, REWRITE, TIMEOUT_S, insert, share, wal_bytes
 from limited_nodes import SERVE_SQL, LimitedNodes
 from polling import until
@@ -59,13 +60,6 @@ def disks(mounts: list[Path]) -> Iterator[list[Path]]:
     yield paths
     for path in paths:
         shutil.rmtree(path)
-
-
-def leave_free(disk: Path, free_bytes: int) -> Path:
-    """Fills a disk, and returns the file that does so."""
-    with suppress(OSError), (disk / "filler").open("ab", buffering=0) as filler:
-        filler.write(bytes(max(0, shutil.disk_usage(disk).free - free_bytes)))
-    return disk / "filler"
 
 
 @asynccontextmanager
@@ -130,7 +124,7 @@ class Members:
 def test_the_size_of_a_disk_does_not_depend_on_its_files(disks: list[Path]) -> None:
     path = disks[0] / "absent" / "data.db"
     assert disk_size(path) == PLAN.total
-    leave_free(disks[0], MIB)
+    fill(disks[0], MIB)
     assert disk_size(path) == PLAN.total
 
 
@@ -147,7 +141,7 @@ async def test_a_long_read_is_ended_before_the_disk_fills(disks: list[Path], opt
 
         await db.run(CREATE, insert(MIB))
         if options:
-            leave_free(disks[0], PLAN.reserve + 10 * MIB)
+            fill(disks[0], PLAN.reserve + 10 * MIB)
         read_index = await read(None)
         for _ in range(12 if options else 7):
             assert await db.run(REWRITE) == [[]]
@@ -201,13 +195,13 @@ async def test_a_store_whose_wal_is_pinned_names_the_cause_until_the_reader_ends
         await db.replay(*leader.log)
         with closing(sqlite3.connect(db.path)) as other:
             other.executescript("BEGIN; SELECT count(*) FROM t")
-            leave_free(disks[0], PLAN.reserve // 4 + 3 * MIB)
+            fill(disks[0], PLAN.reserve // 4 + 3 * MIB)
             await leader.run(insert(MIB))
             await db.replay(*leader.log[db.index :])
             await leader.run(REWRITE, REWRITE, REWRITE)
             applying = asyncio.create_task(db.replay(*leader.log[db.index :]))
             assert PINNED in await until_paused(rooms)
-            leave_free(disks[0], 0)  # the checkpoint still has room for the new pages
+            fill(disks[0], 0)  # the checkpoint still has room for the new pages
             assert not applying.done()
         await until(lambda: wal_bytes(disks[0]) == 0 or applying.done())
         (disks[0] / "filler").unlink()
@@ -225,7 +219,7 @@ async def test_a_store_on_a_full_disk_waits_for_room(
         await leader.run(CREATE)
         await db.replay(*leader.log)
         await leader.run(insert(size))
-        filler = leave_free(disks[0], 0)
+        filler = fill(disks[0], 0)
         work = db.methods.restore_chunks(await copied(leader)) if restores else db.replay(*leader.log[db.index :])
         waiting = asyncio.create_task(work)
         assert "free some" in await until_paused(rooms)  # small work notices that only when a write fails
@@ -247,7 +241,7 @@ async def test_a_restore_from_statements_to_pages_waits_for_room(
             before = older.rows()
     async with opened(tmp_path / "data.db") as leader, reporting(disks[0]) as (db, rooms):
         await leader.run(CREATE, insert(size))
-        filler = leave_free(disks[0], free)
+        filler = fill(disks[0], free)
         waiting = asyncio.create_task(db.methods.restore_chunks(await copied(leader)))
         assert "free some" in await until_paused(rooms)
         if stops:
@@ -266,7 +260,7 @@ async def test_the_wal_takes_over_the_space_of_the_fragments(tmp_path: Path, dis
         await leader.run(REWRITE)
         *earlier, last = leader.log
         await db.replay(*earlier)
-        leave_free(disks[0], 6 * MIB)  # less than the write-ahead log needs
+        fill(disks[0], 6 * MIB)  # less than the write-ahead log needs
         await db.replay(last)
         assert rooms == [None] and await db.ask("SELECT max(data) FROM t") == await leader.ask(
             "SELECT max(data) FROM t"
@@ -279,7 +273,7 @@ async def test_a_paused_node_stops_cleanly(tmp_path: Path, disks: list[Path], ca
         await db.execute(CREATE, timeout=TIMEOUT_S)
         with closing(sqlite3.connect(disks[0] / "data.db")) as other:
             other.executescript("BEGIN; SELECT count(*) FROM t")
-            filler = leave_free(disks[0], 0)
+            filler = fill(disks[0], 0)
             writing = asyncio.create_task(db.execute(insert(40_000), timeout=TIMEOUT_S))
             await until(lambda: "free some" in str(raft.status.error))
     await asyncio.gather(writing, return_exceptions=True)
@@ -297,7 +291,7 @@ async def test_requests_keep_the_reserve_and_deletes_may_use_half_of_it(disks: l
         await db.run(CREATE, insert(3 * MIB))
         await db.run("CREATE TABLE other AS SELECT 1")
         await db.restart()
-        leave_free(disks[0], PLAN.reserve + 3 * MIB)
+        fill(disks[0], PLAN.reserve + 3 * MIB)
         sort = f"{NUMBERS.format(-1)} SELECT zeroblob(9000) FROM n ORDER BY -i"
         for outcome in await asyncio.gather(*(db.ask(sort) for _ in range(4)), return_exceptions=True):
             assert "would fill the node's disk" in str(outcome)
@@ -307,7 +301,7 @@ async def test_requests_keep_the_reserve_and_deletes_may_use_half_of_it(disks: l
                 isinstance(outcome, Refused) and outcome.committed is False and "free some disk space" in str(outcome)
             )
         assert share(db, "temporary_files").used == 0
-        leave_free(disks[0], PLAN.reserve - MIB)
+        fill(disks[0], PLAN.reserve - MIB)
         assert "delete in smaller batches" in str(*await db.run("DELETE FROM t WHERE id % 2"))
         assert await db.run("DELETE FROM t WHERE id % 2 AND id < 1000", "DROP TABLE other") == [[], []]
 
@@ -378,7 +372,7 @@ async def test_a_write_is_rejected_if_a_majority_lacks_room_for_it(disks: list[P
     async with Members(disks) as members:
         await members.execute(insert(MIB))
         await members.assert_equal()
-        fillers = [leave_free(members.disks[node_id], PLAN.reserve + 5 * MIB) for node_id in members.followers]
+        fillers = [fill(members.disks[node_id], PLAN.reserve + 5 * MIB) for node_id in members.followers]
         db = SqliteStore.on(members.leader)
 
         async def rejection() -> str:
@@ -432,10 +426,10 @@ async def test_a_vacuum_without_room_says_what_it_needs(disks: list[Path], monke
     monkeypatch.setattr(page_leader, "_VACUUM_WAIT_S", 0.0)
     async with opened(disks[0] / "data.db") as db:
         await db.run(CREATE, insert(2 * MIB))
-        leave_free(disks[0], PLAN.reserve // 2 + MIB)
+        fill(disks[0], PLAN.reserve // 2 + MIB)
         assert "It needs up to 4.0 MiB" in str(*await db.run("VACUUM"))
         (disks[0] / "filler").unlink()
-        leave_free(disks[0], PLAN.reserve // 2 + 5 * MIB)
+        fill(disks[0], PLAN.reserve // 2 + 5 * MIB)
         assert await db.run("VACUUM") == [[]]
 
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use raft::eraftpb::HardState;
 
+use super::env;
 use crate::config::LogEngine;
 use crate::entry::Entry;
 use crate::error::ErrorCode;
@@ -265,4 +266,27 @@ fn durable_of(dir: &Path) -> Vec<u8> {
 fn content(dir: &Path) -> (String, Vec<Entry>) {
     let log = open(LogEngine::Lmdb, dir).unwrap();
     (format!("{:?}", log.state), log.reader.entries(log.state.first_index, u64::MAX, u64::MAX).unwrap())
+}
+
+#[test]
+#[allow(unsafe_code)]
+fn a_larger_quota_enlarges_a_full_map() {
+    let dir = tempfile::tempdir().unwrap();
+    let value = vec![0; 2 << 20];
+    let put = |db: &env::Opened| {
+        let mut txn = db.env.write_txn()?;
+        db.records.put(&mut txn, b"key", &value)?;
+        txn.commit()
+    };
+    let db = env::open(dir.path(), 0).unwrap();
+    let default_size = db.map_size;
+    // SAFETY: no transaction is open. The map is shrunk because a test cannot fill the default one.
+    unsafe { db.env.resize(1 << 20) }.unwrap();
+    let error = env::write_error(dir.path(), "append", put(&db).unwrap_err());
+    assert!(error.code == ErrorCode::DiskFull && error.message.contains("set disk_quota above"), "{error}");
+    drop(db);
+
+    let db = env::open(dir.path(), 2 * default_size).unwrap();
+    assert_eq!(db.env.info().map_size as u64, 2 * default_size);
+    put(&db).unwrap();
 }
