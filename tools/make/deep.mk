@@ -58,7 +58,7 @@ deep-known-bugs: known-bugs $(OPTIMISED) ## deep: check that both simulators and
 
 deep-memory: memcheck sanitize ## deep: the C ABI under valgrind and AddressSanitizer
 
-deep-packaging: $(OPTIMISED) test-dist ## deep: the source distribution, the wheels on every Python, `make install`, and the fuzz targets' build
+deep-packaging: dist ## deep: the source distribution, the wheels on every Python, `make install`, and the fuzz targets' build
 	$(PYTEST) -m deep $(PACKAGING)
 	cd $(VENV) && $(OPTIMISED_BIN)/mypy --strict -p raftify_ffi
 	cargo check --manifest-path fuzz/Cargo.toml --locked

@@ -1,7 +1,7 @@
 """What `make dist` has put in `dist/release`, as its users get it: wheels for a package index, and
 archives for programs in other languages.
 
-`make test-dist` makes them and runs these tests. Elsewhere they are skipped.
+`make test-dist` makes them and runs these tests, in the environment that has its C compiler.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Target:
 
 
 TARGETS = [Target(machine, libc) for machine in ("x86_64", "aarch64") for libc in ("gnu", "musl")]
-pytestmark = pytest.mark.hangs_after(1800)  # they link, and some run in an emulator
+pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(1800)]  # they link, and some run in an emulator
 each_target = pytest.mark.parametrize("target", TARGETS, ids=str)
 
 
