@@ -86,6 +86,17 @@ async def health(node):
     return "; ".join([view.judge()[1], *map(str, view.advice())])
 
 
+async def keep_full(node, disk, left):
+    """A node that is short of space empties its write-ahead log in the background, so this takes that space too."""
+
+    def is_full():
+        wal_bytes = sum(file.stat().st_size for file in disk.glob("*-wal"))
+        fill(disk, left)
+        return node.status.disk.state in ("short", "paused") and (not left or wal_bytes < 1.5 * MIB)
+
+    await until(is_full)
+
+
 def make_room(disk, advice):
     if advice == "enlarge":
         subprocess.run(["mount", "-o", "remount,size=128m", disk], check=True)
@@ -178,10 +189,10 @@ async def test_a_short_disk(tmp_path, small_disks, kind, advice):
         async def shrink():
             fill(disk, min(24 * MIB, shutil.disk_usage(disk).free - MIB // 2))
             await asyncio.sleep(0.5)  # the node notices each step, so it lacks less than half of its data
-            return await error_of(data.add)
+            error = await error_of(data.add)
+            return error and re.search("free space on (this disk|it)", await health(node)) and error
 
         assert advice in await until(shrink)
-        assert re.search("free space on (this disk|it)", await health(node))
         if advice == "delete data":
             await data.delete_half()
         else:
@@ -197,7 +208,7 @@ async def test_a_short_disk_takes_every_kind_of_write_into_free_pages_and_no_gro
             await data.add(200_000)
         await data.db.execute("DELETE FROM t WHERE rowid = 1")
         await node.snapshot()
-        await until(lambda: fill(disk, 12 * MIB) and node.status.disk.state == "short")
+        await keep_full(node, disk, 12 * MIB)
 
         def connect_and_write(isolation_level):
             with closing(dbapi.connect(f"raftify://{node.addr}", isolation_level=isolation_level)) as db:
@@ -221,7 +232,7 @@ async def test_a_full_disk_is_backed_up_and_then_freed(tmp_path, small_disks, ki
         data = kind(node)
         for _ in range(7):
             await data.add(MIB)
-        await until(lambda: fill(disk, left) and node.status.disk.state in ("short", "paused"))
+        await keep_full(node, disk, left)
         assert (await node.backup(tmp_path / "backup")).size > 7 * MIB and check(tmp_path / "backup")["whole"]
         assert "write to another disk" in await error_of(lambda: fill(disk, left) and node.backup(disk / "backup"))
         assert "free space" in await error_of(lambda: fill(disk, left) and node.snapshot())
