@@ -24,7 +24,7 @@ from polling import TIMEOUT, until
 from sqlite_store import opened
 from stores import KeyValue
 
-from raftify_ffi import QuotaExceeded, RaftError, dbapi, kit
+from raftify_ffi import DiskFull, QuotaExceeded, RaftError, dbapi, kit
 from raftify_ffi._capacity import plan
 from raftify_ffi._capacity.plan import MIB
 from raftify_ffi._ffi.offline import check
@@ -239,6 +239,21 @@ async def test_a_full_disk_is_backed_up_and_then_freed(tmp_path, small_disks, ki
         (disk / "filler").unlink()
         await until_accepted(node.snapshot)
         await until_accepted(data.add)
+
+
+async def test_a_start_without_room_to_copy_the_newest_segment(small_disks):
+    disk, value = small_disks(64), b"x" * 1000
+    async with one_node(disk, KeyValue(), shutdown_snapshot_timeout=0) as node:
+        await node.propose(b"key=" + value, timeout=TIMEOUT)
+    (disk / "node-1/log/clean").unlink()  # a power loss can take both records of the last sync
+    (disk / "node-1/log/durable").unlink()
+    filler = fill(disk)
+    with pytest.raises(DiskFull, match=r"a new segment.*free space on this disk, and restart the node"):
+        async with one_node(disk, KeyValue()):
+            pass
+    filler.unlink()
+    async with one_node(disk, KeyValue()) as node:
+        assert await node.propose(b"key=new", timeout=TIMEOUT) == value
 
 
 async def test_a_disk_without_inodes(small_disks):

@@ -138,7 +138,8 @@ async def test_a_follower_on_a_full_disk_pauses_restarts_and_catches_up(
             filler = fill(small_disk)
             for number in range(20):
                 await one.propose(b"key=%d" % number + b" " * VALUE_BYTES, timeout=TIMEOUT_S)
-            await until_state(three, "paused")
+                if number == 2:  # a restart copies the newest entries, which must fit in a spare segment
+                    await until_state(three, "paused")
             healthy, why = await until(lambda: health(one), lambda result: "is paused" in result[1])
             assert not healthy and str(small_disk) in why
             assert 'raftify_disk_paused{node_id="3"} 1' in three.metrics()
