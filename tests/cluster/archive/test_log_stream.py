@@ -94,7 +94,9 @@ async def test_the_log_is_kept_only_while_a_stream_needs_it(tmp_path: Path) -> N
         async with RaftServiceClient(raft.status.addr) as client:
             first_index = (await read_log(client, 0)).first_index
             assert await write_and_compact() == first_index
-            assert commands([await read_log(client, first_index)]) == [b"entry"]
+            assert (await read_log(client, 0)).first_index > first_index
+            assert await write_and_compact() == first_index, "asking where the log ends released unread entries"
+            assert commands(await read_to_end(client, first_index)) == [b"entry", b"entry"]
         await until(write_and_compact, lambda kept_from: kept_from > first_index)
         async with RaftServiceClient(raft.status.addr) as client:
             with pytest.raises(HistoryLost, match=f"no longer has entry {first_index}"):

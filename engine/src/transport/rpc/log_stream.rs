@@ -57,7 +57,7 @@ pub struct LogAsk {
 
 // ---- the node
 
-/// For each open stream, the first index of its latest request.
+/// For each open stream, the first index that its client may still need.
 #[derive(Default)]
 pub struct LogCursors(Mutex<Vec<Weak<AtomicU64>>>);
 
@@ -109,7 +109,8 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
 
 async fn next_chunk(gate: &Gate, cursor: &AtomicU64, first_index: u64) -> Result<Bytes> {
     if first_index > 0 {
-        if let Some(chunk) = read_log(gate, cursor, first_index, None).await? {
+        cursor.store(first_index, Ordering::Relaxed);
+        if let Some(chunk) = read_log(gate, first_index, None).await? {
             return Ok(chunk);
         }
     }
@@ -125,17 +126,13 @@ async fn next_chunk(gate: &Gate, cursor: &AtomicU64, first_index: u64) -> Result
     }
     let confirmed = Confirmed { index, time_us: u64::try_from(now.as_micros()).unwrap_or(u64::MAX) };
     let first_index = if first_index == 0 { next_index } else { first_index };
-    read_log(gate, cursor, first_index, Some(confirmed)).await?.ok_or_else(strange)
+    // A client that asks where the log ends may still need the entries before that.
+    cursor.fetch_min(first_index, Ordering::Relaxed);
+    read_log(gate, first_index, Some(confirmed)).await?.ok_or_else(strange)
 }
 
 /// Has the driver make a chunk, and charges it to the client.
-async fn read_log(
-    gate: &Gate,
-    cursor: &AtomicU64,
-    first_index: u64,
-    confirmed: Option<Confirmed>,
-) -> Result<Option<Bytes>> {
-    cursor.store(first_index, Ordering::Relaxed);
+async fn read_log(gate: &Gate, first_index: u64, confirmed: Option<Confirmed>) -> Result<Option<Bytes>> {
     let (answer, answered) = oneshot::channel();
     // If the driver has ended, this drops `answer`.
     let _ = gate.shared.incoming.send(Incoming::ReadLog(ChunkRequest { first_index, confirmed, answer }));
