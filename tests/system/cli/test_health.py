@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-import shutil
 from pathlib import Path
 
 from cluster import free_addrs, one_node, quick_config
+from full_disks import fill
 from polling import until
 from stores import KeyValue
 
@@ -43,8 +43,7 @@ async def test_a_voter_without_room_for_a_snapshot_does_not_count_until_space_is
         for member in (one, two):
             await member.read(timeout=TIMEOUT_S)
             await member.snapshot()
-        filler = small_disk / "filler"
-        filler.write_bytes(bytes(shutil.disk_usage(small_disk).free - (4 << 20)))
+        filler = fill(small_disk, 4 << 20)
         async with node(3):
             expected = f"{TWO_HEALTHY}; node 3: it cannot catch up"
             healthy, why = await until_health_says(expected, one.addr)
@@ -55,8 +54,7 @@ async def test_a_voter_without_room_for_a_snapshot_does_not_count_until_space_is
 
 async def test_a_full_disk_is_unhealthy_before_the_log_runs_into_it(small_disk: Path) -> None:
     async with one_node(small_disk, KeyValue()) as node:
-        filler = small_disk / "filler"
-        filler.write_bytes(bytes(shutil.disk_usage(small_disk).free - (3 << 19)))
+        filler = fill(small_disk, 3 << 19)
         assert not (await until_health_says(f"the disk of {small_disk / 'node-1'} is full", node.addr))[0]
         filler.unlink()
         assert (await until_health_says("leader 1", node.addr))[0]

@@ -15,13 +15,13 @@ import subprocess
 from contextlib import closing, suppress
 from functools import partial
 from itertools import compress, count
+from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
 from cluster import one_node
 from full_disks import fill
 from polling import TIMEOUT, until
-from sqlite_store import opened
 from stores import KeyValue
 
 from raftify_ffi import DiskFull, QuotaExceeded, RaftError, dbapi, kit
@@ -345,6 +345,19 @@ async def test_the_quota_of_the_log(tmp_path, log_engine):
         await Rows(node).add(5 * MIB)
 
 
+async def test_a_quota_above_the_size_of_the_lmdb_map(tmp_path):
+    """A node needs 64 GiB to fill its map, so the Rust tests of the LMDB log provoke the message."""
+
+    async def write_and_measure_map(**settings):
+        async with one_node(tmp_path, Rows.store(tmp_path), log_engine="lmdb", **settings) as node:
+            await Rows(node).add(2 * MIB)
+            maps, file = Path("/proc/self/maps").read_text(), re.escape(str(tmp_path / "node-1/log/data.mdb"))
+        return sum(int(end, 16) - int(start, 16) for start, end in re.findall(rf"(?m)^(\w+)-(\w+) .*{file}$", maps))
+
+    full_size = await write_and_measure_map()
+    assert await write_and_measure_map(disk_quota=full_size + MIB) > full_size + MIB
+
+
 async def test_calls_that_need_too_much_memory(tmp_path, monkeypatch):
     monkeypatch.setattr(plan, "node_memory", lambda members: 256 * MIB)
     small_keys = {str(number): b"" for number in range(240_000)}
@@ -395,21 +408,21 @@ async def test_a_read_that_outlasts_the_write_ahead_log(tmp_path):
 
 @pytest.mark.usefixtures("sql_statements")
 @pytest.mark.parametrize(("format", "message"), [(1, "more memory than this node has"), (2, "split the work")])
-async def test_a_write_that_exhausts_the_memory_of_the_sql_engine_of_0_2_0(tmp_path, format, message):
+async def test_a_write_that_exhausts_the_memory_of_the_sql_engine_of_0_2_0(tmp_path, monkeypatch, format, message):
+    monkeypatch.setattr("raftify_ffi._sql.node_store.PREPARED_SQL_FORMAT", format)
     limit_heap = ctypes.CDLL(getattr(_sqlite3, "__file__", None)).sqlite3_hard_heap_limit64
     limit_heap.argtypes = [ctypes.c_int64]
 
     def insert(megabytes):
         return "INSERT INTO t VALUES (length(max(" + f"hex(zeroblob({MIB // 2})), " * megabytes + "'')))"
 
-    async with opened(tmp_path / "data.db") as db:
-        db.format = format
-        await db.run("CREATE TABLE t (data)")
+    async with one_node(tmp_path, Rows.store(tmp_path)) as node:
+        await (db := Rows(node).db).execute("CREATE TABLE t (data)")
         limit_heap(32 * MIB)
         try:
-            assert message in str(*await db.run(insert(40)))
-            assert await db.run(insert(1)) == [[]]
+            assert message in await error_of(lambda: db.execute(insert(40)))
+            await db.execute(insert(1))
         finally:
             limit_heap(0)
-        assert await db.run(insert(40)) == [[]]
-        assert await db.ask("SELECT count(*) FROM t") == [(2,)]
+        await db.execute(insert(40))
+        assert await db.query("SELECT count(*) FROM t") == [(2,)]
