@@ -334,7 +334,12 @@ def test_a_node_of_another_cluster_is_not_used_although_its_id_and_address_match
         with sql_nodes.node(real, 1, [here]):
             connect(here, None).close()
     shutil.copytree(real, other)
-    with sql_nodes.node(other, 1, [here]), sql_nodes.node(real, 1, [here], "--listen-addr", tunnel):
+    # A client stays with the first cluster that it reaches, so it connects before the other one exists.
+    with (
+        sql_nodes.node(real, 1, [here], "--listen-addr", tunnel),
+        closing(connect(tunnel, here)) as db,
+        sql_nodes.node(other, 1, [here]),
+    ):
         connect(here, None).close()
-        with closing(connect(tunnel, here)) as db, pytest.raises(dbapi.ProgrammingError, match="not a member"):
+        with pytest.raises(dbapi.ProgrammingError, match="not a member"):
             db.check_local()
