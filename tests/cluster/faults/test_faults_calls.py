@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, leader_of, nodes_in_one_loop, quick_config
+from cluster import free_addrs, leader_of, nodes_in_one_loop, quick_config, wait_for_successor
 from helpers.faults.faults_calls import CALLS, SHORT
 from stores import Journal, KeyValue, Scripted
 
@@ -163,11 +163,12 @@ async def test_a_fault_of_one_nodes_own_stops_that_node_and_no_other(tmp_path: P
         assert three.status.error is not None
         with pytest.raises(RaftError):
             await three.propose(b"x")
+        await wait_for_successor(two, three.node_id)
         assert int(await two.propose(b"after", timeout=30)) == 2
         again = build(3, False)
         async with again:
             assert await again.read(len, timeout=30) == 3
-            assert again.store.lines == one.store.lines
+            assert again.store.lines == two.store.lines
 
 
 async def test_a_snapshot_that_cannot_be_taken_keeps_nobody_from_working(tmp_path: Path) -> None:
