@@ -2,6 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 
+use tokio::io::{copy_bidirectional, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
 use super::tests::{answering, applied, options, propose, status_of_leader, Asker, Line, Scripted};
 use super::*;
 use crate::request::Request;
@@ -152,5 +155,25 @@ fn a_leader_that_does_not_answer_holds_up_nothing_that_was_not_sent_to_it() {
             }
             until_proposals_elsewhere(&near, &mut asker).await;
         }
+    });
+}
+
+/// The first connection to the leader ends before its call stream is open, as it does when a node is killed.
+#[test]
+fn a_client_reconnects_to_a_leader_whose_connection_ended_without_a_call_stream() {
+    const EMPTY_SETTINGS_FRAME: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    in_runtime(async {
+        let (near, leader) = (node(|_| applied(1)).await, node(|_| applied(2)).await);
+        let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        named(&[&near], 5, &proxy.local_addr().unwrap().to_string());
+        let upstream = leader.addr.clone();
+        tokio::spawn(async move {
+            let (mut first, _) = proxy.accept().await.unwrap();
+            first.write_all(&EMPTY_SETTINGS_FRAME).await.unwrap();
+            first.shutdown().await.unwrap();
+            let (mut second, _) = proxy.accept().await.unwrap();
+            let _ = copy_bidirectional(&mut second, &mut TcpStream::connect(upstream).await.unwrap()).await;
+        });
+        until_proposals_reach(&leader, &mut Asker::of(&[&near.addr], options())).await;
     });
 }

@@ -61,16 +61,11 @@ pub(super) struct Node {
     pub(super) health: Mutex<Health>,
 }
 
-/// Whether a connection is not known to have ended. An idle one ends unnoticed when its node restarts, and trying it
-/// during a failover would count against a healthy node.
-fn is_usable(connection: &ClientConnection) -> bool {
-    connection.is_open() || !connection.has_stream()
-}
-
 impl Node {
-    /// Returns the connection, unless it has ended or is being opened.
+    /// Returns the connection, unless it has ended or is being opened. An idle one ends when its node restarts, and
+    /// trying it during a failover would count against a healthy node.
     pub(super) fn connection(&self) -> Option<(u64, ClientConnection)> {
-        self.channel.try_lock().ok()?.clone().filter(|(_, connection)| is_usable(connection))
+        self.channel.try_lock().ok()?.clone().filter(|(_, connection)| connection.is_open())
     }
 
     /// Drops a connection that has failed. The next one resolves the host name again.
@@ -89,7 +84,7 @@ impl Node {
     ) -> Result<(u64, ClientConnection)> {
         let begun = Instant::now();
         let mut channel = self.channel.lock().await;
-        if let Some(channel) = channel.as_ref().filter(|(_, connection)| is_usable(connection)) {
+        if let Some(channel) = channel.as_ref().filter(|(_, connection)| connection.is_open()) {
             return Ok(channel.clone());
         }
         if let Some((_, why)) = lock(&self.health).failed.as_ref().filter(|(when, _)| *when >= begun) {

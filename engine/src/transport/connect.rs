@@ -120,7 +120,9 @@ pub async fn connect(
     let tcp = Tcp::new(dialled.map_err(|why| Unreachable { refused: why.refused, ..failed(&why.reason) })?);
     let connected = async {
         let (first_word, heard) = oneshot::channel();
-        let mut socket = Some(TokioIo::new(secure(tcp, addr, tls.as_ref()).await?.reporting_to(first_word)));
+        let socket = secure(tcp, addr, tls.as_ref()).await?.reporting_to(first_word);
+        let liveness = socket.liveness();
+        let mut socket = Some(TokioIo::new(socket));
         // The channel gets only this socket. An automatic reconnect would reuse the original certificates and would
         // not wait for the other side's first bytes, so a request that was never accepted would get an unknown
         // outcome. The caller opens a new connection instead.
@@ -128,8 +130,10 @@ pub async fn connect(
         let connector = tower::service_fn(move |_| ready(socket.take().ok_or_else(|| lost.clone())));
         let channel = endpoint.connect_with_connector(connector).await.map_err(|e| failed(&chain(&e)))?;
         match heard.await {
+            Ok(Ok(())) => Ok(SanitizedChannel { channel, socket: liveness }),
             Ok(Err(e)) => Err(Unreachable::at(addr, &e, tls.as_ref())),
-            _ => Ok(SanitizedChannel(channel)),
+            // A write failed before the first read.
+            Err(_) => Err(failed("it closed the connection")),
         }
     };
     let late = |_| Err(failed(&format!("no connection within {:?}", patience.connect)));

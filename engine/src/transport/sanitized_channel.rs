@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Weak;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -16,7 +17,18 @@ const DETAILS: &str = "grpc-status-details-bin";
 
 /// The channel of every connection that this library opens.
 #[derive(Clone)]
-pub struct SanitizedChannel(pub Channel);
+pub struct SanitizedChannel {
+    pub(super) channel: Channel,
+    /// The liveness of its only socket.
+    pub(super) socket: Weak<()>,
+}
+
+impl SanitizedChannel {
+    /// Whether the connection is open, as far as is known. A channel never reconnects.
+    pub fn is_connected(&self) -> bool {
+        self.socket.strong_count() > 0
+    }
+}
 
 impl Service<http::Request<Body>> for SanitizedChannel {
     type Response = http::Response<SanitizedBody>;
@@ -24,11 +36,11 @@ impl Service<http::Request<Body>> for SanitizedChannel {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.0.poll_ready(cx)
+        self.channel.poll_ready(cx)
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let answer = self.0.call(request);
+        let answer = self.channel.call(request);
         Box::pin(async move {
             let mut answer = answer.await?;
             answer.headers_mut().remove(DETAILS);

@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -30,15 +31,22 @@ pub struct Socket {
     guard: Option<Guard>,
     /// Where the outcome of a dialled connection's first read is reported. `None` after that.
     first_word: Option<FirstWord>,
+    liveness: Arc<()>,
 }
 
 impl Socket {
     pub fn plain(tcp: Tcp) -> Self {
-        Socket { carrier: Carrier::Plain(tcp), guard: None, first_word: None }
+        Socket { carrier: Carrier::Plain(tcp), guard: None, first_word: None, liveness: Arc::default() }
     }
 
     pub fn secured(stream: impl Into<TlsStream<Tcp>>) -> Self {
-        Socket { carrier: Carrier::Secured(Box::new(stream.into())), guard: None, first_word: None }
+        let carrier = Carrier::Secured(Box::new(stream.into()));
+        Socket { carrier, guard: None, first_word: None, liveness: Arc::default() }
+    }
+
+    /// Returns a reference that is valid until this socket is dropped, which happens when its connection ends.
+    pub fn liveness(&self) -> Weak<()> {
+        Arc::downgrade(&self.liveness)
     }
 
     pub fn guarded(self, guard: Guard) -> Self {

@@ -38,9 +38,9 @@ impl ClientConnection {
         self.stream.is_some()
     }
 
-    /// Whether the stream of calls is open, as far as is known.
+    /// Whether the connection can carry calls, as far as is known.
     pub fn is_open(&self) -> bool {
-        self.stream.as_ref().is_some_and(|stream| !stream.has_ended())
+        self.channel.is_connected() && !self.stream.as_ref().is_some_and(CallStream::has_ended)
     }
 
     /// Sends a request once and returns the answer, as [`ask`] does.
