@@ -240,6 +240,7 @@ async def test_every_job_is_done_although_a_worker_and_the_leader_die(programs: 
     left = set(names) - {f"job-{number}" for number in range(3)}
     while left:
         left.discard(other.wait_for_line("has done", PATIENCE).split()[-1])
+    other.kill()  # or it could take the job of the guide's script
     programs.start("jobs.py", failed)
     programs.script("with jobs.py").wait_for_line("resized cat.jpg", PATIENCE)
 
