@@ -128,7 +128,8 @@ class NodeProcess:
         if self._process is not None:
             # The user may have paused it from a terminal, with the command that the page shows.
             self._process.send_signal(signal.SIGCONT)
-        self._heard = time.monotonic()
+        if self._heard:  # a node that has not reported yet is still starting
+            self._heard = time.monotonic()
 
     def wipe(self) -> None:
         """Kills the process and deletes its data."""

@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -169,7 +170,11 @@ def test_only_its_own_page_can_press_its_buttons(idle: Requests) -> None:
 
 
 def test_every_button_does_what_it_says(demo: Demo) -> None:
-    leader = demo.wait_for_leader()["leader"]
+    def is_healthy(frame: Frame) -> bool:
+        return all(one["state"] == "running" and one["leader"] == frame["leader"] != 0 for one in frame["nodes"])
+
+    demo.wait_for_leader()
+    leader = demo.wait("all nodes have started", is_healthy)["leader"]
     follower = leader % 3 + 1
     demo.press(f"/nodes/{follower}/lead")
     demo.wait("the leadership is handed over", lambda frame: frame["leader"] == follower)
@@ -190,23 +195,31 @@ def test_every_button_does_what_it_says(demo: Demo) -> None:
         "a node is broken", lambda frame: any(node["state"] != "running" or node["cut"] for node in frame["nodes"])
     )
     demo.press("/chaos/off")
-    whole = demo.wait(
-        "it is repaired",
-        lambda frame: all(
-            one["state"] == "running" and one["leader"] == frame["leader"] != 0 for one in frame["nodes"]
-        ),
-    )
+    whole = demo.wait("it is repaired", is_healthy)
 
     # The CLI command that the page shows beside a button has the same effect.
     spare = whole["spare"]
     added = ["member", "add", whole["nodes"][0]["addr"], str(spare["id"]), spare["addr"], "--timeout", "60"]
     assert raftify_cli(demo.data, *added).returncode == 0
+    demo.wait("the new node runs", lambda frame: len(frame["nodes"]) == 4 and is_healthy(frame))
     demo.press("/nodes/1/replace")
 
     def has_moved(frame: Frame) -> bool:
         return [node["id"] for node in frame["nodes"]] == [5, 2, 3, 4]
 
     assert demo.wait("node 5 has taken the place of node 1", has_moved)["lost"] == 0
+
+
+def test_a_node_that_is_resumed_before_its_first_report_is_still_starting(tmp_path: Path) -> None:
+    # Nodes run in this directory, so they import this module instead of the package, and never report.
+    (tmp_path / "raftify_ffi.py").write_text("import signal; signal.pause()")
+    with closing(Cluster(tmp_path)) as cluster:
+        node = cluster["1"]
+        node.start()
+        cluster.pause(node)
+        cluster.resume(node)
+        cluster.look()
+        assert (node.state, cluster.leader) == ("starting", None)
 
 
 def test_no_paused_node_stays_behind_when_the_demo_itself_is_killed(demo: Demo) -> None:
