@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import sys
 
+from cluster import quick_config
+
 from raftify_ffi import Raft, Replicated, command, run
-from raftify_ffi.testing import quick_config
 
 
 class Counter(Replicated):

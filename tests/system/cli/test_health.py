@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from cluster import free_addrs, one_node, quick_config
+from cluster import free_addrs, one_node, quick_config, wait_for_successor
 from full_disks import fill
 from polling import until
 from stores import KeyValue
@@ -38,6 +38,7 @@ async def test_a_voter_without_room_for_a_snapshot_does_not_count_until_space_is
     async with node(1) as one, node(2) as two:
         async with node(3) as three:
             await three.wait_for(ready=True, timeout=TIMEOUT_S)
+        await wait_for_successor(one, 3)
         for key in range(5):
             await one.propose(b"%d=" % key + os.urandom(500_000).hex().encode(), timeout=TIMEOUT_S)
         for member in (one, two):

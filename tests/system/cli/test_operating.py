@@ -8,6 +8,7 @@ import contextlib
 import json
 import os
 import pty
+import re
 import select
 import signal
 import sys
@@ -63,6 +64,8 @@ def test_the_log_says_who_is_gone_who_is_back_and_that_there_is_no_majority(
 ) -> None:
     one, two, three_ = three
     addrs = {node: workspace.adapt(f"127.0.0.1:700{node}") for node in (1, 2, 3)}
+    if (connected := f"node 3 ({addrs[3]}) is connected") not in one.text():
+        one.wait_for_line(connected, PATIENCE)
     three_.kill()
     assert "WARNING" in one.wait_for_line(f"node 3 ({addrs[3]}) is unreachable: ", PATIENCE)
     with workspace.start("python kv.py 3") as again:
@@ -107,7 +110,7 @@ async def test_who_watches_the_status_hands_the_leadership_over_with_a_key(tmp_p
             ("transfer cancelled", b"t9"),
             ("transfer cancelled: 9 is not another running voter", b"t%d" % chosen),
             (f"node {chosen} is now the leader", b"tt"),
-            ("is now the leader", b"q"),
+            (re.compile(b"node [^%d] is now the leader|leadership was transferred" % chosen), b"q"),
         ]
         code, written = await asyncio.to_thread(in_terminal, watching(first.addr), tmp_path, steps)
         assert (code, steps) == (0, []), written

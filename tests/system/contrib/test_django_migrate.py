@@ -83,14 +83,14 @@ def test_a_migration_is_replayed_after_its_leader_is_killed(nodes):
 
 
 def test_a_migration_that_pauses_keeps_the_write_lock(tmp_path):
-    store, addr = SqliteStore(tmp_path / "data.db", idle_timeout=1.5), f"127.0.0.1:{free_ports(1)[0]}"
+    store, addr = SqliteStore(tmp_path / "data.db", idle_timeout=3), f"127.0.0.1:{free_ports(1)[0]}"
     url = f"raftify://{addr}?timeout={PATIENCE_S}"
     with Raft.build_blocking(1, addr, store, Config(log_dir=str(tmp_path))), registered(NAME=url) as connection:
 
         def pause():
             connection.cursor().execute("INSERT INTO a VALUES (random()) RETURNING n")  # no replay could repeat it
             with connect(url) as waiter, pytest.raises(dbapi.OperationalError, match="locked"):
-                waiter.executescript("PRAGMA busy_timeout = 3000; BEGIN IMMEDIATE")
+                waiter.executescript("PRAGMA busy_timeout = 6000; BEGIN IMMEDIATE")
 
         planned(connection, pause)()
         assert tables(url) == {"a", "b", "django_migrations"}

@@ -325,6 +325,7 @@ def test_the_master_of_uwsgi_does_not_open_the_file(db, monkeypatch):
         assert run(db, COUNT) == ([(0,)], bool(worker))
 
 
+@pytest.mark.usefixtures("patient")
 @pytest.mark.parametrize("is_copy", [False, True])
 def test_a_node_of_another_cluster_is_not_used_although_its_id_and_address_match(tmp_path, is_copy):
     here, tunnel = (f"127.0.0.1:{port}" for port in free_ports(2))

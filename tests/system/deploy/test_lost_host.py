@@ -80,9 +80,12 @@ def test_the_other_hosts_do_not_notice(tmp_path, cuts):
             writers += [host.start([sys.executable, f"{SUPPORT}/programs/order_writer.py", name + n]) for n in "12"]
         wait_for_orders(HOSTS)
 
+        def leader_id():
+            return json.loads(ann.output(*CLI, "debug", "node", "--output=json", "ann:7001"))["leader_id"]
+
         outages, choices = [], random.Random(cuts)
         for cut in range(cuts):
-            leader = HOSTS[json.loads(ann.output(*CLI, "debug", "node", "--output=json", "ann:7001"))["leader_id"] - 1]
+            leader = HOSTS[eventually("ann knows the leader", leader_id) - 1]
             lost = leader if cut % 2 else choices.choice([name for name in HOSTS if name != leader])
             others, began = set(HOSTS) - {lost}, time.monotonic()
             network.set_link(hosts[lost].address, False)

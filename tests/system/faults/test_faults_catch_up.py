@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, leader_of, one_node, quick_config
+from cluster import free_addrs, leader_of, one_node, quick_config, wait_for_successor
 from history import DONE
 from members import CALM, Member, cluster_of
 from stores import Bulky, KeyValue
@@ -195,6 +195,7 @@ async def test_a_snapshot_may_come_while_the_last_one_is_still_being_restored(tm
             await one.propose_many([f"a{number}".encode() for number in range(20)], timeout=30)
             await three.wait_for(applied=one.status.applied_index)
             await three.snapshot()
+        await wait_for_successor(one, 3)
         await one.propose_many([f"b{number}".encode() for number in range(20)], timeout=30)
         leader = await leader_of([one, two])
         await leader.snapshot()
