@@ -214,8 +214,8 @@ def test_a_node_that_is_resumed_before_its_first_report_is_still_starting(tmp_pa
     # Nodes run in this directory, so they import this module instead of the package, and never report.
     (tmp_path / "raftify_ffi.py").write_text("import signal; signal.pause()")
     with closing(Cluster(tmp_path)) as cluster:
+        cluster.start()
         node = cluster["1"]
-        node.start()
         cluster.pause(node)
         cluster.resume(node)
         cluster.look()
