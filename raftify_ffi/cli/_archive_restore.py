@@ -190,18 +190,24 @@ def _newest_numbers(catalog: Catalog, extents: Sequence[Extent], scratch: str) -
     """
     from .._ffi.chunks import read_chunks
 
-    newest, term = max(extents, key=lambda extent: extent.last_index), 0
-    try:
-        if chunk := next(catalog.chunks(newest.period, newest.last_index - 1), None):
-            term = max(part.term for part in read_chunks(catalog.read_chunk(chunk)))
-        elif newest.bases and len(extents) > 1:
-            archives.download_base(catalog, newest.bases[-1], scratch)
-            term = _backups.look(scratch).get("term", 0)
-    except CorruptData as error:
-        _render.paragraph(f"warning: this restore does not need it, but {error.message}", err=True)
-    with suppress(FileNotFoundError):
-        os.unlink(scratch)
-    return newest.last_index, term
+    index, term, damage = max(extent.last_index for extent in extents), 0, ""
+    # After damage, the archiver begins a period that ends at the same index until the next write.
+    for newest in (extent for extent in extents if extent.last_index == index):
+        try:
+            if chunk := next(catalog.chunks(newest.period, index - 1), None):
+                term = max(part.term for part in read_chunks(catalog.read_chunk(chunk)))
+            elif newest.bases and len(extents) > 1:
+                archives.download_base(catalog, newest.bases[-1], scratch)
+                term = _backups.look(scratch).get("term", 0)
+        except CorruptData as error:
+            damage = error.message
+        with suppress(FileNotFoundError):
+            os.unlink(scratch)
+        if term:
+            break
+    if damage and not term:
+        _render.paragraph(f"warning: this restore does not need it, but {damage}", err=True)
+    return index, term
 
 
 def _state_text(report: Mapping[str, Any]) -> str:

@@ -63,6 +63,18 @@ class Run:
     def addr(self):
         return self.addrs[self.node_id]
 
+    async def start(self):
+        self.serve(1)
+        await self.execute("CREATE TABLE t (n, padding)")
+        await self.start_archiver()
+        await self.write()
+        await self.catch_up()
+
+    async def close(self):
+        await cancel_all(self.tasks)
+        for process in self.processes:
+            process.close()
+
     def serve(self, node_id):
         peers = ",".join(f"{one}={self.addrs[one]}" for one in {self.node_id, node_id})
         clock = {"LD_PRELOAD": str(self.directory / "clock.so"), "AHEAD": str(self.directory / "ahead")}
@@ -212,15 +224,23 @@ FAULTS = [
 ]
 
 
+async def test_a_restore_does_not_warn_of_a_damaged_chunk_that_the_archiver_has_replaced(tmp_path):
+    run = Run(tmp_path, random.Random(0))
+    try:
+        await run.start()
+        await cancel_all(run.tasks)
+        os.truncate(max(run.archive.glob("v1/*/*/log/*/*/*")), 9)
+        await run.start_archiver()
+        assert await run.export() == set(run.rows)
+    finally:
+        await run.close()
+
+
 @pytest.mark.parametrize("seed", range(2))
 async def test_the_archive_reports_only_what_it_can_restore(tmp_path, seed):
     run = Run(tmp_path, rng := random.Random(seed))
     try:
-        run.serve(1)
-        await run.execute("CREATE TABLE t (n, padding)")
-        await run.start_archiver()
-        await run.write()
-        await run.catch_up()
+        await run.start()
         assert await run.export("--to", f"@{run.points[0][0]:.6f}") == run.points[0][1]
         for fault in rng.sample(FAULTS, len(FAULTS)):
             print(fault.__name__)
@@ -237,6 +257,4 @@ async def test_the_archive_reports_only_what_it_can_restore(tmp_path, seed):
         await run.tasks[0]
         assert await run.export() == set(run.rows)
     finally:
-        await cancel_all(run.tasks)
-        for process in run.processes:
-            process.close()
+        await run.close()
