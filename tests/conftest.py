@@ -57,7 +57,7 @@ def hangs_after(test: pytest.Item) -> float:
 def pytest_configure(config: pytest.Config) -> None:
     if not config.pluginmanager.has_plugin("raftify"):  # the entry point of an installed package names it
         config.pluginmanager.register(importlib.import_module("_raftify_pytest"), "raftify")
-    for plugin in ("skips", "deadlines", "leader_failures", "seeds", "tiers"):
+    for plugin in ("harness.plugin", "skips", "deadlines", "leader_failures", "seeds", "tiers"):
         config.pluginmanager.import_plugin(plugin)
     # This is the real stderr, even if pytest captures it later.
     config.stash[_stderr] = os.dup(2)

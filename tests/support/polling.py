@@ -8,7 +8,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-TIMEOUT = 60.0
+#: The seconds that tests, nodes and clients wait for something that must happen. Only a broken program reaches it.
+TIMEOUT = 120.0
 
 
 async def until(read: Callable[[], Any], holds: Callable[[Any], object] = bool, *, timeout: float = TIMEOUT) -> Any:

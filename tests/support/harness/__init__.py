@@ -1,0 +1,35 @@
+"""The tests' clusters. `tests/README.md` explains how to use them.
+
+- `profile.py`: the settings that nodes and clients share.
+- `settled.py`: the definition of a settled cluster.
+- `loop.py`: the back end for nodes in the test's event loop.
+- `process_cluster.py`: the back end for processes. `programs.py` has what they run, and `remote.py` observes them.
+- `plugin.py`: fails a test on a traceback or an exit, and adds `reports.py`'s statuses and the logs to a failure.
+"""
+
+from .loop import LoopCluster, LoopNode, wait_settled
+from .process_cluster import ProcessCluster, ProcessNode
+from .profile import QUICK_ELECTIONS, SLOW_ELECTIONS, STABLE_LEADER, free_addrs, process_settings, quick_config, url_of
+from .programs import Launch, Program, peer_list, script, serve
+from .remote import wait_settled_at
+
+__all__ = [
+    "QUICK_ELECTIONS",
+    "SLOW_ELECTIONS",
+    "STABLE_LEADER",
+    "Launch",
+    "LoopCluster",
+    "LoopNode",
+    "ProcessCluster",
+    "ProcessNode",
+    "Program",
+    "free_addrs",
+    "peer_list",
+    "process_settings",
+    "quick_config",
+    "script",
+    "serve",
+    "url_of",
+    "wait_settled",
+    "wait_settled_at",
+]
