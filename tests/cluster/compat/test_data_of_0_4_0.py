@@ -5,15 +5,15 @@ step 5 deletes data. A restore to step 4 began a second history, which has step 
 """
 
 import asyncio
-import hashlib
 import sqlite3
 from contextlib import closing, contextmanager
 
 import pytest
 import sqlite_vec
 from archiving import archiving
-from cli_runner import answer, raftify_cli
+from cli_runner import raftify_cli
 from cluster import free_addrs
+from helpers.compat.recorded_archives import PERIOD_COLUMNS, archive, columns, digest
 from recorded_checks_0_2_0 import connected, fields
 from recorded_checks_0_3_0 import check_kit
 from recorded_league import League
@@ -26,26 +26,11 @@ COMMIT = "9f031a1"
 on_recorded_ports = pytest.mark.xdist_group("recorded members")
 
 
-def archive(directory, verb, *options):
-    done = raftify_cli(directory, "archive", verb, "archive", *options, "-o", "json")
-    done.stderr = done.stderr if done.returncode else ""  # warnings about the gap are expected
-    return answer(done)
-
-
 def restored(directory, name, *target):
     """Restores the archive as a cluster of one node. Returns its `log_dir` and its members."""
     peers = {1: free_addrs(1)[0]}
     archive(directory, "restore", *target, "--peers", peer_list(peers), "--into", name)
     return directory / name, peers
-
-
-def columns(rows, names):
-    """Returns only the keys that the release had."""
-    return [[row.get(name) for name in names.split()] for row in rows]
-
-
-def digest(rows):
-    return hashlib.sha256(repr(rows).encode()).hexdigest()[:16]
 
 
 class Bounded:
@@ -146,7 +131,7 @@ def test_an_archive_lists_and_restores_its_steps(tmp_path, workload):
     directory = unpacked(COMMIT, workload.name, tmp_path)
     steps, periods, writes = load(directory / "expected.json")
     listed = archive(directory, "list")
-    assert columns(listed, "history reason from until first_index last_index bases is_broken") == periods
+    assert columns(listed, PERIOD_COLUMNS) == periods
     logged = archive(directory, "log", "--limit", "0", "--window", "1d")
     assert columns(logged, "history index time call tables changes_schema") == writes
     assert archive(directory, "verify")["whole"]

@@ -10,6 +10,8 @@ from pickled_values import ADDR, Reminders, values
 
 pytestmark = pytest.mark.smoke
 
+RELEASES = ["5ebaf16", "f1f01b3", "57dec56", "9f031a1", "8c29328"]
+BEFORE_0_5_0 = ["6caa62d", *RELEASES[:4]]
 RECORDED = DATA / "pickles-5ebaf16.txt"
 PICKLES = dict(line.split() for line in RECORDED.read_text().splitlines())
 
@@ -25,18 +27,20 @@ def recorded(commit):
     return {name: bytes.fromhex(data) for name, data in map(str.split, lines)}
 
 
-@pytest.mark.parametrize("commit", ["6caa62d", "5ebaf16", "f1f01b3", "57dec56", "9f031a1"])
+@pytest.mark.parametrize("commit", ["6caa62d", *RELEASES])
 def test_every_public_value_equals_the_one_that_is_built_today(commit):
     for name, data in recorded(commit).items():
         if name != "reminders":
             loaded, built = pickle.loads(data), pickle.loads(pickle.dumps(values()[name]))
             assert type(loaded) is type(built), name
-            expected = repr(built).replace("trailing_entries=1000000000", "trailing_entries=10000")  # their default
+            expected = repr(built)
+            if commit in BEFORE_0_5_0:
+                expected = expected.replace("trailing_entries=1000000000", "trailing_entries=10000")  # their default
             assert repr(loaded) == expected or " object at " in repr(built), name
             assert [one for one in dir(built) if hasattr(built, one) and not hasattr(loaded, one)] == [], name
 
 
-@pytest.mark.parametrize("commit", ["5ebaf16", "f1f01b3", "57dec56", "9f031a1"])
+@pytest.mark.parametrize("commit", RELEASES)
 def test_a_replicated_object_keeps_its_alarms_and_runs_commands(commit):
     reminders = pickle.loads(recorded(commit)["reminders"])
     reminders.remind("middle", 15)
@@ -45,7 +49,7 @@ def test_a_replicated_object_keeps_its_alarms_and_runs_commands(commit):
     assert reminders.fired == ["early", "middle", "late"]
 
 
-@pytest.mark.parametrize("commit", ["5ebaf16", "f1f01b3", "57dec56", "9f031a1"])
+@pytest.mark.parametrize("commit", RELEASES)
 async def test_a_client_reaches_a_cluster(commit, tmp_path):
     async with one_node(tmp_path, Reminders()) as raft:
         for name in ("BlockingClient", "RaftServiceClient"):
