@@ -12,7 +12,6 @@ import inspect
 import logging
 import os
 import signal
-import subprocess
 import sys
 import uuid
 from collections.abc import Awaitable, Callable, Iterator
@@ -57,7 +56,7 @@ def hangs_after(test: pytest.Item) -> float:
 def pytest_configure(config: pytest.Config) -> None:
     if not config.pluginmanager.has_plugin("raftify"):  # the entry point of an installed package names it
         config.pluginmanager.register(importlib.import_module("_raftify_pytest"), "raftify")
-    for plugin in ("harness.plugin", "skips", "deadlines", "leader_failures", "seeds", "tiers"):
+    for plugin in ("harness.plugin", "skips", "deadlines", "full_disks", "leader_failures", "seeds", "tiers"):
         config.pluginmanager.import_plugin(plugin)
     # This is the real stderr, even if pytest captures it later.
     config.stash[_stderr] = os.dup(2)
@@ -176,22 +175,24 @@ def _own_import_path() -> Iterator[None]:
     sys.path[:] = before
 
 
-@pytest.fixture(scope="session", autouse=True)
-def _clusters_have_a_stable_leader() -> Iterator[None]:
-    """The public default stays at 0.3 s, because the deadlines in users' tests rely on it."""
-    from cluster import quick_config
+@pytest.fixture(autouse=True)
+def _raft_cluster_uses_the_harness(request: pytest.FixtureRequest) -> Iterator[None]:
+    """The tests of `raftify_ffi.testing` keep the public `Cluster`, and get only the profile."""
+    from harness import LoopCluster, quick_config
 
     with pytest.MonkeyPatch.context() as patches:
         patches.setattr("raftify_ffi.testing._cluster.quick_config", quick_config)
+        if request.path.parent.name != "testing":
+            patches.setattr("raftify_ffi.testing._cluster.Cluster", LoopCluster)
         yield
 
 
 @pytest.fixture(scope="session")
 def kit_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
     """A node of `raftify_cli serve` that a worker's tests share. Never stop it, and use names that no other test has."""
-    from kit_nodes import kit_nodes
+    from harness import ProcessCluster, serve
 
-    with kit_nodes(tmp_path_factory.mktemp("kit")) as nodes:
+    with ProcessCluster(tmp_path_factory.mktemp("kit"), serve(), 1) as nodes:
         yield nodes
 
 
@@ -204,40 +205,10 @@ def kit_url(kit_node: Any) -> str:
 @pytest.fixture(scope="session")
 def sql_addr(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of a node of `raftify_cli serve --sql` that a worker's tests share. Empty it with `drop_all`."""
-    from sql_nodes import serve
+    from harness import ProcessCluster, serve
 
-    with serve(tmp_path_factory.mktemp("sql")) as addr:
-        yield addr
-
-
-@pytest.fixture
-def small_disks(tmp_path: Path) -> Iterator[Callable[[int], Path]]:
-    """Returns a function that creates a directory on a file system of that many MiB."""
-    from skips import need, not_applicable
-
-    need("mount")
-    disks: list[Path] = []
-
-    def mount(size_mb: int) -> Path:
-        disk = tmp_path / f"disk{len(disks) or ''}"
-        disk.mkdir()
-        done = subprocess.run(
-            ["mount", "-t", "tmpfs", "-o", f"size={size_mb}m", "tmpfs", str(disk)], capture_output=True, text=True
-        )
-        if done.returncode != 0:
-            not_applicable(f"mounting is not permitted here: {done.stderr.strip()}")
-        disks.append(disk)
-        return disk
-
-    yield mount
-    for disk in disks:
-        subprocess.run(["umount", "-l", str(disk)], check=False)
-
-
-@pytest.fixture
-def small_disk(small_disks: Callable[[int], Path]) -> Path:
-    """A directory on a file system of 16 MiB."""
-    return small_disks(16)
+    with ProcessCluster(tmp_path_factory.mktemp("sql"), serve("--sql"), 1) as cluster:
+        yield cluster[1].addr
 
 
 @pytest.fixture

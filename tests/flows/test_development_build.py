@@ -5,11 +5,9 @@ import sys
 import pytest
 from child_environment import PACKAGE
 from cli_runner import answer, raftify_cli
-from cluster import free_addrs
+from harness import free_addrs
 from locations import ROOT
-from polling import TIMEOUT
-from processes import Process, run_command
-from released import CLI
+from processes import CLI, Process, run_command
 
 import raftify_ffi
 
@@ -27,7 +25,7 @@ def test_the_version_names_a_development_build(tmp_path):
 
 def test_the_first_log_line_of_a_node_names_a_development_build(tmp_path):
     with Process([*CLI, "serve", "--peers", f"1={free_addrs(1)[0]}"], tmp_path) as node:
-        assert ("development build" in node.wait_for_line("", TIMEOUT)) == IS_IN_PLACE, node.text()
+        assert ("development build" in node.wait_for_line("")) == IS_IN_PLACE, node.text()
 
 
 def test_a_benchmark_refuses_a_development_build():

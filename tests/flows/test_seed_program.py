@@ -13,7 +13,9 @@ from typing import Any
 
 import pytest
 from child_environment import environment
+from harness import wait_settled_at
 from locations import DATA, PROGRAMS
+from polling import TIMEOUT
 from processes import Process, free_ports
 
 from raftify_ffi import RaftServiceClient
@@ -21,7 +23,6 @@ from raftify_ffi import RaftServiceClient
 README = DATA / "seed_readme.md"
 BLOCKS = re.findall(r"^```py\n(.*?)^```", README.read_text(), re.DOTALL | re.MULTILINE)
 PROGRAM = PROGRAMS / "seed_node.py"
-PATIENCE = 60.0
 
 
 class Node(Process):
@@ -32,14 +33,9 @@ class Node(Process):
     def __enter__(self) -> Node:
         return self
 
-    def tell(self, line: str) -> None:
-        assert self._process.stdin is not None
-        self._process.stdin.write(line + "\n")
-        self._process.stdin.flush()
-
     def get(self, key: str) -> str:
-        self.tell(f"get {key}")
-        return self.wait_for_line("got ", PATIENCE).removeprefix("got ")
+        self.send_line(f"get {key}")
+        return self.wait_for_line("got ").removeprefix("got ")
 
 
 @pytest.mark.parametrize("named", [False, True], ids=["peers=None", "peers={first}"])
@@ -48,21 +44,22 @@ async def test_the_readme_of_the_seed_runs_as_written(tmp_path: Path, named: boo
     first = {1: addrs[0]} if named else None
     with ExitStack() as running:
         nodes: list[Node] = [running.enter_context(Node(tmp_path, "bootstrap", addrs[0], "", first))]
-        nodes[0].wait_for_line("running 1", PATIENCE)
+        nodes[0].wait_for_line("running 1")
         for addr in addrs[1:]:
             nodes.append(running.enter_context(Node(tmp_path, "join", addr, addrs[0], first)))
-            nodes[-1].wait_for_line("joined", PATIENCE)
+            nodes[-1].wait_for_line("joined")
+        wait_settled_at(addrs)
         await run_client_block(addrs[0])
         assert [node.get("1") for node in nodes] == ["A", "A", "A"]
         for number, node in enumerate(nodes):
-            node.tell(f"set key{number} value{number}")
-            node.wait_for_line(f"set key{number}", PATIENCE)
+            node.send_line(f"set key{number} value{number}")
+            node.wait_for_line(f"set key{number}")
         for node in nodes:
             assert [node.get(f"key{number}") for number in range(3)] == ["value0", "value1", "value2"]
         for node in nodes:
-            node.tell("close")
-            node.wait_for_line("ended", PATIENCE)
-            assert node.wait(PATIENCE) == 0
+            node.send_line("close")
+            node.wait_for_line("ended")
+            assert node.wait(TIMEOUT) == 0
     assert sorted(path.name for path in tmp_path.glob("node-*")) == ["node-1", "node-2", "node-3"]
 
 

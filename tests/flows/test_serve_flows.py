@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 from cli_runner import answer, raftify_cli
-from cluster import free_addrs
+from harness import free_addrs
 from polling import TIMEOUT
 from recorded_checks_0_3_0 import check_running_kit
 from released import restore, serving, unpacked

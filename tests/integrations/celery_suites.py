@@ -22,10 +22,9 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "support"))
 
+from harness import ProcessCluster, serve  # noqa: E402
 from processes import Process, free_ports  # noqa: E402
 from sdists import sources  # noqa: E402
-
-from raftify_ffi import kit  # noqa: E402
 
 #: The other files test other brokers and backends, or use none.
 CELERY_FILES = ("beat", "canvas", "group_chains", "inspect", "security", "tasks")
@@ -42,12 +41,7 @@ DEFAULT_SHARDS = 4
 
 
 def start_node(stack: contextlib.ExitStack, directory: Path) -> str:
-    addr = f"127.0.0.1:{free_ports(1)[0]}"
-    serve = [sys.executable, "-m", "raftify_ffi.cli", "serve", "--id", "1", "--peers", f"1={addr}"]
-    stack.enter_context(Process(serve, directory))
-    with kit.connect_blocking(addr) as shared:
-        shared.within(60).counter("started").add(1)
-    return addr
+    return stack.enter_context(ProcessCluster(directory, serve(), 1))[1].addr
 
 
 def start_redis(stack: contextlib.ExitStack, directory: Path) -> int:

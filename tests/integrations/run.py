@@ -18,8 +18,8 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "support"))
 
+from harness import ProcessCluster, serve  # noqa: E402
 from sdists import sources  # noqa: E402
-from sql_nodes import serve  # noqa: E402
 
 SUITES = [
     "test/dialect/test_suite.py",
@@ -40,7 +40,8 @@ def main(directory: str, *arguments: str) -> int:
         if is_baseline:
             command += ["--db=sqlite_file"]
         else:
-            command += ["-p", "sqlalchemy_plugin", f"--dburi=sqlite+raftify://{stack.enter_context(serve(work))}"]
+            cluster = stack.enter_context(ProcessCluster(work, serve("--sql"), 1))
+            command += ["-p", "sqlalchemy_plugin", f"--dburi=sqlite+raftify://{cluster[1].addr}"]
         path = os.pathsep.join(filter(None, (str(HERE), os.environ.get("PYTHONPATH"))))
         environment = {**os.environ, "PYTHONPATH": path, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
         return subprocess.run(command, cwd=root, env=environment, check=False).returncode

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -13,15 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness import ProcessCluster, ProcessNode, serve
 from leader_failures import Failure
-from polling import eventually
-from processes import Process, free_ports, run_command
-from sql_nodes import node
-
-from raftify_ffi import Role, connect_blocking
+from polling import TIMEOUT
+from processes import Process, run_command
 
 HERE = Path(__file__).resolve().parent
-TIMEOUT_S = 120.0
 APPLICATIONS = ["apscheduler", "optuna", "fastapi"]
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(900), pytest.mark.xdist_group("applications")]
 
@@ -31,68 +27,47 @@ class Site:
 
     def __init__(self, directory: Path, environment: dict[str, str], stack: contextlib.ExitStack) -> None:
         self._directory, self._environment, self._stack = directory, environment, stack
-        self._addrs = [f"127.0.0.1:{port}" for port in free_ports(3)]
-        self.url = "sqlite+raftify://{}?node={}&node={}&timeout={}".format(*self._addrs, TIMEOUT_S)
         # A stalled machine must not be mistaken for a transaction that takes too long.
-        (directory / "node.toml").write_text(f"drain_timeout = {TIMEOUT_S}\n")
-        self._nodes = {number: self._start_node(number) for number in (1, 2, 3)}
+        self.cluster = stack.enter_context(ProcessCluster(directory, serve("--sql", drain_timeout=TIMEOUT)))
+        self.url = f"sqlite+{self.cluster.url()}"
         self._workers: list[Process] = []
-        for process in self._nodes.values():
-            process.wait_for_line("serves at", TIMEOUT_S)
-
-    def _start_node(self, number: int) -> Process:
-        return self._stack.enter_context(node(self._directory, number, self._addrs, "--config", "node.toml"))
 
     def run_tool(self, name: str, url: str) -> Any:
         command = [sys.executable, str(HERE / "data_tools.py"), name, url]
-        done = run_command(command, self._directory, self._environment, timeout=5 * TIMEOUT_S)
+        done = run_command(command, self._directory, self._environment, timeout=5 * TIMEOUT)
         assert done.returncode == 0, done.stderr
         return json.loads(done.stdout.splitlines()[-1])
 
     def start_worker(self, name: str, *options: str) -> None:
         command = [sys.executable, str(HERE / "applications.py"), name, self.url, *options]
         worker = self._stack.enter_context(Process(command, self._directory, self._environment))
-        worker.wait_for_line("progress", TIMEOUT_S)
+        worker.wait_for_line("progress")
         self._workers.append(worker)
 
-    def leader(self) -> int:
-        def leaders() -> list[int]:
-            found = []
-            for addr in self._addrs:
-                with connect_blocking(addr) as client:
-                    status = client.status(timeout=TIMEOUT_S)
-                found += [status.node_id] * (status.role is Role.LEADER)
-            return found
-
-        return eventually("a leader", leaders)[0]
-
     def fail_leader(self, failure: Failure) -> None:
-        leader = self.leader()
+        leader = self.cluster.leader()
         if failure.is_silent:  # a restart would close its connections, which ends any wait
-            failure.fail_process(self._nodes[leader].pid)
+            failure.fail_process(leader.process)
             for _ in range(2):  # the first commit may have been acknowledged already
                 self._wait_for_commits()
-        self.restart(leader, signal.SIGKILL)
+        self.restart(leader, graceful=False)
 
-    def restart(self, number: int, signal_number: int) -> None:
+    def restart(self, node: ProcessNode, *, graceful: bool) -> None:
         """Returns once the node is back, and each worker has committed since."""
-        self._nodes[number].interrupt(signal_number)
-        assert self._nodes[number].wait(2 * TIMEOUT_S) == (0 if signal_number == signal.SIGTERM else -signal_number)
-        self._nodes[number] = self._start_node(number)
-        self._nodes[number].wait_for_line("serves at", TIMEOUT_S)
+        node.restart(graceful=graceful)
         self._wait_for_commits()
 
     def _wait_for_commits(self) -> None:
         for worker in self._workers:
             worker.send_line("")
-            worker.wait_for_line("mark", TIMEOUT_S)
-            worker.wait_for_line("progress", TIMEOUT_S)
+            worker.wait_for_line("mark")
+            worker.wait_for_line("progress")
 
     def finish(self) -> None:
         for worker in self._workers:
             worker.close_input()
         for worker in self._workers:
-            worker.wait_for_line("finished", TIMEOUT_S)
+            worker.wait_for_line("finished")
 
 
 @pytest.fixture
@@ -115,9 +90,8 @@ def test_no_error_during_three_rolling_restarts(site: Site, application: str) ->
     for _ in range(4 if application == "optuna" else 1):
         site.start_worker(application, "--unrepeatable")
     for _ in range(3):
-        leader = site.leader()
-        for number in sorted((1, 2, 3), key=lambda number: number != leader):
-            site.restart(number, signal.SIGTERM)
+        for node in [site.cluster.leader(), *site.cluster.followers()]:
+            site.restart(node, graceful=True)
     site.finish()
 
 

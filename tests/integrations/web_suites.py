@@ -17,7 +17,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "support"))
 
-from kit_nodes import kit_nodes  # noqa: E402
+from harness import ProcessCluster, serve  # noqa: E402
 from sdists import sources  # noqa: E402
 
 PYTEST = ["-m", "pytest", "-q", "-rfE", "--noconftest", "-c", "pytest.ini", "--disable-warnings"]
@@ -34,7 +34,7 @@ SUITES = {
 
 def main(directory: str, *names: str) -> int:
     failed = []
-    with tempfile.TemporaryDirectory() as work, kit_nodes(Path(work)) as nodes:
+    with tempfile.TemporaryDirectory() as work, ProcessCluster(Path(work), serve(), 1) as nodes:
         Path(work, "pytest.ini").write_text(PYTEST_INI)
         for name in names or SUITES:
             folder, command = SUITES[name]

@@ -11,8 +11,8 @@ from typing import Any
 
 import trustme
 from deployed import Kubernetes
-from namespaces import PATIENCE, Network
-from polling import eventually
+from namespaces import Network
+from polling import TIMEOUT, eventually
 from processes import Process, free_ports
 from skips import need
 
@@ -68,7 +68,7 @@ class ControlPlane(Kubernetes):
             "--service-account-key-file=cert.pem --service-account-signing-key-file=key.pem "
             "--service-account-issuer=test --disable-admission-plugins=ServiceAccount,StorageObjectInUseProtection"
         )
-        eventually("the API server is ready", self._is_ready, 2 * PATIENCE)
+        eventually("the API server is ready", self._is_ready, 2 * TIMEOUT)
         start(
             "kube-controller-manager --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false "
             "--controllers=statefulset,disruption,garbagecollector"
@@ -77,7 +77,7 @@ class ControlPlane(Kubernetes):
     def request(self, method: str, path: str, body: object = None) -> tuple[int, bytes]:
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": kind}
-        with closing(http.client.HTTPSConnection("127.0.0.1", self._port, timeout=PATIENCE, context=self._tls)) as api:
+        with closing(http.client.HTTPSConnection("127.0.0.1", self._port, timeout=TIMEOUT, context=self._tls)) as api:
             api.request(method, path, None if body is None else json.dumps(body), headers)
             reply = api.getresponse()
             return reply.status, reply.read()
@@ -138,7 +138,7 @@ class ControlPlane(Kubernetes):
         return is_ready
 
     def wait_until_ready(self, *numbers: int) -> None:
-        eventually(f"only the pods {numbers} are ready", lambda: self.sync() == set(numbers), PATIENCE)
+        eventually(f"only the pods {numbers} are ready", lambda: self.sync() == set(numbers))
 
     def while_waiting(self) -> None:
         self.sync()

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from doc_examples import blocks
 from locations import ROOT, SUPPORT
-from namespaces import PATIENCE, Container, Network, kill_children
-from polling import eventually
+from namespaces import Container, Network
+from polling import TIMEOUT, eventually
 from processes import Process, run_command
 
 DEPLOY = ROOT / "deploy"
@@ -41,7 +41,7 @@ def image_variables(image: str) -> dict[str, str]:
 
 
 def output(directory: Path, *command: str, **variables: str) -> str:
-    done = run_command(command, directory, {**os.environ, **variables}, PATIENCE)
+    done = run_command(command, directory, {**os.environ, **variables}, TIMEOUT)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -140,11 +140,11 @@ class Kubernetes:
             ["bash", "-ec", f"exec >{log} 2>&1 </dev/null\n{script}"], self.overlay, os.environ | variables
         ) as run:
             try:
-                eventually("the script ends", lambda: self.while_waiting() or not run.is_running(), 3 * PATIENCE)
+                eventually("the script ends", lambda: self.while_waiting() or not run.is_running(), 3 * TIMEOUT)
             finally:
-                kill_children(run)
+                run.kill_group()
                 print(text := log.read_text())
-            assert run.wait(PATIENCE) == status, text
+            assert run.wait(TIMEOUT) == status, text
         return text
 
     def while_waiting(self) -> None:
@@ -164,14 +164,14 @@ class Kubernetes:
     @staticmethod
     def start_writer(app: Container) -> Process:
         writer = app.start(["python", str(SUPPORT / "programs" / "deployed_writer.py")])
-        writer.wait_for_line("written", PATIENCE)
+        writer.wait_for_line("written")
         return writer
 
     @staticmethod
     def stop_writer(writer: Process) -> int:
         """Returns the number of acknowledged writes. The writer ends at its first error, which fails the test."""
         writer.close_input()
-        return int(writer.wait_for_line("total", PATIENCE).split()[1])
+        return int(writer.wait_for_line("total").split()[1])
 
     def total(self) -> int:
         query = ["sql", "SELECT count(*) FROM numbers"] if self.kind == "sql" else ["counter", "show", "numbers"]

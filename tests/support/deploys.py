@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from cluster import free_addrs, quick_config
+from harness import elect, free_addrs, quick_config, wait_settled
 
 from raftify_ffi import MembershipError, Raft, RaftError
 
@@ -32,8 +32,8 @@ class Nodes:
     async def deploy(self, program: Callable[[], Any]) -> None:
         """A rolling deploy."""
         for number in self.peers:
-            raft = await self.start(number, program)
-            await raft.wait_for(leader=True, timeout=60)
+            await self.start(number, program)
+            await wait_settled(list(self.rafts.values()))
 
 
 @asynccontextmanager
@@ -42,6 +42,7 @@ async def three(directory: Path, program: Callable[[], Any], **settings: Any) ->
     async with AsyncExitStack() as stack:
         await asyncio.gather(*(nodes.start(number, program) for number in nodes.peers))
         stack.push_async_callback(lambda: asyncio.gather(*(raft.close() for raft in nodes.rafts.values())))
+        await elect(list(nodes.rafts.values()))
         yield nodes
 
 

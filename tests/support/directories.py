@@ -23,7 +23,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from cluster import quick_config
+from harness import quick_config
 from locations import DATA
 from processes import RECORDED_PORTS
 

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cli_runner import environment_with_scripts, run_line
+from harness import wait_settled_at
 from locations import ROOT
 from processes import Process, free_ports
 
 README = ROOT / "README.md"
 TUTORIAL = ROOT / "docs" / "tutorial.md"
-START_TIMEOUT = 60.0
 
 
 @dataclass(frozen=True)
@@ -83,6 +83,10 @@ class Workspace:
     def start(self, command: str) -> Process:
         return Process(shlex.split(self.adapt(command)), self.directory, self.environment())
 
+    def wait_settled(self, *node_ids: int) -> int:
+        """Waits until the documents' nodes with these ids are settled, and returns the leader's id."""
+        return wait_settled_at(self.adapt(f"127.0.0.1:700{node_id}") for node_id in node_ids)
+
 
 def workspace_in(directory: Path) -> Workspace:
     names = ["7001", "7002", "7003", "7004", "8001"]
@@ -99,5 +103,6 @@ def three_in(workspace: Workspace) -> Iterator[list[Process]]:
     with contextlib.ExitStack() as stack:
         nodes = [stack.enter_context(workspace.start(line)) for line in block.text.splitlines()]
         for node_id, node in enumerate(nodes, 1):
-            node.wait_for_line(f"'node-{node_id}': 'was here'", START_TIMEOUT)
+            node.wait_for_line(f"'node-{node_id}': 'was here'")
+        workspace.wait_settled(1, 2, 3)
         yield nodes

@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 import re
-import signal
-import sys
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from polling import eventually
+from harness import Launch, ProcessCluster, ProcessNode, Program, serve
+from polling import TIMEOUT, eventually
 from processes import Process, free_ports, run_command
 from skips import need
 
 from raftify_ffi import RaftError, Status, connect_blocking
 
-TIMEOUT_S = 120
-SERVE = ["-m", "raftify_ffi.cli", "serve", "--config", "node.toml", "--id"]
-SERVE_SQL = ["-m", "raftify_ffi.cli", "serve", "--sql", "--config", "node.toml", "--id"]
+#: A follower that misses a snapshot needs one.
+SETTINGS = {"trailing_entries": 1}
+SERVE = serve(**SETTINGS)
+SERVE_SQL = serve("--sql", **SETTINGS)
 _UNSHARE = ["unshare", "--map-root-user", "--mount"]
 
 
@@ -39,13 +40,13 @@ class _Container:
             exec cat
         """
         holder = stack.enter_context(Process([*_UNSHARE, "sh", "-ec", script], directory))
-        holder.wait_for_line("created", TIMEOUT_S)
+        holder.wait_for_line("created")
         self.enter = ["nsenter", f"--target={holder.pid}", "--user", "--mount", "--preserve-credentials", "--wd"]
         self.volume = Path(f"/proc/{holder.pid}/cwd/logs")
 
 
 class LimitedNodes:
-    """Three processes that run `program` with their id. Each is killed if its resident memory exceeds `memory_mb`.
+    """A `cluster` of three nodes that run `program`. Each is killed if its resident memory exceeds `memory_mb`.
 
     The kernel's high-water mark decides that, so no peak is missed. It includes the pages of shared libraries, which a
     real container could evict.
@@ -59,7 +60,7 @@ class LimitedNodes:
         self,
         directory: Path,
         memory_mb: int,
-        program: list[str],
+        program: Program,
         stack: ExitStack,
         *,
         disk_mb: int | None = None,
@@ -67,20 +68,16 @@ class LimitedNodes:
     ) -> None:
         # Members with the same host would divide its memory and disk among them.
         self.addrs = {node_id: f"127.0.0.{node_id}:{port}" for node_id, port in enumerate(free_ports(3), 1)}
-        self._directory, self._memory_mb, self._program, self._stack = directory, memory_mb, program, stack
+        self._directory = directory
+        self._memory_mb = memory_mb
+        self._program = program
+        self._stack = stack
         self._ulimits = f"ulimit -c 0 && ulimit -d {memory_mb << 10}" if rlimit else "ulimit -c 0"
-        # A follower that misses a snapshot needs one, and the leader stays on a busy machine.
-        settings = ["trailing_entries = 1", "hung_program = 60", "hung_write = 60", "raft.election_timeout = 4"]
-        settings += [f'initial_peers.{node_id} = "{addr}"' for node_id, addr in self.addrs.items()]
-        (directory / "node.toml").write_text("\n".join(settings))
         self._containers = {node_id: _Container(directory, memory_mb, disk_mb, stack) for node_id in self.addrs}
-        #: The nodes that should be running.
-        self.processes: dict[int, Process] = {}
         self._lock = threading.Lock()
         self._deaths: list[str] = []
         self._peak_mb = {"VmData": 0, "VmRSS": 0, "VmHWM": 0}
-        for node_id in self.addrs:
-            self.start(node_id)
+        self.cluster = stack.enter_context(ProcessCluster(directory, self._launch, self.addrs))
         stopped = threading.Event()
         watcher = threading.Thread(target=self._watch, args=(stopped,))
         watcher.start()
@@ -95,17 +92,15 @@ class LimitedNodes:
         """Returns the node's `logs` for this process. SQLite cannot open this path, so give it to `run_beside`."""
         return self._containers[node_id].volume
 
-    def start(self, node_id: int) -> None:
+    def _launch(self, node: ProcessNode) -> Launch:
+        launch = self._program(node)
         limited = ["sh", "-c", f'{self._ulimits} && exec "$@"', "sh"]
-        process = self.run_beside(node_id, [*limited, sys.executable, *self._program, str(node_id)])
-        with self._lock:
-            self.processes[node_id] = process
+        return replace(launch, command=[*self._containers[node.id].enter, *limited, *launch.command])
 
-    def stop(self, node_id: int) -> None:
-        """Kills a node on purpose."""
+    def kill(self, node_id: int) -> None:
+        """Kills a node after a last look at its peak memory. The others may be too full to settle."""
         self.check_alive()
-        with self._lock:
-            self.processes.pop(node_id).kill()
+        self.cluster[node_id].kill(settle=False)
 
     def _memory_kb(self, process: Process) -> dict[str, int]:
         """Returns nothing for a process that has ended."""
@@ -115,42 +110,34 @@ class LimitedNodes:
         return {}
 
     def mapped_mb(self, node_id: int) -> int:
-        return self._memory_kb(self.processes[node_id])["VmData"] >> 10
+        return self._memory_kb(self.cluster[node_id].process)["VmData"] >> 10
 
     def peak_mb(self, node_id: int) -> int:
-        return self._memory_kb(self.processes[node_id])["VmHWM"] >> 10
+        return self._memory_kb(self.cluster[node_id].process)["VmHWM"] >> 10
 
     def reset_peak_mb(self, node_id: int) -> int:
         """Lowers the node's peak to its current resident memory, and returns that."""
         self.check_alive()
-        Path(f"/proc/{self.processes[node_id].pid}/clear_refs").write_text("5")
+        Path(f"/proc/{self.cluster[node_id].process.pid}/clear_refs").write_text("5")
         return self.peak_mb(node_id)
 
     def _watch(self, stopped: threading.Event) -> None:
         while not stopped.wait(0.02):
             self._enforce_limit()
 
-    def _enforce_limit(self) -> list[Process]:
-        """Returns the nodes that have ended."""
-        ended = []
+    def _enforce_limit(self) -> None:
         with self._lock:
-            for node_id, process in self.processes.items():
-                if not (memory := self._memory_kb(process)):
-                    ended.append(process)
-                elif memory["VmHWM"] > self._memory_mb << 10:
-                    self._deaths.append(f"node {node_id} was killed at {memory['VmHWM'] / 1024:.1f} MiB resident")
-                    process.interrupt(signal.SIGKILL)
+            for node in self.cluster.nodes:
+                memory = self._memory_kb(node.process) if node.process.is_running() else {}
+                if memory.get("VmHWM", 0) > self._memory_mb << 10:
+                    self._deaths.append(f"node {node.id} was killed at {memory['VmHWM'] / 1024:.1f} MiB resident")
+                    node.kill(settle=False)
                 for name, size in memory.items():
                     self._peak_mb[name] = max(self._peak_mb[name], size >> 10)
-        return ended
 
     def check_alive(self) -> None:
-        ended = self._enforce_limit()
-        if ended and not self._deaths:
-            try:
-                ended[0].wait_for_line("(the node should be running)", 10)
-            except AssertionError as error:  # it has the node's output
-                self._deaths.append(str(error))
+        self._enforce_limit()
+        self.cluster.check_no_exits()
         assert not self._deaths, self._deaths[0]
 
     @contextmanager
@@ -171,9 +158,9 @@ class LimitedNodes:
             return False
 
         with connect_blocking(self.addrs[node_id]) as client:
-            eventually(f"node {node_id} to catch up", has_applied, TIMEOUT_S)
-            return client.status(timeout=TIMEOUT_S)
+            eventually(f"node {node_id} to catch up", has_applied)
+            return client.status(timeout=TIMEOUT)
 
     def snapshot(self, node_id: int) -> None:
         with connect_blocking(self.addrs[node_id]) as client:
-            client.snapshot(timeout=TIMEOUT_S)
+            client.snapshot(timeout=TIMEOUT)

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 
 from raftify_ffi import Raft, RaftServiceClient
 

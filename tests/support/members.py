@@ -1,5 +1,7 @@
-"""Members in processes of their own. Each is driven through its standard streams;
-`programs/fault_node.py` is the other end."""
+"""Drives the nodes of a `ProcessCluster` through their standard streams, and records a history of their calls.
+
+`programs/fault_node.py` is the other end.
+"""
 
 from __future__ import annotations
 
@@ -7,31 +9,26 @@ import asyncio
 import base64
 import itertools
 import json
-import os
 import pickle
-import signal
-import sys
+import threading
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from child_environment import environment
-from cluster import free_addrs
+from harness import ProcessCluster, ProcessNode, script
+from harness.settled import Settling
 from history import ABSENT, DONE, PRESENT, UNKNOWN, History
-from locations import PROGRAMS
+from polling import TIMEOUT, until
+from processes import Process
 
-from raftify_ffi import RaftError
+from raftify_ffi import RaftError, Status
 
-PROGRAM = PROGRAMS / "fault_node.py"
-#: Seconds after which a wait for something that must happen is given up.
-PATIENCE = 60.0
-#: Settings with which no member is deposed if the machine stands still for a moment. They are for
-#: tests that are not about elections.
-CALM: dict[str, Any] = {"tick_interval": 0.1, "raft_config": {"election_tick": 25, "heartbeat_tick": 2}}
+#: Each start of a member adds its current arguments and settings.
+_PROGRAM = script("fault_node.py")
 #: The settings for a test that waits for many elections.
-QUICK: dict[str, Any] = {"raft_config": {"election_tick": 10, "heartbeat_tick": 2}}
+QUICK: dict[str, Any] = {"tick_interval": 0.03, "raft": {"election_tick": 10}}
 
 
 class Died(Exception):
@@ -39,106 +36,118 @@ class Died(Exception):
 
 
 class Member:
-    """The program of one member, started again and again in the same directory."""
+    """One node and its program. `start`, `stop` and `kill` return a settled cluster, unless `settle` is false."""
 
     def __init__(
         self,
-        node_id: int,
-        addr: str,
-        peers: dict[int, str] | None,
-        log_dir: Path,
-        history: History | None = None,
+        cluster: Cluster,
+        node: ProcessNode,
         *,
         store: dict[str, Any] | None = None,
         join: list[str] | None = None,
         **settings: Any,
     ) -> None:
-        self.node_id = node_id
-        self.addr = addr
-        self.log_dir = log_dir
-        self.history = history if history is not None else History()
+        self.node_id = node.id
+        self.addr = node.addr
         self.settings = settings
         self.store = store or {"kind": "Journal"}
-        self._peers = peers
-        self._join = join
-        #: The number of its starts. It is part of the values that its writers write.
-        self.run = 0
-        self.output: list[str] = []
+        #: The events that the program has reported since its latest start.
         self.seen: list[dict[str, Any]] = []
-        self.on_acknowledged: Callable[[], None] = lambda: None
-        self._process: asyncio.subprocess.Process | None = None
-        self._reader: asyncio.Task[None] | None = None
+        self._cluster = cluster
+        self._node = node
+        self._join = join
+        self._reader: threading.Thread | None = None
         self._numbers = itertools.count(1)
         self._answers: dict[int, asyncio.Future[Any]] = {}
-        self._news = asyncio.Condition()
 
     @property
     def directory(self) -> Path:
-        return self.log_dir / f"node-{self.node_id}"
+        return self._node.cluster.directory / f"node-{self.node_id}"
 
-    # ---- start and end ---------------------------------------------------------------------------------------------------------------
+    @property
+    def process(self) -> Process:
+        return self._node.process
+
+    @property
+    def run(self) -> int:
+        """The number of its starts. It is part of the values that its writers write."""
+        return len(self._node.processes)
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether its node runs. The program outlives a node that has stopped with an error."""
+        return self._node.is_running and not any(said["event"] in ("failed", "ended") for said in self.seen)
+
+    # ---- start and end ----
 
     async def spawn(self) -> None:
         """Starts the program without waiting for anything."""
-        await self.ended()
-        self.run += 1
+        await self._read_to_end()
         self.seen = []
-        spec = {
-            "node_id": self.node_id,
-            "addr": self.addr,
-            "peers": self._peers,
-            "log_dir": str(self.log_dir),
-            "settings": self.settings,
-            "store": self.store,
-            "join": self._join,
-        }
-        self._process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            str(PROGRAM),
-            json.dumps(spec),
-            env=environment(),
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-            start_new_session=True,
-            limit=1 << 22,
-        )
-        self._reader = asyncio.create_task(self._read(self._process.stdout))
+        spec = json.dumps({"addr": self.addr, "store": self.store, "join": self._join})
+        program = script("fault_node.py", spec, log_dir=str(self.directory.parent), **self.settings)
+        self._node.start(program, settle=False)
+        self._reader = threading.Thread(target=self._read, args=(asyncio.get_running_loop(),), daemon=True)
+        self._reader.start()
 
-    async def start(self) -> None:
+    async def start(self, *, settle: bool = True) -> None:
+        """Raises the node's error if it does not start."""
         await self.spawn()
-        await self.event("running")
+        try:
+            await self.event("joined" if self._join else "running")
+        except RaftError:
+            assert await asyncio.to_thread(self.process.wait) == 0
+            raise
+        await self._cluster._after_step(settle)
 
-    async def _read(self, stream: asyncio.StreamReader | None) -> None:
-        assert stream is not None
-        while line := await stream.readline():
-            try:
-                said = json.loads(line)
-            except ValueError:
-                self.output.append(line.decode(errors="replace").rstrip())
-                continue
-            if "report" in said:
-                if self.history.take(said["report"]):
-                    self.on_acknowledged()
-            elif "event" in said:
-                self.seen.append(said)
-                async with self._news:
-                    self._news.notify_all()
+    async def stop(self, *, settle: bool = True) -> None:
+        """Closes the node and ends the program, as it should end."""
+        self.process.close_input()
+        assert await asyncio.to_thread(self.process.wait) == 0
+        await self._read_to_end()
+        await self._cluster._after_step(settle)
+
+    async def kill(self, *, settle: bool = True) -> None:
+        """Kills the process with SIGKILL. Everything that it reported before still counts."""
+        self._node.kill(settle=False)
+        await self._read_to_end()
+        await self._cluster._after_step(settle)
+
+    def pause(self) -> None:
+        self._node.pause(settle=False)
+
+    def resume(self) -> None:
+        self._node.resume(settle=False)
+
+    # ---- the program's output ----
+
+    def _read(self, loop: asyncio.AbstractEventLoop) -> None:
+        while (line := self.process.read_line(timeout=None)) is not None:
+            with suppress(ValueError):  # a line of its log
+                loop.call_soon_threadsafe(self._receive, json.loads(line))
+        loop.call_soon_threadsafe(self._on_end_of_output)
+
+    async def _read_to_end(self) -> None:
+        if self._reader is not None:
+            await until(lambda: {"event": "gone"} in self.seen)
+
+    def _receive(self, said: dict[str, Any]) -> None:
+        if "report" in said:
+            self._cluster.take(said["report"])
+        elif "event" in said:
+            self.seen.append(said)
+        elif not (answer := self._answers.pop(said["id"])).done():
+            if "error" in said:
+                answer.set_exception(unpickled(said["error"]))
             else:
-                answer = self._answers.pop(said["id"])
-                if answer.done():
-                    continue
-                if "error" in said:
-                    answer.set_exception(unpickled(said["error"]))
-                else:
-                    answer.set_result(said["ok"])
-        answers, self._answers = self._answers, {}
-        for answer in answers.values():
+                answer.set_result(said["ok"])
+
+    def _on_end_of_output(self) -> None:
+        for answer in self._answers.values():
             if not answer.done():
                 answer.set_exception(Died(f"node {self.node_id}"))
+        self._answers.clear()
         self.seen.append({"event": "gone"})
-        async with self._news:
-            self._news.notify_all()
 
     async def event(self, name: str) -> dict[str, Any]:
         """Waits until the program has reported this event. `gone` waits for its end."""
@@ -148,17 +157,10 @@ class Member:
                 if said["event"] == name:
                     return said
                 if said["event"] in ("failed", "gone"):
-                    raise unpickled(said["error"]) if "error" in said else Died(self.text())
+                    raise unpickled(said["error"]) if "error" in said else Died(f"node {self.node_id}")
             return None
 
-        async with self._news:
-            try:
-                await asyncio.wait_for(self._news.wait_for(found), PATIENCE)
-            except asyncio.TimeoutError:
-                raise AssertionError(f"no {name!r} within {PATIENCE:g} s; so far: {self.text()}") from None
-        said = found()
-        assert said is not None
-        return said
+        return await until(found)
 
     async def end_of_node(self) -> RaftError | None:
         """Waits until the node has ended, though its program may still run. Returns the error that
@@ -166,74 +168,23 @@ class Member:
         error = (await self.event("ended"))["error"]
         return unpickled(error) if error is not None else None
 
-    def text(self) -> str:
-        return f"node {self.node_id}: {self.seen}\n" + "\n".join(self.output[-40:])
-
-    @property
-    def is_running(self) -> bool:
-        return self._process is not None and self._process.returncode is None
-
-    @property
-    def pid(self) -> int:
-        assert self._process is not None
-        return self._process.pid
-
-    def signal(self, number: int) -> None:
-        assert self._process is not None
-        if self._process.returncode is None:
-            with suppress(ProcessLookupError):  # it was reaped, and the event loop has yet to hear of it
-                os.kill(self._process.pid, number)
-
-    def pause(self) -> None:
-        """Pauses the process, and returns once all its threads have stopped."""
-        assert self._process is not None
-        self.signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WNOWAIT)
-
-    def resume(self) -> None:
-        self.signal(signal.SIGCONT)
-
-    async def kill(self) -> None:
-        """Kills the process with SIGKILL. Everything that it reported before still counts."""
-        self.signal(signal.SIGKILL)
-        await self.ended()
-
-    async def ended(self) -> int | None:
-        """Waits until the process is gone and all its output was read."""
-        if self._process is None or self._reader is None:
-            return None
-        await asyncio.wait_for(self._reader, PATIENCE)
-        return await asyncio.wait_for(self._process.wait(), PATIENCE)
-
-    async def stop(self) -> None:
-        """Closes the node and ends the program, as it should end."""
-        assert self._process is not None and self._process.stdin is not None
-        self._process.stdin.close()
-        code = await self.ended()
-        assert code == 0, f"ended with {code}: {self.text()}"
-
-    async def close(self) -> None:
-        if self._process is not None:
-            self.resume()
-            await self.kill()
-
     # ---- calls -----------------------------------------------------------------------------------------------------------------------
 
     def submit(self, what: str, **arguments: Any) -> asyncio.Future[Any]:
         """Sends a call to the program. It is on its way when this returns."""
-        assert self._process is not None and self._process.stdin is not None
         number = next(self._numbers)
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         if self.seen and self.seen[-1]["event"] == "gone":
-            answer.set_exception(Died(self.text()))
+            answer.set_exception(Died(f"node {self.node_id}"))
             return answer
         self._answers[number] = answer
-        self._process.stdin.write((json.dumps({"id": number, "do": what, **arguments}) + "\n").encode())
+        with suppress(BrokenPipeError):  # the end of its output fails the call
+            self.process.send_line(json.dumps({"id": number, "do": what, **arguments}))
         return answer
 
     async def call(self, what: str, **arguments: Any) -> Any:
         """Returns the result of the call, or raises its exception."""
-        return await asyncio.wait_for(self.submit(what, **arguments), 2 * PATIENCE)
+        return await asyncio.wait_for(self.submit(what, **arguments), 2 * TIMEOUT)
 
     async def load(self, **arguments: Any) -> None:
         await self.call("load", run=f".{self.run}", **arguments)
@@ -251,28 +202,32 @@ def unpickled(text: str) -> Any:
 class Cluster:
     """A cluster whose initial members know each other, with one history for all of them."""
 
-    def __init__(self, members: list[Member], history: History, log_dir: Path) -> None:
-        self.members = members
-        self.history = history
-        self._log_dir = log_dir
+    def __init__(self, processes: ProcessCluster, **options: Any) -> None:
+        #: The members whose states are compared. A test removes those that it has broken.
+        self.members = [Member(self, node, **options) for node in processes.nodes]
+        self.history = History()
+        self._processes = processes
+        self._all_members = list(self.members)
         self._acknowledged = 0
         self._looks = 0
         self._more = asyncio.Event()
-        for member in members:
-            member.on_acknowledged = self.on_acknowledged
+
+    def add_member(self, node_id: int, addr: str, join: list[str]) -> Member:
+        """Returns a member that joins when it starts. `join` has the arguments of `Raft.request_id`."""
+        member = Member(self, self._processes.add_node(node_id, _PROGRAM, addr), join=join)
+        self.members.append(member)
+        self._all_members.append(member)
+        return member
 
     @property
     def addrs(self) -> list[str]:
         return [member.addr for member in self.members]
 
     def take(self, report: list[Any]) -> None:
-        """Takes the reports of writers that are not in a member."""
+        """Records the report of a writer or a reader."""
         if self.history.take(report):
-            self.on_acknowledged()
-
-    def on_acknowledged(self) -> None:
-        self._acknowledged += 1
-        self._more.set()
+            self._acknowledged += 1
+            self._more.set()
 
     async def acknowledged(self, count: int) -> None:
         """Waits until so many more writes were acknowledged to any client."""
@@ -284,39 +239,32 @@ class Cluster:
                 await self._more.wait()
 
         try:
-            await asyncio.wait_for(reached(), PATIENCE)
+            await asyncio.wait_for(reached(), TIMEOUT)
         except asyncio.TimeoutError:
-            raise AssertionError(f"the cluster does not go on: {await self.describe()}") from None
+            failures = [write.failure for write in self.history.writes.values() if write.failure]
+            raise AssertionError(f"the cluster does not go on; last failures: {failures[-6:]}") from None
 
-    async def describe(self) -> str:
-        found = []
+    async def leader(self) -> Member:
+        """Returns the leader, once the cluster is settled."""
+        leader = await self._wait(Settling())
+        return next(member for member in self.members if member.addr == leader.addr)
+
+    async def _after_step(self, settle: bool) -> None:
+        if settle:
+            await self._wait(Settling(needs_leader=False))
+
+    async def _wait(self, settling: Settling) -> Status | None:
+        while not settling.is_over(await self._statuses()):
+            await asyncio.sleep(0.02)
+        return settling.leader
+
+    async def _statuses(self) -> list[Status]:
+        statuses = []
         for member in self.members:
-            try:
-                found.append(str(await asyncio.wait_for(member.submit("status"), 5)))
-            except Exception as error:
-                found.append(f"node {member.node_id}: {error!r}")
-            found.append(member.text())
-        failures = [write.failure for write in self.history.writes.values() if write.failure]
-        return "\n".join([*found, f"last failures: {failures[-6:]}"])
-
-    async def leader(self, *, among: list[Member] | None = None) -> Member:
-        """Returns the member that leads according to its own status. If two do, it is the one with
-        the newer term."""
-        members = [member for member in among or self.members if member.is_running]
-        deadline = asyncio.get_running_loop().time() + PATIENCE
-        while asyncio.get_running_loop().time() < deadline:
-            states = await asyncio.gather(*(member.call("status") for member in members), return_exceptions=True)
-            leading = [
-                (state["term"], number)
-                for number, state in enumerate(states)
-                if isinstance(state, dict) and state["role"] == "leader"
-            ]
-            if leading:
-                return members[max(leading)[1]]
-            await asyncio.gather(
-                *(member.call("wait_for", leader=True, timeout=1) for member in members), return_exceptions=True
-            )
-        raise AssertionError(f"no leader: {await self.describe()}")
+            if member.is_serving:
+                with suppress(Died):  # another task has killed it
+                    statuses.append(Status.from_json(json.dumps(await member.call("status"))))
+        return statuses
 
     async def followers(self) -> list[Member]:
         leader = await self.leader()
@@ -340,7 +288,7 @@ class Cluster:
     async def write_through(self, member: Member, value: str) -> int:
         """Proposes until the value is acknowledged, each time under another name, because an
         outcome may be unknown while leaders change."""
-        deadline = asyncio.get_running_loop().time() + PATIENCE
+        deadline = asyncio.get_running_loop().time() + TIMEOUT
         for attempt in itertools.count():
             try:
                 return await self.write(member, f"{value}~{attempt}", timeout=20)
@@ -352,10 +300,10 @@ class Cluster:
     async def same_state(self) -> list[str]:
         """Checks that all nodes have the same state, byte for byte. Returns its values in their
         order. No load may run meanwhile."""
-        deadline = asyncio.get_running_loop().time() + PATIENCE
+        deadline = asyncio.get_running_loop().time() + TIMEOUT
         while (found := await self._states()) is None:
             # Commands that were sent before the load ended may still arrive.
-            assert asyncio.get_running_loop().time() < deadline, f"the log goes on growing: {await self.describe()}"
+            assert asyncio.get_running_loop().time() < deadline, "the log goes on growing"
         journals, states = found
         violations = self.history.violations(journals)
         assert violations == [], "\n".join(violations[:20])
@@ -372,8 +320,8 @@ class Cluster:
         journals: dict[str, list[str]] = {}
         states: dict[str, bytes] = {}
         for member in self.members:
-            await member.call("wait_for", applied=index, timeout=30)
-            path = self._log_dir / f"state-{member.node_id}"
+            await member.call("wait_for", applied=index, timeout=TIMEOUT)
+            path = self._processes.directory / f"state-{member.node_id}"
             name = f"node {member.node_id}"
             journals[name] = await member.journal(path)
             states[name] = path.read_bytes()
@@ -383,27 +331,15 @@ class Cluster:
 
 
 @asynccontextmanager
-async def cluster_of(
-    log_dir: Path, count: int = 3, *, start: bool = True, store: dict[str, Any] | None = None, **settings: Any
-) -> AsyncIterator[Cluster]:
-    """Runs the initial members of one cluster, each in its process, and waits for a leader. They
-    are killed in the end, whatever their state."""
-    history = History()
-    peers = dict(enumerate(free_addrs(count), start=1))
-    members = [
-        Member(node_id, addr, peers, log_dir, history, store=store, **settings) for node_id, addr in peers.items()
-    ]
-    cluster = Cluster(members, history, log_dir)
-    async with AsyncExitStack() as stack:
-        for member in members:
-            stack.push_async_callback(member.close)
-        if start:
-            await asyncio.gather(*(member.start() for member in members))
-            # A node has joined once it has the bootstrap entry, which the first leader appends.
-            index = (await (await cluster.leader()).call("status"))["last_index"]
-            await asyncio.gather(*(member.call("wait_for", applied=index, timeout=PATIENCE) for member in members))
-        try:
+async def cluster_of(log_dir: Path, count: int = 3, **options: Any) -> AsyncIterator[Cluster]:
+    """Runs a settled cluster. `options` are those of `Member`."""
+    processes = ProcessCluster(log_dir, _PROGRAM, count, start=False)
+    cluster = Cluster(processes, **options)
+    try:
+        with processes:
+            await asyncio.gather(*(member.start(settle=False) for member in cluster.members))
+            await asyncio.to_thread(processes.wait_settled)
             yield cluster
-        finally:
-            # This includes members that joined later.
-            await asyncio.gather(*(member.close() for member in cluster.members))
+    finally:
+        for member in cluster._all_members:
+            await member._read_to_end()

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
-import signal
 import subprocess
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from polling import TIMEOUT
 from processes import Process, run_command
 from skips import need
-
-PATIENCE = 120.0
 
 
 class Network(ExitStack):
@@ -36,7 +33,7 @@ class Network(ExitStack):
     def _hold(self, setup: str) -> Process:
         script = f"{setup}; echo created; exec cat"
         holder = Process(["unshare", "--net", "--uts", "--mount", "sh", "-ec", script], self.directory)
-        self.enter_context(holder).wait_for_line("created", PATIENCE)
+        self.enter_context(holder).wait_for_line("created")
         return holder
 
     def _run_in(self, holder: Process, script: str) -> None:
@@ -68,11 +65,6 @@ class Network(ExitStack):
         (self.directory / "hosts").write_text("".join(f"{ip} {host}\n" for host, ip in self._names.items()))
 
 
-def kill_children(process: Process) -> None:
-    with suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)
-
-
 class Container:
     """A host on a `Network`. `mounts` maps paths in its commands and variables to the directories that replace them."""
 
@@ -95,11 +87,11 @@ class Container:
     def start(self, command: Sequence[str]) -> Process:
         process = Process([*self._prefix(), *map(self.translate, command)], self._network.directory)
         self._network.enter_context(process)
-        self._network.callback(kill_children, process)
+        self._network.callback(process.kill_group)
         return process
 
     def run(self, *command: str) -> subprocess.CompletedProcess[str]:
-        return run_command([*self._prefix(), *map(self.translate, command)], self._network.directory, timeout=PATIENCE)
+        return run_command([*self._prefix(), *map(self.translate, command)], self._network.directory, timeout=TIMEOUT)
 
     def output(self, *command: str) -> str:
         done = self.run(*command)

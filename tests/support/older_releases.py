@@ -12,7 +12,12 @@ from skips import not_applicable
 
 from raftify_ffi._ffi.library import PATH_VARIABLE
 
-PATIENCE = 90.0
+#: This release's CLI, whose nodes support only the library format of 0.2.0.
+CLI_IN_FORMAT_2 = [
+    sys.executable,
+    "-c",
+    "from raftify_ffi import cli; from raftify_ffi._replicated import machine as m; m.NEWEST_FORMAT = 2; cli.main()",
+]
 
 
 def older_environment(commit: str) -> dict[str, str]:

@@ -115,6 +115,12 @@ class Process:
         """Returns the first line of the whole output that contains `part`. It is for lines in no fixed order."""
         return self._search(part, 0, timeout)[1]
 
+    def wait_for_end_of_output(self) -> str:
+        """Returns the whole output, once the program and all children that share its pipe have ended."""
+        self._output.reader.join(TIMEOUT)
+        assert not self._output.reader.is_alive(), f"the output has not ended within {TIMEOUT:g} s:\n{self.text()}"
+        return self.text()
+
     def _search(self, part: str, number: int, timeout: float) -> tuple[int, str]:
         deadline = time.monotonic() + timeout
         with suppress(TimeoutError):

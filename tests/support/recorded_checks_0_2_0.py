@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from polling import eventually
-from released import TIMEOUT_S, load, typed
+from polling import TIMEOUT, eventually
+from released import load, typed
 
 from raftify_ffi import BlockingClient, connect_blocking, kit
 
@@ -37,12 +37,12 @@ def fields(rows: Iterable[Any], names: str) -> list[list[Any]]:
 @contextmanager
 def connected(*addrs: str) -> Iterator[BlockingClient]:
     with connect_blocking(*addrs) as client:
-        eventually("a leader is known", lambda: client.status(timeout=TIMEOUT_S).leader_id)
+        eventually("a leader is known", lambda: client.status(timeout=TIMEOUT).leader_id)
         yield client
 
 
 def assert_three_equal_states(client: BlockingClient) -> None:
-    result = client.verify(timeout=TIMEOUT_S)
+    result = client.verify(timeout=TIMEOUT)
     assert (result.differences, len(result.last.compared)) == ((), 3), result.last.skipped
 
 
@@ -59,7 +59,7 @@ def dict_contents(table: kit.BlockingDict[Any], since: int) -> list[Any]:
     with table.changes(since=since) as feed:
         # The last change is the expiry of the key "short".
         while not changes or (changes[-1].key, changes[-1].deleted) != ("short", True):
-            changes.append(feed.next(timeout=TIMEOUT_S))
+            changes.append(feed.next(timeout=TIMEOUT))
     return [
         fields(table.scan(limit=None), "key value version"),
         list(table.contents()),
@@ -138,7 +138,7 @@ def check_limiters_and_channel(shared: kit.BlockingShared, stage: str) -> None:
     channel = shared.channel(f"{stage}-news")
     with channel.subscribe() as news:
         channel.publish("four")
-        assert news.next(timeout=TIMEOUT_S) == "four"
+        assert news.next(timeout=TIMEOUT) == "four"
     assert channel.delete() == 4
 
 
@@ -153,7 +153,7 @@ def check_leases(shared: kit.BlockingShared, stage: str) -> None:
             taken.acquire()
     with shared.semaphore(f"{stage}-semaphore", 2, timeout=0), shared.rwlock(f"{stage}-rw", timeout=0).read():
         pass
-    shared.barrier(f"{stage}-barrier", 2).wait(timeout=TIMEOUT_S)
+    shared.barrier(f"{stage}-barrier", 2).wait(timeout=TIMEOUT)
     (second,) = shared.break_lock(f"{stage}-lock")
     (third,) = shared.lock(f"{stage}-lock").holders()
     assert (second.value, third.value) == ("second", "third")
@@ -164,9 +164,9 @@ def check_kit(peers: dict[int, str], answers: Path, contents: Callable[..., dict
     marks, expected = load(answers)
     for node_id, addr in peers.items():
         with connected(addr) as client:
-            assert contents(kit.on(client).within(TIMEOUT_S), marks) == expected, node_id
+            assert contents(kit.on(client).within(TIMEOUT), marks) == expected, node_id
     with connected(*peers.values()) as client:
-        shared = kit.on(client).within(TIMEOUT_S)
+        shared = kit.on(client).within(TIMEOUT)
         for stage, mark in marks.items():
             check_dict(shared.dict(f"{stage}-dict"))
             check_queues(client, shared, stage, mark)
@@ -192,7 +192,7 @@ def wait_for_the_switch(peers: dict[int, str]) -> None:
 
 
 def rows_of(client: BlockingClient, statement: str) -> Any:
-    return typed(list(kit.SqliteStore.on(client).query(statement, timeout=TIMEOUT_S)))
+    return typed(list(kit.SqliteStore.on(client).query(statement, timeout=TIMEOUT)))
 
 
 def check_rows(
@@ -209,7 +209,7 @@ def check_rows(
             for statement, rows in expected.items():
                 assert without_own_table(read(client, statement)) == without_own_table(rows), (node_id, statement)
     with connected(*peers.values()) as client:
-        with kit.SqliteStore.on(client).begin(timeout=TIMEOUT_S) as transaction:
+        with kit.SqliteStore.on(client).begin(timeout=TIMEOUT) as transaction:
             assert transaction.execute("INSERT INTO users (name) VALUES ('new')").lastrowid == next_id
             transaction.execute("INSERT INTO search (search) VALUES ('integrity-check')")
         if len(peers) > 1:

@@ -10,8 +10,9 @@ from typing import Any
 import directories
 import pytest
 import recorded_checks_0_2_0 as previous
+from polling import TIMEOUT
 from recorded_checks_0_2_0 import LONG_S, QUOTA_BYTES, assert_three_equal_states, connected, fields
-from released import TIMEOUT_S, load, members, running_in_thread, typed, unpacked
+from released import load, members, running_in_thread, typed, unpacked
 
 from raftify_ffi import QuotaExceeded, kit
 
@@ -99,7 +100,7 @@ def check_running_kit(peers: dict[int, str], answers: Path) -> None:
     previous.check_kit(peers, answers, kit_contents)
     with connected(*peers.values()) as client:
         for stage, mark in load(answers)[0].items():
-            check_new_state(kit.on(client).within(TIMEOUT_S), stage, mark)
+            check_new_state(kit.on(client).within(TIMEOUT), stage, mark)
 
 
 def check_kit(log_dir: Path, peers: dict[int, str], answers: Path) -> None:

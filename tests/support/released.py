@@ -10,24 +10,19 @@ import asyncio
 import dataclasses
 import enum
 import json
-import sys
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import directories
 from cli_runner import raftify_cli
-from cluster import free_addrs
+from harness import ProcessCluster, free_addrs, nodes_at, peer_list, serve
 from locations import DATA
-from processes import Process
 from recorded_library import stored_fields
 
-from raftify_ffi import Config, Raft, Replicated
-
-CLI = [sys.executable, "-m", "raftify_ffi.cli"]
-TIMEOUT_S = 60.0
+from raftify_ffi import Replicated
 
 
 def typed(value: Any) -> Any:
@@ -66,10 +61,6 @@ def members(ports: range) -> dict[int, str]:
     return {node_id: f"127.0.0.1:{port}" for node_id, port in enumerate(ports, start=1)}
 
 
-def peer_list(peers: dict[int, str]) -> str:
-    return ",".join(f"{node_id}={addr}" for node_id, addr in peers.items())
-
-
 def restore(backup: Path, log_dir: Path, node_ids: Sequence[int] = (7,)) -> dict[int, str]:
     """Restores a backup as a new cluster, and returns its members."""
     peers = dict(zip(node_ids, free_addrs(len(node_ids))))
@@ -79,37 +70,18 @@ def restore(backup: Path, log_dir: Path, node_ids: Sequence[int] = (7,)) -> dict
     return peers
 
 
-@contextmanager
-def serving(log_dir: Path, peers: dict[int, str], options: Sequence[str] = ()) -> Iterator[None]:
-    """Runs `raftify_cli serve` for each member, and kills the nodes at the end."""
-    with ExitStack() as stack:
-        command = [*CLI, "serve", "--peers", peer_list(peers), "--log-dir", str(log_dir), *options]
-        nodes = [stack.enter_context(Process([*command, "--id", str(node_id)], log_dir)) for node_id in peers]
-        for node in nodes:
-            node.wait_for_line("serves at", TIMEOUT_S)
-        yield
-
-
-@asynccontextmanager
-async def running(log_dir: Path, peers: dict[int, str], store: Callable[[int], Any]) -> AsyncIterator[list[Raft[Any]]]:
-    """Runs the members in this process. `store` returns the store for a node id."""
-    config = Config(log_dir=str(log_dir))
-    async with AsyncExitStack() as stack:
-        nodes = [Raft.build(node_id, addr, store(node_id), config, peers) for node_id, addr in peers.items()]
-        for node in nodes:
-            await stack.enter_async_context(node)
-        for node in nodes:
-            await node.read(lambda _: None, timeout=TIMEOUT_S)
-        yield nodes
+def serving(log_dir: Path, peers: dict[int, str], options: Sequence[str] = ()) -> ProcessCluster:
+    """Returns a cluster of `raftify_cli serve` on these members' directories."""
+    return ProcessCluster(log_dir, serve("--log-dir", str(log_dir), *options), peers)
 
 
 @contextmanager
 def running_in_thread(log_dir: Path, peers: dict[int, str], store: Callable[[int], Any]) -> Iterator[None]:
-    """Like `running`, for tests with blocking clients."""
+    """Like `nodes_at`, for tests with blocking clients."""
     started, stop = Future[None](), Future[None]()
 
     async def run() -> None:
-        async with running(log_dir, peers, store):
+        async with nodes_at(log_dir, peers, store):
             started.set_result(None)
             await asyncio.wrap_future(stop)
 

@@ -10,7 +10,7 @@ from subprocess import CompletedProcess
 from typing import Any
 
 from cli_runner import answer, raftify_cli
-from cluster import quick_config
+from harness import quick_config, running
 from polling import TIMEOUT
 
 from raftify_ffi import Raft
@@ -28,6 +28,7 @@ async def restored_node(
     """Yields the node, once it has replayed its log, and the report of `archive restore`."""
     addr = f"127.0.0.1:{port or free_ports(1)[0]}"
     report = answer(await archive_cli(archive, "restore", "--peers", f"{node_id}={addr}", "--into", into, *options))
-    async with Raft.build(node_id, addr, store, quick_config(into)) as raft:
+    raft = Raft.build(node_id, addr, store, quick_config(into))
+    async with running([raft]):
         await raft.wait_for(ready=True, timeout=TIMEOUT)
         yield raft, report

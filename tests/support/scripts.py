@@ -19,7 +19,7 @@ def run_program(tmp_path: Path, body: str) -> subprocess.CompletedProcess[str]:
 import asyncio, os, sys, threading, time
 sys.path[:0] = [{str(SUPPORT)!r}, {str(PACKAGE.parent)!r}]
 from pathlib import Path
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 from raftify_ffi import *
 from raftify_ffi._bridge.completions import TOKENS
 from stores import KeyValue

@@ -16,14 +16,14 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from limited_nodes import SERVE, SERVE_SQL, TIMEOUT_S, LimitedNodes
-from polling import eventually
-from processes import Process, run_command
+from harness import peer_list
+from limited_nodes import SERVE, SERVE_SQL, LimitedNodes
+from polling import TIMEOUT, eventually
+from processes import CLI, Process, run_command
 from steady_clients import SteadyClient, SteadySqlClient
 
 from raftify_ffi import BlockingClient, QuotaExceeded, RaftError, Refused, Status, connect_blocking
 
-CLI = [sys.executable, "-m", "raftify_ffi.cli"]
 PROGRAMS = Path(__file__).parent / "programs"
 #: The exit code of `raftify_cli health`.
 UNHEALTHY = 5
@@ -69,7 +69,6 @@ class SmallCluster:
         # These only ask for the status. After other calls, a client may have left a slow node for another one.
         self._monitors = {node_id: self._client_of(node_id) for node_id in self.nodes.addrs}
         self.steady.connect(self.client)
-        self.leader()
 
     def _client_of(self, *node_ids: int) -> BlockingClient:
         return self._stack.enter_context(connect_blocking(*(self.nodes.addrs[node_id] for node_id in node_ids)))
@@ -88,7 +87,7 @@ class SmallCluster:
         self._tasks.append(task := self._threads.submit(function, *args))
         return task
 
-    def wait(self, what: str, ask: Callable[[], Any], timeout: float = TIMEOUT_S) -> Any:
+    def wait(self, what: str, ask: Callable[[], Any], timeout: float = TIMEOUT) -> Any:
         """Like `eventually`, but fails as soon as a node or a task does."""
 
         def check_and_ask() -> Any:
@@ -139,11 +138,12 @@ class SmallCluster:
         return f"raftify://{self.nodes.addrs[first]}{prefix and '/'}{prefix}?{others}"
 
     def status(self, node_id: int | None = None) -> Status:
-        status = (self._monitors[node_id] if node_id else self.client).status(timeout=TIMEOUT_S)
+        status = (self._monitors[node_id] if node_id else self.client).status(timeout=TIMEOUT)
         assert node_id in (None, status.node_id), status
         return status
 
     def leader(self) -> int:
+        """Does not wait for the cluster to settle, because a node with a full disk applies nothing."""
         return self.wait("a leader", lambda: self.status().leader_id)
 
     def followers(self) -> list[int]:
@@ -154,9 +154,8 @@ class SmallCluster:
         return done.returncode, done.stdout + done.stderr
 
     def wait_for_all_nodes(self) -> None:
-        index = self.status(self.leader()).commit_index
+        self.nodes.cluster.wait_settled()
         for node_id in self.nodes.addrs:
-            self.nodes.wait_for_index(node_id, index)
             self.wait(f"node {node_id} to report no error", lambda node_id=node_id: not self.status(node_id).error)
 
     @contextmanager
@@ -202,7 +201,7 @@ class SmallCluster:
         self.wait_for_all_nodes()
         for addr in self.nodes.addrs.values():
             self.steady.check(f"raftify://{addr}?level=stale")
-        verification = self.client.verify(timeout=TIMEOUT_S)
+        verification = self.client.verify(timeout=TIMEOUT)
         assert not verification.differences and len(verification.last.compared) == 3, verification
         code, report = self.health()
         assert code == 0 or self.wait(f"a healthy cluster: {report}", lambda: self.health()[0] == 0)
@@ -210,23 +209,22 @@ class SmallCluster:
     # ---- What an operator does while careless clients run. No write may be rejected because of it. ----
 
     def back_up(self) -> None:
-        self.client.backup(backup := self.directory / "backup", timeout=TIMEOUT_S)
+        self.client.backup(backup := self.directory / "backup", timeout=TIMEOUT)
         backup.unlink()
 
     def back_up_every_node(self) -> None:
         for member in map(self._client_of, self.nodes.addrs):
-            member.snapshot(timeout=TIMEOUT_S)
-            member.backup(backup := self.directory / "backup", timeout=TIMEOUT_S)
+            member.snapshot(timeout=TIMEOUT)
+            member.backup(backup := self.directory / "backup", timeout=TIMEOUT)
             backup.unlink()
-        assert not self.client.verify(timeout=TIMEOUT_S).differences
+        assert not self.client.verify(timeout=TIMEOUT).differences
 
     def catch_up_from_a_snapshot(self) -> None:
-        self.nodes.stop(follower := self.followers()[0])
+        self.nodes.kill(follower := self.followers()[0])
         for _ in range(4):
             self.steady.rewrite()
-        index = min(self._client_of(other).snapshot(timeout=TIMEOUT_S).index for other in list(self.nodes.processes))
-        self.nodes.start(follower)
-        self.nodes.wait_for_index(follower, index)
+        index = min(self._client_of(other.id).snapshot(timeout=TIMEOUT).index for other in self.nodes.cluster.running)
+        self.nodes.cluster[follower].start()
         self.wait("the follower to have that snapshot", lambda: self.status(follower).snapshot_index >= index)
         self.wait_for_all_nodes()
 
@@ -291,12 +289,12 @@ class SmallCluster:
     def restore(self) -> None:
         """Restores a backup onto the same volumes, which keep as much of the old data as they have room for."""
         self.grow_to(0.7)
-        self.client.backup(backup := self.directory / "backup", timeout=TIMEOUT_S)
+        self.client.backup(backup := self.directory / "backup", timeout=TIMEOUT)
         self.steady.delete_added()
         for node_id in self.nodes.addrs:
-            self.nodes.stop(node_id)
-        peers = ",".join(f"{node_id}={addr}" for node_id, addr in self.nodes.addrs.items())
-        done = run_command([*CLI, "snapshot", "restore", "backup", "--peers", peers], self.directory, timeout=TIMEOUT_S)
+            self.nodes.kill(node_id)
+        peers = peer_list(self.nodes.addrs)
+        done = run_command([*CLI, "snapshot", "restore", "backup", "--peers", peers], self.directory, timeout=TIMEOUT)
         assert done.returncode == 0, done.stderr
         for node_id in self.nodes.addrs:
             volume = self.nodes.volume(node_id)
@@ -308,7 +306,7 @@ class SmallCluster:
                 if shutil.disk_usage(volume).free < 3 * backup.stat().st_size + self.disk_bytes // 4:
                     file.unlink()
             shutil.move(self.directory / f"restored/node-{node_id}", volume)
-            self.nodes.start(node_id)
+        self.nodes.cluster.start()
         backup.unlink()
         self._connect()
         self.steady.add(SMALL_WRITE_BYTES)

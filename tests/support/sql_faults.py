@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from harness import LoopCluster, url_of
 from leader_failures import Failure
 from polling import until
 
@@ -19,11 +20,9 @@ from raftify_ffi import ConnectionFailed, RaftError
 from raftify_ffi._client.client_caller import ClientCaller
 from raftify_ffi._sql.format import Action, read_request
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.testing import Cluster
 
 T = TypeVar("T")
 
-TIMEOUT_S = 60.0
 #: Elections are slow, so they are rare.
 _CLUSTER_FAULTS = ["transfer", "kill", "silence", "partition", *["idle timeout"] * 8]
 _CLIENT_FAULTS = ["signal before", "signal after", "deadline", "lost reply"] * 6
@@ -34,7 +33,7 @@ class Nodes:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, directory: Path) -> None:
         self._loop = loop
-        self.cluster = Cluster(
+        self.cluster = LoopCluster(
             lambda node_id: SqliteStore(directory / f"{node_id}.db", idle_timeout=600), directory, drain_timeout=0.01
         )
 
@@ -43,8 +42,7 @@ class Nodes:
 
     @property
     def url(self) -> str:
-        first, *others = self.cluster.addrs.values()
-        return f"raftify://{first}?timeout={TIMEOUT_S}" + "".join(f"&node={addr}" for addr in others)
+        return url_of(self.cluster.addrs.values())
 
     async def suffer(self, fault: str) -> None:
         """Causes a fault, and waits until the cluster has a leader again."""

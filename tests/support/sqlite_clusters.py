@@ -10,23 +10,24 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from harness import url_of
+from polling import TIMEOUT
+
 from raftify_ffi import RaftServiceClient
 from raftify_ffi._client.caller import caller_of
 from raftify_ffi._sql.client.sessions import Session, Settings
 from raftify_ffi._sql.format import Request, read_request
 from raftify_ffi.kit import SqliteStore
 
-TIMEOUT_S = 120.0
 Send = Callable[[], Awaitable[bytes]]
 
 
 def connect(*addrs: str, **options: str) -> RaftServiceClient:
-    nodes = "".join(f"&node={addr}" for addr in addrs[1:])
-    return RaftServiceClient.connect(f"raftify://{addrs[0]}?timeout={TIMEOUT_S}{nodes}", **options)
+    return RaftServiceClient.connect(url_of(addrs), **options)
 
 
 def session_of(client: RaftServiceClient) -> Session:
-    return Session(Settings([], lock_timeout=TIMEOUT_S, statement_timeout=TIMEOUT_S), caller_of(client))
+    return Session(Settings([], lock_timeout=TIMEOUT, statement_timeout=TIMEOUT), caller_of(client))
 
 
 def intercept(client: RaftServiceClient, network: Callable[[Request, Send], Awaitable[bytes]]) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import closing
 from itertools import count
 
-from limited_nodes import TIMEOUT_S
+from polling import TIMEOUT
 
 from raftify_ffi import BlockingClient, dbapi, kit
 
@@ -55,7 +55,7 @@ class SteadyClient(ABC):
 
 class SteadyKitClient(SteadyClient):
     def connect(self, client: BlockingClient) -> None:
-        self.shared = kit.on(client).within(TIMEOUT_S)
+        self.shared = kit.on(client).within(TIMEOUT)
 
     def prepare(self, quota: int) -> None:
         self.rewrite()
@@ -65,12 +65,12 @@ class SteadyKitClient(SteadyClient):
         queue, orders, slot = self.shared.queue("orders"), self.shared.dict("orders"), number % _KEPT_ORDERS
 
         def store() -> None:
-            with self.shared.lock("orders", ttl=TIMEOUT_S):
+            with self.shared.lock("orders", ttl=TIMEOUT):
                 orders.set(str(slot), body)
                 self.orders[slot] = body
 
         if attempt(lambda: queue.put((number, body))):
-            job = queue.take(lease=TIMEOUT_S, timeout=TIMEOUT_S)
+            job = queue.take(lease=TIMEOUT, timeout=TIMEOUT)
             assert job.value[0] == number
             assert job.done()
         attempt(store)
@@ -80,7 +80,7 @@ class SteadyKitClient(SteadyClient):
 
     def check(self, url: str) -> None:
         with kit.connect_blocking(url) as connection:
-            shared = connection.within(TIMEOUT_S)
+            shared = connection.within(TIMEOUT)
             assert {int(slot): body for slot, body in shared.dict("orders").contents().items()} == self.orders
             assert shared.counter("total").value() == self.total
             assert shared.queue("orders").jobs() == []
@@ -103,7 +103,7 @@ class SteadySqlClient(SteadyClient):
         self.db = kit.SqliteStore.on(client)
 
     def execute(self, sql: str, *parameters: object) -> None:
-        self.db.execute(sql, parameters, timeout=TIMEOUT_S)
+        self.db.execute(sql, parameters, timeout=TIMEOUT)
 
     def prepare(self, quota: int) -> None:
         for table in ("orders", "pages", "bulk"):
@@ -123,18 +123,18 @@ class SteadySqlClient(SteadyClient):
         ]
 
         def store_interactively() -> None:
-            with self.db.begin(timeout=TIMEOUT_S) as transaction:
-                assert transaction.query("SELECT amount FROM total", timeout=TIMEOUT_S) == [(self.total,)]
+            with self.db.begin(timeout=TIMEOUT) as transaction:
+                assert transaction.query("SELECT amount FROM total", timeout=TIMEOUT) == [(self.total,)]
                 for statement in statements:
-                    transaction.execute(*statement, timeout=TIMEOUT_S)
+                    transaction.execute(*statement, timeout=TIMEOUT)
 
-        if attempt(store_interactively if number % 2 else lambda: self.db.transaction(statements, timeout=TIMEOUT_S)):
+        if attempt(store_interactively if number % 2 else lambda: self.db.transaction(statements, timeout=TIMEOUT)):
             self.orders[slot] = body
             self.total += number
-        assert self.db.query("SELECT amount FROM total", timeout=TIMEOUT_S) == [(self.total,)]
+        assert self.db.query("SELECT amount FROM total", timeout=TIMEOUT) == [(self.total,)]
 
     def check(self, url: str) -> None:
-        with closing(dbapi.connect(f"{url}&statement_timeout={TIMEOUT_S}", timeout=TIMEOUT_S)) as db:
+        with closing(dbapi.connect(f"{url}&statement_timeout={TIMEOUT}", timeout=TIMEOUT)) as db:
             db.execute("BEGIN")
             assert dict(db.execute("SELECT id, body FROM orders").fetchall()) == self.orders
             assert db.execute("SELECT amount FROM total").fetchall() == [(self.total,)]

@@ -10,8 +10,8 @@ import subprocess
 from collections.abc import Iterator
 from typing import Any
 
-import cluster
 import pytest
+from harness import profile
 from locations import ROOT
 
 from raftify_ffi._bridge.open_node import Opening
@@ -48,7 +48,7 @@ def _stays_within_its_folder(request: pytest.FixtureRequest) -> Iterator[None]:
         if is_unit:
             _record_instances(patches, Opening, created)
             # A single node cannot lose its leadership, but waits for an election timeout at its first start.
-            patches.setattr(cluster, "default_elections", cluster.QUICK_ELECTIONS)
+            patches.setattr(profile, "default_elections", profile.QUICK_ELECTIONS)
         yield
     assert subprocess.Popen not in created, "this test starts a process, so move it to tests/system"
     assert created.count(Opening) <= 1, "this test starts several nodes, or restarts one, so move it to tests/cluster"

@@ -18,6 +18,7 @@ from typing import Any
 
 import directories
 from locations import DATA
+from polling import TIMEOUT
 from sqlite_store import opened
 
 from raftify_ffi import Config, Raft, RaftConfig, RaftError, __version__
@@ -28,7 +29,6 @@ from raftify_ffi.kit import SqliteStore
 ARCHIVE = DATA / "zeroed_changes.tar.xz"
 PORTS = range(28431, 28434)
 PEERS = {node_id: f"127.0.0.1:{port}" for node_id, port in enumerate(PORTS, start=1)}
-TIMEOUT_S = 60.0
 SCHEMA = "CREATE TABLE visits (name, number); CREATE TABLE stock (name PRIMARY KEY, number)"
 
 
@@ -51,22 +51,22 @@ async def record_cluster(directory: Path, restarted: tuple[int, ...], stopping: 
     nodes = {node_id: member(directory, node_id) for node_id in PEERS}
     await asyncio.gather(*(node.run() for node in nodes.values()))
     db = SqliteStore.on(nodes[1])
-    await db.executescript(SCHEMA, timeout=TIMEOUT_S)
-    await nodes[1].transfer_leader(1, timeout=TIMEOUT_S)
+    await db.executescript(SCHEMA, timeout=TIMEOUT)
+    await nodes[1].transfer_leader(1, timeout=TIMEOUT)
     for _ in range(3):
-        await db.transaction(upsert("visits"), timeout=TIMEOUT_S)
+        await db.transaction(upsert("visits"), timeout=TIMEOUT)
     for node_id in restarted:
-        await SqliteStore.on(nodes[node_id]).query("SELECT 1", timeout=TIMEOUT_S)
+        await SqliteStore.on(nodes[node_id]).query("SELECT 1", timeout=TIMEOUT)
         await nodes[node_id].close()
         nodes[node_id] = member(directory, node_id)
         await nodes[node_id].run()
-        await SqliteStore.on(nodes[node_id]).query("SELECT 1", timeout=TIMEOUT_S)
+        await SqliteStore.on(nodes[node_id]).query("SELECT 1", timeout=TIMEOUT)
     for _ in range(2 if restarted else 3):
         with contextlib.suppress(RaftError):
-            await db.transaction(upsert("visits" if restarted else "stock"), timeout=TIMEOUT_S)
+            await db.transaction(upsert("visits" if restarted else "stock"), timeout=TIMEOUT)
     for node_id in stopping:
         try:
-            await nodes[node_id].wait(timeout=TIMEOUT_S)
+            await nodes[node_id].wait(timeout=TIMEOUT)
         except RaftError as error:
             print(directory.name, node_id, type(error).__name__, error)
     assert [node_id for node_id, node in nodes.items() if node.is_finished()] == list(stopping)

@@ -8,7 +8,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from cluster import nodes_in_one_loop, quick_config, wait_for_successor
+from harness import nodes_in_one_loop, quick_config, wait_settled
+from polling import TIMEOUT
 from stores import Rows
 
 from raftify_ffi import MachineFailed, Raft
@@ -24,9 +25,9 @@ async def test_a_store_whose_file_was_locked_for_a_while_has_every_command_in_th
             tool.execute("BEGIN EXCLUSIVE")
             await one.propose(b"meanwhile")
             with pytest.raises(MachineFailed, match="database is locked; fix the cause and restart the node"):
-                await three.wait(timeout=60)
+                await three.wait(timeout=TIMEOUT)
             tool.execute("COMMIT")
-        await wait_for_successor(one, three.node_id)
+        await wait_settled(rafts)
         await one.propose(b"after")
         again = Raft.build(3, three.addr, three.store, quick_config(tmp_path))
         async with again:

@@ -7,7 +7,7 @@ import logging
 from pathlib import Path
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from stores import Scripted
 
 from raftify_ffi import ApplyError

@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import leader_of, nodes_in_one_loop
-from helpers.apply.slow_queries import PATIENCE, Gate, Purse
+from harness import nodes_in_one_loop, wait_settled
+from helpers.apply.slow_queries import Gate, Purse
 from helpers.apply.slow_queries import gate as gate
+from polling import TIMEOUT
 
 from raftify_ffi import (
     Raft,
@@ -37,17 +38,17 @@ async def test_nobody_else_is_held_up_by_a_query_that_takes_long(
     tmp_path: Path, gate: Gate, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with nodes_in_one_loop(tmp_path, 3, Purse, hung_program=0.5) as rafts, clients_of(rafts) as clients:
-        leader = await leader_of(rafts)
+        leader = await wait_settled(rafts)
         term = leader.status.term
         await leader.call(Purse.put, 0)
-        slow = [asyncio.create_task(client.within(PATIENCE).call(Purse.slow)) for client in clients]
+        slow = [asyncio.create_task(client.within(TIMEOUT).call(Purse.slow)) for client in clients]
         await gate.wait_for()
         done = 1
         for raft, client in zip(rafts, clients, strict=True):
             for caller in (raft, client):
                 done += 1
-                assert await caller.within(PATIENCE).call(Purse.put, done) == done
-                assert await caller.within(PATIENCE).call(Purse.count) == done
+                assert await caller.within(TIMEOUT).call(Purse.put, done) == done
+                assert await caller.within(TIMEOUT).call(Purse.count) == done
         for task in slow:
             with pytest.raises(
                 Refused, match=f"Purse.slow was abandoned, because it blocked commands .*; {SLOW_QUERY_ADVICE}"
@@ -58,4 +59,4 @@ async def test_nobody_else_is_held_up_by_a_query_that_takes_long(
         assert (leader.status.role, leader.status.term) == ("leader", term), "the leader stays"
         gate.opened.set()
         for raft in rafts:
-            assert await raft.read(lambda purse: purse.coins, timeout=PATIENCE) == [0, *range(2, done + 1)]
+            assert await raft.read(lambda purse: purse.coins, timeout=TIMEOUT) == [0, *range(2, done + 1)]

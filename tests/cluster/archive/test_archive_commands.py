@@ -19,6 +19,7 @@ from archive_objects import fill
 from archive_workloads import OldNotes
 from archiving import archiving
 from cli_runner import answer, failure, raftify_cli
+from harness import LoopCluster
 from polling import TIMEOUT, eventually, until
 from processes import Process
 from restored_nodes import archive_cli, restored_node
@@ -28,7 +29,6 @@ from raftify_ffi import Replicated, command, kit
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi._archive.layout import key_of
 from raftify_ffi.cli._exit import ExitCode
-from raftify_ffi.testing import Cluster
 
 pytestmark = pytest.mark.xdist_group("archive_commands")
 
@@ -43,7 +43,7 @@ def recorded(tmp_path_factory):
     times = {}
 
     async def record() -> None:
-        async with Cluster(lambda: kit.SqliteStore(directory / "data.db"), directory / "logs", 1) as cluster:
+        async with LoopCluster(lambda: kit.SqliteStore(directory / "data.db"), directory / "logs", 1) as cluster:
             db = kit.SqliteStore.on(cluster.leader.raft)
             await db.executescript(f'CREATE TABLE orders (item); CREATE TABLE "{ODD_TABLE}" (n)')
             async with archiving(cluster.addrs.values(), directory / "archive") as archived:

@@ -7,11 +7,11 @@ import sys
 from dataclasses import dataclass
 
 import pytest
-from cluster import SLOW_ELECTIONS, quick_config
+from harness import SLOW_ELECTIONS, quick_config
 from helpers.archive.archiver import archived, archiving, commands_in, reasons, write
 from helpers.archive.archiver import catalog as catalog
 from helpers.archive.archiver import destination as destination
-from polling import until
+from polling import TIMEOUT, until
 from processes import Process
 from s3_server import S3Server
 from stores import KeyValue
@@ -68,7 +68,7 @@ async def test_a_restored_cluster_gets_a_history_and_another_one_is_rejected(
         (base,) = catalog.bases(catalog.periods()[0])
         rebuild(tmp_path / "archive" / base.key, tmp_path / "restored", {1: addr})
         async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path / "restored")) as raft:
-            await raft.wait_for(leader=True, timeout=60)
+            await raft.wait_for(leader=True, timeout=TIMEOUT)
             await archived(archiver, raft)
             new = await write(raft, "new")
             await archived(archiver, raft)
@@ -121,7 +121,7 @@ async def test_the_command_outlasts_an_outage_of_s3_and_stops_cleanly(raft_clust
 
             await logged("uploaded a base backup")
             written = await write(cluster, "before")
-            server.kill()
+            server.kill(settle=False)
             written += await write(cluster, "during")
             assert "refused" in (await logged("uploading the log failed")).lower()
             await asyncio.to_thread(server.start)

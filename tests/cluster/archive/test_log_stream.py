@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config, wait_for_repair
+from harness import free_addrs, one_node, quick_config, wait_for_repair
 from polling import until
 from stores import Journal
 

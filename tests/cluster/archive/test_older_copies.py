@@ -8,12 +8,12 @@ import pytest
 from archive_workloads import Kit, Sql, Write
 from archiving import archiving
 from cli_runner import answer, failure
+from harness import LoopCluster
 from restored_nodes import archive_cli, restored_node
 
 from raftify_ffi import RaftServiceClient
 from raftify_ffi._archive.cluster_log import ClusterLog
 from raftify_ffi.cli._exit import ExitCode
-from raftify_ffi.testing import Cluster
 
 
 def writes(key, count):
@@ -29,7 +29,7 @@ async def archive_two_logs(directory, workload, old, new, *, keeps_running):
             for one in some:
                 await workload.write(client, one)
 
-    async with Cluster(lambda: workload.store(disk, 1), disk, 1) as cluster, AsyncExitStack() as stack:
+    async with LoopCluster(lambda: workload.store(disk, 1), disk, 1) as cluster, AsyncExitStack() as stack:
         await workload.prepare(cluster[1].raft)
         await cluster[1].stop()
         shutil.copytree(disk, directory / "copy")

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
 from deadlines import growing_timeouts
+from harness import free_addrs, one_node, quick_config
 from helpers.bridge.blocked_loops import blocked
 from helpers.bridge.blocked_loops import home as home
 from stores import KeyValue

@@ -7,20 +7,18 @@ import shutil
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, leader_of, nodes_in_one_loop, quick_config
-from polling import until
+from harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
+from polling import TIMEOUT, until
 from stores import KeyValue
 
 from raftify_ffi import Raft, Role, WrongDirectory
 from raftify_ffi.cli._status import assess
 
-TIMEOUT_S = 60.0
-
 TWO_HEALTHY = "3/3 voters up, 2 healthy, tolerates 0 failures; the cluster still serves requests"
 
 
 async def health(*addrs: str, catch_up: float = 0.2) -> tuple[bool, str]:
-    return (await assess(addrs, TIMEOUT_S, catch_up)).judge()
+    return (await assess(addrs, TIMEOUT, catch_up)).judge()
 
 
 async def until_health_says(text: str, *addrs: str) -> tuple[bool, str]:
@@ -40,11 +38,11 @@ class Pausable(KeyValue):
 
 async def test_a_node_stuck_in_apply_is_unhealthy_until_it_continues(tmp_path: Path) -> None:
     async with nodes_in_one_loop(tmp_path, 3, Pausable) as nodes:
-        leader = await leader_of(nodes)
+        leader = await wait_settled(nodes)
         stuck = next(node for node in nodes if node is not leader)
         stuck.store.may_apply.clear()
         try:
-            await leader.propose(b"a=1", timeout=TIMEOUT_S)
+            await leader.propose(b"a=1", timeout=TIMEOUT)
             expected = f"{TWO_HEALTHY}; node {stuck.node_id} is slow or stuck in apply"
             assert not (await until_health_says(expected, leader.addr))[0]
         finally:
@@ -68,8 +66,8 @@ async def test_the_address_of_a_replaced_machine_is_ignored_whether_it_answers_o
 async def test_a_lost_majority_is_told_about_recover(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with nodes_in_one_loop(tmp_path, 3, KeyValue) as (one, two, three):
         for node in (one, two, three):
-            await node.propose(b"a=1", timeout=TIMEOUT_S)
-        await one.read(timeout=TIMEOUT_S)
+            await node.propose(b"a=1", timeout=TIMEOUT)
+        await one.read(timeout=TIMEOUT)
         peers = {node.node_id: node.addr for node in (one, two, three)}
         await two.close()
         await three.close()

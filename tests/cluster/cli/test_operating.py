@@ -8,8 +8,8 @@ import logging
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, leader_of, nodes_in_one_loop, quick_config
-from polling import until
+from harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
+from polling import TIMEOUT, until
 from stores import KeyValue
 
 from raftify_ffi import MembershipError, Raft
@@ -49,7 +49,7 @@ async def test_who_watches_a_cluster_sees_its_members_and_none_that_was_removed(
 async def test_a_node_joins_in_the_place_of_a_lost_one(tmp_path: Path, same_address: bool) -> None:
     async with nodes_in_one_loop(tmp_path / "old", 3, KeyValue) as rafts:
         await rafts[0].propose(b"a=1")
-        leader = await leader_of(rafts)
+        leader = await wait_settled(rafts)
         lost = next(raft for raft in rafts if raft is not leader)
         await lost.close()
         seeds = [raft.addr for raft in rafts if raft is not lost]
@@ -58,7 +58,9 @@ async def test_a_node_joins_in_the_place_of_a_lost_one(tmp_path: Path, same_addr
         with pytest.raises(MembershipError, match=r"replace=9: no member has this id; the members are \[1, 2, 3\]"):
             await Raft.join_cluster(free_addrs(1)[0], KeyValue(), config, seeds=seeds, replace=9)
         for _ in range(2):  # the same call again makes the same member
-            joined = await Raft.join_cluster(addr, KeyValue(), config, seeds=seeds, replace=lost.node_id, timeout=60)
+            joined = await Raft.join_cluster(
+                addr, KeyValue(), config, seeds=seeds, replace=lost.node_id, timeout=TIMEOUT
+            )
             assert await joined.read(lambda store: store.data) == {"a": "1"}
             voters = {*(raft.node_id for raft in rafts if raft is not lost), joined.node_id}
             assert set(joined.status.voters) == voters and len(voters) == 3
@@ -67,13 +69,13 @@ async def test_a_node_joins_in_the_place_of_a_lost_one(tmp_path: Path, same_addr
 
 async def test_a_node_that_joins_beside_a_lost_one_says_so(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with nodes_in_one_loop(tmp_path / "old", 3, KeyValue) as rafts:
-        leader = await leader_of(rafts)
+        leader = await wait_settled(rafts)
         lost = next(raft for raft in rafts if raft is not leader)
         await lost.close()
         await until(lambda: not leader.status.peers[lost.node_id].connected)
         caplog.set_level(logging.WARNING, "raftify")
         joined = await Raft.join_cluster(
-            free_addrs(1)[0], KeyValue(), quick_config(tmp_path / "new"), seeds=[leader.addr], timeout=60
+            free_addrs(1)[0], KeyValue(), quick_config(tmp_path / "new"), seeds=[leader.addr], timeout=TIMEOUT
         )
         await joined.close()
         assert f"join_cluster(replace={lost.node_id})" in caplog.text
@@ -86,6 +88,6 @@ async def test_the_probes_tell_a_node_that_runs_from_one_that_serves(tmp_path: P
         status, text = await raft.readyz(timeout=0.2)
         assert status == 503 and "node 1" in text
         async with Raft.build(2, peers[2], KeyValue(), quick_config(tmp_path), peers):
-            assert await raft.readyz(timeout=60) == (200, "ok")
+            assert await raft.readyz(timeout=TIMEOUT) == (200, "ok")
     assert raft.healthz() == (503, "stopped")
     assert (await raft.readyz())[0] == 503

@@ -5,7 +5,7 @@ import re
 
 from accounts import Accounts
 from cli_runner import answer, raftify_cli
-from cluster import free_addrs, one_node, quick_config
+from harness import free_addrs, one_node, quick_config
 
 from raftify_ffi import Raft
 from raftify_ffi.cli._shares import shares_table

@@ -12,15 +12,14 @@ from typing import Any
 
 import pytest
 from cli_runner import failure, raftify_cli
-from cluster import nodes_in_one_loop, wait_for_repair
-from polling import eventually, until
+from harness import LoopCluster, nodes_in_one_loop, wait_for_repair
+from polling import TIMEOUT, eventually, until
 from sqlite_clusters import rows_of, stores
 
 from raftify_ffi import Replicated, command
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import SharedState, SqliteStore
 from raftify_ffi.kit._counters import Counters
-from raftify_ffi.testing import Cluster
 
 
 class Users(Replicated):
@@ -41,7 +40,7 @@ async def cli(directory: Path, *args: str) -> subprocess.CompletedProcess[str]:
     return await asyncio.to_thread(raftify_cli, directory, *args)
 
 
-async def alarm(cluster: Cluster[Any]) -> tuple[str, set[tuple[int, ...]]]:
+async def alarm(cluster: LoopCluster[Any]) -> tuple[str, set[tuple[int, ...]]]:
     """Waits until every node knows of a difference, and returns its label and groups."""
 
     def known() -> Any:
@@ -56,7 +55,7 @@ async def alarm(cluster: Cluster[Any]) -> tuple[str, set[tuple[int, ...]]]:
 async def test_a_class_diverges_and_is_repaired_from_the_minority(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with Cluster(Users, tmp_path) as cluster:
+    async with LoopCluster(Users, tmp_path) as cluster:
         addr = cluster.addrs[1]
         await cluster.call(Users.add, 0, 4000)
         await cluster.settle()
@@ -88,7 +87,7 @@ async def test_a_class_diverges_and_is_repaired_from_the_minority(
 
 
 async def test_the_kit_diverges_and_is_repaired(tmp_path: Path) -> None:
-    async with Cluster(SharedState, tmp_path) as cluster:
+    async with LoopCluster(SharedState, tmp_path) as cluster:
         await cluster.at("counters").call(Counters.add, "visits", 1)
         await cluster.settle()
         cluster[2].store.limits.free["api"] = 1
@@ -101,7 +100,7 @@ async def test_the_kit_diverges_and_is_repaired(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("sql_statements")
 async def test_a_database_diverges_and_is_repaired(tmp_path: Path) -> None:
-    async with Cluster(stores(tmp_path), tmp_path) as cluster:
+    async with LoopCluster(stores(tmp_path), tmp_path) as cluster:
         db = SqliteStore.on(cluster[1].raft)
         await db.execute("CREATE TABLE stock (item TEXT PRIMARY KEY, count) WITHOUT ROWID")
         await db.execute("INSERT INTO stock VALUES ('chair', 'four legs')")
@@ -125,7 +124,7 @@ async def test_a_database_diverges_and_is_repaired(tmp_path: Path) -> None:
 async def test_databases_that_a_diverged_leader_replaces_are_saved_and_reported_until_acknowledged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with Cluster(stores(tmp_path), tmp_path, trailing_entries=0) as cluster:
+    async with LoopCluster(stores(tmp_path), tmp_path, trailing_entries=0) as cluster:
         leader, followers = cluster.leader, cluster.followers
         addr, db = cluster.addrs[leader.id], SqliteStore.on(leader.raft)
         await db.execute("CREATE TABLE stock (item TEXT)")
@@ -137,7 +136,7 @@ async def test_databases_that_a_diverged_leader_replaces_are_saved_and_reported_
         path.write_bytes(path.read_bytes().replace(b"four legs", b"five legs"))
         await leader.start()
         await cluster.settle()
-        await leader.raft.transfer_leader(leader.id)
+        await cluster.transfer(leader)
         db = SqliteStore.on(leader.raft)
         assert (await leader.raft.verify()).differences
         for node in followers:
@@ -172,7 +171,7 @@ async def test_equal_states_raise_no_alarm_during_writes_snapshots_and_restarts(
     seed: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     rng = random.Random(seed)
-    async with Cluster(Users, tmp_path, verify_interval=0.01) as cluster:
+    async with LoopCluster(Users, tmp_path, verify_interval=0.01) as cluster:
         for step in range(12):
             await cluster.call(Users.add, step * 500, 500)
             if rng.random() < 0.4:
@@ -190,7 +189,7 @@ async def test_equal_states_raise_no_alarm_during_writes_snapshots_and_restarts(
 async def test_an_unavailable_member_is_never_reported_as_equal_or_repaired(tmp_path: Path) -> None:
     async with nodes_in_one_loop(tmp_path, 3, Users) as rafts:
         for raft in rafts:
-            await raft.within(60).call(Users.add, 0, 1)
+            await raft.within(TIMEOUT).call(Users.add, 0, 1)
         leader, other, away = sorted(rafts, key=lambda raft: raft.node_id != raft.status.leader_id)
         await away.close()
         await until(lambda: not leader.status.peers[away.node_id].connected)

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from blocking_accounts import Accounts
 from leader_failures import Failure
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import (
@@ -18,15 +19,13 @@ from raftify_ffi import (
 )
 from raftify_ffi.testing import RaftClusters
 
-PATIENCE = 60.0
-
 
 async def test_any_number_of_threads_use_one_client(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(Accounts, nodes=3)
 
     def work() -> None:
         with connect_blocking(*cluster.addrs.values()) as client, ThreadPoolExecutor(8) as pool:
-            results = list(pool.map(lambda _: client.within(PATIENCE).call(Accounts.deposit, "ann"), range(200)))
+            results = list(pool.map(lambda _: client.within(TIMEOUT).call(Accounts.deposit, "ann"), range(200)))
             assert sorted(results) == list(range(1, 201))
             with pytest.raises(Refused, match="not enough money") as caught:
                 client.call(Accounts.withdraw, "ann", 201)
@@ -41,9 +40,9 @@ async def test_a_store_of_bytes_is_proposed_to_and_its_members_changed(raft_clus
 
     def work() -> None:
         with connect_blocking(*cluster.addrs.values(), session=True) as client:
-            assert client.propose(b"a=1", timeout=PATIENCE) == b""
+            assert client.propose(b"a=1", timeout=TIMEOUT) == b""
             follower = next(node for node in (1, 2) if node != client.status().leader_id)
-            client.members.demote(follower, timeout=PATIENCE)
+            client.members.demote(follower, timeout=TIMEOUT)
             assert client.status().learners == (follower,)
             assert client.snapshot().index > 0
             with pytest.raises(InvalidArgument, match="timeout="):
@@ -68,7 +67,7 @@ async def test_a_failed_leader_is_followed_by_the_next_and_each_call_counts_once
             for number in range(40):
                 if number == 20:
                     loop.call_soon_threadsafe(halfway.set)
-                results.append(client.within(PATIENCE).call(Accounts.deposit, "ann"))
+                results.append(client.within(TIMEOUT).call(Accounts.deposit, "ann"))
 
     working = asyncio.create_task(asyncio.to_thread(work))
     await halfway.wait()

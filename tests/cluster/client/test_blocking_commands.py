@@ -8,7 +8,8 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from helpers.client.blocking_commands import PATIENCE, Notes
+from helpers.client.blocking_commands import Notes
+from polling import TIMEOUT
 
 from raftify_ffi import RaftError, Replicated, command, connect_blocking
 from raftify_ffi._client.loop_thread import ThreadCall
@@ -42,9 +43,9 @@ def interrupted(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 async def test_a_command_follows_the_cluster_to_its_next_version(raft_cluster: RaftClusters) -> None:
     def work(addr: str) -> None:
         with connect_blocking(addr) as client:
-            calls = client.within(PATIENCE)
+            calls = client.within(TIMEOUT)
             assert [calls.call(NotesV2.add, "old") for _ in range(3)] == [2, 3, 4]
-            client.set_version(2, timeout=PATIENCE)
+            client.set_version(2, timeout=TIMEOUT)
             assert calls.call(NotesV2.add, "new") == 5
             assert [calls.call(NotesV2.add, "twice", 2) for _ in range(2)] == [7, 9]
 
@@ -69,10 +70,10 @@ async def test_an_interrupted_command_is_not_retried(
             client.within(None).call(Notes.add, "interrupted")
 
     try:
-        await asyncio.to_thread(client.within(PATIENCE).call, Notes.add, "first")
+        await asyncio.to_thread(client.within(TIMEOUT).call, Notes.add, "first")
         await cluster.nodes[0].kill()
         await asyncio.to_thread(without_a_node)
         await cluster.nodes[0].start()
-        assert await asyncio.to_thread(client.within(PATIENCE).call, Notes.add, "last") == 2
+        assert await asyncio.to_thread(client.within(TIMEOUT).call, Notes.add, "last") == 2
     finally:
         await asyncio.to_thread(client.close)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
+from polling import TIMEOUT
 
 from raftify_ffi import Raft, RaftServiceClient
 
@@ -40,14 +41,14 @@ async def test_clients_are_served_while_their_node_is_paused_even_if_it_leads(tm
         await asyncio.gather(*(raft.run() for raft in rafts))
         for count, raft in enumerate(rafts):
             async with RaftServiceClient.connect(raft.addr, session=True) as client:
-                await raft.wait_for(ready=True, timeout=60)
-                assert await client.propose(b"", timeout=60) == b"%d" % (2 * count + 1)
-                assert await client.query(b"", timeout=60) == b"%d" % (2 * count + 1)
+                await raft.wait_for(ready=True, timeout=TIMEOUT)
+                assert await client.propose(b"", timeout=TIMEOUT) == b"%d" % (2 * count + 1)
+                assert await client.query(b"", timeout=TIMEOUT) == b"%d" % (2 * count + 1)
                 raft.store.paused.clear()  # the node has given up a snapshot while it started
                 snapshot = asyncio.ensure_future(raft.snapshot())
                 await raft.store.paused.wait()
-                assert await client.query(b"", timeout=60) == b"%d" % (2 * count + 1)
-                assert await client.propose(b"", timeout=60) == b"%d" % (2 * count + 2)
+                assert await client.query(b"", timeout=TIMEOUT) == b"%d" % (2 * count + 1)
+                assert await client.propose(b"", timeout=TIMEOUT) == b"%d" % (2 * count + 2)
                 assert raft.store.count == 2 * count + 1
                 raft.store.resume.set()
                 await snapshot

@@ -7,8 +7,9 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
+from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
 from helpers.client.queries import Answering, Purse
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import (
@@ -32,7 +33,7 @@ async def test_a_client_gets_what_was_acknowledged_before_it_asked(tmp_path: Pat
         for number in range(1, 30):
             await clients[number % 3].call(Purse.put, 1)
             assert await clients[(number + 1) % 3].call(Purse.total) == number
-        assert await clients[0].within(30.0).call(Purse.total, least=2) == 0
+        assert await clients[0].within(TIMEOUT).call(Purse.total, least=2) == 0
         (await clients[0].call(Purse.all)).clear()
         assert len(await clients[0].call(Purse.all)) == 29, "the caller has a copy"
         with pytest.raises(InvalidArgument, match="Expected `int`, got `str`"):
@@ -56,9 +57,9 @@ async def test_a_query_that_fails_is_an_error_at_its_caller_and_nowhere_else(tmp
             if isinstance(caught.value, Refused):
                 assert (caught.value.code, caught.value.data) == ("busy", {"till": 5})
         with pytest.raises(ResultLost, match="request less data at a time") as lost:
-            await client.within(60.0).call(Purse.bytes, _64_MIB)
+            await client.within(TIMEOUT).call(Purse.bytes, _64_MIB)
         assert lost.value.committed is False
-        assert len(await client.within(60.0).call(Purse.bytes, _64_MIB - 100)) == _64_MIB - 100
+        assert len(await client.within(TIMEOUT).call(Purse.bytes, _64_MIB - 100)) == _64_MIB - 100
         assert await client.call(Purse.total) == 5
         assert await raft.call(Purse.put, 1) == 2
 
@@ -96,8 +97,8 @@ async def test_a_query_is_answered_in_the_version_in_force(tmp_path: Path) -> No
     state.coins = []
     new, old = RaftServiceClient.connect(addr), RaftServiceClient.connect(addr)
     async with Raft.build(1, addr, state, config) as raft, new, old:
-        assert await new.within(30.0).call(New.total) == 1, "version 1 is active"
-        await raft.set_version(2, timeout=30)
+        assert await new.within(TIMEOUT).call(New.total) == 1, "version 1 is active"
+        await raft.set_version(2, timeout=TIMEOUT)
         assert await new.call(New.total) == [1]
         assert await old.call(Old.count) == 1, "this query is the same in both"
         with pytest.raises(RaftError, match="does not match the type int that this application declares"):
@@ -122,11 +123,11 @@ async def test_in_the_middle_of_a_deploy_a_node_that_answers_is_found(tmp_path: 
     async with nodes_in_one_loop(tmp_path, 3, lambda: next(stores)) as rafts:
         await rafts[0].propose(b"a=1")
         async with RaftServiceClient.connect(*(raft.addr for raft in rafts)) as client:
-            assert await client.query(b"a", timeout=30) == b"'1'"
+            assert await client.query(b"a", timeout=TIMEOUT) == b"'1'"
             watch = client.watch(b"a")
             assert await anext(watch) == b"'1'"
             await rafts[0].propose(b"a=2")
-            assert await asyncio.wait_for(anext(watch), 30) == b"'2'"
+            assert await asyncio.wait_for(anext(watch), TIMEOUT) == b"'2'"
         async with RaftServiceClient.connect(rafts[0].addr, rafts[1].addr) as client:
             with pytest.raises(InvalidArgument, match="does not support queries"):
-                await client.query(b"a", timeout=30)
+                await client.query(b"a", timeout=TIMEOUT)

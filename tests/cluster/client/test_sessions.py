@@ -7,8 +7,9 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from cluster import QUICK_ELECTIONS, free_addrs, nodes_in_one_loop, quick_config
+from harness import QUICK_ELECTIONS, free_addrs, nodes_in_one_loop, quick_config
 from lossy_link import Counter, LossyWay, behind_a_lossy_way
+from polling import TIMEOUT
 
 from raftify_ffi import NotLeader, Raft, RaftServiceClient
 
@@ -23,9 +24,9 @@ async def test_a_repeated_command_is_known_after_a_snapshot_and_a_restart(tmp_pa
         way = await stack.enter_async_context(LossyWay(listen_addr, store).listening())
         raft = await stack.enter_async_context(Raft.build(1, way.addr, store, config))
         client = await stack.enter_async_context(RaftServiceClient.connect(way.addr, session=True))
-        assert await client.propose(b"add", timeout=30) == b"1"
+        assert await client.propose(b"add", timeout=TIMEOUT) == b"1"
         way.lose(1, shut=True)
-        asked = asyncio.create_task(client.propose(b"add", timeout=60))
+        asked = asyncio.create_task(client.propose(b"add", timeout=TIMEOUT))
         await store.added.wait()
         info = await raft.snapshot()
         assert (store.sum, info.size) == (2, 1), "the table of sessions is no part of the state"
@@ -42,7 +43,7 @@ async def test_many_at_a_time_with_answers_lost_come_to_as_many_different_sums(t
         await client.propose(b"add")
         for _ in range(5):
             way.lose(3)
-            sums = await asyncio.gather(*(client.propose(b"add", timeout=60) for _ in range(1500)))
+            sums = await asyncio.gather(*(client.propose(b"add", timeout=TIMEOUT) for _ in range(1500)))
             assert len(set(sums)) == len(sums)
         assert store.sum == 1 + 5 * 1500
 
@@ -55,7 +56,7 @@ async def test_leaders_change_and_every_command_counts_once(tmp_path: Path) -> N
 
             async def add() -> None:
                 for _ in range(100):
-                    sums.append(await client.propose(b"add", timeout=60))
+                    sums.append(await client.propose(b"add", timeout=TIMEOUT))
 
             adding = asyncio.gather(*(add() for _ in range(4)))
             deposed_at = 0
@@ -92,18 +93,18 @@ async def test_a_cancelled_command_is_not_applied_behind_a_later_one(tmp_path: P
     addr = free_addrs(1)[0]
     async with RaftServiceClient.connect(addr, session=True) as client:
         async with Raft.build(1, addr, Record(), quick_config(tmp_path), {1: addr}):
-            await client.propose(b"first", timeout=60)
-        cancelled = [asyncio.create_task(client.propose(b"cancelled", timeout=60)) for _ in range(8)]
+            await client.propose(b"first", timeout=TIMEOUT)
+        cancelled = [asyncio.create_task(client.propose(b"cancelled", timeout=TIMEOUT)) for _ in range(8)]
         await asyncio.sleep(0.1)  # they are tried, and nobody is there
         for task in cancelled:
             task.cancel()
         await asyncio.wait(cancelled)
-        later = asyncio.create_task(client.propose(b"later", timeout=60))
+        later = asyncio.create_task(client.propose(b"later", timeout=TIMEOUT))
         async with Raft.build(1, addr, Record(), quick_config(tmp_path), {1: addr}) as raft:
             await later
             # The cancelled commands would be sent again within this time.
             for _ in range(15):
-                await client.propose(b"more", timeout=60)
+                await client.propose(b"more", timeout=TIMEOUT)
                 await asyncio.sleep(0.1)
-            applied = await raft.read(lambda store: store.applied, timeout=60)
+            applied = await raft.read(lambda store: store.applied, timeout=TIMEOUT)
             assert "cancelled" not in applied[applied.index("later") :]

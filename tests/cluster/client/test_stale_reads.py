@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 from cli_runner import answer, raftify_cli
-from cluster import free_addrs, quick_config
 from deadlines import times_out
+from harness import LoopCluster, free_addrs, quick_config
 from polling import TIMEOUT, until
 
 from raftify_ffi import (
@@ -31,7 +31,6 @@ from raftify_ffi import (
     query,
 )
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.testing import Cluster
 
 
 class Tally(Replicated):
@@ -53,10 +52,10 @@ def stale_url(*addrs: str) -> str:
     return f"raftify://{addrs[0]}?level=stale&timeout={TIMEOUT}" + "".join(f"&node={addr}" for addr in addrs[1:])
 
 
-async def lose_majority(cluster: Cluster[Any]) -> str:
+async def lose_majority(cluster: LoopCluster[Any]) -> str:
     """Leaves only the last node running, without a leader. Returns a URL for stale reads."""
     await cluster.settle()
-    await asyncio.gather(cluster[1].kill(), cluster[2].kill())
+    await asyncio.gather(cluster[1].kill(settle=False), cluster[2].kill(settle=False))
     await until(lambda: cluster[3].status.leader_id is None)
     return stale_url(*cluster.addrs.values())
 
@@ -70,7 +69,7 @@ def silent_addresses(count: int) -> Iterator[list[str]]:
 
 
 async def test_typed_queries_are_stale_reads_with_that_level_and_commands_are_rejected(tmp_path: Path) -> None:
-    async with Cluster(Tally, tmp_path) as cluster:
+    async with LoopCluster(Tally, tmp_path) as cluster:
         await cluster.call(Tally.add)
         async with RaftServiceClient.connect(stale_url(*cluster.addrs.values())) as earlier:
             await earlier.call(Tally.total)
@@ -86,19 +85,19 @@ async def test_typed_queries_are_stale_reads_with_that_level_and_commands_are_re
 
 
 async def test_a_node_that_restarts_alone_serves_the_state_in_its_log(tmp_path: Path) -> None:
-    async with Cluster(Tally, tmp_path) as cluster:
+    async with LoopCluster(Tally, tmp_path) as cluster:
         await cluster.call(Tally.add)
         await cluster.settle()
         await cluster[3].raft.snapshot()
         url = await lose_majority(cluster)
         await cluster[3].kill()
         async with RaftServiceClient.connect(url) as client:
-            _, total = await asyncio.gather(cluster[3].start(), client.call(Tally.total))
+            _, total = await asyncio.gather(cluster[3].start(settle=False), client.call(Tally.total))
         assert total == 1
 
 
 async def test_a_node_that_has_not_joined_does_not_serve_its_empty_state(tmp_path: Path) -> None:
-    async with Cluster(Tally, tmp_path, nodes=1) as cluster:
+    async with LoopCluster(Tally, tmp_path, nodes=1) as cluster:
         await cluster.call(Tally.add)
         (addr,) = free_addrs(1)
         async with Raft.build(4, addr, Tally(), quick_config(tmp_path), {4: addr, **cluster.addrs}):
@@ -115,7 +114,7 @@ async def test_a_node_that_has_not_joined_does_not_serve_its_empty_state(tmp_pat
 
 
 async def test_the_kit_can_be_read_without_a_majority(tmp_path: Path) -> None:
-    async with Cluster(kit.SharedState, tmp_path) as cluster:
+    async with LoopCluster(kit.SharedState, tmp_path) as cluster:
         async with kit.connect(*cluster.addrs.values()) as shared:
             await shared.within(TIMEOUT).dict("d").set("key", "value", ttl="1h")
             await shared.within(TIMEOUT).counter("c").add(2)
@@ -148,7 +147,7 @@ async def test_sql_can_be_read_without_a_majority(tmp_path: Path) -> None:
         assert answer(raftify_cli(tmp_path, *stale_sql, "SELECT n FROM t")) == [{"n": 1}]
         assert "VALUES(1)" in raftify_cli(tmp_path, *stale_sql, ".dump").stdout
 
-    async with Cluster(lambda node_id: SqliteStore(tmp_path / f"{node_id}.db"), tmp_path) as cluster:
+    async with LoopCluster(lambda node_id: SqliteStore(tmp_path / f"{node_id}.db"), tmp_path) as cluster:
         addrs = cluster.addrs.values()
         async with RaftServiceClient.connect(*addrs) as client:
             db = SqliteStore.on(client)

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 import pytest
 from cli_runner import answer, failure, raftify_cli
-from cluster import free_addrs, one_node, quick_config
 from deadlines import growing_timeouts, times_out
+from harness import free_addrs, one_node, quick_config
 from polling import TIMEOUT, until
 from stores import KeyValue
 

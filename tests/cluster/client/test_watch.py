@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from cluster import nodes_in_one_loop
+from harness import nodes_in_one_loop
 from helpers.client.watch import Counter
+from polling import TIMEOUT
 
 from raftify_ffi import (
     RaftServiceClient,
@@ -22,7 +23,7 @@ async def test_a_watch_gives_the_present_answer_and_then_each_that_stays(tmp_pat
                 first = await anext(watch)
                 for number in range(first + 1, first + 6):
                     await rafts[0].call(Counter.add)
-                    assert await asyncio.wait_for(anext(watch), 30) == number
+                    assert await asyncio.wait_for(anext(watch), TIMEOUT) == number
 
 
 async def test_nobody_goes_back_while_nodes_and_leaders_come_and_go(raft_cluster: RaftClusters) -> None:
@@ -39,10 +40,10 @@ async def test_nobody_goes_back_while_nodes_and_leaders_come_and_go(raft_cluster
         for number in (1, 2, 3):
             for _ in range(20):
                 last = await cluster.call(Counter.add)
-            await cluster[number].stop()
+            await cluster[number].stop(settle=False)
             for _ in range(20):
                 last = await cluster.call(Counter.add)
-            await cluster[number].start()
+            await cluster[number].start(settle=False)
         while any(one[-1:] != [last] for one in seen):
             assert not any(task.done() for task in looking)
             await asyncio.sleep(0.05)
@@ -60,5 +61,5 @@ async def test_a_node_that_is_cut_off_sends_those_who_watch_to_another(raft_clus
         assert await anext(watch) == 0
         others = [node for node in cluster.nodes if node is not alone]
         with cluster.partition([alone], others):
-            assert await others[0].raft.within(60.0).call(Counter.add) == 1
-            assert await asyncio.wait_for(anext(watch), 60) == 1
+            assert await others[0].raft.within(TIMEOUT).call(Counter.add) == 1
+            assert await asyncio.wait_for(anext(watch), TIMEOUT) == 1

@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from pathlib import Path
 from types import ModuleType
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 from helpers.compat.compat import HashStore, Log, SetCommand
+from polling import TIMEOUT
 
 import raftify_ffi
 from raftify_ffi import ApplyError, MachineFailed, RaftServiceClient, compat
@@ -34,7 +36,7 @@ async def test_a_program_of_0_1_78_runs(tmp_path: Path) -> None:
     ]
     runs = asyncio.gather(*(raft.run() for raft in rafts))
     client = await RaftServiceClient.build(str(peers[2]))
-    await client.propose(SetCommand("a", "1").encode(), timeout=60)
+    await client.propose(SetCommand("a", "1").encode(), timeout=TIMEOUT)
     nodes = [raft.get_raft_node() for raft in rafts]
     await nodes[2].propose(SetCommand("b", "2").encode())
     assert (await nodes[2].state_machine()).data == {"a": "1", "b": "2"}
@@ -44,7 +46,7 @@ async def test_a_program_of_0_1_78_runs(tmp_path: Path) -> None:
 
     assert not runs.done()
     for node in nodes:
-        await node.quit(timeout=60)
+        await node.quit(timeout=TIMEOUT)
     assert await runs == [None, None, None]
     await client.close()
 
@@ -54,7 +56,7 @@ async def test_who_joins_does_so_between_the_call_of_run_and_its_end(tmp_path: P
     addr, peer_addr = free_addrs(2)
     first = Raft.bootstrap(1, peer_addr, HashStore(), quick_config(tmp_path))
     tasks = [first.run()]
-    join_ticket = await Raft.request_id(addr, peer_addr, timeout=60)
+    join_ticket = await Raft.request_id(addr, peer_addr, timeout=TIMEOUT)
     raft = Raft.bootstrap(join_ticket.get_reserved_id(), addr, HashStore(), quick_config(tmp_path), Slogger.default())
     tasks.append(raft.run())
     await raft.join([join_ticket])
@@ -73,7 +75,7 @@ async def test_a_run_that_is_cancelled_at_once_leaves_no_node_behind(tmp_path: P
         await running
     again = raft.run()
     async with RaftServiceClient.connect(raft.addr) as client:
-        await client.propose(SetCommand("a", "1").encode(), timeout=60)
+        await client.propose(SetCommand("a", "1").encode(), timeout=TIMEOUT)
     await raft.close()
     await again
 
@@ -83,12 +85,12 @@ async def test_run_raises_what_ended_the_node_and_closes_it_when_cancelled(tmp_p
     async with RaftServiceClient.connect(failing.addr) as client:
         running = asyncio.create_task(failing.run())
         with pytest.raises(MachineFailed):
-            await client.propose(SetCommand("broken", "disk").encode(), timeout=60)
+            await client.propose(SetCommand("broken", "disk").encode(), timeout=TIMEOUT)
     with pytest.raises(MachineFailed, match="disk"):
         await running
     running = asyncio.create_task(cancelled.run())
     async with RaftServiceClient.connect(cancelled.addr) as client:
-        await client.propose(SetCommand("a", "1").encode(), timeout=60)
+        await client.propose(SetCommand("a", "1").encode(), timeout=TIMEOUT)
     running.cancel()
     with pytest.raises(asyncio.CancelledError):
         await running
@@ -101,10 +103,10 @@ async def test_run_of_a_node_that_bootstrap_made_lasts_as_long_as_it_everywhere(
     first_addr, addr = free_addrs(2)
     first = raftify_ffi.Raft.bootstrap(1, first_addr, HashStore(), quick_config(tmp_path))
     running = asyncio.create_task(first.run())
-    ticket = await raftify_ffi.Raft.request_id(addr, first_addr, timeout=60)
+    ticket = await raftify_ffi.Raft.request_id(addr, first_addr, timeout=TIMEOUT)
     second = raftify_ffi.Raft.bootstrap(ticket.reserved_id, addr, HashStore(), quick_config(tmp_path))
     tasks = [second.run()]
-    await second.join([ticket], timeout=60)
+    await second.join([ticket], timeout=TIMEOUT)
     ended = asyncio.gather(running, *tasks)
     await second.propose(SetCommand("a", "1").encode())
     assert first.store.data == {"a": "1"} and not ended.done()
@@ -121,7 +123,7 @@ async def test_a_node_without_initial_members_leads_alone_whatever_its_id(
         raft = Raft.bootstrap(5, addr, HashStore(), quick_config(tmp_path))
         running = raft.run()
         async with RaftServiceClient.connect(addr) as client:
-            await client.propose(SetCommand(f"{number}", "").encode(), timeout=60)
+            await client.propose(SetCommand(f"{number}", "").encode(), timeout=TIMEOUT)
         await raft.close()
         await running
     assert list(raft.store.data) == ["0", "1"]
@@ -134,6 +136,7 @@ async def test_a_node_without_initial_members_leads_alone_whatever_its_id(
 async def test_the_programs_logger_hears_the_log_of_its_node_alone(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, module: ModuleType
 ) -> None:
+    caplog.set_level(logging.INFO, "raftify")
     logs = [Log(), Log("warn")]
     rafts = [
         module.Raft.bootstrap(1, addr, HashStore(), quick_config(tmp_path / addr), logger)
@@ -142,7 +145,7 @@ async def test_the_programs_logger_hears_the_log_of_its_node_alone(
     runs = asyncio.gather(*(raft.run() for raft in rafts))
     async with RaftServiceClient.connect(rafts[0].addr) as client:
         with pytest.raises(ApplyError):
-            await client.propose(b"no pair", timeout=60)
+            await client.propose(b"no pair", timeout=TIMEOUT)
     await asyncio.gather(*(raft.close() for raft in rafts))
     await runs
     for raft, log in zip(rafts, logs):
@@ -158,7 +161,7 @@ async def test_releases_in_between_had_a_logger_before_the_members(tmp_path: Pat
     first_addr, addr = free_addrs(2)
     first = Raft.build(1, first_addr, HashStore(), quick_config(tmp_path), Log(), {1: first_addr})
     tasks = [first.run()]
-    ticket = await Raft.request_id(addr, first_addr, Log(), timeout=60)
+    ticket = await Raft.request_id(addr, first_addr, Log(), timeout=TIMEOUT)
     second = Raft.new_follower(ticket.get_reserved_id(), addr, HashStore(), quick_config(tmp_path), Log())
     tasks.append(second.run())
     await second.join(ticket)

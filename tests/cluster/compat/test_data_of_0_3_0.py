@@ -16,12 +16,13 @@ from typing import Any
 import pytest
 import recorded_checks_0_2_0 as previous
 from cli_runner import raftify_cli
+from polling import TIMEOUT
 from recorded_archive import Archive, Visit
 from recorded_checks_0_2_0 import assert_three_equal_states, connected, fields
 from recorded_checks_0_3_0 import PEERS, check_kit
 from recorded_checks_0_3_0 import data as data
 from recorded_checks_0_3_0 import ports as ports
-from released import TIMEOUT_S, load, restore, running_in_thread, typed
+from released import load, restore, running_in_thread, typed
 
 from raftify_ffi import BlockingClient, kit
 
@@ -45,13 +46,13 @@ def test_a_backup_of_a_kit_cluster_restores_intact(data: Path, tmp_path: Path) -
 
 
 def cache_of_archive(client: BlockingClient) -> kit.BlockingDict[Any]:
-    return kit.on(client, dicts="config").within(TIMEOUT_S).dict("pages")
+    return kit.on(client, dicts="config").within(TIMEOUT).dict("pages")
 
 
 def archive_contents(addr: str) -> Any:
     with connected(addr) as client:
         cached = fields(cache_of_archive(client).scan(), "key value version")
-        return typed([client.within(TIMEOUT_S).call(Archive.everything), cached])
+        return typed([client.within(TIMEOUT).call(Archive.everything), cached])
 
 
 @pytest.mark.usefixtures("ports")
@@ -60,7 +61,7 @@ def test_a_replicated_class_opens_intact(data: Path) -> None:
     with running_in_thread(data / "objects/logs", peers, lambda _: Archive()), connected(*peers.values()) as client:
         for node_id, addr in peers.items():
             assert archive_contents(addr) == load(data / "objects/expected.json"), node_id
-        call = client.within(TIMEOUT_S).call
+        call = client.within(TIMEOUT).call
         call(Archive.visit, "ann", 0, Visit(datetime(2055, 1, 2, tzinfo=timezone.utc), Decimal(1), "new"))
         recorded = [sign * 2 * 1000**power for sign in (1, -1) for power in range(5)]
         assert call(Archive.latest, "ann") == sorted([0, *recorded], reverse=True)
@@ -82,7 +83,7 @@ def rows_of(client: BlockingClient, statement: str) -> Any:
     """Returns the result of a statement. The answer `files` has the hashes of that table's large values."""
     if statement != "files":
         return previous.rows_of(client, statement)
-    files = kit.SqliteStore.on(client).query("SELECT * FROM files ORDER BY 1", timeout=TIMEOUT_S)
+    files = kit.SqliteStore.on(client).query("SELECT * FROM files ORDER BY 1", timeout=TIMEOUT)
     return typed([(name, hashlib.sha256(content).hexdigest()) for name, content in files])
 
 

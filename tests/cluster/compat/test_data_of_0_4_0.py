@@ -12,12 +12,13 @@ import pytest
 import sqlite_vec
 from archiving import archiving
 from cli_runner import raftify_cli
-from cluster import free_addrs
+from harness import free_addrs, peer_list
 from helpers.compat.recorded_archives import PERIOD_COLUMNS, archive, columns, digest
+from polling import TIMEOUT
 from recorded_checks_0_2_0 import connected, fields
 from recorded_checks_0_3_0 import check_kit
 from recorded_league import League
-from released import TIMEOUT_S, load, peer_list, recorded, running_in_thread, typed, unpacked
+from released import load, recorded, running_in_thread, typed, unpacked
 
 from raftify_ffi import kit
 from raftify_ffi.cli._exit import ExitCode
@@ -42,14 +43,14 @@ class Bounded:
         return kit.SharedState()
 
     def write(self, client):
-        kit.on(client).within(TIMEOUT_S).counter("steps").add(1)
+        kit.on(client).within(TIMEOUT).counter("steps").add(1)
 
     def read(self, client):
-        shared = kit.on(client).within(TIMEOUT_S)
+        shared = kit.on(client).within(TIMEOUT)
         marks = shared.dict("marks")
         with marks.changes(since=marks.entry("0").version - 1) as feed:
             try:
-                oldest = feed.next(timeout=TIMEOUT_S).key
+                oldest = feed.next(timeout=TIMEOUT).key
             except kit.BeginAgain:
                 oldest = "dropped"
         dead_letters = shared.queue("failed").dead_letters() if shared.list_queues("failed") else []
@@ -73,10 +74,10 @@ class Season:
         return League()
 
     def write(self, client):
-        client.within(TIMEOUT_S).call(League.win, "a new cup")
+        client.within(TIMEOUT).call(League.win, "a new cup")
 
     def read(self, client):
-        return client.within(TIMEOUT_S).call(League.everything)
+        return client.within(TIMEOUT).call(League.everything)
 
 
 class Shop:
@@ -92,11 +93,11 @@ class Shop:
         return kit.SqliteStore(log_dir / "sql-1" / "data.db", extensions=[sqlite_vec.loadable_path()])
 
     def write(self, client):
-        kit.SqliteStore.on(client).execute("INSERT INTO orders (item) VALUES ('new')", timeout=TIMEOUT_S)
+        kit.SqliteStore.on(client).execute("INSERT INTO orders (item) VALUES ('new')", timeout=TIMEOUT)
 
     def read(self, client):
         def rows(statement):
-            return [tuple(row) for row in kit.SqliteStore.on(client).query(statement, timeout=TIMEOUT_S)]
+            return [tuple(row) for row in kit.SqliteStore.on(client).query(statement, timeout=TIMEOUT)]
 
         return [
             [digest(rows(statement)) for statement in self.QUERIES],
@@ -116,7 +117,7 @@ def client_of(workload, log_dir, peers):
 
 def state_in(workload, log_dir, peers):
     with client_of(workload, log_dir, peers) as client:
-        return typed([workload.read(client), client.status(timeout=TIMEOUT_S).quota.limit])
+        return typed([workload.read(client), client.status(timeout=TIMEOUT).quota.limit])
 
 
 @on_recorded_ports

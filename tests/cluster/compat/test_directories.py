@@ -10,6 +10,7 @@ from pathlib import Path
 
 import directories
 import pytest
+from polling import TIMEOUT
 
 #: These tests run one after the other in one process. In several processes they would wait for each
 #: other.
@@ -41,7 +42,7 @@ async def test_all_members_start_hold_what_was_acknowledged_and_take_commands(
     for _ in range(2):
         async with AsyncExitStack() as stack:
             nodes = {n: await stack.enter_async_context(node) for n, node in directories.members(directory).items()}
-            await nodes[1].wait_for(leader=True, timeout=60)
+            await nodes[1].wait_for(leader=True, timeout=TIMEOUT)
             for node_id, node in nodes.items():
                 assert await node.read(directories.Numbered.state) == [data, count], node_id
             for node_id, node in nodes.items():

@@ -14,9 +14,10 @@ from pathlib import Path
 
 import directories
 import pytest
-from cluster import wait_for_repair
+from harness import wait_for_repair
+from polling import TIMEOUT
 from sqlite_store import opened
-from zeroed_changes import ARCHIVE, PEERS, PORTS, TIMEOUT_S, member, upsert
+from zeroed_changes import ARCHIVE, PEERS, PORTS, member, upsert
 
 from raftify_ffi import Raft, StateDiverged, StorageError
 from raftify_ffi.kit import SqliteStore
@@ -52,10 +53,10 @@ class Recorded:
         """Checks the numbers on every node, and that each node can add to them."""
         for added, node in enumerate(self.nodes.values()):
             for reader in self.nodes.values():
-                rows = await SqliteStore.on(reader).query(f"SELECT number - ? FROM {table}", [added], timeout=TIMEOUT_S)
+                rows = await SqliteStore.on(reader).query(f"SELECT number - ? FROM {table}", [added], timeout=TIMEOUT)
                 assert [number for (number,) in rows] == expected
-            await SqliteStore.on(node).transaction(upsert(table), timeout=TIMEOUT_S)
-        verification = await node.verify(timeout=TIMEOUT_S)
+            await SqliteStore.on(node).transaction(upsert(table), timeout=TIMEOUT)
+        verification = await node.verify(timeout=TIMEOUT)
         assert not verification.differences and sorted(verification.last.compared) == list(PEERS)
         assert not any(node.is_finished() for node in self.nodes.values())
 
@@ -106,8 +107,8 @@ async def test_an_outvoted_leader_starts_after_a_repair(tmp_path: Path) -> None:
         await cluster.start([2, 3])
         with pytest.raises(StateDiverged, match=r"trailing_entries = 0.*member replace") as stopped:
             await cluster.start([1])
-            await cluster.nodes[1].wait(timeout=TIMEOUT_S)
-        await cluster.nodes[2].repair(2, timeout=TIMEOUT_S)
+            await cluster.nodes[1].wait(timeout=TIMEOUT)
+        await cluster.nodes[2].repair(2, timeout=TIMEOUT)
         await cluster.start([1])
         await wait_for_repair(cluster.nodes.values())
         await cluster.check("visits", [5, 4, 1])
@@ -123,10 +124,10 @@ async def test_a_node_that_diverged_at_a_write_of_this_release_does_not_start(
     await odd.stop()
     with closing(sqlite3.connect(tmp_path / f"{odd.id}.db")) as db, db:
         db.execute("INSERT INTO visits VALUES (2, 7)")
-    await SqliteStore.on(cluster.nodes[0].raft).execute("UPDATE visits SET number = number + 1", timeout=TIMEOUT_S)
+    await SqliteStore.on(cluster.nodes[0].raft).execute("UPDATE visits SET number = number + 1", timeout=TIMEOUT)
     with pytest.raises(StateDiverged):
-        await odd.start()
-        await odd.raft.wait(timeout=TIMEOUT_S)
+        await odd.start(settle=False)
+        await odd.raft.wait(timeout=TIMEOUT)
     with pytest.raises(StateDiverged, match="empty store"):
         await odd.start()
     assert visits(tmp_path / f"{odd.id}.db") == [2, 8]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from cluster import SLOW_ELECTIONS
+from harness import SLOW_ELECTIONS
 
 from raftify_ffi import kit
 from raftify_ffi.testing import RaftClusters

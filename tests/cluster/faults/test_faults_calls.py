@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, leader_of, nodes_in_one_loop, quick_config, wait_for_successor
+from harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
 from helpers.faults.faults_calls import CALLS, SHORT
+from polling import TIMEOUT
 from stores import Journal, KeyValue, Scripted
 
 from raftify_ffi import (
@@ -56,7 +57,7 @@ async def test_without_a_leader_every_call_ends_as_not_done(tmp_path: Path) -> N
         waiting = asyncio.create_task(raft.propose(b"a=1", timeout=None))
         second = Raft.build(2, addrs[1], KeyValue(), quick_config(tmp_path), dict(enumerate(addrs, 1)))
         async with second:
-            assert await asyncio.wait_for(waiting, 60) == b""
+            assert await asyncio.wait_for(waiting, TIMEOUT) == b""
 
 
 async def test_a_removed_node_is_told_so_and_the_others_go_on(raft_cluster: RaftClusters) -> None:
@@ -89,7 +90,7 @@ async def test_a_removed_node_may_be_told_to_end(raft_cluster: RaftClusters) -> 
     leader, gone = cluster.leader.raft, cluster.followers[0].raft
     await leader.members.remove(gone.node_id)
     with pytest.raises(Removed):
-        await asyncio.wait_for(gone.wait(), 60)
+        await asyncio.wait_for(gone.wait(), TIMEOUT)
     assert gone.is_finished()
     assert gone.status.role is Role.REMOVED
     with pytest.raises((Removed, Closed)):
@@ -99,7 +100,7 @@ async def test_a_removed_node_may_be_told_to_end(raft_cluster: RaftClusters) -> 
 
 async def test_cancelled_calls_hurt_neither_leader_nor_follower_nor_client(tmp_path: Path) -> None:
     async with nodes_in_one_loop(tmp_path, 3, Journal) as rafts:
-        leader = await leader_of(rafts)
+        leader = await wait_settled(rafts)
         follower = next(raft for raft in rafts if raft is not leader)
         async with RaftServiceClient.connect(follower.addr) as client:
             callers: list[Any] = [leader, follower, client]
@@ -157,17 +158,17 @@ async def test_a_fault_of_one_nodes_own_stops_that_node_and_no_other(tmp_path: P
         await one.propose(b"before")
         assert int(await one.propose(f"raise:3:{kind}:x".encode())) == 1
         with pytest.raises(MachineFailed) as caught:
-            await asyncio.wait_for(three.wait(), 60)
+            await asyncio.wait_for(three.wait(), TIMEOUT)
         assert kind in str(caught.value)
         assert "index" in str(caught.value)
         assert three.status.error is not None
         with pytest.raises(RaftError):
             await three.propose(b"x")
-        await wait_for_successor(two, three.node_id)
-        assert int(await two.propose(b"after", timeout=30)) == 2
+        await wait_settled([one, two])
+        assert int(await two.propose(b"after", timeout=TIMEOUT)) == 2
         again = build(3, False)
         async with again:
-            assert await again.read(len, timeout=30) == 3
+            assert await again.read(len, timeout=TIMEOUT) == 3
             assert again.store.lines == two.store.lines
 
 
@@ -195,21 +196,21 @@ async def test_a_snapshot_that_cannot_be_taken_keeps_nobody_from_working(tmp_pat
 async def test_a_proposal_of_16_mib_works_everywhere_and_one_over_the_limit_nowhere(tmp_path: Path) -> None:
     command = b"x" * (16 * MIB)
     async with nodes_in_one_loop(tmp_path, 3, Journal, request_timeout=60) as rafts:
-        leader = await leader_of(rafts)
+        leader = await wait_settled(rafts)
         follower = next(raft for raft in rafts if raft is not leader)
         async with RaftServiceClient.connect(follower.addr) as client:
             callers: list[Any] = [leader, follower, client]
             for place, caller in enumerate(callers):
-                assert int(await caller.propose(command, timeout=60)) == place
+                assert int(await caller.propose(command, timeout=TIMEOUT)) == place
             for caller in callers:
                 with pytest.raises(ProposalTooLarge) as caught:
-                    await caller.propose(command + b"x", timeout=60)
+                    await caller.propose(command + b"x", timeout=TIMEOUT)
                 assert (caught.value.committed, caught.value.retryable) == (False, False)
             # The refused command is in no other's way.
             for place, caller in enumerate(callers, start=3):
-                assert int(await caller.propose(b"small", timeout=60)) == place
+                assert int(await caller.propose(b"small", timeout=TIMEOUT)) == place
         for raft in rafts:
-            assert await raft.read(len, timeout=60) == 6
+            assert await raft.read(len, timeout=TIMEOUT) == 6
             assert [line.partition(" ")[2] for line in raft.store.lines] == ["16777216:" + _sum(command)] * 3 + [
                 "small"
             ] * 3
@@ -226,7 +227,7 @@ async def test_a_closed_node_ends_what_it_was_asked(raft_cluster: RaftClusters) 
     cluster = await raft_cluster(Journal)
     await cluster.propose(b"a")
     leader = cluster.leader.raft
-    await asyncio.gather(*(node.stop() for node in cluster.followers))
+    await asyncio.gather(*(node.stop(settle=False) for node in cluster.followers))
     calls = [asyncio.create_task(leader.propose(f"b{number}".encode(), timeout=None)) for number in range(10)]
     reads: list[asyncio.Task[None]] = [asyncio.create_task(leader.read(timeout=None)) for _ in range(3)]
     await asyncio.sleep(0)
@@ -246,7 +247,7 @@ async def test_what_makes_no_sense_from_outside_hurts_nobody(tmp_path: Path) -> 
     """Asks the leader and a follower for nonsense: invalid addresses, ids that no node has, bytes
     that are no request."""
     async with nodes_in_one_loop(tmp_path, 3, Journal) as rafts:
-        leader = await leader_of(rafts)
+        leader = await wait_settled(rafts)
         follower = next(raft for raft in rafts if raft is not leader)
         term = leader.status.term
         for raft in (leader, follower):
@@ -272,7 +273,7 @@ async def test_what_makes_no_sense_from_outside_hurts_nobody(tmp_path: Path) -> 
                 writer.write(noise)
                 # The node closes the connection by itself.
                 try:
-                    while await asyncio.wait_for(reader.read(4096), 60):
+                    while await asyncio.wait_for(reader.read(4096), TIMEOUT):
                         pass
                 except ConnectionError:
                     pass

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
-from members import PATIENCE
+from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
+from polling import TIMEOUT
 from stores import Journal, KeyValue
 
 from raftify_ffi import (
@@ -44,7 +44,7 @@ async def test_an_address_in_use_is_named_and_the_others_keep_their_leader(tmp_p
         taken.listen()
         one, two, three = (Raft.build(i, addr, Journal(), quick_config(tmp_path), addrs) for i, addr in addrs.items())
         async with one, two:
-            await one.propose(b"a", timeout=30)
+            await one.propose(b"a", timeout=TIMEOUT)
             term = one.status.term
             with pytest.raises(InvalidConfig) as caught:
                 await three.run()
@@ -53,12 +53,12 @@ async def test_an_address_in_use_is_named_and_the_others_keep_their_leader(tmp_p
             assert "in use" in str(caught.value)
             with pytest.raises(RaftError):
                 await three.propose(b"x")
-            await two.propose(b"b", timeout=30)
+            await two.propose(b"b", timeout=TIMEOUT)
             assert one.status.term == term
             # The same object may be started again once the port is free.
             taken.close()
             async with three:
-                assert await three.propose(b"c", timeout=30) == b"2"
+                assert await three.propose(b"c", timeout=TIMEOUT) == b"2"
 
 
 async def test_an_address_of_another_machine_is_an_invalid_config(tmp_path: Path) -> None:
@@ -68,7 +68,7 @@ async def test_an_address_of_another_machine_is_an_invalid_config(tmp_path: Path
     # Such an address may still be the one that others dial.
     raft = build(tmp_path, raft_addr="192.0.2.1:60061", settings={"listen_addr": free_addrs(1)[0]})
     async with raft:
-        assert await raft.propose(b"a=1", timeout=30) == b""
+        assert await raft.propose(b"a=1", timeout=TIMEOUT) == b""
 
 
 async def test_an_id_that_is_used_twice_is_refused_by_name(tmp_path: Path) -> None:
@@ -82,7 +82,7 @@ async def test_an_id_that_is_used_twice_is_refused_by_name(tmp_path: Path) -> No
         double = Raft.build(3, addr, Journal(), quick_config(tmp_path / "double"), {**peers, 3: addr})
         await double.run()
         with pytest.raises(RaftError) as caught:
-            await asyncio.wait_for(double.wait(), PATIENCE)
+            await asyncio.wait_for(double.wait(), TIMEOUT)
         assert isinstance(caught.value, (WrongDirectory, ClusterMismatch)), repr(caught.value)
         assert "node 3" in str(caught.value)
         assert await rafts[2].propose(b"b") == b"1"
@@ -124,7 +124,7 @@ async def test_the_directory_of_another_node_or_program_is_refused_and_left_alon
     # Neither attempt damaged the directory that was copied.
     raft = build(tmp_path, raft_addr=addr)
     async with raft:
-        assert await raft.read(lambda s: s.data, timeout=30) == {"a": "1"}
+        assert await raft.read(lambda s: s.data, timeout=TIMEOUT) == {"a": "1"}
 
 
 async def test_a_directory_of_another_cluster_is_refused_by_name(tmp_path: Path) -> None:
@@ -145,14 +145,14 @@ async def test_a_directory_of_another_cluster_is_refused_by_name(tmp_path: Path)
         for i, a in addrs.items()
     ]
     async with rafts[0], rafts[1], rafts[2]:
-        assert await rafts[0].propose(b"a", timeout=30) == b"0"
+        assert await rafts[0].propose(b"a", timeout=TIMEOUT) == b"0"
         # Its event may have come before anybody could listen.
         while not (reasons := [peer.refused for peer in rafts[2].status.peers.values() if peer.refused]):
             await asyncio.sleep(0.01)
         assert "cluster_id" in reasons[0]
         with pytest.raises(NoLeader):
             await rafts[2].propose(b"x", timeout=0.5)
-        assert await rafts[1].propose(b"b", timeout=30) == b"1"
+        assert await rafts[1].propose(b"b", timeout=TIMEOUT) == b"1"
 
 
 # ---- joining, killed -------------------------------------------------------------------------------------------------------------------
@@ -177,4 +177,4 @@ async def test_initial_members_that_were_mistyped_are_told_with_the_way_out(tmp_
     await as_it_was.close()
     shutil.rmtree(tmp_path / "node-1")
     async with corrected, build(tmp_path, node_id=2, raft_addr=two, peers={1: one, 2: two}) as second:
-        await second.wait_for(leader=True, timeout=PATIENCE)
+        await second.wait_for(leader=True, timeout=TIMEOUT)

@@ -10,37 +10,48 @@ from typing import Any
 
 import pytest
 from blocking_accounts import Accounts
-from cluster import wait_for_successor
+from harness import LoopCluster
 from leader_failures import Failure, silent_in_gate
 from polling import until
 from sqlite_clusters import connect, session_of, stores
 from stores import KeyValue
 
-from raftify_ffi import Closed, ConnectionFailed, RaftServiceClient, dbapi
+from raftify_ffi import Closed, ConnectionFailed, RaftServiceClient, RaftTimeout, dbapi
 from raftify_ffi._sql.client import attempts
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.testing import Cluster, RaftClusters
+from raftify_ffi.testing import RaftClusters
 
 NEVER_S = 3600.0
 INSERT = "INSERT INTO t VALUES (?)"
 
 
-def addrs_of(cluster: Cluster[Any], first: str = "leader") -> list[str]:
+def addrs_of(cluster: LoopCluster[Any], first: str = "leader") -> list[str]:
     """Returns the addresses for a client that contacts the leader first, or a follower."""
     addrs = [node.raft.addr for node in (cluster.leader, *cluster.followers)]
     return addrs if first == "leader" else addrs[::-1]
 
 
-async def fail_and_elect(cluster: Cluster[Any], failure: Failure) -> int:
+async def fail_and_elect(cluster: LoopCluster[Any], failure: Failure) -> int:
     """Returns the id of the failed leader, once the other nodes have a new one."""
-    old, followers = cluster.leader, cluster.followers
+    old = cluster.leader
     await failure.fail(old)
-    for node in followers:
-        await wait_for_successor(node.raft, old.id)
+    await cluster.wait_settled()
     return old.id
 
 
 # ---- clients ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("failure", ["silent"], indirect=True)
+async def test_the_keepalive_does_not_end_a_wait_in_these_tests(raft_cluster: RaftClusters, failure: Failure) -> None:
+    """Otherwise they would pass without any failover. An unanswered ping raises `ConnectionFailed` after ten seconds."""
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    async with connect(*addrs_of(cluster)) as client:
+        await client.propose(b"a=1")
+        await failure.fail(cluster.leader)
+        with pytest.raises(RaftTimeout):
+            await client.propose(b"a=2", timeout=20)
 
 
 @silent_in_gate
@@ -112,7 +123,7 @@ async def test_a_client_with_a_session_closes_without_the_leader(raft_cluster: R
 @asynccontextmanager
 async def sql_cluster(
     raft_cluster: RaftClusters, directory: Path, first: str
-) -> AsyncIterator[tuple[Cluster[Any], RaftServiceClient]]:
+) -> AsyncIterator[tuple[LoopCluster[Any], RaftServiceClient]]:
     cluster = await raft_cluster(lambda n: SqliteStore(directory / f"{n}.db", idle_timeout=NEVER_S))
     async with connect(*addrs_of(cluster, first)) as client:
         await SqliteStore.on(client).execute("CREATE TABLE t (v)")

@@ -8,6 +8,7 @@ from collections.abc import Awaitable
 import pytest
 import released
 from helpers.kit.kit_caches import QUOTA, VALUE, fill
+from polling import TIMEOUT
 
 from raftify_ffi import QuotaExceeded, Replicated, kit
 from raftify_ffi._apply.applier import Applier
@@ -28,7 +29,7 @@ class Site(Replicated):
 async def test_caches_give_way_before_the_quota_rejects_a_write(raft_cluster: RaftClusters, cls, nodes: int) -> None:
     cluster = await raft_cluster(cls, nodes=nodes, state_quota=QUOTA)
     async with kit.connect(*cluster.addrs.values()) as connection:
-        shared = connection.within(60)
+        shared = connection.within(TIMEOUT)
         cache, orders = shared.dict("cache"), shared.dict("orders")
         await cache.set_max_size("1GB")
         await cache.set("first", 1)
@@ -99,13 +100,13 @@ async def test_writes_that_wait_for_an_eviction_survive_a_change_of_leader(
         await run_round(caller, machine)
 
     monkeypatch.setattr(size_monitor, "_run_round", stall_on_the_old_leader)
-    kits = [kit.on(node.raft).within(60) for node in cluster.nodes]
+    kits = [kit.on(node.raft).within(TIMEOUT) for node in cluster.nodes]
     await (cache := kits[0].dict("shop:cache")).set_max_size("1GB")
     await cache.update(dict.fromkeys("abcdefghij", VALUE))
     await kits[0].set_prefix_quota("shop", "90kB")
     writes = asyncio.gather(*(shared.queue("shop:jobs").put(VALUE) for shared in kits))
     await is_evicting.wait()
-    await old.raft.transfer_leader(new.raft.node_id, timeout=60)
+    await old.raft.transfer_leader(new.raft.node_id, timeout=TIMEOUT)
     assert len(set(await writes)) == 3
     # Five keys and the jobs slightly exceed 92% of the quota, so an eviction after the last write leaves four.
     assert "".join(sorted(await cache.contents())) in ("defghij", "efghij", "fghij", "ghij")
@@ -115,13 +116,13 @@ async def test_writes_that_wait_for_an_eviction_survive_a_change_of_leader(
 async def test_limits_apply_to_the_state_of_a_repair(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(SharedState, nodes=2)
     leader, (source,) = cluster.leader, cluster.followers
-    shared = kit.on(leader.raft).within(60)
+    shared = kit.on(leader.raft).within(TIMEOUT)
     await shared.set_prefix_quota("shop", "100kB")
     await (cache := shared.dict("pages")).set_max_size("25kB")
     version = await cache.update({"a": VALUE, "b": VALUE})
     await cluster.settle()
     source.store.dicts.items.put("shop:orders", "key", bytes(100_000), version)
-    await leader.raft.repair(source.raft.node_id, timeout=60)
+    await leader.raft.repair(source.raft.node_id, timeout=TIMEOUT)
     await cache.set("c", VALUE)
     assert sorted(await cache.contents()) == ["b", "c"]
     with pytest.raises(QuotaExceeded, match="'shop'"):
@@ -131,26 +132,26 @@ async def test_limits_apply_to_the_state_of_a_repair(raft_cluster: RaftClusters)
 @pytest.mark.deep
 async def test_limits_and_the_order_of_eviction_are_part_of_a_backup(raft_cluster: RaftClusters, tmp_path) -> None:
     raft = (await raft_cluster(SharedState, nodes=1)).leader.raft
-    shared = kit.on(raft).within(60)
+    shared = kit.on(raft).within(TIMEOUT)
     await shared.dict("pages").set_max_size("35kB")
     for key in "cba":
         await shared.dict("pages").set(key, VALUE)
     await shared.dict("shop:orders").set("key", VALUE)
     await shared.set_prefix_quota("shop", 1000)
-    await raft.backup(tmp_path / "backup", timeout=60)
+    await raft.backup(tmp_path / "backup", timeout=TIMEOUT)
     peers = released.restore(tmp_path / "backup", tmp_path / "restored")
     with released.serving(tmp_path / "restored", peers):
         async with kit.connect(*peers.values()) as restored:
             with pytest.raises(QuotaExceeded, match="'shop'"):
-                await restored.within(60).counter("shop:visits").add()
-            await restored.within(60).dict("pages").update({"d": VALUE, "e": VALUE})
-            assert sorted(await restored.within(60).dict("pages").contents()) == ["a", "d", "e"]
+                await restored.within(TIMEOUT).counter("shop:visits").add()
+            await restored.within(TIMEOUT).dict("pages").update({"d": VALUE, "e": VALUE})
+            assert sorted(await restored.within(TIMEOUT).dict("pages").contents()) == ["a", "d", "e"]
 
 
 async def test_a_new_leader_enforces_a_prefix_quota_that_it_has_yet_to_apply(raft_cluster, monkeypatch) -> None:
     cluster = await raft_cluster(SharedState, nodes=3)
     old, new, may_apply = cluster.leader, cluster.followers[0], asyncio.Event()
-    shared = kit.on(old.raft).within(60)
+    shared = kit.on(old.raft).within(TIMEOUT)
     await shared.dict("shop:data").set("first", VALUE)
     await cluster.settle()
     apply_batch = Applier._apply_batch
@@ -162,7 +163,7 @@ async def test_a_new_leader_enforces_a_prefix_quota_that_it_has_yet_to_apply(raf
 
     monkeypatch.setattr(Applier, "_apply_batch", stall_on_the_new_leader)
     await shared.set_prefix_quota("shop", 1000)
-    await old.raft.transfer_leader(new.id, timeout=60)
+    await old.raft.transfer_leader(new.id, timeout=TIMEOUT)
     write = asyncio.ensure_future(shared.dict("shop:data").set("second", VALUE))
     await asyncio.wait([write], timeout=1)  # the write must not succeed, however long the leader lags
     may_apply.set()

@@ -20,7 +20,7 @@ async def test_subscribers_get_the_same_messages_across_a_failover(raft_cluster,
         await news.publish(Article("too early"))
         first, second = await news.subscribe(), await shared.channel("news").subscribe()
         waiting = asyncio.ensure_future(anext(first))
-        await failure.fail(await cluster.wait_for_leader())
+        await failure.fail(await cluster.wait_settled())
         await asyncio.gather(*(news.publish(Article(str(number))) for number in range(50)))
         titles = [(await waiting).title, *[(await anext(first)).title for _ in range(49)]]
         assert sorted(titles, key=int) == [str(number) for number in range(50)]

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from polling import TIMEOUT
 
 from raftify_ffi import InvalidArgument, NoLeader, RaftTimeout, connect_blocking, kit
 from raftify_ffi.kit import SharedState
@@ -38,7 +39,7 @@ async def test_each_call_ends_by_its_deadline_while_no_leader_is_there(raft_clus
     async with kit.on(member.raft) as shared, kit.connect(cluster.addrs[member.id]) as client:
         for node in cluster.nodes:
             if node is not member:
-                await node.kill()
+                await node.kill(settle=False)
         for quick in (shared.within(0.1), client.within(0.1)):
             for outcome in await asyncio.gather(*(call(quick) for call in CALLS), return_exceptions=True):
                 assert isinstance(outcome, RaftTimeout), outcome
@@ -73,7 +74,7 @@ async def test_a_deadline_limits_what_is_waited_for_and_not_what_goes_on(raft_cl
             with pytest.raises(RaftTimeout, match=r"queue mail.* 0.2 s"):
                 await shared.queue("mail").take()
         assert await elected
-        hourly = shared.within(60).limiter("hourly", rate=1 / 3600)
+        hourly = shared.within(TIMEOUT).limiter("hourly", rate=1 / 3600)
         assert await hourly.allows()
         with pytest.raises(RaftTimeout, match=r"the rate limiter hourly .* exceeds the timeout of 60 s"):
             await hourly.wait()
@@ -89,7 +90,7 @@ async def test_a_deadline_limits_what_is_waited_for_and_not_what_goes_on(raft_cl
         await done.wait()
         working.cancel()
         await asyncio.wait([working])
-        async with shared.lock("report", timeout=60):
+        async with shared.lock("report", timeout=TIMEOUT):
             pass
 
 

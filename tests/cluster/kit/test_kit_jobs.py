@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from leader_failures import Failure
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import RaftTimeout, kit
 from raftify_ffi.kit import Queues, SharedState
@@ -140,13 +140,13 @@ async def test_workers_that_end_while_no_leader_is_there_keep_no_job(
         await begun.wait()
         await until(lambda: _workers(queue, 1))
         for node in cluster.followers:
-            await node.kill()
+            await node.kill(settle=False)
         for worker in workers:
             worker.cancel()
         await asyncio.wait(workers)
         await cluster.start()
         await with_retries(partial(queue.put, "b"))
-        found = [(await with_retries(partial(queue.take, timeout=60.0))).value for _ in range(2)]
+        found = [(await with_retries(partial(queue.take, timeout=TIMEOUT))).value for _ in range(2)]
         assert sorted(found) == ["a", "b"]
 
 

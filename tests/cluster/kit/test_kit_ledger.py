@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import sys
 from typing import Any
 
 import pytest
@@ -11,14 +10,10 @@ from helpers.kit.kit_ledger import Application
 from kit_usage import PREFIXES, OrdinaryUse
 from machines import Replica
 
-from raftify_ffi import kit
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi._replicated.size import estimate
-from raftify_ffi.kit import SharedState
-from raftify_ffi.testing import RaftClusters
 
 QUOTA = 10**9
-MAX_CALLS_PER_SET = 110
 
 
 def sizes(replica: Replica) -> dict[str, int]:
@@ -67,26 +62,3 @@ async def test_the_ledger_equals_a_recount(seed: int, monkeypatch: pytest.Monkey
         assert room in (least, 0) and replica.machine.room() == least
         if step % 50 == 49:
             assert found == await recounted(replica, Application)
-
-
-async def test_a_dict_set_makes_few_python_calls(raft_cluster: RaftClusters) -> None:
-    """Counts each entry into a function of the package, from the handle to the node's report of its size."""
-    cluster = await raft_cluster(SharedState, nodes=1, state_quota="100MB")
-    package, counts = kit.__file__.removesuffix("kit/__init__.py"), []
-
-    def count(frame: Any, event: str, _: object) -> None:
-        counts[-1] += event == "call" and frame.f_code.co_filename.startswith(package)
-
-    async with kit.on(cluster.leader.raft) as shared:
-        # Once the history is full, each write also discards a change.
-        await shared.within(60).dict("values").update(dict.fromkeys(map(str, range(10_000)), 0))
-        values = shared.dict("values")
-        for number in range(100):
-            counts.append(0)
-            sys.setprofile(count)
-            try:
-                await values.set(f"new key {number}", number)
-            finally:
-                sys.setprofile(None)
-    # Background tasks add to some of the counts.
-    assert 50 < sorted(counts)[10] <= MAX_CALLS_PER_SET

@@ -8,19 +8,18 @@ import time
 from typing import Any
 
 import pytest
+from harness import LoopCluster
 from leader_failures import Failure, silent_in_gate
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import InvalidArgument, NoLeader, kit
 from raftify_ffi._ffi.event_queue import Answer
 from raftify_ffi._model.watch import Watch
 from raftify_ffi.kit import LeaseLost, SharedState
-from raftify_ffi.testing import Cluster, RaftClusters
-
-PATIENCE = 60.0
+from raftify_ffi.testing import RaftClusters
 
 
-async def waiting(cluster: Cluster[Any], number: int) -> None:
+async def waiting(cluster: LoopCluster[Any], number: int) -> None:
     """Waits until so many wait for something."""
     await until(lambda: cluster.read(lambda state: len(state.leases.waiting.items) >= number))
 
@@ -126,12 +125,12 @@ async def test_in_an_outage_the_holder_is_told_in_time_and_nobody_gets_the_lock_
             async with shared.lock("report", ttl=1.5):
                 has.set()
                 try:
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.sleep(TIMEOUT)
                 finally:
                     ends.append(time.monotonic())
 
         async def follow() -> float:
-            async with other.lock("report", ttl=PATIENCE):
+            async with other.lock("report", ttl=TIMEOUT):
                 return time.monotonic()
 
         has = asyncio.Event()

@@ -7,6 +7,7 @@ import pytest
 from deadlines import growing_timeouts
 from helpers.kit.kit_outcomes import cluster as cluster
 from helpers.kit.kit_outcomes import shared as shared
+from polling import TIMEOUT
 
 from raftify_ffi import NoLeader, RaftTimeout, kit
 from raftify_ffi.kit import SharedState
@@ -38,9 +39,9 @@ async def test_an_outage_is_never_reported_as_taken_or_empty(cluster, shared):
 async def test_a_watch_that_starts_during_an_outage_waits(raft_cluster, caplog):
     cluster = await raft_cluster(SharedState, nodes=3, request_timeout=0.2)
     shared, (_, *others) = kit.on(cluster[1].raft), cluster.nodes
-    version = await shared.within(60).dict("config").set("colour", "blue")
+    version = await shared.within(TIMEOUT).dict("config").set("colour", "blue")
     for node in others:
-        await node.kill()
+        await node.kill(settle=False)
     watches = [
         shared.dict("config").watch("colour"),
         shared.counter("visits").watch(),
@@ -57,13 +58,13 @@ async def test_a_watch_that_starts_during_an_outage_waits(raft_cluster, caplog):
     await cluster.start()
     assert await asyncio.gather(*firsts) == ["blue", 0, set(), None, [], 0]
     while not change.done():
-        await shared.within(60).dict("config").set("colour", "red")
+        await shared.within(TIMEOUT).dict("config").set("colour", "red")
     assert change.result().version > version
 
 
 async def test_a_command_waits_for_a_batch_that_contains_a_cancelled_write(cluster):
     async with kit.connect(*cluster.addrs.values()) as shared:
-        config = shared.within(60).dict("config")
+        config = shared.within(TIMEOUT).dict("config")
         await config.set("status", "first")
         await cluster[1].kill()
         alone, kept, cancelled = (asyncio.ensure_future(config.set(key, "old")) for key in ("x", "y", "status"))

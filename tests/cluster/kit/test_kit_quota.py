@@ -8,11 +8,12 @@ import random
 from collections.abc import Awaitable, Callable
 
 import pytest
-from polling import until
+from harness import LoopCluster
+from polling import TIMEOUT, until
 
 from raftify_ffi import QuotaExceeded, Refused, kit
 from raftify_ffi.kit import SharedState
-from raftify_ffi.testing import Cluster, RaftClusters
+from raftify_ffi.testing import RaftClusters
 
 QUOTA = 400_000
 SEEDS = 2
@@ -59,7 +60,7 @@ async def test_a_full_cluster_keeps_locks_drains_queues_and_accepts_deletes(raft
                 queue.put(5),
                 shared.counter("new").add(),
                 shared.set("set").add(2),
-                shared.within(30).lock("other").__aenter__(),
+                shared.within(TIMEOUT).lock("other").__aenter__(),
                 shared.election("scheduler").run(lambda _: asyncio.sleep(0)),
             ):
                 with pytest.raises(QuotaExceeded):
@@ -92,12 +93,11 @@ async def test_a_full_cluster_keeps_locks_drains_queues_and_accepts_deletes(raft
         await once_there_is_room(lambda: small.set("x", 1))
 
 
-async def disturb(cluster: Cluster[SharedState], rng: random.Random) -> None:
+async def disturb(cluster: LoopCluster[SharedState], rng: random.Random) -> None:
     node = rng.choice(cluster.nodes)
     if rng.random() < 0.6:
         await node.raft.snapshot()
     await (cluster.restart_all() if rng.random() < 0.3 else node.restart())
-    await cluster.wait_for_leader()
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
@@ -107,7 +107,7 @@ async def test_the_state_matches_a_model_and_stays_near_the_quota(raft_cluster: 
     model: dict[str, bytes] = {}
     rejections = 0
     async with kit.connect(*cluster.addrs.values()) as connection:
-        shared = connection.within(60)
+        shared = connection.within(TIMEOUT)
         data = shared.dict("data")
 
         async def change(key: str, value: bytes | None) -> None:

@@ -7,16 +7,16 @@ import asyncio
 import json
 import shutil
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import directories
 import pytest
 from cli_runner import failure, raftify_cli
-from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
+from harness import free_addrs, nodes_in_one_loop, one_node, quick_config, running, wait_settled
 from helpers.node.backups import Pairs, answer, pair
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import (
     InvalidConfig,
@@ -53,14 +53,12 @@ class Colours(Replicated):
 
 
 @asynccontextmanager
-async def running(
+async def reopened(
     log_dir: Path, peers: Mapping[int, str], ids: Iterable[int] = (), store: Callable[[], Any] = Pairs
 ) -> AsyncIterator[dict[int, Raft[Any]]]:
-    """Runs the nodes of directories that are there, in this event loop."""
-    async with AsyncExitStack() as stack:
-        nodes = {n: Raft.build(n, peers[n], store(), quick_config(log_dir), peers) for n in (ids or peers)}
-        for node in nodes.values():
-            await stack.enter_async_context(node)
+    """Runs the nodes of existing directories. With `ids`, it runs only those, and does not wait for a leader."""
+    nodes = {n: Raft.build(n, peers[n], store(), quick_config(log_dir), peers) for n in (ids or peers)}
+    async with running(list(nodes.values()), settle=not ids):
         yield nodes
 
 
@@ -74,7 +72,7 @@ async def test_a_backup_has_everything_that_was_acknowledged_before_it_and_becom
             for number in range(20):
                 await client.propose(pair(f"k{number}", number))
             # A follower is asked, which may not have applied the last command yet.
-            leader = await leader_of(nodes)
+            leader = await wait_settled(nodes)
             follower = next(node for node in nodes if node is not leader)
             async with RaftServiceClient.connect(follower.addr) as asking:
                 info = await asking.backup(path)
@@ -90,11 +88,11 @@ async def test_a_backup_has_everything_that_was_acknowledged_before_it_and_becom
     assert check(restored)["sessions"] == found["sessions"]
     assert len(report["directories"]) == 3 and not (tmp_path / "restored.part").exists()
     # A majority is enough, and the third one catches up.
-    async with running(tmp_path / "restored", peers, [1, 3]) as first:
+    async with reopened(tmp_path / "restored", peers, [1, 3]) as first:
         await first[1].propose(pair("new", 1))
         status = first[1].status
         assert (status.voters, status.last_index > found["index"]) == ((1, 2, 3), True)
-        async with running(tmp_path / "restored", peers, [2]) as second:
+        async with reopened(tmp_path / "restored", peers, [2]) as second:
             expected = {**{f"k{number}": number for number in range(20)}, "new": 1}
             for node in (*first.values(), *second.values()):
                 assert await node.read(Pairs.contents) == expected
@@ -120,8 +118,8 @@ async def test_a_member_a_client_and_a_script_write_backups_of_a_class(tmp_path:
     assert shown.returncode == 0 and "Colours, version 1" in shown.stdout and addr in shown.stdout
     (restored,) = free_addrs(1)
     answer(raftify_cli(tmp_path, "snapshot", "restore", "cli", "--peers", f"1={restored}"))
-    async with running(tmp_path / "restored", {1: restored}, store=Colours) as nodes:
-        await nodes[1].wait_for(leader=True, timeout=60)
+    async with reopened(tmp_path / "restored", {1: restored}, store=Colours) as nodes:
+        await nodes[1].wait_for(leader=True, timeout=TIMEOUT)
         assert await nodes[1].call(Colours.choose, "red") == 2
 
 
@@ -165,11 +163,11 @@ async def test_s23_directories_that_were_not_made_together_never_serve_together(
     peers = dict(enumerate(free_addrs(3), start=1))
     for name in ("one", "other"):
         rebuild(tmp_path / "kv.snapshot", tmp_path / name, peers)
-    async with running(tmp_path / "one", peers, [1]) as one, running(tmp_path / "other", peers, [2]) as other:
+    async with reopened(tmp_path / "one", peers, [1]) as one, reopened(tmp_path / "other", peers, [2]) as other:
         await until(lambda: one[1].status.peers[2].refused and other[2].status.peers[1].refused)
         assert "cluster" in str(one[1].status.peers[2].refused)
         assert (one[1].status.leader_id, other[2].status.leader_id) == (None, None)
-        async with running(tmp_path / "one", peers, [3]) as third:
+        async with reopened(tmp_path / "one", peers, [3]) as third:
             assert await third[3].read(Pairs.contents) == {"from": "the backup"}
             assert other[2].status.leader_id is None
 
@@ -191,7 +189,7 @@ async def test_directories_are_made_on_each_machine_with_the_token_of_the_first(
     for node_id, words in zip((2, 3), commands, strict=True):
         answer(raftify_cli(tmp_path, *words, "--into", f"machine-{node_id}"))
         (tmp_path / f"machine-{node_id}" / f"node-{node_id}").rename(tmp_path / "all" / f"node-{node_id}")
-    async with running(tmp_path / "all", peers) as nodes:
+    async with reopened(tmp_path / "all", peers) as nodes:
         for node in nodes.values():
             assert await node.read(Pairs.contents) == {"a": 1}
     # The same token with another file, or with other members, makes another cluster.
@@ -212,9 +210,9 @@ async def test_a_member_of_a_restored_cluster_with_an_empty_directory_is_refused
         await raft.backup(tmp_path / "kv.snapshot")
     peers = dict(enumerate(free_addrs(3), start=1))
     rebuild(tmp_path / "kv.snapshot", tmp_path / "restored", peers)
-    async with running(tmp_path / "restored", peers, [1]) as restored:
+    async with reopened(tmp_path / "restored", peers, [1]) as restored:
         # Two of them are a majority, and yet found no cluster of their own.
-        async with running(tmp_path / "empty", peers, [2, 3]) as empty:
+        async with reopened(tmp_path / "empty", peers, [2, 3]) as empty:
             await until(lambda: all(node.is_finished() for node in empty.values()))
             for node in empty.values():
                 with pytest.raises(WrongDirectory, match="different directory"):
@@ -275,19 +273,19 @@ async def test_a_directory_is_checked_while_its_node_writes(tmp_path: Path, log_
 
 async def test_s23_members_that_were_lost_end_when_they_come_back(tmp_path: Path) -> None:
     old, peers = tmp_path / "old", dict(enumerate(free_addrs(3), start=1))
-    async with running(old, peers) as nodes:
+    async with reopened(old, peers) as nodes:
         for node in nodes.values():
             await node.propose(pair(f"by {node.node_id}", "it"))
         applied = max(node.status.applied_index for node in nodes.values())
-        await nodes[1].wait_for(applied=applied, timeout=60)
+        await nodes[1].wait_for(applied=applied, timeout=TIMEOUT)
         expected = await nodes[1].read(Pairs.contents)
         with pytest.raises(StorageError, match="in use"):
             rebuild(old / "node-1", tmp_path / "new", {1: peers[1]})
     rebuild(old / "node-1", tmp_path / "new", {1: peers[1]})
-    async with running(tmp_path / "new", {1: peers[1]}) as new:
+    async with reopened(tmp_path / "new", {1: peers[1]}) as new:
         await new[1].propose(pair("after", "the loss"))
         # Together they are a majority of the old cluster.
-        async with running(old, peers, [2, 3]) as lost:
+        async with reopened(old, peers, [2, 3]) as lost:
             await until(lambda: all(node.status.role is Role.REMOVED for node in lost.values()))
         assert await new[1].read(Pairs.contents) == {**expected, "after": "the loss"}
         assert new[1].status.voters == (1,)
@@ -297,7 +295,7 @@ async def test_s23_members_that_were_lost_end_when_they_come_back(tmp_path: Path
 
 async def test_recover_refuses_sources_that_could_lose_data(tmp_path: Path) -> None:
     for name in ("one", "other"):
-        async with running(tmp_path / name, {1: free_addrs(1)[0]}) as nodes:
+        async with reopened(tmp_path / name, {1: free_addrs(1)[0]}) as nodes:
             await nodes[1].propose(pair("a", 1))
             await nodes[1].snapshot()
             await nodes[1].backup(tmp_path / f"{name}.backup")
@@ -312,10 +310,10 @@ async def test_recover_refuses_sources_that_could_lose_data(tmp_path: Path) -> N
 
 async def test_the_newest_log_of_several_is_used_with_every_entry(tmp_path: Path) -> None:
     old, peers = tmp_path / "old", dict(enumerate(free_addrs(3), start=1))
-    async with running(old, peers) as nodes:
+    async with reopened(old, peers) as nodes:
         for node in nodes.values():  # so all of them have joined
             await node.propose(pair("a", 1))
-    async with running(old, peers, [2, 3]) as nodes:
+    async with reopened(old, peers, [2, 3]) as nodes:
         await nodes[2].propose(pair("b", 2))
     shutil.rmtree(old / "node-3")
     (addr,) = free_addrs(1)
@@ -327,8 +325,8 @@ async def test_the_newest_log_of_several_is_used_with_every_entry(tmp_path: Path
     report = answer(raftify_cli(tmp_path, *command, "--yes"))
     assert (report["from"], report["directories"]) == ("old/node-2", ["recovered/node-5"])
     assert "; last written 20" in raftify_cli(tmp_path, "check", "recovered/node-5", "-o", "table").stdout
-    async with running(tmp_path / "recovered", {5: addr}) as recovered:
-        await recovered[5].wait_for(leader=True, timeout=60)
+    async with reopened(tmp_path / "recovered", {5: addr}) as recovered:
+        await recovered[5].wait_for(leader=True, timeout=TIMEOUT)
         assert await recovered[5].read(Pairs.contents) == {"a": 1, "b": 2}
 
 
@@ -344,7 +342,7 @@ class Reading(Pairs):
 
 async def test_a_command_at_which_every_node_stops_can_be_left_out(tmp_path: Path) -> None:
     old, peers = tmp_path / "old", dict(enumerate(free_addrs(3), start=1))
-    async with running(old, peers, store=Reading) as nodes:
+    async with reopened(old, peers, store=Reading) as nodes:
         for node in nodes.values():
             await node.propose(pair("a", 1))
         commands = [pair("file", str(tmp_path / "nowhere")), pair("b", 2)]
@@ -363,15 +361,15 @@ async def test_a_command_at_which_every_node_stops_can_be_left_out(tmp_path: Pat
     asked = raftify_cli(tmp_path, *command, "--skip", str(index))
     assert "nowhere" in asked.stderr and "will be skipped permanently" in asked.stderr and "--yes" in asked.stderr
     answer(raftify_cli(tmp_path, *command, "--skip", str(index), "--yes"))
-    async with running(tmp_path / "recovered", peers, store=Reading) as nodes:
+    async with reopened(tmp_path / "recovered", peers, store=Reading) as nodes:
         for node in nodes.values():
             assert await node.read(Reading.contents) == {"a": 1, "b": 2}
             await node.snapshot()
-    async with running(tmp_path / "recovered", peers, store=Reading) as nodes:
+    async with reopened(tmp_path / "recovered", peers, store=Reading) as nodes:
         assert await nodes[2].read(Reading.contents) == {"a": 1, "b": 2}
         # One that was away has the command still, and is told that it belongs to this cluster no more.
         await nodes[3].close()
-        async with running(old, peers, [3], store=Pairs) as away:
+        async with reopened(old, peers, [3], store=Pairs) as away:
             await until(lambda: away[3].status.role is Role.REMOVED)
     with pytest.raises(InvalidConfig, match=f"the command at index {index} was applied"):
         rebuild(tmp_path / "recovered" / "node-1", tmp_path / "wrong", peers, skip=index)
@@ -389,6 +387,6 @@ async def test_directories_of_an_earlier_release_are_checked_and_recovered(
     assert (found["whole"], found["node_id"], found["voters"]) == (True, node_id, [1, 2, 3]), found
     peers = dict(enumerate(free_addrs(2), start=1))
     rebuild(old / f"node-{node_id}", tmp_path / "new", peers)
-    async with running(tmp_path / "new", peers, store=directories.Numbered) as nodes:
+    async with reopened(tmp_path / "new", peers, store=directories.Numbered) as nodes:
         for node in nodes.values():
             assert await node.read(directories.Numbered.state) == state

@@ -7,7 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
+from polling import TIMEOUT
 
 from raftify_ffi import (
     Closed,
@@ -51,10 +52,10 @@ def start(directory, store=None):
 
 def test_it_has_the_calls_of_a_client(tmp_path):
     with start(tmp_path) as raft, raft.watch(Total.get) as totals:
-        assert raft.within(60).call(Total.add, 2) == next(totals) == raft.read(lambda total: total.value) == 2
+        assert raft.within(TIMEOUT).call(Total.add, 2) == next(totals) == raft.read(lambda total: total.value) == 2
         assert raft.status.is_leader and len(repr(raft.status)) < 100
-        assert json.loads(raft.get_peers(timeout=60))["peers"] == {"1": raft.addr}
-        assert raft.reserve_id(timeout=60).reserved_id == 2
+        assert json.loads(raft.get_peers(timeout=TIMEOUT))["peers"] == {"1": raft.addr}
+        assert raft.reserve_id(timeout=TIMEOUT).reserved_id == 2
         assert raft.backup(tmp_path / "backup").size > 0
         assert not raft.verify().differences
         with pytest.raises(TypeError, match="connect_blocking"):

@@ -13,14 +13,12 @@ from typing import Any
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import free_addrs, quick_config
 from deadlines import times_out
-from polling import until
+from harness import free_addrs, quick_config
+from polling import TIMEOUT, until
 from stores import KeyValue
 
 from raftify_ffi import NoLeader, Raft, RaftConfig, WrongDirectory
-
-PATIENCE = 60.0
 
 
 async def start(
@@ -54,7 +52,7 @@ async def test_nodes_whose_peers_have_a_cluster_already_found_no_other_and_say_h
         await alone.propose(b"a=1")
     async with AsyncExitStack() as stack:
         first, *others = await start(stack, tmp_path, peers, 1, 2, 3)
-        await first.wait_for(leader=True, timeout=PATIENCE)
+        await first.wait_for(leader=True, timeout=TIMEOUT)
         for raft in others:
             remedy = f"raftify_cli member add {peers[1]} {raft.node_id} {raft.addr}"
             await trouble(raft, remedy)
@@ -64,8 +62,8 @@ async def test_nodes_whose_peers_have_a_cluster_already_found_no_other_and_say_h
             judged = await asyncio.to_thread(raftify_cli, tmp_path, "health", raft.addr)
             assert (judged.returncode, remedy in judged.stderr) == (5, True), judged.stderr
             assert await levels_logged(caplog, raft, remedy) == [logging.WARNING]
-            await first.members.add(raft.node_id, raft.addr, timeout=PATIENCE)
-            assert await raft.propose(b"a=1", timeout=PATIENCE) == b"1"
+            await first.members.add(raft.node_id, raft.addr, timeout=TIMEOUT)
+            assert await raft.propose(b"a=1", timeout=TIMEOUT) == b"1"
             assert raft.status.error is None
         assert first.status.voters == (1, 2, 3)
 
@@ -76,7 +74,7 @@ async def stopped_cluster(tmp_path: Path) -> dict[int, str]:
     async with AsyncExitStack() as stack:
         rafts = await start(stack, tmp_path, peers, 1, 2, 3)
         for raft in rafts:
-            assert await raft.propose(b"a=1", timeout=PATIENCE) is not None
+            assert await raft.propose(b"a=1", timeout=TIMEOUT) is not None
     return peers
 
 
@@ -92,12 +90,12 @@ async def test_two_that_lost_their_directories_found_nothing_before_the_third_on
         (kept,) = await start(stack, tmp_path, peers, 1)
         for raft in new:
             with pytest.raises(WrongDirectory, match="its data was wiped or moved"):
-                await raft.wait(timeout=PATIENCE)
+                await raft.wait(timeout=TIMEOUT)
         for i, directory in lost.items():
             shutil.rmtree(directory)
             (tmp_path / f"lost-{i}").rename(directory)
         await start(stack, tmp_path, peers, *lost)
-        assert await kept.read(lambda store: store.data, timeout=PATIENCE) == {"a": "1"}
+        assert await kept.read(lambda store: store.data, timeout=TIMEOUT) == {"a": "1"}
 
 
 async def test_members_of_a_new_cluster_and_one_that_has_the_old_data_both_say_so(
@@ -109,7 +107,7 @@ async def test_members_of_a_new_cluster_and_one_that_has_the_old_data_both_say_s
         shutil.rmtree(tmp_path / f"node-{node_id}")
     async with AsyncExitStack() as stack:
         new = await start(stack, tmp_path, peers, 2, 3)
-        assert await new[0].propose(b"b=1", timeout=PATIENCE) == b""
+        assert await new[0].propose(b"b=1", timeout=TIMEOUT) == b""
         (kept,) = await start(stack, tmp_path, peers, 1)
         for raft in [kept, *new]:
             said = await trouble(raft, "still has")
@@ -128,8 +126,8 @@ async def test_a_cluster_whose_nodes_all_come_up_at_new_addresses_serves(tmp_pat
     async with AsyncExitStack() as stack:
         rafts = await start(stack, tmp_path, moved, 1, 2, 3)
         for raft in rafts:
-            assert await raft.read(lambda store: store.data, timeout=PATIENCE) == {"a": "1"}
-        async for _ in rafts[0].events(timeout=PATIENCE):
+            assert await raft.read(lambda store: store.data, timeout=TIMEOUT) == {"a": "1"}
+        async for _ in rafts[0].events(timeout=TIMEOUT):
             if {i: peer.addr for i, peer in rafts[0].status.peers.items()} == {2: moved[2], 3: moved[3]}:
                 break
 
@@ -137,7 +135,7 @@ async def test_a_cluster_whose_nodes_all_come_up_at_new_addresses_serves(tmp_pat
 async def test_a_lone_voter_with_data_does_not_wait_for_an_election(tmp_path: Path) -> None:
     addr = free_addrs(1)[0]
     async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path)) as raft:
-        await raft.propose(b"a=1", timeout=PATIENCE)
+        await raft.propose(b"a=1", timeout=TIMEOUT)
     hours = quick_config(tmp_path, raft_config=RaftConfig(election_tick=1_000_000))
     async with Raft.build(1, addr, KeyValue(), hours) as raft:
-        assert await raft.propose(b"a=2", timeout=PATIENCE) == b"1"
+        assert await raft.propose(b"a=2", timeout=TIMEOUT) == b"1"

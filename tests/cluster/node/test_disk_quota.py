@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import DiskFull, Raft, RaftError
 
 QUOTA = 8 << 20
-TIMEOUT_S = 120.0
 
 
 @pytest.mark.parametrize("size", [20_000, 600_000])
@@ -23,11 +23,11 @@ async def test_a_follower_catches_up_with_a_log_larger_than_its_quota(
     async with Raft.build(1, one_addr, KeyValue(), quick_config(tmp_path)) as leader:
         async with Raft.build(2, two_addr, KeyValue(), config, {1: one_addr}) as follower:
             await leader.members.add(2, two_addr, learner=True)
-            await follower.wait_for(ready=True, timeout=TIMEOUT_S)
+            await follower.wait_for(ready=True, timeout=TIMEOUT)
         commands = [b"key=%d" % number + b"x" * size for number in range(3 * QUOTA // size)]
-        await leader.propose_many(commands, timeout=TIMEOUT_S)
+        await leader.propose_many(commands, timeout=TIMEOUT)
         async with Raft.build(2, two_addr, KeyValue(), config, {1: one_addr}) as follower:
-            await follower.wait_for(applied=leader.status.applied_index, timeout=TIMEOUT_S)
+            await follower.wait_for(applied=leader.status.applied_index, timeout=TIMEOUT)
             assert follower.store.snapshot() == leader.store.snapshot()
             assert follower.store.applied == len(commands), "the follower was sent entries, not a snapshot"
 
@@ -38,9 +38,9 @@ async def test_a_node_that_stopped_at_its_quota_starts_with_a_higher_one(tmp_pat
     async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path, disk_quota=QUOTA, **settings)) as node:
         with pytest.raises(RaftError):
             while True:
-                await node.propose(b"key=" + b"x" * 200_000, timeout=TIMEOUT_S)
+                await node.propose(b"key=" + b"x" * 200_000, timeout=TIMEOUT)
         with pytest.raises(DiskFull, match="raise disk_quota, then restart the node") as caught:
             await node.wait()
     assert "snapshot" not in caught.value.message.removeprefix(str(caught.value.path))
     async with Raft.build(1, addr, KeyValue(), quick_config(tmp_path, disk_quota=2 * QUOTA, **settings)) as node:
-        await node.propose(b"key=value", timeout=TIMEOUT_S)
+        await node.propose(b"key=value", timeout=TIMEOUT)

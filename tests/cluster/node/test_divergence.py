@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import leader_of, nodes_in_one_loop, quick_config
+from harness import nodes_in_one_loop, quick_config, wait_settled
+from polling import TIMEOUT
 from stores import KeyValue, Rows
 
 from raftify_ffi import Applied, ApplyError, NodeDiverged, Raft, RaftError, StateDiverged
@@ -45,7 +46,7 @@ async def found_out(raft: Raft[Any], others: list[Raft[Any]]) -> StateDiverged:
                 await other.propose(b"a=1", timeout=5)
         await asyncio.sleep(0.02)
     with pytest.raises(StateDiverged) as caught:
-        await asyncio.wait_for(ended, 30)
+        await asyncio.wait_for(ended, TIMEOUT)
     return caught.value
 
 
@@ -127,7 +128,7 @@ async def test_a_node_with_a_state_on_disk_that_diverged_stays_down_until_it_is_
 ) -> None:
     stores = iter([DriftingRows(tmp_path / f"{number}.sqlite") for number in (1, 2, 3)])
     async with nodes_in_one_loop(tmp_path, 3, lambda: next(stores), log_engine=log_engine) as rafts:
-        leader = await leader_of(rafts)
+        leader = await wait_settled(rafts)
         await leader.propose(b"before")
         wrong = next(raft for raft in rafts if raft is not leader)
         await wrong.read()
@@ -165,7 +166,7 @@ async def test_a_node_that_makes_its_state_anew_comes_back_once_the_cause_is_gon
     wrong.store.raises = True
     assert "restart it" in str(await found_out(wrong.raft, [cluster.leader.raft]))
     begins_wrong = True
-    await wrong.start()
+    await wrong.start(settle=False)
     with pytest.raises(StateDiverged):
         await wrong.raft.read()
     begins_wrong = False

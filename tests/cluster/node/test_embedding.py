@@ -7,8 +7,8 @@ import traceback
 
 import pytest
 from accounts import Accounts
-from cluster import free_addrs, one_node, quick_config
-from polling import until
+from harness import free_addrs, one_node, quick_config
+from polling import TIMEOUT, until
 from stores import KeyValue
 
 from raftify_ffi import (
@@ -106,7 +106,7 @@ async def test_a_node_outlives_its_reference_and_only_a_notebook_replaces_it(tmp
     await Raft.build(1, addr, Accounts(), config).run()
     gc.collect()
     async with RaftServiceClient(addr) as client:
-        assert await client.within(60).call(Accounts.deposit, "ann") == 1
+        assert await client.within(TIMEOUT).call(Accounts.deposit, "ann") == 1
     with pytest.raises(DirectoryInUse, match="restart the process if you have no reference"):
         await Raft.build(1, addr, Accounts(), config).run()
     monkeypatch.setattr(builtins, "get_ipython", object, raising=False)

@@ -2,33 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
 from pathlib import Path
-from typing import Any
 
 import pytest
-from cluster import free_addrs, quick_config
-from polling import until
+from harness import free_addrs, nodes_at, quick_config
+from polling import TIMEOUT, until
 
 from raftify_ffi import Raft, Replicated, Role, command, kit, query
 from raftify_ffi._ffi.offline import rebuild
-
-TIMEOUT_S = 60.0
-
-
-@asynccontextmanager
-async def running(
-    log_dir: Path, peers: Mapping[int, str], store: Callable[[int], Any]
-) -> AsyncIterator[list[Raft[Any]]]:
-    async with AsyncExitStack() as stack:
-        nodes = [Raft.build(n, addr, store(n), quick_config(log_dir), peers) for n, addr in peers.items()]
-        for node in nodes:
-            await stack.enter_async_context(node)
-        for node in nodes:
-            await node.wait_for(leader=True, ready=True, timeout=TIMEOUT_S)
-        yield nodes
 
 
 async def test_tokens_rise_across_any_sequence_of_restores_and_recoveries(tmp_path: Path) -> None:
@@ -38,10 +20,10 @@ async def test_tokens_rise_across_any_sequence_of_restores_and_recoveries(tmp_pa
 
     async def use(name: str) -> None:
         """Takes a lock before and after a backup, so that the backup lacks the last token."""
-        async with running(tmp_path / name, {1: addr}, lambda _: kit.SharedState()) as (node,):
+        async with nodes_at(tmp_path / name, {1: addr}, lambda _: kit.SharedState()) as (node,):
             async with kit.connect(addr) as shared:
                 for backup in (True, False):
-                    async with shared.within(TIMEOUT_S).lock("report") as token:
+                    async with shared.within(TIMEOUT).lock("report") as token:
                         tokens.append(token)
                     if backup:
                         await node.backup(tmp_path / f"{name}.backup")
@@ -89,19 +71,19 @@ async def test_recovered_entries_replay_under_their_own_indexes(
 ) -> None:
     peers = dict(enumerate(free_addrs(3), start=1))
     async with Raft.build(1, peers[1], Tickets(), quick_config(tmp_path / "old", log_engine=log_engine)) as old:
-        issued = [await old.within(TIMEOUT_S).call(Tickets.issue)]
+        issued = [await old.within(TIMEOUT).call(Tickets.issue)]
         if snapshot:
             await old.snapshot()
-        issued += [await old.within(TIMEOUT_S).call(Tickets.issue) for _ in range(3)]
+        issued += [await old.within(TIMEOUT).call(Tickets.issue) for _ in range(3)]
     # The first result is recovered again before it has ever run.
     rebuild(tmp_path / "old" / "node-1", tmp_path / "unused", peers)
     start = rebuild(tmp_path / "unused" / "node-2", tmp_path / "new", peers)["resume_index"]
     for _ in range(2):
-        async with running(tmp_path / "new", peers, lambda _: Tickets()) as nodes:
-            issued.append(await nodes[0].within(TIMEOUT_S).call(Tickets.issue))
+        async with nodes_at(tmp_path / "new", peers, lambda _: Tickets()) as nodes:
+            issued.append(await nodes[0].within(TIMEOUT).call(Tickets.issue))
             assert issued[-1] > start
             for node in nodes:
-                assert await node.within(TIMEOUT_S).call(Tickets.all) == issued
+                assert await node.within(TIMEOUT).call(Tickets.all) == issued
 
 
 async def test_a_recovered_sqlite_cluster_continues_from_its_file(tmp_path: Path) -> None:
@@ -110,15 +92,15 @@ async def test_a_recovered_sqlite_cluster_continues_from_its_file(tmp_path: Path
     def store(node_id: int) -> kit.SqliteStore:
         return kit.SqliteStore(tmp_path / f"{node_id}.db")
 
-    async with running(tmp_path / "old", {1: peers[1]}, store) as (old,):
+    async with nodes_at(tmp_path / "old", {1: peers[1]}, store) as (old,):
         await kit.SqliteStore.on(old).execute("CREATE TABLE t (n INTEGER)")
         await kit.SqliteStore.on(old).execute("INSERT INTO t VALUES (0)")
     rebuild(tmp_path / "old" / "node-1", tmp_path / "new", peers)
     for count in (2, 3):
-        async with running(tmp_path / "new", peers, store) as nodes:
-            await kit.SqliteStore.on(nodes[0]).execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)
+        async with nodes_at(tmp_path / "new", peers, store) as nodes:
+            await kit.SqliteStore.on(nodes[0]).execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT)
             for node in nodes:
-                rows = await kit.SqliteStore.on(node).query("SELECT count(*) FROM t", timeout=TIMEOUT_S)
+                rows = await kit.SqliteStore.on(node).query("SELECT count(*) FROM t", timeout=TIMEOUT)
                 assert list(rows) == [(count,)]
 
 
@@ -141,14 +123,14 @@ class Counter:
 
 async def test_a_node_that_cannot_take_its_first_snapshot_says_so_and_gets_one_from_the_leader(tmp_path: Path) -> None:
     peers = dict(enumerate(free_addrs(2), start=1))
-    async with running(tmp_path / "old", {1: peers[1]}, lambda _: Counter()) as (old,):
-        await old.propose(b"", timeout=TIMEOUT_S)
+    async with nodes_at(tmp_path / "old", {1: peers[1]}, lambda _: Counter()) as (old,):
+        await old.propose(b"", timeout=TIMEOUT)
     start = rebuild(tmp_path / "old" / "node-1", tmp_path / "new", peers)["resume_index"]
     config = quick_config(tmp_path / "new")
     async with Raft.build(1, peers[1], Counter(can_snapshot=False), config, peers) as failing:
         await until(lambda: "out of ink" in (failing.status.error or ""))
         assert failing.status.role is Role.FOLLOWER
         async with Raft.build(2, peers[2], Counter(), config, peers):
-            await failing.wait_for(applied=start + 1, timeout=TIMEOUT_S)
-            assert await failing.propose(b"", timeout=TIMEOUT_S) == b"2"
+            await failing.wait_for(applied=start + 1, timeout=TIMEOUT)
+            assert await failing.propose(b"", timeout=TIMEOUT) == b"2"
             assert failing.status.error is None

@@ -8,15 +8,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
+from harness import free_addrs, one_node, quick_config
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import Raft
 from raftify_ffi._ffi.offline import rebuild
 from raftify_ffi._sql.legacy.copies import SnapshotChunks
 from raftify_ffi.kit import SqliteStore
-
-TIMEOUT_S = 60.0
 
 
 @pytest.fixture(autouse=True)
@@ -44,7 +43,7 @@ async def test_logs_snapshots_and_backups_are_private(tmp_path: Path, log_engine
         (addr,) = free_addrs(1)
         async with Raft.build(2, addr, KeyValue(), quick_config(logs), {1: one.addr}) as two:
             await one.members.add(2, addr, learner=True)
-            await two.wait_for(applied=one.status.applied_index, timeout=TIMEOUT_S)
+            await two.wait_for(applied=one.status.applied_index, timeout=TIMEOUT)
     assert list((logs / "node-2" / "snapshots").iterdir()), "it has received a snapshot"
     rebuild(backup, tmp_path / "restored", {1: addr})
     rebuild(logs / "node-1", tmp_path / "recovered", {1: addr})

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
 from deploys import load, three
-from polling import until
+from harness import free_addrs, one_node, quick_config
+from polling import TIMEOUT, until
 
 from raftify_ffi import (
     Applied,
@@ -131,13 +131,13 @@ async def test_rolling_upgrade_under_load_switches_at_one_index(
         async with load(nodes, lambda raft, number: raft.propose(b"%d" % number)) as done:
             for node_id, store in ((1, NEW), (2, NEW), (1, OLD), (3, NEW)):
                 raft = await nodes.start(node_id, store)
-                assert await raft.propose(b"mixed", timeout=60) == b"1"
+                assert await raft.propose(b"mixed", timeout=TIMEOUT) == b"1"
             await format_status(nodes.rafts[3], lambda format: format.waiting_for == (1,))
             for words in (("version", "show"), ("status",)):
                 shown = " ".join((await cli(capsys, *words, "-o", "table", nodes.peers[3])).split())
                 assert "library format 1 is active; a newer format is waiting for node 1 (needs an upgrade)" in shown
             await format_status(await nodes.start(1, NEW), lambda format: format.active == 2)
-            assert await nodes.rafts[1].propose(b"upgraded", timeout=60) == b"2"
+            assert await nodes.rafts[1].propose(b"upgraded", timeout=TIMEOUT) == b"2"
             await nodes.deploy(NEW)
         first, *others = [await recorded(raft) for raft in nodes.rafts.values()]
         assert others == [first, first]
@@ -174,7 +174,7 @@ async def test_replay_rehearse_restore_and_recover_keep_the_format_of_each_comma
     for directory in ("source", "recovered", "restored"):
         with pytest.raises(FormatTooNew, match="uses library format 2, but node 1 only supports format 1"):
             async with node(directory, 1) as raft:
-                await raft.wait(timeout=60)
+                await raft.wait(timeout=TIMEOUT)
         async with node(directory, 2) as raft:
             assert await raft.propose(b"next") == b"2"
             assert await recorded(raft) == [*expected, ["next", 2]]

@@ -7,24 +7,25 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import QUICK_ELECTIONS
+from harness import QUICK_ELECTIONS, LoopCluster
 from polling import until
 from stores import KeyValue
 
 from raftify_ffi import Role
-from raftify_ffi.testing import Cluster
 
 
-async def with_learner(cluster: Cluster[Any]) -> tuple[int, int, int, int]:
+async def with_learner(cluster: LoopCluster[Any]) -> tuple[int, int, int, int]:
     """Makes one of four voters a learner. Returns the leader, two more voters and the learner."""
-    led = (await cluster.wait_for_leader()).id
+    led = (await cluster.wait_settled()).id
     one, other, learner = (node.id for node in cluster.nodes if node.id != led)
     await cluster[led].raft.members.demote(learner)
     return led, one, other, learner
 
 
 async def test_a_learner_takes_the_place_of_a_killed_voter(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async with Cluster(KeyValue, tmp_path, nodes=4, replace_lost_voters=3.0, raft_config=QUICK_ELECTIONS) as cluster:
+    async with LoopCluster(
+        KeyValue, tmp_path, nodes=4, replace_lost_voters=3.0, raft_config=QUICK_ELECTIONS
+    ) as cluster:
         _, one, lost, learner = await with_learner(cluster)
         await cluster.propose(b"a=1")
         await cluster[lost].kill()
@@ -41,7 +42,9 @@ async def test_a_voter_that_only_the_leader_does_not_reach_is_kept(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     caplog.set_level(logging.WARNING, "raftify")
-    async with Cluster(KeyValue, tmp_path, nodes=4, replace_lost_voters=3.0, raft_config=QUICK_ELECTIONS) as cluster:
+    async with LoopCluster(
+        KeyValue, tmp_path, nodes=4, replace_lost_voters=3.0, raft_config=QUICK_ELECTIONS
+    ) as cluster:
         led, one, cut, _ = await with_learner(cluster)
         voters = cluster[led].status.voters
         monkeypatch.setattr(cluster._links, "are_linked", lambda a, b: {a, b} != {led, cut})
@@ -54,7 +57,7 @@ async def test_a_voter_that_only_the_leader_does_not_reach_is_kept(
 
 
 async def test_without_the_setting_a_lost_voter_stays_one(tmp_path: Path) -> None:
-    async with Cluster(KeyValue, tmp_path, nodes=4) as cluster:
+    async with LoopCluster(KeyValue, tmp_path, nodes=4) as cluster:
         led, _, lost, _ = await with_learner(cluster)
         assert cluster[led].raft._replacing is None
         await cluster[lost].kill()

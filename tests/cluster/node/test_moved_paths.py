@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from accounts import Accounts
 from certificates import Authority
-from cluster import one_node
-from polling import until
+from harness import one_node
+from polling import TIMEOUT, until
 
 from raftify_ffi import RaftError, RaftServiceClient, TlsConfig, connect_blocking, kit
 
@@ -92,7 +92,7 @@ async def test_later_connections_find_their_certificates_and_a_backup_its_path(t
         client, blocking = RaftServiceClient(raft.addr, tls=tls), connect_blocking(raft.addr, tls=tls)
         os.chdir("tls")
         await raft.backup("first")
-        assert await asyncio.to_thread(blocking.within(60).call, Accounts.deposit, "ann") == 1
+        assert await asyncio.to_thread(blocking.within(TIMEOUT).call, Accounts.deposit, "ann") == 1
         blocking.close()
         async with client:
             asyncio.get_running_loop().call_soon(os.chdir, tmp_path)

@@ -7,7 +7,8 @@ import contextlib
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config, wait_for_successor
+from harness import free_addrs, nodes_in_one_loop, one_node, quick_config, wait_settled
+from polling import TIMEOUT
 from stores import AsyncKeyValue, KeyValue
 
 from raftify_ffi import (
@@ -50,7 +51,7 @@ async def test_three_nodes_in_one_loop_agree(tmp_path: Path) -> None:
         for raft in rafts:
             assert await raft.read(lambda s: dict(s.data)) == {"k0": "v", "k1": "v", "k2": "v"}
             assert raft.status.voters == (1, 2, 3)
-        leader = await leader_of(rafts)
+        leader = await wait_settled(rafts)
         assert leader.status.leader_id == leader.node_id
 
 
@@ -59,22 +60,21 @@ async def test_the_cluster_goes_on_without_its_leader(raft_cluster: RaftClusters
     await cluster.propose(b"a=1")
     leader, rest = cluster.leader, cluster.followers
     await leader.stop()
-    await wait_for_successor(rest[0].raft, leader.id)
-    assert await rest[0].raft.propose(b"a=2", timeout=30) == b"1"
-    assert await rest[1].raft.read(lambda s: s.data["a"], timeout=30) == "2"
+    assert await rest[0].raft.propose(b"a=2", timeout=TIMEOUT) == b"1"
+    assert await rest[1].raft.read(lambda s: s.data["a"], timeout=TIMEOUT) == "2"
 
 
 @pytest.mark.parametrize("leads", [False, True], ids=["a follower", "the leader"])
 async def test_who_leaves_is_told_that_it_has_left(raft_cluster: RaftClusters, leads: bool) -> None:
     cluster = await raft_cluster(KeyValue)
     leaving = (cluster.leader if leads else cluster.followers[0]).raft
-    await leaving.leave(timeout=30)
+    await leaving.leave(timeout=TIMEOUT)
     async for _ in leaving.events():
         if leaving.status.role is Role.REMOVED:
             break
     rest = [node.raft for node in cluster.nodes if node.raft is not leaving]
-    await wait_for_successor(rest[0], leaving.node_id)
-    await rest[0].propose(b"a=1", timeout=30)
+    await wait_settled(rest)
+    await rest[0].propose(b"a=1", timeout=TIMEOUT)
     assert set(rest[0].status.voters) == {raft.node_id for raft in rest}
 
 
@@ -85,13 +85,13 @@ async def test_who_leaves_while_it_joins_has_left_in_the_end(tmp_path: Path) -> 
         async with Raft.build(ticket.reserved_id, addr, KeyValue(), quick_config(tmp_path)) as joiner:
             join = asyncio.create_task(joiner.join(ticket))
             await asyncio.sleep(0)
-            await joiner.leave(timeout=30)
+            await joiner.leave(timeout=TIMEOUT)
             # The node may have become a voter before it left.
             (outcome,) = await asyncio.gather(join, return_exceptions=True)
             assert outcome is None or (isinstance(outcome, Removed) and "leave() was called" in str(outcome))
             assert rafts[0].status.voters == (1,)
             assert rafts[0].status.learners == ()
-            await rafts[0].propose(b"a=1", timeout=30)
+            await rafts[0].propose(b"a=1", timeout=TIMEOUT)
 
 
 async def test_leadership_moves_on_request(raft_cluster: RaftClusters) -> None:
@@ -100,7 +100,7 @@ async def test_leadership_moves_on_request(raft_cluster: RaftClusters) -> None:
     while other.status.role is not Role.LEADER:
         # The transfer is given up if the successor's disk takes longer than an election.
         with contextlib.suppress(MembershipError, LeadershipLost, NotLeader):
-            await (await cluster.wait_for_leader()).raft.transfer_leader(other.id)
+            await cluster.transfer(other)
     await other.raft.propose(b"a=1")
 
 
@@ -151,7 +151,7 @@ async def test_initial_members_have_to_agree_about_who_learns(tmp_path: Path) ->
         config = quick_config(tmp_path / role.name)
         peers = {1: addrs[0], 2: Peer(addrs[1], role)}
         async with Raft.build(1, addrs[0], KeyValue(), config, {1: addrs[0], 2: addrs[1]}) as one:
-            events = one.events(timeout=30)
+            events = one.events(timeout=TIMEOUT)
             async with Raft.build(2, addrs[1], KeyValue(), config, peers) as two:
                 if not refused:
                     await two.wait_for(leader=True)

@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, quick_config
 from deadlines import times_out
+from harness import free_addrs, one_node
+from polling import TIMEOUT
 from stores import Purses
 
 from raftify_ffi import ClusterMismatch, NoLeader, Raft, RaftServiceClient
 from raftify_ffi._ffi.offline import rebuild
 
 
-@asynccontextmanager
-async def cluster(log_dir: Path, addr: str) -> AsyncIterator[Raft[Purses]]:
-    async with Raft.build(1, addr, Purses(), quick_config(log_dir)) as raft:
-        await raft.wait_for(leader=True, timeout=30)
-        yield raft
+def cluster(log_dir: Path, addr: str) -> AbstractAsyncContextManager[Raft[Purses]]:
+    return one_node(log_dir, Purses(), addr=addr)
 
 
 async def test_a_client_with_addresses_of_two_clusters_stays_with_the_first(
@@ -28,7 +25,7 @@ async def test_a_client_with_addresses_of_two_clusters_stays_with_the_first(
     ours, other = free_addrs(2)
     async with AsyncExitStack() as stack, RaftServiceClient.connect(ours, other) as client:
         async with cluster(tmp_path / "ours", ours):
-            assert await client.within(60).call(Purses.put, "ann") == 1
+            assert await client.within(TIMEOUT).call(Purses.put, "ann") == 1
             # The other cluster starts only now. Otherwise it would answer first whenever ours is slow.
             stranger = await stack.enter_async_context(cluster(tmp_path / "other", other))
         reason = f"the cluster at {other} .* List the members of only one cluster"
@@ -37,7 +34,7 @@ async def test_a_client_with_addresses_of_two_clusters_stays_with_the_first(
         warnings = [record.getMessage() for record in caplog.records if record.name == "raftify.transport"]
         assert len([text for text in warnings if ours in text and other in text]) == 1, warnings
         async with cluster(tmp_path / "ours", ours):
-            assert await client.within(60).call(Purses.put, "ann") == 2
+            assert await client.within(TIMEOUT).call(Purses.put, "ann") == 2
         assert await stranger.read(lambda store: dict(store.money)) == {}
 
 

@@ -8,7 +8,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
+from polling import TIMEOUT
 
 from raftify_ffi import InvalidConfig, Raft, TlsConfig, kit
 from raftify_ffi.cli._app import execute
@@ -26,11 +27,11 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 async def count_starts(log_dir: str, database: str) -> int:
     """Starts a node, adds a row, and returns the number of rows."""
     async with Raft.build(1, free_addrs(1)[0], kit.SqliteStore(database), quick_config(log_dir)) as raft:
-        await raft.wait_for(ready=True, timeout=60)
+        await raft.wait_for(ready=True, timeout=TIMEOUT)
         db = kit.SqliteStore.on(raft)
-        await db.execute("CREATE TABLE IF NOT EXISTS starts (x)", timeout=60)
-        await db.execute("INSERT INTO starts VALUES (1)", timeout=60)
-        return len(await db.query("SELECT * FROM starts", timeout=60))
+        await db.execute("CREATE TABLE IF NOT EXISTS starts (x)", timeout=TIMEOUT)
+        await db.execute("INSERT INTO starts VALUES (1)", timeout=TIMEOUT)
+        return len(await db.query("SELECT * FROM starts", timeout=TIMEOUT))
 
 
 async def test_a_tilde_is_the_home_directory_in_every_path(home: Path) -> None:
@@ -38,7 +39,7 @@ async def test_a_tilde_is_the_home_directory_in_every_path(home: Path) -> None:
     assert await asyncio.to_thread(execute, ["tls", "init", "~/tls", "--host", "node=127.0.0.1"]) == 0
     config = quick_config("~/raft", tls=TlsConfig("~/tls/node.pem", "~/tls/node-key.pem", "~/tls/ca.pem"))
     async with Raft.build(1, free_addrs(1)[0], kit.SqliteStore("~/data.db"), config) as raft:
-        await raft.wait_for(ready=True, timeout=60)
+        await raft.wait_for(ready=True, timeout=TIMEOUT)
         await raft.backup("~/backup")
     assert await asyncio.to_thread(execute, ["snapshot", "restore", "~/backup", "--peers=1=a:1", "--into=~/new"]) == 0
     assert os.listdir() == []

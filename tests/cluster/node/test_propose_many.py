@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import nodes_in_one_loop
+from harness import nodes_in_one_loop
 from stores import AsyncKeyValue, KeyValue
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from cluster import nodes_in_one_loop, one_node
+from harness import nodes_in_one_loop, one_node
 from stores import AsyncKeyValue
 
 

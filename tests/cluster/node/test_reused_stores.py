@@ -4,7 +4,7 @@ import random
 import shutil
 
 import pytest
-from cluster import one_node
+from harness import one_node
 
 
 class Tally:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import certificates
 import pytest
-from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
+from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
 
 from raftify_ffi import Config, PermissionDenied, Raft, RaftServiceClient, TlsConfig, TlsError, kit
 from raftify_ffi.cli._certificates import CLIENT_ROLES, Authority

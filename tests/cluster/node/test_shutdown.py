@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import nodes_in_one_loop, one_node, quick_config
+from harness import nodes_in_one_loop, one_node, quick_config
 from helpers.node.shutdown import SOON, elsewhere, node
 from helpers.node.shutdown import orphan as orphan
 from helpers.node.shutdown import threads_end_with_their_test as threads_end_with_their_test

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
+from harness import free_addrs, one_node, quick_config
 from stores import KeyValue
 
 from raftify_ffi import Config, CorruptData, PresentState, Raft, SnapshotDamaged, SnapshotInfo, SnapshotTaken

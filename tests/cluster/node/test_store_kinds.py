@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, quick_config
 from deadlines import growing_timeouts
-from polling import until
+from harness import free_addrs, quick_config
+from polling import TIMEOUT, until
 from stores import KeyValue
 
 from raftify_ffi import CorruptData, MembershipError, Raft, Replicated, WrongDirectory, command, kit
@@ -124,7 +124,7 @@ async def test_damaged_snapshot_is_not_mistaken_for_another_store(tmp_path: Path
     path.write_bytes(path.read_bytes().replace(b"Counter", b"Kounter"))
     with pytest.raises(CorruptData):
         async with node("class", tmp_path, peers) as raft:
-            await raft.wait(timeout=60)
+            await raft.wait(timeout=TIMEOUT)
 
 
 @pytest.mark.parametrize(("right", "wrong"), [("sql", "kit"), *itertools.combinations(("bytes", "class", "sql"), 2)])

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
 
 from raftify_ffi import Applied, RaftServiceClient
 from raftify_ffi.kit import SqliteStore

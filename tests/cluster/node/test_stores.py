@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 from helpers.node.stores import Durable
 from stores import KeyValue
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 from archive_workloads import Kit, Sql, draw_write
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 from polling import TIMEOUT
 from slow_link import slow_link
 
@@ -85,7 +85,7 @@ async def test_every_backup_has_one_state_with_all_earlier_writes(raft_cluster, 
             elif fault == "transfer":
                 await cluster.leader.raft.transfer_leader()
             elif fault == "kill":
-                await node.kill()
+                await node.kill(settle=False)
                 await writing
                 await cluster.leader.raft.snapshot()
                 await node.start()

@@ -16,7 +16,8 @@ from typing import Any
 import pytest
 from certificates import Authority
 from cli_runner import raftify_cli
-from cluster import free_addrs, leader_of, nodes_in_one_loop, quick_config
+from harness import free_addrs, nodes_in_one_loop, quick_config, wait_settled
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import Config, InvalidConfig, Raft, RaftServiceClient, TlsConfig, TlsError
@@ -113,7 +114,7 @@ async def test_certificates_and_their_ca_are_replaced_while_the_cluster_works(tm
             await rafts[again].close()
             rafts[again] = node(again)
             await rafts[again].__aenter__()
-            await (await leader_of(list(rafts.values()))).propose(b"step=%d" % step)
+            await (await wait_settled(list(rafts.values()))).propose(b"step=%d" % step)
             assert (await rafts[again].read(lambda store: store.data))["step"] == str(step)
         # Once each node has read its files again, none of them trusts the old CA any more.
         late = old.issue("late", believes=[old, new])
@@ -142,7 +143,7 @@ async def test_a_file_that_cannot_be_used_is_named_before_anything_is_made(tmp_p
     assert not (tmp_path / "logs").exists()
     named = dataclasses.replace(ca.issue("named", "nodes.example"), server_name="nodes.example")
     async with Raft.build(1, free_addrs(1)[0], KeyValue(), quick_config(tmp_path / "logs", tls=named)) as raft:
-        await raft.wait_for(leader=True, timeout=60)
+        await raft.wait_for(leader=True, timeout=TIMEOUT)
         async with RaftServiceClient.connect(raft.addr, tls=named) as client:
             await client.propose(b"a=1")
 

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from polling import until
+from harness import LoopCluster
+from polling import TIMEOUT, until
 
 from raftify_ffi import (
     Applied,
@@ -22,9 +23,7 @@ from raftify_ffi import (
     Status,
     Verification,
 )
-from raftify_ffi.testing import Cluster, Node
-
-DEADLINE_S = 60
+from raftify_ffi.testing import Node
 
 
 class Plain:
@@ -75,7 +74,7 @@ def differences(status: Status | Verification) -> list[tuple[str, tuple[tuple[in
 async def test_a_difference_is_reported_everywhere_and_repaired_from_a_follower_in_the_minority(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with Cluster(Sliced, tmp_path, verify_interval=0.05) as cluster:
+    async with LoopCluster(Sliced, tmp_path, verify_interval=0.05) as cluster:
         for key in "abc":
             await cluster.propose(f"{key}=1".encode())
         await cluster.settle()
@@ -89,7 +88,7 @@ async def test_a_difference_is_reported_everywhere_and_repaired_from_a_follower_
         assert any("states differ in data['b']" in message for message in errors)
 
         async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
-            repair = await client.repair(odd.id, timeout=DEADLINE_S)
+            repair = await client.repair(odd.id, timeout=TIMEOUT)
         assert (repair.source, repair.waiting_for) == (odd.id, ())
         assert await cluster.propose(b"b=!") == b"right!"
         for node in cluster.nodes:
@@ -103,22 +102,22 @@ async def test_a_difference_is_reported_everywhere_and_repaired_from_a_follower_
 
 
 async def test_verify_checks_an_idle_cluster_afresh_and_lists_who_was_left_out(tmp_path: Path) -> None:
-    async with Cluster(Whole, tmp_path, verify_interval=0) as cluster:
+    async with LoopCluster(Whole, tmp_path, verify_interval=0) as cluster:
         await cluster.propose(b"a=1")
         leader, (first, second) = cluster.leader, cluster.followers
         seen: list[CheckProgress] = []
-        clean = await first.raft.verify(on_progress=seen.append, timeout=DEADLINE_S)
+        clean = await first.raft.verify(on_progress=seen.append, timeout=TIMEOUT)
         assert clean.last is not None and (clean.differences, clean.last.compared) == ((), (1, 2, 3))
         leader.store.data["a"] = "2"
         second.store.data["a"] = object()  # type: ignore[assignment]
-        found = await first.raft.verify(timeout=DEADLINE_S)
+        found = await first.raft.verify(timeout=TIMEOUT)
         assert differences(found) == [("", tuple((node_id,) for node_id in sorted([leader.id, first.id])))]
         assert found.last is not None and "TypeError" in found.last.skipped[second.id]
         assert second.is_running
 
 
 async def test_a_member_that_missed_the_alarm_catches_up_only_after_it_has_saved_its_state(tmp_path: Path) -> None:
-    async with Cluster(Whole, tmp_path, verify_interval=0, trailing_entries=0) as cluster:
+    async with LoopCluster(Whole, tmp_path, verify_interval=0, trailing_entries=0) as cluster:
         await cluster.propose(b"a=right")
         await cluster.settle()
         leader, away = cluster.leader, cluster.followers[0]
@@ -126,11 +125,11 @@ async def test_a_member_that_missed_the_alarm_catches_up_only_after_it_has_saved
         leader.store.data["a"] = "wrong"
         await cluster.propose(b"b=1")
         await leader.raft.snapshot()  # its header has no alarm yet
-        assert (await leader.raft.verify(timeout=DEADLINE_S)).differences
+        assert (await leader.raft.verify(timeout=TIMEOUT)).differences
 
         (directory,) = tmp_path.rglob(f"node-{away.id}")
         (directory / "backups").write_text("not a directory")
-        await away.start()
+        await away.start(settle=False)
         await status_when(away, lambda status: "cannot be saved as a backup" in (status.error or ""))
         assert away.store.data == {"a": "right"}
         await away.stop()
@@ -149,7 +148,7 @@ async def test_a_member_that_missed_the_alarm_catches_up_only_after_it_has_saved
 
 @pytest.mark.parametrize("compacted", [False, True])
 async def test_a_member_that_returns_later_saves_its_state_and_is_repaired(tmp_path: Path, compacted: bool) -> None:
-    async with Cluster(Plain, tmp_path, trailing_entries=0 if compacted else 1000) as cluster:
+    async with LoopCluster(Plain, tmp_path, trailing_entries=0 if compacted else 1000) as cluster:
         await cluster.propose(b"a=old")
         await cluster.settle()
         away, source = cluster.followers
@@ -161,7 +160,7 @@ async def test_a_member_that_returns_later_saves_its_state_and_is_repaired(tmp_p
             with pytest.raises(MembershipError, match=reason):
                 await source.raft.repair(node_id)
         source.store.data["a"] = "new"
-        repair = await cluster.leader.raft.repair(source.id, timeout=DEADLINE_S)
+        repair = await cluster.leader.raft.repair(source.id, timeout=TIMEOUT)
         assert repair.waiting_for == (away.id,)
         await cluster.propose(b"a=!")
         await away.start()

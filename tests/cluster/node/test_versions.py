@@ -7,10 +7,10 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, one_node, quick_config, wait_for_successor
 from deploys import load, switched, three
+from harness import free_addrs, one_node, quick_config
 from helpers.node.versions import After, Before
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import (
     FormatTooNew,
@@ -51,7 +51,7 @@ async def test_a_member_that_is_too_old_stores_and_votes_and_takes_no_calls(tmp_
         # A new cluster begins with the newest version.
         assert await nodes.rafts[1].propose(b"x") == b"2"
         old = await nodes.start(1, Before)
-        events = old.events(timeout=30)
+        events = old.events(timeout=TIMEOUT)
         await until(lambda: (old.status.error or "").startswith("version 2 of the state machine is active"))
         for call in (old.propose(b"x"), old.read(len)):
             with pytest.raises(
@@ -62,12 +62,11 @@ async def test_a_member_that_is_too_old_stores_and_votes_and_takes_no_calls(tmp_
         del events
         # Its vote and its disk still count: with it two of three are a majority.
         await nodes.rafts[3].close()
-        await wait_for_successor(nodes.rafts[2], 3)
-        assert await nodes.rafts[2].propose(b"y", timeout=60) == b"2"
-        await until(lambda: nodes.rafts[2].status.role == "leader")
+        await until(lambda: nodes.rafts[2].status.is_leader)  # node 1 applies nothing, so the cluster cannot settle
+        assert await nodes.rafts[2].propose(b"y", timeout=TIMEOUT) == b"2"
         # A client that asks it is sent on.
         async with RaftServiceClient.connect(nodes.peers[1], nodes.peers[2]) as client:
-            assert await client.propose(b"z", timeout=60) == b"2"
+            assert await client.propose(b"z", timeout=TIMEOUT) == b"2"
         again = await nodes.start(1, After)
         assert [name for name, _ in await again.read(lambda store: store.lines)] == ["x", "y", "z"]
 
@@ -78,7 +77,7 @@ async def test_everybody_is_told_of_a_version_and_whoever_holds_it_up_is_named(t
         await raft.propose(b"x")
         addr = raft.addr
     async with Raft.build(1, addr, After(), quick_config(tmp_path)) as raft:
-        events = raft.events(timeout=30)
+        events = raft.events(timeout=TIMEOUT)
         await raft.wait_for(leader=True)
         await raft.set_version(2)
         async for event in events:

@@ -8,11 +8,10 @@ from typing import Annotated
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import free_addrs, quick_config
-from polling import until
+from harness import LoopCluster, free_addrs, quick_config
+from polling import TIMEOUT, until
 
 from raftify_ffi import Closed, Raft, Replicated, Since, command, query
-from raftify_ffi.testing import Cluster
 
 pytestmark = pytest.mark.smoke
 
@@ -89,12 +88,12 @@ async def test_a_replay_after_a_crash_is_reported_until_the_previous_code_has_ru
 
 async def test_members_that_run_different_code_are_unhealthy_and_a_lagging_one_replays_nothing(tmp_path: Path) -> None:
     program = [Bank]
-    async with Cluster(lambda: program[0](), tmp_path) as cluster:
+    async with LoopCluster(lambda: program[0](), tmp_path) as cluster:
         await cluster.call(Bank.withdraw, 10)
         await cluster.settle()
         await cluster[3].stop()
         await cluster.call(Bank.withdraw, 10)
-        await cluster[2].raft.within(30).call(Bank.left)
+        await cluster[2].raft.within(TIMEOUT).call(Bank.left)
         await cluster[2].stop()
         program[0] = WithFee
         await cluster[2].start()
@@ -104,7 +103,7 @@ async def test_members_that_run_different_code_are_unhealthy_and_a_lagging_one_r
         assert "Bank.withdraw differs" in shown.stdout
         await cluster[1].stop()
         await asyncio.gather(cluster[1].start(), cluster[3].start())
-        assert [await node.raft.within(30).call(Bank.left) for node in cluster.nodes] == [80] * 3
+        assert [await node.raft.within(TIMEOUT).call(Bank.left) for node in cluster.nodes] == [80] * 3
         await until(lambda: not any(node.status.error for node in cluster.nodes))
 
 

@@ -3,7 +3,7 @@
 import logging
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from polling import until
 
 from raftify_ffi import ApplyError, InvalidConfig, Raft, Replicated, command

@@ -7,9 +7,10 @@ from pathlib import Path
 from typing import Annotated
 
 import pytest
-from cluster import free_addrs, quick_config
 from deploys import switched, three
+from harness import free_addrs, quick_config
 from helpers.replicated.class_evolution import Old, OldNote
+from polling import TIMEOUT
 
 from raftify_ffi import Raft, RaftError, RaftServiceClient, Refused, Replicated, Since, command, query
 
@@ -47,7 +48,7 @@ async def test_a_cluster_is_upgraded_rolled_back_and_activated_while_old_and_new
         await nodes.rafts[1].call(Old.write, OldNote("a"))
         await nodes.start(1, New)
         for number, caller in enumerate((nodes.rafts[1], new), start=2):
-            assert await caller.within(30).call(New.write, Note("b")) == number
+            assert await caller.within(TIMEOUT).call(New.write, Note("b")) == number
             assert await caller.call(New.last) == Note("b")
             for method, *arguments in (
                 (New.write, Note("c"), 2),
@@ -60,13 +61,13 @@ async def test_a_cluster_is_upgraded_rolled_back_and_activated_while_old_and_new
                 assert caught.value.code == "raftify.version"
         assert (nodes.rafts[1].store.writes, nodes.rafts[1].store.notes[-1].tags) == (0, [])
         await nodes.rafts[1].snapshot()
-        assert await (await nodes.start(1, Old)).within(30).call(Old.last) == OldNote("b")
+        assert await (await nodes.start(1, Old)).within(TIMEOUT).call(Old.last) == OldNote("b")
         await nodes.deploy(New)
         await switched(nodes.rafts[1])
         async with RaftServiceClient.connect(nodes.rafts[1].addr) as old:
-            assert await old.within(30).call(Old.write, OldNote("d")) == 4
+            assert await old.within(TIMEOUT).call(Old.write, OldNote("d")) == 4
             assert await old.call(Old.last) == OldNote("d")
-        assert await new.within(30).call(New.last) == Note("d", ["seen"])
+        assert await new.within(TIMEOUT).call(New.last) == Note("d", ["seen"])
         assert await new.call(New.write, Note("e", ["x"]), 2) == 6
         assert (await new.call(New.count), await new.call(New.last, 2)) == (2, Note("e", ["x", "seen"]))
 

@@ -15,6 +15,7 @@ import pytest
 from click.testing import CliRunner
 from deploys import switched, three
 from evolving_shop import EXTRA, RECORDS, release
+from polling import TIMEOUT
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi.cli._app import app
@@ -34,7 +35,9 @@ def typed(target: Any, version: int) -> Call:
         method = getattr(module.Shelf if path else module.Shop, name)
         named = {"item": getattr(module, kind)(**values)} if kind else values
         try:
-            return msgspec.to_builtins(await (target.at(*path) if path else target).within(30).call(method, **named))
+            return msgspec.to_builtins(
+                await (target.at(*path) if path else target).within(TIMEOUT).call(method, **named)
+            )
         except Refused as error:
             return REFUSED if error.code == "raftify.version" else repr(error)
 
@@ -97,9 +100,9 @@ async def test_every_caller_gets_the_right_values_during_and_after_a_deploy(tmp_
             callers |= {"CLI": command_line(member.addr)} if with_cli else {}
             assert await wrong_answers(callers, is_active=False) == {}
             for number in (2, 3):
-                await (await nodes.start(number, release(2).Shop)).wait_for(leader=True, timeout=60)
+                await (await nodes.start(number, release(2).Shop)).wait_for(leader=True, timeout=TIMEOUT)
             await switched(member)
             assert await wrong_answers(callers, is_active=True) == {}
         for number in nodes.peers:
             restarted = await nodes.start(number, release(2).Shop)
-            assert await restarted.within(30).call(release(2).Shop.result_Data_query) == release(2).Data(1, EXTRA)
+            assert await restarted.within(TIMEOUT).call(release(2).Shop.result_Data_query) == release(2).Data(1, EXTRA)

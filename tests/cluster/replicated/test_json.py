@@ -10,7 +10,7 @@ from typing import Any
 import pydantic
 import pytest
 from cli_runner import raftify_cli
-from cluster import one_node
+from harness import one_node
 from msgspec import msgpack
 
 from raftify_ffi import InvalidArgument, Json, Refused, Replicated, SnapshotFailed, Table, command, query

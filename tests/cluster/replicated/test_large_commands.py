@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 from helpers.replicated.large_commands import MIB, call, machine_of, outcomes, write
+from polling import TIMEOUT
 
 from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, kit
 from raftify_ffi._replicated.arguments import MAX_COMMAND_ITEMS
@@ -23,13 +24,13 @@ async def test_the_leader_rejects_large_commands_from_every_route(raft_cluster: 
     cluster = await raft_cluster(SharedState, nodes=3, state_quota=4 * MIB)
     too_many = call("Sets", "add", "sets", name="s", members=[b""] * (MAX_COMMAND_ITEMS + 1))
     async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
-        shared = kit.on(client).within(60)
+        shared = kit.on(client).within(TIMEOUT)
         await shared.dict("d").set("fits", bytes(3 * MIB))
         for sender in (client, *(node.raft for node in cluster.nodes)):
             with pytest.raises(Refused, match="has 250,001 items, but the limit is 250,000") as refused:
-                await sender.propose(too_many, timeout=60)
+                await sender.propose(too_many, timeout=TIMEOUT)
             with pytest.raises(QuotaExceeded, match=r"would add about 2,09.* its quota is 4,194,304 bytes") as full:
-                await sender.propose(write({"more": bytes(2 * MIB)}), timeout=60)
+                await sender.propose(write({"more": bytes(2 * MIB)}), timeout=TIMEOUT)
             assert (refused.value.code, refused.value.committed, full.value.committed) == ("too_many", False, False)
         writes = (shared.dict("d").set(str(number), bytes(300_000)) for number in range(8))
         results = await asyncio.gather(*writes, return_exceptions=True)

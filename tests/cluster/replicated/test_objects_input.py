@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from cluster import nodes_in_one_loop
+from harness import nodes_in_one_loop
 from helpers.replicated.objects_input import Shelf, call
 
 from raftify_ffi import Applied, ApplyError, Refused, Replicated, command

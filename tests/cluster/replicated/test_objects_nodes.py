@@ -13,8 +13,9 @@ from typing import Any
 import msgspec
 import pytest
 from accounts import Accounts
-from cluster import free_addrs, leader_of, nodes_in_one_loop, one_node, quick_config
 from deadlines import times_out
+from harness import free_addrs, nodes_in_one_loop, one_node, quick_config, wait_settled
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import (
@@ -185,8 +186,8 @@ async def test_clients_call_commands_each_once(tmp_path: Path) -> None:
             assert sorted(await asyncio.gather(*(client.call(Accounts.deposit, "ann") for _ in range(20)))) == list(
                 range(1, 21)
             )
-            leader = await leader_of(rafts)
-            calls = [asyncio.ensure_future(client.within(30.0).call(Accounts.deposit, "bob")) for _ in range(50)]
+            leader = await wait_settled(rafts)
+            calls = [asyncio.ensure_future(client.within(TIMEOUT).call(Accounts.deposit, "bob")) for _ in range(50)]
             await leader.transfer_leader()
             assert sorted(await asyncio.gather(*calls)) == list(range(1, 51))
             assert await client.call(Accounts.total) == 70
@@ -209,20 +210,19 @@ async def test_nodes_stay_alike_over_snapshots_restarts_and_changes_of_the_leade
                 who, amount = f"user{drawn.randrange(5)}", drawn.randrange(1, 9)
                 with suppress(Refused):
                     if drawn.random() < 0.4:
-                        await client.within(60.0).call(Accounts.withdraw, who, amount)
+                        await client.within(TIMEOUT).call(Accounts.withdraw, who, amount)
                         done -= amount
                     else:
-                        await client.within(60.0).call(Accounts.deposit, who, amount)
+                        await client.within(TIMEOUT).call(Accounts.deposit, who, amount)
                         done += amount
-                await client.within(60.0).call(Accounts.note)
+                await client.within(TIMEOUT).call(Accounts.note)
 
     working = asyncio.gather(*map(work, range(4)))
     for number in (1, 2, 3, 1):
         await cluster[number].stop()
         await cluster[number].start()
-        await cluster[number].raft.wait_for(leader=True, timeout=60)
     await working
-    assert [await node.raft.within(60.0).call(Accounts.total) for node in cluster.nodes] == [done] * 3
+    assert [await node.raft.within(TIMEOUT).call(Accounts.total) for node in cluster.nodes] == [done] * 3
     assert await cluster.states_equal()
     log = cluster[1].store.log
     assert len(log) == 240 and len({line[3] for line in log}) == 240

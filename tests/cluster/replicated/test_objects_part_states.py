@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
 from deploys import switched
+from harness import free_addrs, one_node, quick_config
 from helpers.replicated.objects_part_states import HallV1, TicketV1
+from polling import TIMEOUT
 
 from raftify_ffi import (
     ApplyError,
@@ -95,9 +96,9 @@ class WorkClock:
 async def test_many_parts_and_a_large_one_let_the_loop_go_on(tmp_path: Path) -> None:
     async with one_node(tmp_path, Store(), snapshot_entries=0, snapshot_bytes=0) as raft:
         for first in range(0, 30_000, 10_000):
-            await raft.within(60.0).call(Store.fill, first, 10_000, 1)
+            await raft.within(TIMEOUT).call(Store.fill, first, 10_000, 1)
         for first in range(0, 100_000, 50_000):
-            await raft.within(60.0).call(Store.note, first, 50_000)
+            await raft.within(TIMEOUT).call(Store.note, first, 50_000)
         with pytest.MonkeyPatch.context() as monkeypatch:
             clock = WorkClock(monkeypatch)
             await clock.watch(raft.snapshot())

@@ -8,10 +8,11 @@ import random
 from pathlib import Path
 
 import pytest
-from cluster import nodes_in_one_loop
+from harness import nodes_in_one_loop
 from helpers.replicated.objects_parts import WRONG
 from msgspec import msgpack
 from parts import Account, Lock, Shelf, Shop
+from polling import TIMEOUT
 
 from raftify_ffi import (
     InvalidArgument,
@@ -32,11 +33,11 @@ async def test_members_and_clients_call_the_parts_of_a_state(tmp_path: Path) -> 
         token = await rafts[0].at("locks", "report").call(Lock.claim, "ann", ttl=60.0)
         assert token is not None and token > 0
         assert await client.at("locks", "report").call(Lock.claim, "bob") is None
-        assert await client.at("locks", "other").within(30.0).call(Lock.claim, "bob") is not None
+        assert await client.at("locks", "other").within(TIMEOUT).call(Lock.claim, "bob") is not None
         for raft in rafts:
-            assert await raft.at("locks", "report").within(30.0).call(Lock.owner) == "ann"
+            assert await raft.at("locks", "report").within(TIMEOUT).call(Lock.owner) == "ann"
             assert await raft.at("till").call(Lock.owner) is None
-        await rafts[2].at("locks", "report").within(30.0, session=False).call(Lock.release, "ann")
+        await rafts[2].at("locks", "report").within(TIMEOUT, session=False).call(Lock.release, "ann")
         later = await client.at("locks", "report").call(Lock.claim, "bob")
         assert later is not None and later == await rafts[0].at("locks", "report").call(Lock.claim, "bob")
         # Parts within parts, and keys that are no text.
@@ -101,9 +102,9 @@ async def test_parts_stay_alike_over_snapshots_restarts_and_changes_of_the_leade
         async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
             for _ in range(60):
                 shelf, owner = client.at("shelves", drawn.randrange(3)), f"owner{seed}"
-                await shelf.within(60.0).call(Shelf.put, owner)
+                await shelf.within(TIMEOUT).call(Shelf.put, owner)
                 put += 1
-                lock = client.at("locks", str(drawn.randrange(5))).within(60.0)
+                lock = client.at("locks", str(drawn.randrange(5))).within(TIMEOUT)
                 await lock.call(Lock.claim, owner)
                 if drawn.random() < 0.7:
                     await lock.call(Lock.release, owner)
@@ -112,13 +113,12 @@ async def test_parts_stay_alike_over_snapshots_restarts_and_changes_of_the_leade
     for number in (1, 2, 3, 1):
         await cluster[number].stop()
         await cluster[number].start()
-        await cluster[number].raft.wait_for(leader=True, timeout=60)
     await working
     assert await cluster.states_equal()
     assert sum(len(shelf.items) for shelf in cluster[1].store.shelves.values()) == put == 240
     assert await cluster.at("till").call(Lock.claim, "ann") is not None
     await cluster.restart_all()
-    assert await cluster.at("till").within(60.0).call(Lock.owner) == "ann"
+    assert await cluster.at("till").within(TIMEOUT).call(Lock.owner) == "ann"
 
 
 class Odd(Replicated):

@@ -5,7 +5,8 @@ from __future__ import annotations
 import dataclasses
 from pathlib import Path
 
-from cluster import one_node, quick_config
+from harness import one_node, quick_config
+from polling import TIMEOUT
 
 from raftify_ffi import Raft, Replicated, command, query
 
@@ -37,7 +38,7 @@ class Bank(Replicated):
 
 async def test_post_init_does_not_reset_a_field_at_a_restart_or_in_a_result(tmp_path: Path) -> None:
     async with one_node(tmp_path, Bank()) as raft:
-        assert (await raft.within(60.0).call(Bank.deposit, "ann", 50)).balance == 150
+        assert (await raft.within(TIMEOUT).call(Bank.deposit, "ann", 50)).balance == 150
         await raft.snapshot()
     async with Raft.build(1, raft.addr, Bank(), quick_config(tmp_path)) as again:
-        assert (await again.within(60.0).call(Bank.account, "ann")).balance == 150
+        assert (await again.within(TIMEOUT).call(Bank.account, "ann")).balance == 150

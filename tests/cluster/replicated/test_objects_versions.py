@@ -8,9 +8,9 @@ import json
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
 from deploys import load, switched, three
-from polling import until
+from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
+from polling import TIMEOUT, until
 
 from raftify_ffi import (
     ApplyError,
@@ -144,7 +144,7 @@ async def test_a_member_that_is_too_old_stores_and_votes_and_neither_serves_nor_
         # Its vote and its disk still count: with it two of three are a majority.
         await nodes.rafts[3].close()
         served = nodes.rafts[2]
-        assert await served.within(60.0).call(New.deposit, "ann", 5) == 5
+        assert await served.within(TIMEOUT).call(New.deposit, "ann", 5) == 5
         await until(lambda: served.status.role == "leader")
         again = await nodes.start(1, New)
         assert await again.call(New.total) == 6

@@ -9,8 +9,9 @@ from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 from helpers.replicated.requested_format import NEXT, Changes, Plain
+from polling import TIMEOUT
 
 import raftify_ffi
 from raftify_ffi import Raft, Replicated, Timed
@@ -62,11 +63,11 @@ async def test_an_upgrade_with_times_raises_the_format_only_if_it_is_still_to_co
 ) -> None:
     (addr,) = free_addrs(1)
     async with Raft.build(1, addr, first(), quick_config(tmp_path), peers={1: addr}) as raft:
-        await raft.verify(timeout=60)
+        await raft.verify(timeout=TIMEOUT)
         assert raft.status.format.active == 2
     async with Raft.build(1, addr, DatedDiary(), quick_config(tmp_path)) as raft:
-        await raft.set_version(2, timeout=60)
-        await raft.verify(timeout=60)
+        await raft.set_version(2, timeout=TIMEOUT)
+        await raft.verify(timeout=TIMEOUT)
         assert (raft.status.format.active, raft.status.versions.refused) == (expected, False)
 
 

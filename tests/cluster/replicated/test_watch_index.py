@@ -9,7 +9,7 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import ApplyError, Replicated, command, kit, query
 from raftify_ffi._apply.queries import Queries
@@ -17,8 +17,6 @@ from raftify_ffi._model.call_format import name_of_call
 from raftify_ffi.kit import Leases, SharedState
 from raftify_ffi.kit._counters import Counters
 from raftify_ffi.testing import RaftClusters
-
-PATIENCE = 60.0
 
 
 @pytest.fixture
@@ -122,7 +120,7 @@ async def test_a_class_around_a_part_may_change_every_answer(raft_cluster: RaftC
                 if answer == last:
                     return
 
-        await asyncio.wait_for(asyncio.gather(one(part, number), one(whole, (is_open, number))), PATIENCE)
+        await asyncio.wait_for(asyncio.gather(one(part, number), one(whole, (is_open, number))), TIMEOUT)
 
     await cluster.call(Shop.visit, "ann")
     await both(1, False)
@@ -155,7 +153,7 @@ async def test_nobody_who_watches_misses_the_last_change_while_nodes_come_and_go
                     name = draw.choice([*last])
                     last[name] = await shared.counter(name).add()
                 node = cluster[node_id]
-                await (node.stop() if node.is_running else node.start())
+                await (node.stop(settle=False) if node.is_running else node.start(settle=False))
         await until(lambda: seen == last)
         assert not any(task.done() for task in looking)
         for task in looking:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from helpers.sql.sqlite_batching import Answering, done, together
+from polling import TIMEOUT
 from sqlite_clusters import rows_of, stores
 
 from raftify_ffi import RaftServiceClient, Refused
@@ -47,11 +48,11 @@ async def test_many_that_fail_are_not_sent_together_for_a_while() -> None:
     cluster = Answering(answer)
     db = Database(cluster)
     for _ in range(2000):
-        await together(*(db.execute("DELETE FROM t", timeout=60) for _ in range(8)))
+        await together(*(db.execute("DELETE FROM t", timeout=TIMEOUT) for _ in range(8)))
     assert len([count for count in cluster.sent if count > 1]) < 20
     assert sum(count for count in cluster.sent if count == 1) == 16_000
     cluster._answer = done
     while cluster.sent[-1] == 1:
-        await together(*(db.execute("DELETE FROM t", timeout=60) for _ in range(8)))
+        await together(*(db.execute("DELETE FROM t", timeout=TIMEOUT) for _ in range(8)))
     # What is sent once more has the rest of its time.
     assert max(cluster.timeouts) == 60 and min(cluster.timeouts) < 60

@@ -7,14 +7,13 @@ from pathlib import Path
 import pytest
 from helpers.sql.sqlite_connection_state import RECORD, WRITE, interactive
 from helpers.sql.sqlite_connection_state import db as db
+from polling import TIMEOUT
 from sqlite_clusters import stores
 from sqlite_store import Alone, opened
 
 from raftify_ffi import RaftServiceClient, Refused
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
-
-TIMEOUT_S = 120.0
 
 
 @pytest.mark.parametrize("module", ["fts4", "fts5"])
@@ -53,7 +52,7 @@ async def test_upserts_and_explain_on_three_nodes(raft_cluster: RaftClusters, tm
         ("UPDATE stock SET number = number + 1 WHERE item = ?", ["chair"]),
         ("INSERT INTO stock SELECT ?, 1 WHERE changes() = 0", ["chair"]),
     ]
-    async with RaftServiceClient.connect(f"raftify://{cluster.leader.raft.addr}?timeout={TIMEOUT_S}") as client:
+    async with RaftServiceClient.connect(f"raftify://{cluster.leader.raft.addr}?timeout={TIMEOUT}") as client:
         db = SqliteStore.on(client)
         await db.execute("CREATE TABLE stock (item PRIMARY KEY, number)")
         for follower in cluster.followers:
@@ -64,7 +63,7 @@ async def test_upserts_and_explain_on_three_nodes(raft_cluster: RaftClusters, tm
             for statement in upsert:
                 await tx.execute(*statement)
         for caller in (db, SqliteStore.on(cluster.followers[0].raft)):
-            rows = await caller.execute("EXPLAIN DELETE FROM stock WHERE item = ?", ["chair"], timeout=TIMEOUT_S)
+            rows = await caller.execute("EXPLAIN DELETE FROM stock WHERE item = ?", ["chair"], timeout=TIMEOUT)
             assert rows.columns[1] == "opcode" and rows[0][1] == "Init"
         *_, rows, size = await db.transaction(
             [*upsert, "CREATE TABLE u (v)", "EXPLAIN DELETE FROM u", "PRAGMA page_size"]
@@ -73,4 +72,4 @@ async def test_upserts_and_explain_on_three_nodes(raft_cluster: RaftClusters, tm
         with pytest.raises(Refused, match=r"no such table: missing \(line 3\)"):
             await db.executescript("DELETE FROM stock;\nEXPLAIN SELECT 1;\nDELETE FROM missing;")
     for node in cluster.nodes:
-        assert await SqliteStore.on(node.raft).query("SELECT * FROM stock", timeout=TIMEOUT_S) == [("chair", 8)]
+        assert await SqliteStore.on(node.raft).query("SELECT * FROM stock", timeout=TIMEOUT) == [("chair", 8)]

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import SLOW_ELECTIONS, one_node
-from polling import until
-from sqlite_clusters import TIMEOUT_S, connect
+from harness import SLOW_ELECTIONS, one_node
+from polling import TIMEOUT, until
+from sqlite_clusters import connect
 
 from raftify_ffi import RaftServiceClient, Refused, cli_main
 from raftify_ffi._model.prepare import PrepareBatch
@@ -32,7 +32,7 @@ def batches(monkeypatch: pytest.MonkeyPatch) -> list[PrepareBatch]:
 
 
 async def until_draining(tx: Any, batches: list[PrepareBatch]) -> None:
-    await until(lambda: tx.query("SELECT 1", timeout=TIMEOUT_S), lambda _: batches[-1].draining)
+    await until(lambda: tx.query("SELECT 1", timeout=TIMEOUT), lambda _: batches[-1].draining)
 
 
 async def run_cli(*arguments: str) -> None:
@@ -40,12 +40,12 @@ async def run_cli(*arguments: str) -> None:
 
 
 CHANGES: dict[str, Callable[[Any, RaftServiceClient], Awaitable[object]]] = {
-    "stop": lambda cluster, _: cluster.leader.stop(),
-    "leader": lambda cluster, _: cluster.leader.raft.transfer_leader(timeout=TIMEOUT_S),
-    "follower": lambda cluster, _: cluster.followers[0].raft.transfer_leader(timeout=TIMEOUT_S),
-    "client": lambda _, client: client.transfer_leader(timeout=TIMEOUT_S),
+    "stop": lambda cluster, _: cluster.leader.stop(settle=False),
+    "leader": lambda cluster, _: cluster.leader.raft.transfer_leader(timeout=TIMEOUT),
+    "follower": lambda cluster, _: cluster.followers[0].raft.transfer_leader(timeout=TIMEOUT),
+    "client": lambda _, client: client.transfer_leader(timeout=TIMEOUT),
     "cli": lambda cluster, _: run_cli("leader", "transfer", cluster.followers[0].raft.addr),
-    "removal": lambda cluster, client: client.members.remove(cluster.leader.id, timeout=TIMEOUT_S),
+    "removal": lambda cluster, client: client.members.remove(cluster.leader.id, timeout=TIMEOUT),
 }
 
 
@@ -107,11 +107,11 @@ async def test_the_only_node_stops_after_its_open_transaction(
     store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
     async with one_node(tmp_path, store, drain_timeout=60) as raft, connect(raft.addr) as client:
         db = SqliteStore.on(client if from_client else raft)
-        await db.execute("CREATE TABLE t (name, v)", timeout=TIMEOUT_S)
-        async with db.begin(timeout=TIMEOUT_S) as tx:
+        await db.execute("CREATE TABLE t (name, v)", timeout=TIMEOUT)
+        async with db.begin(timeout=TIMEOUT) as tx:
             closing = asyncio.create_task(raft.close())
             await until_draining(tx, batches)
-            rows = await tx.execute(INSERT, ["open"], timeout=TIMEOUT_S)
+            rows = await tx.execute(INSERT, ["open"], timeout=TIMEOUT)
         await closing
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
-        assert await SqliteStore.on(raft).query("SELECT * FROM t", timeout=TIMEOUT_S) == rows
+        assert await SqliteStore.on(raft).query("SELECT * FROM t", timeout=TIMEOUT) == rows

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from polling import TIMEOUT
 from sqlite_store import opened
 
 from raftify_ffi import RaftServiceClient, Refused
@@ -15,7 +16,6 @@ from raftify_ffi.testing import RaftClusters
 
 MIB = 1 << 20
 POOL = 32 * MIB
-TIMEOUT_S = 120.0
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
 
 
@@ -32,7 +32,7 @@ async def test_a_client_does_not_repeat_the_query_on_another_node(raft_cluster: 
     cluster = await raft_cluster(lambda id: SqliteStore(tmp_path / f"{id}.db", max_pool_memory=POOL, on_connect=define))
     async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
         with full_pool() as raised:
-            await SqliteStore.on(client).query("SELECT length(randomblob(size() - 1e7))", timeout=TIMEOUT_S)
+            await SqliteStore.on(client).query("SELECT length(randomblob(size() - 1e7))", timeout=TIMEOUT)
     assert len(runs) == 1 and raised.value.code == "sqlite3.OperationalError" and not raised.value.retryable
 
 
@@ -50,13 +50,13 @@ async def test_waiting_queries_do_not_block_cursors(
 
     async def count(client: RaftServiceClient) -> int:
         sql = f"{NUMBERS.format(2)} SELECT zeroblob(6e5) FROM n"
-        return len(await SqliteStore.on(client).query(sql, level=level, timeout=5 * TIMEOUT_S))
+        return len(await SqliteStore.on(client).query(sql, level=level, timeout=5 * TIMEOUT))
 
     async def burst() -> list[int]:
         async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
             return await asyncio.gather(*(count(client) for _ in range(queries)))
 
-    await SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE t (a)", timeout=TIMEOUT_S)
+    await SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE t (a)", timeout=TIMEOUT)
     assert await asyncio.gather(*(burst() for _ in range(clients))) == [[2] * queries] * clients
 
 

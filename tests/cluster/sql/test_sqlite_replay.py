@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 from helpers.sql.sqlite_replay import NEVER_S, SCHEMA
 from leader_failures import Failure
-from polling import until
-from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, rows_of, session_of
+from polling import TIMEOUT, until
+from sqlite_clusters import Send, connect, intercept, rows_of, session_of
 
 from raftify_ffi import LeadershipLost, RaftError, RaftServiceClient, Refused
 from raftify_ffi._sql.client import attempts
@@ -94,7 +94,7 @@ async def test_transactions_stay_strictly_serializable_while_leaders_change(
             await failure.restart(leader)
         else:
             with contextlib.suppress(RaftError):
-                await leader.raft.transfer_leader(timeout=TIMEOUT_S)
+                await leader.raft.transfer_leader(timeout=TIMEOUT)
         await cluster.wait_for_leader()
         while delayed:
             with contextlib.suppress(RaftError):
@@ -104,7 +104,7 @@ async def test_transactions_stay_strictly_serializable_while_leaders_change(
         if not planned or not all(fault.done() for fault in faults) or choices.random() > chance:
             return False
         faults.add(fault := asyncio.create_task(change_leader(planned.pop())))
-        longest = 2 if failure.is_silent else TIMEOUT_S  # a silent leader returns only after the next commit
+        longest = 2 if failure.is_silent else TIMEOUT  # a silent leader returns only after the next commit
         await asyncio.wait([fault], timeout=choices.choice([*short_waits, longest]))
         return True
 

@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs
+from harness import ProcessCluster, serve
 from leader_failures import Failure
 from locations import PROGRAMS
-from polling import eventually, until
+from polling import TIMEOUT, eventually, until
 from processes import Process
-from sqlite_clusters import TIMEOUT_S, connect, session_of
+from sqlite_clusters import connect, session_of
 
 from raftify_ffi import RaftServiceClient, connect_blocking, dbapi
 from raftify_ffi._sql.node import write_lock
@@ -36,7 +36,7 @@ class Site:
     async def until_followers_are_informed(self) -> None:
         """The reply to a follower's read follows the leader's earlier heartbeats."""
         for node in self.cluster.followers:
-            await node.raft.read(timeout=TIMEOUT_S)
+            await node.raft.read(timeout=TIMEOUT)
 
     async def until_replayed(self, old: Any) -> None:
         others = [node.store._node for node in self.cluster.nodes if node is not old]
@@ -64,7 +64,7 @@ async def check_order(site: Site, failure: Failure | None) -> None:
     """Without a `failure`, the leader transfers leadership."""
 
     async def transact(db: Any) -> None:
-        async with db.begin(timeout=TIMEOUT_S) as tx:
+        async with db.begin(timeout=TIMEOUT) as tx:
             await tx.execute(INSERT, ["transaction"])
 
     old = site.cluster.leader
@@ -72,14 +72,14 @@ async def check_order(site: Site, failure: Failure | None) -> None:
         async with site.db.begin() as tx:
             await tx.execute(INSERT, ["interrupted"])
             writers = asyncio.gather(
-                SqliteStore.on(site.cluster.followers[0].raft).execute(INSERT, ["plain"], timeout=TIMEOUT_S),
+                SqliteStore.on(site.cluster.followers[0].raft).execute(INSERT, ["plain"], timeout=TIMEOUT),
                 session_of(other).execute(INSERT, [["autocommit"]]),
                 transact(SqliteStore.on(other)),
                 site.db.execute(INSERT, ["same client"]),
             )
             await until(lambda: old.store._node.opened.leader._timer)
             await site.until_followers_are_informed()
-            await (old.raft.transfer_leader(timeout=TIMEOUT_S) if failure is None else failure.fail(old))
+            await (old.raft.transfer_leader(timeout=TIMEOUT) if failure is None else failure.fail(old))
             await site.until_replayed(old)
         await writers
     first, *others = await site.names()
@@ -110,7 +110,7 @@ async def test_writers_do_not_wait_if_no_transaction_was_interrupted(
         tx = await site.db.begin()
         await tx.rollback()
         await site.until_followers_are_informed()
-        await site.client.transfer_leader(timeout=TIMEOUT_S)
+        await site.client.transfer_leader(timeout=TIMEOUT)
         async with site.db.begin() as tx:
             await tx.execute(INSERT, ["committed"])
         await failure.fail(await site.cluster.wait_for_leader())
@@ -123,9 +123,9 @@ async def test_writers_proceed_if_the_client_has_died_with_the_leader(
 ) -> None:
     async with open_site(raft_cluster, tmp_path) as site:
         old = site.cluster.leader
-        tx = await SqliteStore.on(old.raft).begin(timeout=TIMEOUT_S)
+        tx = await SqliteStore.on(old.raft).begin(timeout=TIMEOUT)
         await site.until_followers_are_informed()
-        await old.kill()
+        await old.kill(settle=False)
         await site.db.execute(INSERT, ["next"])
         await tx.rollback()
         assert await site.names() == ["next"]
@@ -140,14 +140,14 @@ async def test_blocking_clients_replay_while_their_thread_does_other_work(
 
         async def change_leader() -> None:
             old = await site.cluster.wait_for_leader()
-            await old.raft.transfer_leader(timeout=TIMEOUT_S)
+            await old.raft.transfer_leader(timeout=TIMEOUT)
             await site.until_replayed(old)
 
         def write() -> None:
-            with connect_blocking(*addrs) as client, SqliteStore.on(client).begin(timeout=TIMEOUT_S) as tx:
-                tx.execute(INSERT, ["blocking"], timeout=TIMEOUT_S)
+            with connect_blocking(*addrs) as client, SqliteStore.on(client).begin(timeout=TIMEOUT) as tx:
+                tx.execute(INSERT, ["blocking"], timeout=TIMEOUT)
                 asyncio.run_coroutine_threadsafe(change_leader(), loop).result()
-            with contextlib.closing(dbapi.connect(f"raftify://{addrs[0]}", timeout=TIMEOUT_S)) as db:
+            with contextlib.closing(dbapi.connect(f"raftify://{addrs[0]}", timeout=TIMEOUT)) as db:
                 for name in ("committed", "closed"):
                     db.execute(INSERT, [name])
                     asyncio.run_coroutine_threadsafe(change_leader(), loop).result()
@@ -174,42 +174,27 @@ runpy.run_module("raftify_ffi.cli", run_name="__main__")
 @pytest.mark.hangs_after(900)
 def test_six_django_writers_fail_at_most_one_request_in_twenty_kills(tmp_path: Path) -> None:
     pytest.importorskip("django")
-    addrs = free_addrs(3)
-    url = "raftify://{}?node={}&node={}&timeout={}".format(*addrs, TIMEOUT_S)
-    peers = ",".join(f"{id}={addr}" for id, addr in enumerate(addrs, start=1))
-    serve = [sys.executable, "-c", PATIENT_NODE, "serve", "--sql", "--peers", peers]
-    serve += ["--on-connect", "raftify_ffi.contrib.django.db:add_functions", "--id"]
-    with contextlib.ExitStack() as stack:
-
-        def start(id: int) -> Process:
-            return stack.enter_context(Process([*serve, str(id)], tmp_path))
-
-        def until_ready(id: int) -> None:
-            dbapi.connect(f"raftify://{addrs[id - 1]}", timeout=TIMEOUT_S).close()
+    options = ["--sql", "--on-connect", "raftify_ffi.contrib.django.db:add_functions"]
+    cluster = ProcessCluster(tmp_path, serve(*options, cli=[sys.executable, "-c", PATIENT_NODE]))
+    url = cluster.url()
+    with cluster, contextlib.ExitStack() as stack:
 
         def orders() -> int:
             return int(db.execute("SELECT count(*) FROM orders").fetchone()[0])
 
-        nodes = {id: start(id) for id in (1, 2, 3)}
-        for id in nodes:
-            until_ready(id)
-        db, client = stack.enter_context(contextlib.closing(dbapi.connect(url))), connect_blocking(url)
-        stack.enter_context(client)
+        db = stack.enter_context(contextlib.closing(dbapi.connect(url)))
         db.execute("CREATE TABLE orders (id INTEGER PRIMARY KEY AUTOINCREMENT, earlier INTEGER)")
         program = [sys.executable, str(PROGRAMS / "django_writer.py"), url]
         writers = [stack.enter_context(Process(program, tmp_path)) for _ in range(6)]
         for writer in writers:
-            writer.wait_for_line("writing", TIMEOUT_S)
+            writer.wait_for_line("writing", TIMEOUT)
         for _ in range(20):
             wanted = orders() + 12
-            eventually("the writers continue", lambda wanted=wanted: orders() >= wanted, TIMEOUT_S)
-            leader = eventually("there is a leader", lambda: client.status().leader_id)
-            nodes[leader].kill()
-            nodes[leader] = start(leader)
-            until_ready(leader)
+            eventually("the writers continue", lambda wanted=wanted: orders() >= wanted, TIMEOUT)
+            cluster.leader().restart()
         for writer in writers:
             writer.close_input()
-        counts = [writer.wait_for_line("requests", TIMEOUT_S).split()[1:] for writer in writers]
+        counts = [writer.wait_for_line("requests", TIMEOUT).split()[1:] for writer in writers]
         committed, failed = (sum(map(int, column)) for column in zip(*counts))
         rows = db.execute("SELECT earlier FROM orders ORDER BY id").fetchall()
     assert rows == [(number,) for number in range(committed)]

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from msgspec import msgpack
+from polling import TIMEOUT
 from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import Refused
@@ -294,6 +295,6 @@ async def test_restarted_followers_keep_concurrent_writes_to_an_indexed_table(
     for node in cluster.nodes:
         if node is not leader:
             await node.restart()
-    await asyncio.gather(*(db.execute(INSERT, [number], timeout=60) for number in range(20)))
+    await asyncio.gather(*(db.execute(INSERT, [number], timeout=TIMEOUT) for number in range(20)))
     for node in cluster.nodes:
-        assert await SqliteStore.on(node.raft).query("SELECT count(*) FROM price_changes", timeout=60) == [(20,)]
+        assert await SqliteStore.on(node.raft).query("SELECT count(*) FROM price_changes", timeout=TIMEOUT) == [(20,)]

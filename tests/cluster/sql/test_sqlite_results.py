@@ -13,7 +13,8 @@ import pytest
 from helpers.sql.sqlite_results import SCHEMA, intercept_fetches
 from helpers.sql.sqlite_results import tiny_batches as tiny_batches
 from leader_failures import Failure
-from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
+from polling import TIMEOUT
+from sqlite_clusters import Send, connect, intercept, session_of
 
 from raftify_ffi import RaftError, Refused
 from raftify_ffi._sql.client import attempts
@@ -71,7 +72,7 @@ async def test_results_are_those_of_sqlite3_while_nodes_fail_and_calls_are_cance
             await failure.fail(failed[0])
         else:
             with contextlib.suppress(RaftError):
-                await (send() if fault == "duplicate" else leader.raft.transfer_leader(timeout=TIMEOUT_S))
+                await (send() if fault == "duplicate" else leader.raft.transfer_leader(timeout=TIMEOUT))
         return await send()
 
     async def transact(begin: str, statements: list[str]) -> None:

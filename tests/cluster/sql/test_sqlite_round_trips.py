@@ -6,9 +6,9 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import one_node
-from polling import until
-from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
+from harness import one_node
+from polling import TIMEOUT, until
+from sqlite_clusters import Send, connect, intercept, session_of
 
 from raftify_ffi import RaftConfig, RaftTimeout, Refused
 from raftify_ffi._sql.client import attempts
@@ -42,14 +42,14 @@ async def test_a_deposed_leader_runs_the_statements_of_its_open_transaction_but_
     await db.executescript(SCHEMA)
     tx = await db.begin()
     with cluster.partition([old]):
-        await SqliteStore.on(follower.raft).execute("UPDATE t SET v = 'new'", timeout=TIMEOUT_S)
+        await SqliteStore.on(follower.raft).execute("UPDATE t SET v = 'new'", timeout=TIMEOUT)
         assert await tx.query("SELECT v FROM t") == [(0,)]
         with pytest.raises(Refused, match="UNIQUE") as failed:
             await tx.execute("INSERT INTO t VALUES (1, 0)")
         assert failed.value.committed is False and tx.active
         if has_written:
             assert (await tx.execute("UPDATE t SET v = v + 1")).rowcount == 1
-        commit = asyncio.create_task(tx.commit(timeout=TIMEOUT_S))
+        commit = asyncio.create_task(tx.commit(timeout=TIMEOUT))
         assert not (await asyncio.wait([commit], timeout=0.2))[0]
         for call in (db.begin(timeout=0.2), db.query("SELECT v FROM t", timeout=0.2)):
             with pytest.raises(RaftTimeout):
@@ -121,13 +121,13 @@ async def test_a_second_new_leader_also_reserves_the_lock_for_the_replay(raft_cl
     first, (second, third) = cluster.leader, cluster.followers
     db = SqliteStore.on(first.raft)
     await db.executescript(SCHEMA)
-    async with db.begin(timeout=TIMEOUT_S) as tx:
+    async with db.begin(timeout=TIMEOUT) as tx:
         await tx.execute("INSERT INTO t (v) VALUES ('replayed')")
         sql = "INSERT INTO t (v) VALUES ('waited')"
-        waiting = asyncio.create_task(SqliteStore.on(third.raft).execute(sql, timeout=TIMEOUT_S))
+        waiting = asyncio.create_task(SqliteStore.on(third.raft).execute(sql, timeout=TIMEOUT))
         for node in (second, first):
             await asyncio.sleep(0.3)  # the leader's heartbeats carry the hint
-            await node.raft.transfer_leader(node.id, timeout=TIMEOUT_S)
+            await node.raft.transfer_leader(node.id, timeout=TIMEOUT)
             await until(lambda node=node: node.store._node.opened.leader._reserved_until or waiting.done())
     assert (await waiting).lastrowid == 3
 

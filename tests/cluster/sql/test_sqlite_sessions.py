@@ -8,8 +8,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from helpers.sql.sqlite_sessions import ENDLESS, TIMEOUT_S, connected
-from polling import until
+from helpers.sql.sqlite_sessions import ENDLESS, connected
+from polling import TIMEOUT, until
 from sqlite_clusters import stores
 from sqlite_store import Alone, opened
 
@@ -28,12 +28,12 @@ async def test_a_lost_snapshot_is_replaced_only_while_the_data_is_unchanged(
     cluster = await raft_cluster(stores(tmp_path))
     leader = cluster.leader
     follower = next(node for node in cluster.nodes if node is not leader)
-    await SqliteStore.on(leader.raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+    await SqliteStore.on(leader.raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT)
     async with connected(cluster.addrs[follower.id]) as session:
         await session.execute("BEGIN")
         assert await session.execute("SELECT * FROM t") == []
         await follower.restart()
-        await SqliteStore.on(leader.raft).execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)
+        await SqliteStore.on(leader.raft).execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT)
         with pytest.raises(Refused, match="has written since"):
             await session.execute("SELECT * FROM t")
         await session.rollback()
@@ -41,7 +41,7 @@ async def test_a_lost_snapshot_is_replaced_only_while_the_data_is_unchanged(
         # After a restart, a node knows only that its data has not changed since the last entry of any kind.
         await session.execute("BEGIN IMMEDIATE")
         await session.commit()  # opens a client session, which is such an entry
-        await leader.raft.read(timeout=TIMEOUT_S)
+        await leader.raft.read(timeout=TIMEOUT)
         leader.raft.store._node.opened.file.changed_at = leader.raft.status.applied_index
         await session.execute("BEGIN")
         assert await session.execute("SELECT * FROM t") == [(1,)]
@@ -66,7 +66,7 @@ async def write_and_measure(db: Alone, size: int) -> int:
 async def test_a_full_write_ahead_log_ends_the_reads_that_pin_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, format: int
 ) -> None:
-    monkeypatch.setattr(checkpoints, "_TRUNCATE_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(checkpoints, "_TRUNCATE_TIMEOUT_S", TIMEOUT)
     monkeypatch.setattr(queries, "_READ_GRACE_S", 0.0)
     async with opened(tmp_path / "data.db", max_wal_bytes=500_000, idle_timeout=3600) as db:
 

@@ -13,8 +13,9 @@ from typing import Any
 
 import pytest
 from cli_runner import raftify_cli
-from polling import until
-from sqlite_clusters import TIMEOUT_S, pages_of
+from harness import LoopCluster
+from polling import TIMEOUT, until
+from sqlite_clusters import pages_of
 from sqlite_store import opened
 
 from raftify_ffi import InvalidConfig, Refused
@@ -23,7 +24,7 @@ from raftify_ffi._model.store_interface import SwitchRequest
 from raftify_ffi._model.store_kind import SQL_PAGES_VERSION
 from raftify_ffi._sql.node_store import SqlNodeStore
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.testing import Cluster, Node, RaftClusters
+from raftify_ffi.testing import Node, RaftClusters
 
 REQUEST_PAGES = SqlNodeStore._request_pages
 USERS = [
@@ -214,12 +215,12 @@ def test_the_override_must_be_a_boolean() -> None:
 
 async def older_cluster(
     raft_cluster: RaftClusters, directory: Path, statements: list[str], options: dict[str, Any] | None = None
-) -> Cluster[SqliteStore]:
+) -> LoopCluster[SqliteStore]:
     """Returns a cluster that replicates statements. Each node is upgraded at its next start."""
     with pytest.MonkeyPatch.context() as older:
         older.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)
         cluster = await raft_cluster(lambda node_id: SqliteStore(directory / f"{node_id}.db", **(options or {})))
-    await SqliteStore.on(cluster.leader.raft).transaction(statements, timeout=TIMEOUT_S)
+    await SqliteStore.on(cluster.leader.raft).transaction(statements, timeout=TIMEOUT)
     await cluster.settle()
     return cluster
 
@@ -228,16 +229,16 @@ async def blocked(node: Node[Any], text: str) -> None:
     await until(lambda: node.status.switch_blocker or "", lambda blocker: text in blocker)
 
 
-async def assert_works_on_statements(cluster: Cluster[SqliteStore], format: int) -> None:
-    await cluster.wait_for_leader(timeout=TIMEOUT_S)
-    await SqliteStore.on(cluster.leader.raft).execute("PRAGMA user_version = 1", timeout=TIMEOUT_S)
-    await cluster.leader.raft.verify(timeout=TIMEOUT_S)
+async def assert_works_on_statements(cluster: LoopCluster[SqliteStore], format: int) -> None:
+    await cluster.wait_settled()
+    await SqliteStore.on(cluster.leader.raft).execute("PRAGMA user_version = 1", timeout=TIMEOUT)
+    await cluster.leader.raft.verify(timeout=TIMEOUT)
     assert {(node.status.format.active, node.status.versions.in_force) for node in cluster.nodes} == {(format, 2)}
 
 
-async def assert_switches(cluster: Cluster[SqliteStore], directory: Path) -> None:
+async def assert_switches(cluster: LoopCluster[SqliteStore], directory: Path) -> None:
     await until(lambda: all(node.status.versions.in_force == SQL_PAGES_VERSION for node in cluster.nodes))
-    await SqliteStore.on(cluster[1].raft).execute("VACUUM", timeout=TIMEOUT_S)
+    await SqliteStore.on(cluster[1].raft).execute("VACUUM", timeout=TIMEOUT)
     await cluster.settle()
     assert [node.status.switch_blocker for node in cluster.nodes] == [None] * 3
     assert len({pages_of(directory / f"{node.id}.db") for node in cluster.nodes}) == 1
@@ -256,7 +257,7 @@ async def test_a_cluster_keeps_working_and_says_what_to_fix_until_it_can_switch(
         assert result.returncode == 0, result.stderr
         said = " ".join(result.stdout.split())
         assert "nodes 1, 2, 3: SQL cannot switch to pages yet" in said and "skip_schema_check" in said
-    await SqliteStore.on(cluster[1].raft).execute("DROP TABLE events", timeout=TIMEOUT_S)
+    await SqliteStore.on(cluster[1].raft).execute("DROP TABLE events", timeout=TIMEOUT)
     await assert_switches(cluster, tmp_path)
 
 
@@ -269,7 +270,7 @@ async def test_an_operator_can_switch_despite_the_schema(
     await cluster.restart_all()
     await assert_switches(cluster, tmp_path)
     with pytest.raises(Refused, match="non-deterministic use of date"):
-        await SqliteStore.on(cluster[1].raft).execute("INSERT INTO events VALUES ('2001-01-01')", timeout=TIMEOUT_S)
+        await SqliteStore.on(cluster[1].raft).execute("INSERT INTO events VALUES ('2001-01-01')", timeout=TIMEOUT)
 
 
 @pytest.mark.usefixtures("sql_statements")
@@ -284,7 +285,7 @@ async def test_a_damaged_leader_does_not_copy_its_file(
         change_index_page(tmp_path / "1.db", misspelt)
     await cluster[1].start()
     await cluster[2].restart()
-    await cluster[3].raft.transfer_leader(1, timeout=TIMEOUT_S)
+    await cluster.transfer(cluster[1])
     if after_first_check:
         await until(lambda: cluster[1].status.switch_blocker is None)
         change_index_page(tmp_path / "1.db", misspelt)

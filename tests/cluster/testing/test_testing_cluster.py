@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from accounts import Accounts
+from polling import TIMEOUT
 from stores import AsyncKeyValue, KeyValue, Rows
 
 from raftify_ffi import InvalidArgument, InvalidConfig, NoLeader, RaftServiceClient, Role
@@ -97,7 +98,7 @@ async def test_a_store_of_bytes_runs_in_it_and_clients_reach_it(raft_cluster: Ra
     cluster = await raft_cluster(KeyValue, nodes=2, on_apply_error="stop")
     await cluster.propose(b"a=1")
     async with RaftServiceClient.connect(*cluster.addrs.values()) as client:
-        assert await client.propose(b"a=2", timeout=30) == b"1"
+        assert await client.propose(b"a=2", timeout=TIMEOUT) == b"1"
     assert await cluster.read(lambda store: store.data["a"]) == "2"
     await cluster.restart_all()
     assert await cluster.propose(b"a=3") == b"2"

@@ -132,7 +132,7 @@ class ProcessCluster:
     ) -> None:
         self.directory = directory
         self.tls = tls
-        #: The addresses of the initial members.
+        #: The peers with which nodes start. They are the initial members, unless the test changes them.
         self.addrs = dict(enumerate(free_addrs(nodes), start=1)) if isinstance(nodes, int) else dict(nodes)
         self._nodes = {node_id: ProcessNode(self, node_id, addr, program) for node_id, addr in self.addrs.items()}
         self._removed: list[ProcessNode] = []
@@ -214,10 +214,10 @@ class ProcessCluster:
                 client.transfer_leader(to.id if to else None, timeout=TIMEOUT)
         self._after_step(settle)
 
-    def add_node(self, node_id: int, program: Program) -> ProcessNode:
+    def add_node(self, node_id: int, program: Program, addr: str | None = None) -> ProcessNode:
         """Returns a further node, which is neither started nor a member yet."""
         assert node_id not in self._nodes, f"there is a node {node_id} already"
-        self._nodes[node_id] = ProcessNode(self, node_id, free_addrs(1)[0], program)
+        self._nodes[node_id] = ProcessNode(self, node_id, addr or free_addrs(1)[0], program)
         return self[node_id]
 
     def remove(self, node: ProcessNode, *, settle: bool = True) -> None:
@@ -246,7 +246,11 @@ class ProcessCluster:
 
     def _running_addrs(self) -> list[str]:
         addrs = [node.addr for node in self.running]
+        self.check_no_exits()
+        return addrs
+
+    def check_no_exits(self) -> None:
+        """Fails if a node has exited unexpectedly. A long wait calls this to end early."""
         for node in self.nodes:
             if node.processes and (code := node.process.unexpected_exit) is not None:
                 raise AssertionError(f"node {node.id} exited unexpectedly with code {code}:\n{node.process.text()}")
-        return addrs

@@ -1,9 +1,11 @@
-"""A node of `Accounts`. Its arguments are its id, and the addresses of all members."""
+"""A node of `Accounts`. Its arguments are those of `harness.script`."""
 
+import json
 import sys
 
 from accounts import Accounts
 
-from raftify_ffi import run
+from raftify_ffi import Config, run
 
-run(Accounts(), node_id=int(sys.argv[1]), nodes=dict(enumerate(sys.argv[2:], start=1)))
+peers = {int(node_id): addr for node_id, addr in json.loads(sys.argv[2]).items()}
+run(Accounts(), node_id=int(sys.argv[1]), nodes=peers, config=Config.from_dict(json.loads(sys.argv[3])))

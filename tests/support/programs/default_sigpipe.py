@@ -12,7 +12,7 @@ import signal
 import sys
 from pathlib import Path
 
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 from stores import KeyValue
 
 from raftify_ffi import Raft, RaftError

@@ -15,7 +15,7 @@ import sqlite3
 import sys
 from pathlib import Path
 
-from cluster import quick_config
+from harness import quick_config
 
 from raftify_ffi import Applied, Raft
 

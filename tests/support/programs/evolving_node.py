@@ -1,12 +1,13 @@
-"""A node of the class in `evolving_shop.py`. It says `up`, and stops gracefully when its standard input ends.
+"""A node of the class in `evolving_shop.py`. It stops gracefully on SIGTERM.
 
-evolving_node.py ID DIRECTORY PEERS CLASS_VERSION
+evolving_node.py ID PEERS SETTINGS CLASS_VERSION
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import signal
 import sys
 from pathlib import Path
 
@@ -18,12 +19,13 @@ from raftify_ffi import Config, Raft
 
 
 async def main() -> None:
-    node_id, directory, version = int(sys.argv[1]), sys.argv[2], int(sys.argv[4])
-    peers = {int(number): addr for number, addr in json.loads(sys.argv[3]).items()}
-    config = Config(log_dir=directory, snapshot_entries=10, trailing_entries=0)
+    node_id, version = int(sys.argv[1]), int(sys.argv[4])
+    peers = {int(number): addr for number, addr in json.loads(sys.argv[2]).items()}
+    config = Config.from_dict(json.loads(sys.argv[3]))
+    stop = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     async with Raft.build(node_id, peers[node_id], release(version).Shop(), config, peers):
-        print("up", flush=True)
-        await asyncio.to_thread(sys.stdin.read)
+        await stop.wait()
 
 
 asyncio.run(main())

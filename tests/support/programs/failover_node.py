@@ -1,9 +1,6 @@
-"""A node that counts its commands, and whose election timer never fires during a test.
+"""A node that counts its commands. Its arguments are those of `harness.script`.
 
-    failover_node.py ID PEERS TLS
-
-It prints `connected` once it reaches all peers. On its standard input, `campaign` starts the first election, and `call`
-makes a proposal and a read and prints their outcomes.
+For each line on its standard input, it makes a proposal and a read, and prints their outcomes.
 """
 
 from __future__ import annotations
@@ -14,7 +11,6 @@ import json
 import sys
 
 from raftify_ffi import Config, NotLeader, Raft, RaftError
-from raftify_ffi._legacy.messages import Message, MessageType
 
 
 class Counter:
@@ -51,18 +47,12 @@ async def call(raft: Raft[Counter]) -> None:
 
 
 async def main() -> None:
-    node_id, tls = int(sys.argv[1]), json.loads(sys.argv[3])
+    node_id = int(sys.argv[1])
     peers = {int(number): addr for number, addr in json.loads(sys.argv[2]).items()}
-    config = Config.from_dict({"log_dir": ".", "tick_interval": 1, "raft_config": {"election_tick": 600}, "tls": tls})
+    config = Config.from_dict(json.loads(sys.argv[3]))
     async with Raft.build(node_id, peers[node_id], Counter(), config, peers) as raft:
-        while not all(peer.connected for peer in raft.status.peers.values()):
-            await asyncio.sleep(0.02)
-        print("connected", flush=True)
-        while line := await asyncio.to_thread(sys.stdin.readline):
-            if line == "campaign\n":
-                await raft._send_message(Message(MessageType.MsgTimeoutNow, to=1, from_=2, term=raft.status.term), 30)
-            else:
-                await call(raft)
+        while await asyncio.to_thread(sys.stdin.readline):
+            await call(raft)
 
 
 asyncio.run(main())

@@ -1,6 +1,6 @@
 """One member, driven by a test through lines of JSON: `members.py` is the other end.
 
-    fault_node.py '{"node_id":…, "addr":…, "peers":…, "log_dir":…, "settings":{…}, "store":{…}, "join":PEER_ADDR}'
+    fault_node.py ID PEERS SETTINGS '{"addr":…, "store":{…}, "join":[OWN_ADDR, PEER_ADDR]}'
 
 A line in is `{"id":…, "do":…, …}`; its answer is `{"id":…, "ok":…}` or `{"id":…, "error":…}` (a pickle, in base64). What
 happens unasked is `{"event":…}`, what a writer or reader reports `{"report":…}`. Calls run side by side.
@@ -17,12 +17,11 @@ from pathlib import Path
 from typing import Any
 
 import stores
-from cluster import quick_config
 from history import look_on, write_on
 
-from raftify_ffi import Raft, RaftConfig, RaftError
+from raftify_ffi import Config, Raft, RaftError
 
-SPEC: dict[str, Any] = json.loads(sys.argv[1])
+SPEC: dict[str, Any] = json.loads(sys.argv[4])
 
 
 def say(**line: Any) -> None:
@@ -171,10 +170,9 @@ async def main() -> None:
     reader = asyncio.StreamReader()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     store = getattr(stores, SPEC["store"].pop("kind"))(**SPEC["store"])
-    settings = dict(SPEC["settings"])
-    if "raft_config" in settings:
-        settings["raft_config"] = RaftConfig(**settings["raft_config"])
-    node_id, peers = SPEC["node_id"], SPEC["peers"]
+    node_id = int(sys.argv[1])
+    peers = None if SPEC["join"] else json.loads(sys.argv[2])
+    config = Config.from_dict(json.loads(sys.argv[3]))
     ticket = None
     try:
         if SPEC["join"] is not None:
@@ -183,7 +181,7 @@ async def main() -> None:
             say(event="ticket", node_id=node_id)
         if peers is not None:
             peers = {int(peer): addr for peer, addr in peers.items()}
-        raft = Raft.build(node_id, SPEC["addr"], store, quick_config(Path(SPEC["log_dir"]), **settings), peers)
+        raft = Raft.build(node_id, SPEC["addr"], store, config, peers)
         await raft.run()
     except RaftError as error:
         say(event="failed", error=pickled(error))

@@ -11,7 +11,7 @@ import sys
 import time
 from pathlib import Path
 
-from cluster import quick_config
+from harness import quick_config
 from stores import KeyValue
 
 from raftify_ffi import Raft

@@ -1,13 +1,13 @@
-"""A node that numbers its commands, written for the release 6caa62d: it may use no later name. It says `up`, and ends in order with its
-standard input.
+"""A node that numbers its commands, written for the release 6caa62d: it may use no later name. It stops on SIGTERM.
 
-older_node.py ID DIRECTORY PEERS
+older_node.py ID PEERS SETTINGS
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import signal
 import sys
 
 from raftify_ffi import Config, Raft
@@ -33,11 +33,14 @@ class Numbered:
 
 
 async def main() -> None:
-    node_id, directory = int(sys.argv[1]), sys.argv[2]
-    peers = {int(number): addr for number, addr in json.loads(sys.argv[3]).items()}
-    async with Raft.build(node_id, peers[node_id], Numbered(), Config(log_dir=directory), peers):
-        print("up", flush=True)
-        await asyncio.to_thread(sys.stdin.read)
+    node_id = int(sys.argv[1])
+    peers = {int(number): addr for number, addr in json.loads(sys.argv[2]).items()}
+    settings = json.loads(sys.argv[3])
+    del settings["hung_program"]  # a later setting
+    stop = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    async with Raft.build(node_id, peers[node_id], Numbered(), Config.from_dict(settings), peers):
+        await stop.wait()
 
 
 asyncio.run(main())

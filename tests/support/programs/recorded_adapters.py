@@ -24,8 +24,8 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from celery.contrib.testing.worker import start_worker
 from django.conf import settings
 from django.core.cache import cache, caches
-from polling import eventually
-from released import TIMEOUT_S, load, typed
+from polling import TIMEOUT, eventually
+from released import load, typed
 
 import raftify_ffi.contrib.limits  # noqa: F401 (registers the URL scheme)
 from raftify_ffi import kit
@@ -46,7 +46,7 @@ CACHED = {
 
 
 def worker(app: celery.Celery, queue: str):
-    return start_worker(app, queues=[queue], perform_ping_check=False, loglevel="critical", shutdown_timeout=TIMEOUT_S)
+    return start_worker(app, queues=[queue], perform_ping_check=False, loglevel="critical", shutdown_timeout=TIMEOUT)
 
 
 def check_celery(last_run: str) -> celery.Celery:
@@ -76,7 +76,7 @@ def check_celery(last_run: str) -> celery.Celery:
     with worker(app, "later"):
         for stage in STAGES:
             names = ("sum", "waiting-0", "waiting-5", "chord")
-            results = [app.AsyncResult(f"{stage}-{name}").get(TIMEOUT_S) for name in names]
+            results = [app.AsyncResult(f"{stage}-{name}").get(TIMEOUT) for name in names]
             assert results == [3, f"{stage} 0!", f"{stage} 5!", [100, 101, 102]], results
     # Only the waiting tasks ran, by priority.
     assert ran == ["snapshot 0", "log 0", "snapshot 5", "log 5", 1, 1], ran
@@ -84,7 +84,7 @@ def check_celery(last_run: str) -> celery.Celery:
     events = kombu.Exchange("events", "topic")
     for stage in STAGES:
         with pytest.raises(ZeroDivisionError):
-            app.AsyncResult(f"{stage}-error").get(TIMEOUT_S)
+            app.AsyncResult(f"{stage}-error").get(TIMEOUT)
         with app.connection() as connection:
             connection.Producer().publish(stage, exchange=events, routing_key=f"{stage}.sent", declare=[events])
             assert connection.default_channel.basic_get(f"{stage}-mail", no_ack=True).payload == stage
@@ -107,7 +107,7 @@ def check_django(session_keys: dict[str, str]) -> None:
     backend = {"BACKEND": "raftify_ffi.contrib.django.RaftifyCache", "KEY_PREFIX": "site"}
     configured = {name: {**backend, "LOCATION": f"{URL}/{name}"} for name in ("default", "sessions")}
     configured["pages"] = {**backend, "LOCATION": f"{URL}/pages", "TIMEOUT": None, "OPTIONS": {"MAX_SIZE": 6000}}
-    database = {"ENGINE": "raftify_ffi.contrib.django.db", "NAME": f"{DATABASE_URL}?timeout={TIMEOUT_S}"}
+    database = {"ENGINE": "raftify_ffi.contrib.django.db", "NAME": f"{DATABASE_URL}?timeout={TIMEOUT}"}
     settings.configure(
         CACHES=configured,
         DATABASES={"default": database} if DATABASE_URL else {},
@@ -138,7 +138,7 @@ def check_limits() -> None:
 
 def check_distant_revoked_and_dead_tasks(app: celery.Celery) -> None:
     with kit.connect_blocking(f"{URL}/celery") as unlimited:
-        shared = unlimited.within(TIMEOUT_S)
+        shared = unlimited.within(TIMEOUT)
         tasks = [json.loads(job.value)["headers"] for job in shared.queue("distant").jobs("delayed")]
         ids = [f"{stage}-{name}" for stage in STAGES for name in ("distant", "revoked")]
         assert [(task["id"], task["eta"]) for task in tasks] == [(one, FAR.isoformat()) for one in ids]
@@ -147,7 +147,7 @@ def check_distant_revoked_and_dead_tasks(app: celery.Celery) -> None:
             assert shared.queue("poison").revive(letter.number)
     with worker(app, "poison"), app.connection() as connection:
         for stage in STAGES:
-            assert app.AsyncResult(f"{stage}-dead").get(TIMEOUT_S) == f"{stage} dead!"
+            assert app.AsyncResult(f"{stage}-dead").get(TIMEOUT) == f"{stage} dead!"
             assert connection.default_channel.basic_get(f"{stage}-replies", no_ack=True).payload == stage
 
 

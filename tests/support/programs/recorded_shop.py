@@ -1,6 +1,6 @@
 """The class of a cluster that release 0.2.0 wrote, in its second version. Its names and commands must not change.
 
-recorded_shop.py ID PEERS LOG_DIR
+recorded_shop.py ID PEERS SETTINGS
 """
 
 import json
@@ -68,4 +68,4 @@ class Shop(Replicated, name="Shop", version=2):
 
 if __name__ == "__main__":
     peers = {int(node_id): addr for node_id, addr in json.loads(sys.argv[2]).items()}
-    run(Shop(), nodes=peers, node_id=int(sys.argv[1]), config=Config(log_dir=sys.argv[3]))
+    run(Shop(), nodes=peers, node_id=int(sys.argv[1]), config=Config.from_dict(json.loads(sys.argv[3])))

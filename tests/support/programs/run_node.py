@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 
-from cluster import quick_config
+from harness import quick_config
 
 from raftify_ffi import Raft, Replicated, command, run
 

@@ -12,7 +12,7 @@ import sys
 from contextlib import closing, suppress
 from pathlib import Path
 
-from cluster import quick_config
+from harness import quick_config
 
 from raftify_ffi import Raft
 from raftify_ffi.kit import SqliteStore

@@ -12,7 +12,7 @@ import os
 import sys
 from pathlib import Path
 
-from cluster import quick_config
+from harness import quick_config
 from stores import KeyValue
 
 from raftify_ffi import Raft, RaftError

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from cluster import one_node, quick_config
+from harness import one_node, quick_config
 from stores import KeyValue
 
 from raftify_ffi import Closed, Raft

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import pytest
 from archive_workloads import Kit, Notes, Sql, VersionedClass, Workload, Write, draw_write
 from cli_runner import answer, failure
-from cluster import quick_config
+from harness import LoopCluster, quick_config
 from polling import TIMEOUT, until
 from processes import Process
 from restored_nodes import archive_cli, restored_node
@@ -24,7 +24,7 @@ from raftify_ffi import Closed, LeadershipLost, Raft, RaftError, RaftTimeout
 from raftify_ffi._archive.catalog import Catalog, open_destination
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.cli._times import Time, utc_text
-from raftify_ffi.testing import Cluster, free_ports
+from raftify_ffi.testing import free_ports
 
 pytestmark = pytest.mark.deep
 
@@ -44,7 +44,7 @@ class Point(NamedTuple):
 class Run:
     """A cluster and its archiver, with a record of when each write was made."""
 
-    def __init__(self, cluster: Cluster[Any], workload: Workload, directory: Path, rng: random.Random) -> None:
+    def __init__(self, cluster: LoopCluster[Any], workload: Workload, directory: Path, rng: random.Random) -> None:
         self.cluster, self.workload, self.directory, self.rng = cluster, workload, directory, rng
         self.archive = directory / "archive"
         self.archiver: Process | None = None
@@ -93,9 +93,6 @@ class Run:
 
     async def kill_archiver_process(self) -> None:
         await asyncio.to_thread(self.archiver.close)
-        with contextlib.suppress(AssertionError):  # at the end of the output
-            self.archiver.wait_for_line("\0", 0)
-        print(self.archiver.text())
         assert "Traceback" not in self.archiver.text() and "raftify_cli:" not in self.archiver.text()
 
     async def wait_for_archiver(self) -> None:
@@ -134,7 +131,7 @@ class Run:
 
     async def second_archiver(self) -> None:
         with self.start_archiver() as second:
-            await asyncio.to_thread(second.wait_for_line, "archiv", TIMEOUT)
+            await asyncio.to_thread(second.wait_for_line, "archiv")
             await self.wait_for_archiver()
 
     async def compact(self) -> None:

@@ -17,7 +17,7 @@ from itertools import count
 
 import pytest
 from cli_runner import answer, raftify_cli
-from cluster import free_addrs
+from harness import free_addrs
 from locations import PROGRAMS
 from polling import TIMEOUT, until
 from processes import Process

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from child_environment import environment
 from locations import PROGRAMS
+from polling import TIMEOUT
 from processes import Process, free_ports
 
 PROGRAM = PROGRAMS / "forking_node.py"
-PATIENCE = 60.0
 
 
 def ends(connection: socket.socket) -> bool:
@@ -35,25 +35,22 @@ def ends(connection: socket.socket) -> bool:
 def test_a_forked_child_keeps_no_socket_of_its_parent_alive(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with socket.create_server(("127.0.0.1", 0)) as peer:
-        peer.settimeout(PATIENCE)
+        peer.settimeout(TIMEOUT)
         command = [sys.executable, str(PROGRAM), str(tmp_path), f"127.0.0.1:{port}"]
         command.append(f"127.0.0.1:{peer.getsockname()[1]}")
         with Process(command, tmp_path, environment()) as process:
-            process.wait_for_line("running", PATIENCE)
+            process.wait_for_line("running")
             dialled_by_it, _ = peer.accept()
             with dialled_by_it, socket.create_connection(("127.0.0.1", port)) as dialled_by_us:
                 # This makes sure that the node has accepted the connection: after the preface, it
                 # first sends HTTP/2's settings.
                 dialled_by_us.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0")
-                dialled_by_us.settimeout(PATIENCE)
+                dialled_by_us.settimeout(TIMEOUT)
                 assert dialled_by_us.recv(1)
-                stdin = process._process.stdin
-                assert stdin is not None
-                stdin.write("fork\n")
-                stdin.flush()
-                child = int(process.wait_for_line("forked ", PATIENCE).removeprefix("forked "))
+                process.send_line("fork")
+                child = int(process.wait_for_line("forked ").removeprefix("forked "))
                 try:
-                    process.wait_for_line("closed", PATIENCE)
+                    process.wait_for_line("closed")
                     socket.create_server(("127.0.0.1", port)).close()
                     assert ends(dialled_by_us)
                     assert ends(dialled_by_it)

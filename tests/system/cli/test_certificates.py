@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from cli_runner import raftify_cli
-from cluster import nodes_in_one_loop
+from harness import nodes_in_one_loop
 from stores import KeyValue
 from terminals import in_terminal
 

@@ -25,8 +25,6 @@ import raftify_ffi
 from raftify_ffi import cli
 from raftify_ffi.cli._exit import ExitCode
 
-START_TIMEOUT = 60.0
-
 NODE = """
 import asyncio, json, sys
 from raftify_ffi import Config, Raft
@@ -120,7 +118,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     (root / "decoder.py").write_text(textwrap.dedent(DECODER))
     addr = f"127.0.0.1:{free_ports(1)[0]}"
     with Process([sys.executable, "program.py", addr], root) as process:
-        process.wait_for_line("up", START_TIMEOUT)
+        process.wait_for_line("up")
         yield Node(root, addr, process)
 
 
@@ -130,7 +128,7 @@ def stopped(tmp_path: Path, log_engine: str) -> Path:
     (tmp_path / "program.py").write_text(NODE)
     addr = f"127.0.0.1:{free_ports(1)[0]}"
     with Process([sys.executable, "program.py", addr, log_engine], tmp_path) as process:
-        process.wait_for_line("up", START_TIMEOUT)
+        process.wait_for_line("up")
         process.close_input()
         assert process.wait(30) == 0
     return tmp_path / "logs" / "node-1"

@@ -6,17 +6,15 @@ import asyncio
 import os
 import pty
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
+from processes import CLI
 
 from raftify_ffi import kit
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.testing import RaftClusters
-
-CLI = (sys.executable, "-m", "raftify_ffi.cli")
 
 
 @pytest.fixture(autouse=True)

@@ -12,13 +12,12 @@ from child_environment import environment
 from cli_runner import answer, failure, raftify_cli
 from helpers.cli.cli_calls import Bank
 from leader_failures import Failure
+from polling import TIMEOUT
 from processes import Process
 from stores import KeyValue
 
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.testing import RaftClusters
-
-PATIENCE = 60.0
 
 
 async def test_a_command_is_called_by_its_name(tmp_path: Path, raft_cluster: RaftClusters) -> None:
@@ -47,13 +46,13 @@ async def test_what_changes_is_shown_line_by_line(tmp_path: Path, raft_cluster: 
     command = [sys.executable, "-m", "raftify_ffi.cli", "watch", ",".join(cluster.addrs.values()), "total"]
     with Process(command, tmp_path, environment()) as watching:
         for number in range(3):
-            assert await asyncio.to_thread(watching.wait_for_line, "", PATIENCE) == str(number)
+            assert await asyncio.to_thread(watching.wait_for_line, "") == str(number)
             if number == 1:
                 await failure.fail(cluster.leader)
             await cluster.call(Bank.deposit, "ann")
-        assert await asyncio.to_thread(watching.wait_for_line, "", PATIENCE) == "3"
+        assert await asyncio.to_thread(watching.wait_for_line, "") == "3"
         watching.interrupt(signal.SIGINT)
-        assert await asyncio.to_thread(watching.wait, PATIENCE) == ExitCode.INTERRUPTED
+        assert await asyncio.to_thread(watching.wait, TIMEOUT) == ExitCode.INTERRUPTED
 
 
 class Asked(KeyValue):

@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 from browser import Browser, open_browser
 from cli_runner import raftify_cli
+from polling import TIMEOUT
 from processes import Process, free_ports, run_command
 
 from raftify_ffi.demo._chaos import Chaos
@@ -28,7 +29,6 @@ from raftify_ffi.demo._web import WebServer
 from raftify_ffi.demo._writer import Writer
 
 CLI = [sys.executable, "-m", "raftify_ffi.cli", "demo"]
-TIMEOUT = 60.0
 Frame = dict[str, Any]
 
 
@@ -98,7 +98,7 @@ def runs(pid: int) -> bool:
 def demo(tmp_path: Path) -> Iterator[Demo]:
     started = Demo(tmp_path)
     with started.process:
-        started.process.wait_for_line(f"open http://127.0.0.1:{started.port}/", TIMEOUT)
+        started.process.wait_for_line(f"open http://127.0.0.1:{started.port}/")
         yield started
 
 

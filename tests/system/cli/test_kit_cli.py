@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import sys
@@ -12,17 +11,16 @@ from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
+from harness import ProcessCluster, serve
 from leader_failures import Failure
-from polling import eventually
-from processes import Process, free_ports, run_command
+from polling import TIMEOUT
+from processes import CLI, Process, free_ports, run_command
 
 from raftify_ffi import connect_blocking
 from raftify_ffi.cli import _serve
 from raftify_ffi.kit import Leases
 from raftify_ffi.kit._leases.state import ANY
 
-PATIENCE = 60.0
-CLI = (sys.executable, "-m", "raftify_ffi.cli")
 ENVIRONMENT: Mapping[str, str] = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}
 
 
@@ -31,25 +29,16 @@ def started(directory: Path, *arguments: str) -> Process:
 
 
 @pytest.fixture
-def service(tmp_path: Path) -> Iterator[tuple[dict[int, Process], dict[int, str]]]:
-    """Three nodes, and their addresses."""
-    addrs = {node_id: f"127.0.0.1:{port}" for node_id, port in enumerate(free_ports(3), start=1)}
-    peers = ",".join(f"{node_id}={addr}" for node_id, addr in addrs.items())
-    nodes = {one: started(tmp_path, "serve", "--id", str(one), "--peers", peers) for one in addrs}
-    try:
-        for node in nodes.values():
-            node.wait_for_line("serves at", PATIENCE)
-        yield nodes, addrs
-    finally:
-        for node in nodes.values():
-            node.close()
+def service(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster(tmp_path, serve()) as cluster:
+        yield cluster
 
 
 @pytest.mark.deep
 def test_three_commands_are_a_service_that_goes_on_without_one_of_them(
-    service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path, failure: Failure
+    service: ProcessCluster, tmp_path: Path, failure: Failure
 ) -> None:
-    nodes, addrs = service
+    addrs = service.addrs
     all_of_them = ",".join(addrs.values())
     done = run_command(
         [*CLI, "lock", all_of_them, "report", "--", "sh", "-c", "echo $RAFTIFY_TOKEN; exit 5"], tmp_path, ENVIRONMENT
@@ -68,39 +57,37 @@ def test_three_commands_are_a_service_that_goes_on_without_one_of_them(
     )
     second = ("elect", "--value", "second", all_of_them, "mailer", "--", "sh", "-c", "echo elected; exec sleep 60")
     with started(tmp_path, *first) as one:
-        one.wait_for_line("elected", PATIENCE)
+        one.wait_for_line("elected")
         with started(tmp_path, *second) as other:
             busy = run_command([*CLI, "lock", "--timeout", "0", addrs[1], "none", "true"], tmp_path, ENVIRONMENT)
             assert busy.returncode == 0
-            with connect_blocking(*addrs.values()) as client:
-                leader = eventually("a leader is known", lambda: client.status().leader_id)
-            failure.fail_process(nodes[leader].pid)
-            assert leader_of(all_of_them, tmp_path) == '"first"'
+            failure.fail_process(service.leader().process)
+            assert elected_mailer(all_of_them, tmp_path) == '"first"'
             one.close_input()
-            assert one.wait(PATIENCE) == 0
-            other.wait_for_line("elected", PATIENCE)
-            assert leader_of(all_of_them, tmp_path) == '"second"'
+            assert one.wait(TIMEOUT) == 0
+            other.wait_for_line("elected")
+            assert elected_mailer(all_of_them, tmp_path) == '"second"'
             other.interrupt(signal.SIGTERM)
-            assert other.wait(PATIENCE) == 128 + signal.SIGTERM
-    for node in [node for node_id, node in nodes.items() if node_id != leader]:
+            assert other.wait(TIMEOUT) == 128 + signal.SIGTERM
+    for node in [node.process for node in service.running]:
         node.interrupt(signal.SIGINT)
-        assert node.wait(PATIENCE) == 0
+        assert node.wait(TIMEOUT) == 0
 
 
-def leader_of(addrs: str, directory: Path) -> str:
+def elected_mailer(addrs: str, directory: Path) -> str:
     asked = raftify_cli(directory, "query", "--at", '["leases"]', addrs, "leader", "election/mailer")
     return asked.stdout.strip() or asked.stderr
 
 
 @pytest.mark.deep
 def test_a_program_is_killed_with_all_it_has_started_when_its_lock_is_lost(
-    service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path
+    service: ProcessCluster, tmp_path: Path
 ) -> None:
-    nodes, addrs = service
+    addrs = service.addrs
     with started(
         tmp_path, "lock", "--ttl", "3", addrs[1], "report", "--", "sh", "-c", "echo has it; sleep 600; true"
     ) as one:
-        one.wait_for_line("has it", PATIENCE)
+        one.wait_for_line("has it")
         busy = run_command([*CLI, "lock", "--timeout", "0", addrs[1], "report", "true"], tmp_path, ENVIRONMENT)
         assert (busy.returncode, "lock/report is not available" in busy.stderr) == (7, True)
         with started(tmp_path, "lock", addrs[1], "report", "true") as waits:
@@ -108,57 +95,53 @@ def test_a_program_is_killed_with_all_it_has_started_when_its_lock_is_lost(
                 while client.at("leases").call(Leases.head, "lock/report", 0) == ANY:
                     time.sleep(0.01)
             waits.interrupt(signal.SIGINT)
-            assert waits.wait(PATIENCE) == 128 + signal.SIGINT
-        for node in nodes.values():
-            node.interrupt(signal.SIGSTOP)
-        one.wait_for_line("sh was killed", PATIENCE)
-        one.wait_for_line("lock/report may be lost", PATIENCE)
-        assert one.wait(PATIENCE) == 1
+            assert waits.wait(TIMEOUT) == 128 + signal.SIGINT
+        for node in service.nodes:
+            node.pause(settle=False)
+        one.wait_for_line("sh was killed")
+        one.wait_for_line("lock/report may be lost")
+        assert one.wait(TIMEOUT) == 1
 
 
 @pytest.mark.parametrize("command", ["lock", "queue work"])
 @pytest.mark.deep
 def test_a_program_is_killed_with_all_it_has_started_when_the_command_is(
-    service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path, command: str
+    service: ProcessCluster, tmp_path: Path, command: str
 ) -> None:
-    _, addrs = service
+    addrs = service.addrs
     if command == "queue work":
         assert raftify_cli(tmp_path, "queue", "put", addrs[1], "report", "a").returncode == 0
     program = ("sh", "-c", "trap '' TERM; echo begins; sleep 600; true")
     with started(tmp_path, *command.split(), addrs[1], "report", "--", *program) as one:
-        one.wait_for_line("begins", PATIENCE)
+        one.wait_for_line("begins")
         one.kill()  # as `kill -9` does, and this process alone
         # Its output ends when the last process is gone that could write there.
-        with pytest.raises(AssertionError, match="ended"):
-            one.wait_for_line("nothing", PATIENCE)
+        one.wait_for_end_of_output()
 
 
 def test_what_a_program_has_left_in_the_background_outlives_the_command(
-    service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path
+    service: ProcessCluster, tmp_path: Path
 ) -> None:
-    _, addrs = service
+    addrs = service.addrs
     program = ("sh", "-c", "(sleep 2; echo later) & echo now; exit 3")
     with started(tmp_path, "lock", addrs[1], "report", "--", *program) as one:
-        one.wait_for_line("now", PATIENCE)
-        assert one.wait(PATIENCE) == 3
-        one.wait_for_line("later", PATIENCE)
+        one.wait_for_line("now")
+        assert one.wait(TIMEOUT) == 3
+        one.wait_for_line("later")
 
 
 @pytest.mark.deep
-def test_a_lock_outlives_a_leader_that_hangs(
-    service: tuple[dict[int, Process], dict[int, str]], tmp_path: Path
-) -> None:
-    nodes, addrs = service
+def test_a_lock_outlives_a_leader_that_hangs(service: ProcessCluster, tmp_path: Path) -> None:
+    addrs = service.addrs
     all_of_them = ",".join(addrs.values())
-    shown = raftify_cli(tmp_path, "leader", "show", "-o", "json", all_of_them)
-    leader = json.loads(shown.stdout)["leader_id"]
+    leader = service.leader()
     with started(
-        tmp_path, "lock", "--ttl", "8", all_of_them, "report", "sh", "-c", "echo has it; sleep 12; echo end"
+        tmp_path, "lock", "--ttl", "20", all_of_them, "report", "sh", "-c", "echo has it; sleep 24; echo end"
     ) as one:
-        one.wait_for_line("has it", PATIENCE)
-        nodes[leader].interrupt(signal.SIGSTOP)
-        one.wait_for_line("end", PATIENCE)
-        assert one.wait(PATIENCE) == 0
+        one.wait_for_line("has it")
+        leader.pause(settle=False)
+        one.wait_for_line("end")
+        assert one.wait(TIMEOUT) == 0
 
 
 @pytest.mark.parametrize(
@@ -184,7 +167,7 @@ def test_serve_without_peers_does_not_start_on_the_data_of_a_member(
 ) -> None:
     peers = f"{node_id}=127.0.0.1:{free_ports(1)[0]}"
     with started(tmp_path, "serve", "--id", str(node_id), "--peers", peers) as node:
-        node.wait_for_line("serves at", PATIENCE)
+        node.wait_for_line("serves at")
     done = run_command([*CLI, "serve"], tmp_path, ENVIRONMENT)
     assert (done.returncode, f"add --id {node_id} --peers {peers};" in done.stderr) == (2, True), done.stderr
     assert os.listdir(tmp_path / "logs") == [f"node-{node_id}"]
@@ -197,10 +180,10 @@ def test_serve_takes_its_id_from_the_file_and_stops_gracefully_on_sighup(tmp_pat
     (tmp_path / "node.toml").write_text(f'raft.id = 2\ninitial_peers.2 = "127.0.0.1:{free_ports(1)[0]}"')
     command = ["env", "--default-signal=HUP", *CLI, "serve", "--config", "node.toml"]
     with Process(command, tmp_path, ENVIRONMENT) as node:
-        node.wait_for_line("node 2 serves at", PATIENCE)
+        node.wait_for_line("node 2 serves at")
         node.interrupt(signal.SIGHUP)
-        node.wait_for_line("node 2 is shutting down after SIGHUP", PATIENCE)
-        assert node.wait(PATIENCE) == 0
+        node.wait_for_line("node 2 is shutting down after SIGHUP")
+        assert node.wait(TIMEOUT) == 0
 
 
 def test_a_signal_leaves_no_temporary_copy_behind(tmp_path: Path) -> None:

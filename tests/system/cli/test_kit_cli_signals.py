@@ -7,12 +7,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from processes import Process, free_ports
+from harness import ProcessCluster, serve
+from polling import TIMEOUT
+from processes import CLI, Process
 
 from raftify_ffi import kit
 
-PATIENCE = 60.0
-CLI = (sys.executable, "-m", "raftify_ffi.cli")
 #: Prints each signal, and exits with the code in its argument once the file `finish` exists.
 PROGRAM = """
 import os, signal, sys, time
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.xdist_group("kit_cli_signals")
 
 @pytest.fixture
 def addr(kit_node) -> str:
-    return kit_node.addrs[0]
+    return kit_node[1].addr
 
 
 def supervise(directory: Path, *words: str, code: int = 0) -> Process:
@@ -37,10 +37,10 @@ def supervise(directory: Path, *words: str, code: int = 0) -> Process:
 
 
 def forward(process: Process, *signals: signal.Signals) -> None:
-    process.wait_for_line("started", PATIENCE)
+    process.wait_for_line("started")
     for number in signals:
         process.interrupt(number)
-        process.wait_for_line(f"got {number.name}", PATIENCE)
+        process.wait_for_line(f"got {number.name}")
 
 
 @pytest.mark.parametrize("command", ["lock", "elect"])
@@ -48,7 +48,7 @@ def test_signals_reach_the_program_which_decides_when_to_exit(addr: str, tmp_pat
     with supervise(tmp_path, command, addr, "signals", code=9) as process:
         forward(process, signal.SIGUSR1, signal.SIGUSR2, signal.SIGTERM)
         (tmp_path / "finish").touch()
-        assert process.wait(PATIENCE) == 9
+        assert process.wait(TIMEOUT) == 9
 
 
 @pytest.mark.parametrize("code", [0, 1])
@@ -60,9 +60,9 @@ def test_a_worker_lets_its_job_finish_after_sigterm_and_takes_no_other(addr: str
         with supervise(tmp_path, "queue", "work", addr, f"exit-{code}", code=code) as worker:
             forward(worker, signal.SIGUSR1, signal.SIGTERM, signal.SIGTERM)
             (tmp_path / "finish").touch()
-            assert worker.wait(PATIENCE) == 130
+            assert worker.wait(TIMEOUT) == 130
         assert queue.counts()[:4] == (1 + code, 0, 0, 0)
-        job = queue.take(timeout=PATIENCE)
+        job = queue.take(timeout=TIMEOUT)
         assert (job.value, job.attempt) == ("first" if code else "second", 1)
 
 
@@ -73,7 +73,7 @@ def test_a_second_ctrl_c_kills_the_program_and_returns_its_job(addr: str, tmp_pa
         with supervise(tmp_path, "queue", "work", addr, "interrupted") as worker:
             forward(worker, signal.SIGINT)
             worker.interrupt(signal.SIGINT)
-            assert worker.wait(PATIENCE) == 130
+            assert worker.wait(TIMEOUT) == 130
         assert queue.counts()[:4] == (1, 0, 0, 0)
 
 
@@ -82,24 +82,23 @@ def test_an_idle_worker_outlives_user_signals_and_a_hangup_under_nohup(addr: str
         queue = shared.queue("idle")
         queue.put("first\n")
         with Process(["nohup", *CLI, "queue", "work", addr, "idle", "cat"], tmp_path) as worker:
-            worker.wait_for_line("first", PATIENCE)
+            worker.wait_for_line("first")
             while queue.counts().taken:
                 pass
             worker.interrupt(signal.SIGHUP)
             worker.interrupt(signal.SIGUSR1)
             queue.put("second\n")
-            worker.wait_for_line("second", PATIENCE)
+            worker.wait_for_line("second")
             worker.interrupt(signal.SIGTERM)
-            assert worker.wait(PATIENCE) == 130
+            assert worker.wait(TIMEOUT) == 130
 
 
 def test_elect_does_not_restart_a_program_that_was_shutting_down(tmp_path: Path) -> None:
-    addr = f"127.0.0.1:{free_ports(1)[0]}"
-    with Process([*CLI, "serve", "--peers", f"1={addr}"], tmp_path) as node:
-        node.wait_for_line("serves at", PATIENCE)
-        with supervise(tmp_path, "elect", "--ttl", "5", addr, "mailer") as process:
+    with ProcessCluster(tmp_path, serve(), 1) as cluster:
+        node = cluster[1]
+        with supervise(tmp_path, "elect", "--ttl", "5", node.addr, "mailer") as process:
             forward(process, signal.SIGTERM)
-            node.interrupt(signal.SIGSTOP)
-            process.wait_for_line("was killed", PATIENCE)
-            node.interrupt(signal.SIGCONT)
-            assert process.wait(PATIENCE) == 128 + signal.SIGTERM
+            node.pause()
+            process.wait_for_line("was killed")
+            node.resume()
+            assert process.wait(TIMEOUT) == 128 + signal.SIGTERM

@@ -16,9 +16,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster import leader_of, nodes_in_one_loop, one_node
-from doc_examples import START_TIMEOUT, Workspace, blocks_of, three_in, workspace_in
+from doc_examples import Workspace, blocks_of, three_in, workspace_in
+from harness import nodes_in_one_loop, one_node, wait_settled
 from monitoring import wait_for_status
+from polling import TIMEOUT
 from processes import Process, free_ports, run_command
 from skips import need
 from stores import KeyValue
@@ -32,7 +33,6 @@ PAGE = {
     + blocks_of("reference", "cli.md")
     if block.directive
 }
-PATIENCE = 60.0
 
 
 @pytest.fixture
@@ -64,18 +64,17 @@ def test_the_log_says_who_is_gone_who_is_back_and_that_there_is_no_majority(
 ) -> None:
     one, two, three_ = three
     addrs = {node: workspace.adapt(f"127.0.0.1:700{node}") for node in (1, 2, 3)}
-    if (connected := f"node 3 ({addrs[3]}) is connected") not in one.text():
-        one.wait_for_line(connected, PATIENCE)
+    one.wait_for_output(f"node 3 ({addrs[3]}) is connected")
     three_.kill()
-    assert "WARNING" in one.wait_for_line(f"node 3 ({addrs[3]}) is unreachable: ", PATIENCE)
+    assert "WARNING" in one.wait_for_line(f"node 3 ({addrs[3]}) is unreachable: ")
     with workspace.start("python kv.py 3") as again:
-        one.wait_for_line(f"node 3 ({addrs[3]}) has reconnected", PATIENCE)
+        one.wait_for_line(f"node 3 ({addrs[3]}) has reconnected")
         again.kill()
         two.kill()
         missing = f"missing 2 at {addrs[2]}, 3 at {addrs[3]}"
-        assert "ERROR" in one.wait_for_line(f"no majority: 1 of 3 voters reachable, 2 needed; {missing}", PATIENCE)
+        assert "ERROR" in one.wait_for_line(f"no majority: 1 of 3 voters reachable, 2 needed; {missing}")
         with workspace.start("python kv.py 2"):
-            one.wait_for_line("there is a majority again: 2 of 3 voters reachable", PATIENCE)
+            one.wait_for_line("there is a majority again: 2 of 3 voters reachable")
 
 
 # ---- the status
@@ -101,7 +100,7 @@ async def test_the_status_is_watched_until_a_key_ends_it(tmp_path: Path, key: by
 
 async def test_who_watches_the_status_hands_the_leadership_over_with_a_key(tmp_path: Path) -> None:
     async with nodes_in_one_loop(tmp_path, 3, KeyValue) as rafts:
-        first = await leader_of(rafts)
+        first = await wait_settled(rafts)
         others = [raft.node_id for raft in rafts if raft is not first]
         chosen = others[1]
         steps = [
@@ -114,7 +113,7 @@ async def test_who_watches_the_status_hands_the_leadership_over_with_a_key(tmp_p
         ]
         code, written = await asyncio.to_thread(in_terminal, watching(first.addr), tmp_path, steps)
         assert (code, steps) == (0, []), written
-        assert (await leader_of(rafts)).node_id != chosen
+        assert (await wait_settled(rafts)).node_id != chosen
 
 
 # ---- a machine that is lost
@@ -126,6 +125,7 @@ def test_the_commands_of_the_page_run_while_the_cluster_does(workspace: Workspac
 
 def test_a_lost_node_is_removed_while_the_others_serve(workspace: Workspace, three: list[Process]) -> None:
     three[2].kill()
+    workspace.wait_settled(1, 2)
     run_lines(workspace, "while two of the nodes run")
 
 
@@ -138,14 +138,14 @@ def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(w
             return stack.enter_context(workspace.start(f"{command} --config node.toml"))
 
         three = [start(f"raftify_cli serve --id {node_id} --peers {peers}") for node_id in (1, 2, 3)]
-        for node in three:
-            node.wait_for_line("serves at", START_TIMEOUT)
+        workspace.wait_settled(1, 2, 3)
         run_line(workspace, "raftify_cli set raftify://127.0.0.1:7001?timeout=60 theme colour blue")
         three[2].kill()
+        workspace.wait_settled(1, 2)
         node = start(PAGE["the new process"].strip())
-        node.wait_for_line("raftify_cli member add", START_TIMEOUT)
+        node.wait_for_line("raftify_cli member add")
         run_lines(workspace, "while the new process runs")
-        node.wait_for_line("serves at", START_TIMEOUT)
+        node.wait_for_line("serves at")
         assert (
             json.loads(workspace.run("raftify_cli get raftify://127.0.0.1:7004?timeout=60 theme colour").stdout)
             == "blue"
@@ -158,7 +158,7 @@ def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(w
             done.stderr
         )
         back = start(f"raftify_cli serve --id 3 --peers {peers}")
-        back.wait_for_line("node 3 cannot serve: node 3 was removed from its cluster", START_TIMEOUT)
+        back.wait_for_line("node 3 cannot serve: node 3 was removed from its cluster")
 
 
 def test_a_learner_is_in_reserve_and_a_node_moves(workspace: Workspace, three: list[Process]) -> None:
@@ -166,7 +166,7 @@ def test_a_learner_is_in_reserve_and_a_node_moves(workspace: Workspace, three: l
     before = program.read_text()
     program.write_text(before.replace("NODES = {", workspace.adapt('NODES = {4: "127.0.0.1:7004", ')))
     with workspace.start("python kv.py 4") as learner:
-        learner.wait_for_line("raftify_cli member add", START_TIMEOUT)
+        learner.wait_for_line("raftify_cli member add")
         run_lines(workspace, "while the learner runs")
 
         def members() -> dict[int, tuple[str, str]]:
@@ -176,11 +176,11 @@ def test_a_learner_is_in_reserve_and_a_node_moves(workspace: Workspace, three: l
         assert members()[4] == ("learner", workspace.adapt("127.0.0.1:7004"))
     run_line(workspace, "raftify_cli member remove 127.0.0.1:7001 4")
     three[2].interrupt(signal.SIGINT)
-    assert three[2].wait(PATIENCE) == 0
+    assert three[2].wait(TIMEOUT) == 0
     program.write_text(before.replace(workspace.adapt('3: "127.0.0.1:7003"'), workspace.adapt('3: "127.0.0.1:7004"')))
     with workspace.start("python kv.py 3") as moved:
         run_lines(workspace, "one node has moved")
-        assert "'node-1': 'was here'" in moved.wait_for_line("'node-3': 'was here'", START_TIMEOUT)
+        assert "'node-1': 'was here'" in moved.wait_for_line("'node-3': 'was here'")
         assert members()[3] == ("voter", workspace.adapt("127.0.0.1:7004"))
 
 
@@ -189,7 +189,7 @@ def test_all_nodes_move_at_once_with_their_data(workspace: Workspace) -> None:
         for node in nodes:
             node.interrupt(signal.SIGINT)
         for node in nodes:
-            assert node.wait(PATIENCE) == 0
+            assert node.wait(TIMEOUT) == 0
     moved = Workspace(
         workspace.directory, dict(zip(workspace.ports, map(str, free_ports(len(workspace.ports))), strict=True))
     )
@@ -207,9 +207,9 @@ def test_a_cluster_is_upgraded_one_machine_after_the_other(workspace: Workspace,
     with contextlib.ExitStack() as upgraded:
         for node_id, node in enumerate(three, start=1):
             node.interrupt(signal.SIGTERM)
-            assert node.wait(PATIENCE) == 0
+            assert node.wait(TIMEOUT) == 0
             again = upgraded.enter_context(workspace.start(f"python kv.py {node_id}"))
-            again.wait_for_line(f"'node-{node_id}': 'was here'", START_TIMEOUT)
+            again.wait_for_line(f"'node-{node_id}': 'was here'")
             waits = run_command(
                 ["sh", "-c", workspace.adapt(PAGE["after each node"])], workspace.directory, workspace.environment()
             )
@@ -239,7 +239,7 @@ def completed(shell: str, home: Path, environment: dict[str, str]) -> str:
     try:
         typed = b"raftify_cli memb\t"
         while b"raftify_cli member" not in written:
-            assert select.select([terminal], [], [], PATIENCE)[0], written
+            assert select.select([terminal], [], [], TIMEOUT)[0], written
             written += os.read(terminal, 1 << 16)
             if typed and b"ready> " in written:
                 os.write(terminal, typed)
@@ -275,4 +275,4 @@ def test_the_web_server_of_the_page_answers_probes_and_metrics(workspace: Worksp
         for path, part in (("healthz", "ok"), ("readyz", "ok"), ("metrics", 'raftify_has_leader{node_id="1"} 1')):
             wait_for_status(workspace.adapt("127.0.0.1:8001"), f"/{path}", 200, part)
         server.interrupt(signal.SIGTERM)
-        assert server.wait(PATIENCE) == 0
+        assert server.wait(TIMEOUT) == 0

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 import pytest_asyncio
 from cli_runner import raftify_cli
+from harness import LoopCluster
 from lossy_link import Counter, behind_a_lossy_way
 from modules import module_of
 
-from raftify_ffi.testing import Cluster
 from raftify_ffi.testing._recording import recorded
 
 BANK = """
@@ -53,7 +53,7 @@ class Accounts(Replicated, version=2, before=Old):
 async def bank(tmp_path: Path) -> Path:
     """A directory with `bank.py`, and in `logs` the directory of the node that ran it."""
     kind: Any = module_of(tmp_path / "bank.py", BANK).Accounts
-    async with Cluster(kind, tmp_path / "logs", 1, snapshot_entries=0, trailing_entries=0) as cluster:
+    async with LoopCluster(kind, tmp_path / "logs", 1, snapshot_entries=0, trailing_entries=0) as cluster:
         for number in range(130):
             await cluster.call(kind.deposit, f"user{number % 4}", number) if number != 13 else None
             if number == 29:
@@ -130,9 +130,9 @@ async def test_a_new_version_is_tried_on_the_state_at_the_end(bank: Path, larges
 async def test_a_log_in_which_another_version_came_into_force_is_applied_in_both(tmp_path: Path) -> None:
     program = f"{NEXT.replace('LARGEST', 'max(old.balance.values())')}\n    @command\n    def top(self) -> int:\n        return self.largest\n"
     module: Any = module_of(tmp_path / "bank.py", program)
-    async with Cluster(module.Old, tmp_path / "logs", 1, snapshot_entries=0, trailing_entries=0) as cluster:
+    async with LoopCluster(module.Old, tmp_path / "logs", 1, snapshot_entries=0, trailing_entries=0) as cluster:
         await cluster.call(module.Old.deposit, "ann", 5)
-    async with Cluster(module.Accounts, tmp_path / "logs", 1, snapshot_entries=0, trailing_entries=0) as cluster:
+    async with LoopCluster(module.Accounts, tmp_path / "logs", 1, snapshot_entries=0, trailing_entries=0) as cluster:
         await cluster.call(module.Old.deposit, "ann", 7)
         await cluster[1].raft.set_version(2)
         assert await cluster.call(module.Accounts.top) == 12

@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import json
 import signal
-import sys
 from pathlib import Path
 
 import pytest
 from child_environment import environment
-from polling import eventually
-from processes import Process, free_ports, run_command
+from polling import TIMEOUT, eventually
+from processes import CLI, Process, free_ports, run_command
 
 from raftify_ffi.cli._app import execute
-
-CLI = [sys.executable, "-m", "raftify_ffi.cli"]
-PATIENCE = 60.0
 
 
 @pytest.fixture(autouse=True)
@@ -28,7 +24,7 @@ def test_a_node_logs_json_and_its_keys_can_be_watched(tmp_path: Path) -> None:
     addr = f"127.0.0.1:{free_ports(1)[0]}"
     variables = {**environment(), "RAFTIFY_SERVE_PEERS": f"1={addr}", "RAFTIFY_SERVE_LOG_FORMAT": "JSON"}
     with Process([*CLI, "serve"], tmp_path, variables) as node:
-        record = json.loads(node.wait_for_line("serves at", PATIENCE))
+        record = json.loads(node.wait_for_line("serves at"))
         assert (record["level"], record["logger"], record["node_id"]) == ("info", "raftify.raft", 1)
         assert all(json.loads(line)["time"].endswith("+00:00") for line in node.output)
 
@@ -42,16 +38,15 @@ def test_a_node_logs_json_and_its_keys_can_be_watched(tmp_path: Path) -> None:
             Process([*watch, "db.host", "--count=2"], tmp_path, variables) as key,
             Process([*watch, "--prefix=db.", "--count=2"], tmp_path, variables) as prefix,
         ):
-            assert (key.wait_for_line("", PATIENCE), prefix.wait_for_line("", PATIENCE)) == ("null", "{}")
+            assert (key.wait_for_line(""), prefix.wait_for_line("")) == ("null", "{}")
             assert execute(["set", addr, "config", "colour", "blue"]) == 0
             assert execute(["set", addr, "config", "db.host", "a\x1b"]) == 0
-            assert key.wait_for_line("", PATIENCE) == '"a\\u001b"'
-            assert json.loads(prefix.wait_for_line("", PATIENCE)) == {"db.host": "a\x1b"}
-            assert (key.wait(PATIENCE), prefix.wait(PATIENCE)) == (0, 0)
+            assert key.wait_for_line("") == '"a\\u001b"'
+            assert json.loads(prefix.wait_for_line("")) == {"db.host": "a\x1b"}
+            assert (key.wait(TIMEOUT), prefix.wait(TIMEOUT)) == (0, 0)
         node.interrupt(signal.SIGTERM)
-        assert node.wait(PATIENCE) == 0
+        assert node.wait(TIMEOUT) == 0
     with Process([*CLI, "serve", "--log-level=warning"], tmp_path, variables) as quiet:
         eventually("the node is healthy", lambda: execute(["health", addr]) == 0)
         quiet.interrupt(signal.SIGTERM)
-        with pytest.raises(AssertionError, match="ended"):
-            quiet.wait_for_line('"level": "info"', PATIENCE)
+        assert '"level": "info"' not in quiet.wait_for_end_of_output()

@@ -21,9 +21,10 @@ from pathlib import Path
 from typing import BinaryIO
 
 import pytest
-from cluster import free_addrs, one_node
+from dbapi_helpers import drop_all
+from harness import ProcessCluster, free_addrs, one_node, serve
+from processes import CLI
 from skips import need
-from sql_nodes import CLI, drop_all, node, serve
 from terminals import in_terminal
 
 from raftify_ffi import dbapi, kit
@@ -68,8 +69,8 @@ def node_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def addr(node_directory: Path) -> Iterator[str]:
-    with serve(node_directory) as addr:
-        yield addr
+    with ProcessCluster(node_directory, serve("--sql"), 1) as cluster:
+        yield cluster[1].addr
 
 
 @pytest.fixture
@@ -457,7 +458,10 @@ def test_serve_starts_on_a_restored_backup(sql: Sql, addr: str, tmp_path: Path) 
     backup, (new,) = str(tmp_path / "backup"), free_addrs(1)
     assert _app.execute(["snapshot", "save", "--timeout=60", addr, backup]) == 0
     assert _app.execute(["snapshot", "restore", backup, "--peers", f"1={new}", "--into", str(tmp_path / "logs")]) == 0
-    with node(tmp_path, 1, [new]), closing(dbapi.connect(f"raftify://{new}", timeout=60)) as db:
+    with (
+        ProcessCluster(tmp_path, serve("--sql"), {1: new}),
+        closing(dbapi.connect(f"raftify://{new}", timeout=60)) as db,
+    ):
         assert db.execute("SELECT v FROM t").fetchall() == [(7,)]
 
 

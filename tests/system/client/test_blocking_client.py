@@ -16,14 +16,13 @@ from pathlib import Path
 import pytest
 from blocking_accounts import Accounts
 from child_environment import environment
-from cluster import free_addrs
 from doc_examples import blocks, three_in, workspace_in
+from harness import free_addrs
 from locations import ROOT
+from polling import TIMEOUT
 from processes import Process, run_command
 
 from raftify_ffi.testing import RaftClusters
-
-PATIENCE = 60.0
 
 
 class Program:
@@ -43,7 +42,7 @@ class Program:
         self.command = [sys.executable, *warnings, "program.py"]
 
     async def run(self) -> subprocess.CompletedProcess[str]:
-        return await asyncio.to_thread(run_command, self.command, self.directory, environment(), PATIENCE)
+        return await asyncio.to_thread(run_command, self.command, self.directory, environment(), TIMEOUT)
 
     def start(self) -> Process:
         return Process(self.command, self.directory, environment())
@@ -86,22 +85,18 @@ async def test_ctrl_c_interrupts_a_call_and_takes_it_back(tmp_path: Path, raft_c
     """
     program = Program(tmp_path, {1: cluster.addrs[1]}, text).start()
     with program:
-        await asyncio.to_thread(program.wait_for_line, "alone", PATIENCE)
-        stdin = program._process.stdin
-        assert stdin is not None
+        await asyncio.to_thread(program.wait_for_line, "alone")
         for node in cluster.nodes[1:]:
             await node.kill()
-        stdin.write("\n")
-        stdin.flush()
-        await asyncio.to_thread(program.wait_for_line, "waits", PATIENCE)
+        program.send_line("")
+        await asyncio.to_thread(program.wait_for_line, "waits")
         program.interrupt(signal.SIGINT)
-        await asyncio.to_thread(program.wait_for_line, "interrupted", PATIENCE)
+        await asyncio.to_thread(program.wait_for_line, "interrupted")
         for node in cluster.nodes[1:]:
             await node.start()
-        stdin.write("\n")
-        stdin.flush()
-        said = await asyncio.to_thread(program.wait_for_line, "balance", PATIENCE)
-        assert await asyncio.to_thread(program.wait, PATIENCE) == 0
+        program.send_line("")
+        said = await asyncio.to_thread(program.wait_for_line, "balance")
+        assert await asyncio.to_thread(program.wait, TIMEOUT) == 0
     # The node may have had the command when it was taken back.
     assert said in ("balance 2", "balance 102")
 
@@ -214,10 +209,10 @@ def test_the_programs_of_the_guide_do_what_it_says(tmp_path: Path) -> None:
     workspace = workspace_in(tmp_path)
     (tmp_path / program.directive.removeprefix("save ")).write_text(workspace.adapt(program.text))
     with three_in(workspace), workspace.start("python colours.py") as script:
-        assert [script.wait_for_line("", PATIENCE) for _ in range(3)] == ["None", "red", "green"]
-        assert script.wait(PATIENCE) == 0
+        assert [script.wait_for_line("") for _ in range(3)] == ["None", "red", "green"]
+        assert script.wait(TIMEOUT) == 0
         for line, result in zip(shell.text.splitlines(), ["blue", {"colour": "red"}]):
-            done = run_command(shlex.split(workspace.adapt(line)), tmp_path, workspace.environment(), PATIENCE)
+            done = run_command(shlex.split(workspace.adapt(line)), tmp_path, workspace.environment(), TIMEOUT)
             assert done.returncode == 0, done.stderr
             told = json.loads(done.stdout)
             assert told == result or told.items() >= result.items()

@@ -23,7 +23,7 @@ async def test_a_client_goes_on_without_the_one_member_that_it_was_told_of(
         member = await cluster.leader() if leads else (await cluster.followers())[0]
         async with RaftServiceClient.connect(member.addr, session=True) as client:
             first = int(await client.propose(b"before", timeout=LONG))
-            failure.fail_process(member.pid)
+            failure.fail_process(member.process)
             assert int(await client.propose(b"after", timeout=LONG)) > first
             if leads:
                 # The client has left that member. Where it did not have to, because commands go to the leader anyway,
@@ -36,7 +36,7 @@ async def test_a_status_without_an_answer_names_the_members_that_are_asked(tmp_p
         member = (await cluster.followers())[0]
         async with RaftServiceClient.connect(member.addr) as client:
             assert (await client.status(timeout=LONG)).node_id == member.node_id
-            failure.fail_process(member.pid)
+            failure.fail_process(member.process)
             for ask in (client.status, client.get_peers):
                 advice = rf"it was created with \({member.addr}\), so add more"
                 await times_out(lambda timeout, ask=ask: ask(timeout=timeout), RaftError, advice, first=1.0)

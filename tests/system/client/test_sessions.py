@@ -33,7 +33,7 @@ async def test_members_killed_at_random_moments_and_no_call_fails(seed: int, tmp
                     await cluster.acknowledged(50)
                     leader.resume()
                     continue
-                await asyncio.gather(*(victim.kill() for victim in victims))
+                await asyncio.gather(*(victim.kill(settle=False) for victim in victims))
                 await asyncio.gather(*(victim.start() for victim in victims))
             await cluster.acknowledged(100)
             failed = [write for write in cluster.history.writes.values() if write.ended and write.outcome != DONE]

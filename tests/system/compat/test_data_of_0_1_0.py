@@ -10,8 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness import nodes_at
+from polling import TIMEOUT
 from recorded_library import Library, Tally
-from released import TIMEOUT_S, load, recorded, restore, running, serving, typed, unpacked
+from released import load, recorded, restore, serving, typed, unpacked
 
 from raftify_ffi import RaftServiceClient, RaftTimeout, kit
 
@@ -98,7 +100,7 @@ async def check_leases(client: RaftServiceClient, shared: kit.Shared, prefix: st
         pass
     async with shared.lock(f"{prefix}-free"):
         pass
-    await shared.barrier(f"{prefix}-barrier", 2).wait(timeout=TIMEOUT_S)
+    await shared.barrier(f"{prefix}-barrier", 2).wait(timeout=TIMEOUT)
     (first,) = await shared.lock(f"{prefix}-lock").holders()
     await client.at("leases").call(kit.Leases.release, [f"{prefix} holds"])
     (second,) = await shared.lock(f"{prefix}-lock").holders()
@@ -113,9 +115,9 @@ async def check_kit(log_dir: Path, peers: dict[int, str], answers: Path) -> None
         with serving(log_dir, peers):
             for node_id, addr in peers.items():
                 async with RaftServiceClient.connect(addr) as client:
-                    assert await kit_contents(kit.on(client).within(TIMEOUT_S), marks) == expected, node_id
+                    assert await kit_contents(kit.on(client).within(TIMEOUT), marks) == expected, node_id
                     if is_first:
-                        await client.snapshot(timeout=TIMEOUT_S)
+                        await client.snapshot(timeout=TIMEOUT)
             if not is_first:
                 await check_further_use(peers, marks)
 
@@ -123,7 +125,7 @@ async def check_kit(log_dir: Path, peers: dict[int, str], answers: Path) -> None
 async def check_further_use(peers: dict[int, str], marks: dict[str, Any]) -> None:
     """Checks the state that no query shows."""
     async with RaftServiceClient.connect(*peers.values()) as client, kit.on(client) as unlimited:
-        shared = unlimited.within(TIMEOUT_S)
+        shared = unlimited.within(TIMEOUT)
         for prefix, mark in marks.items():
             table = shared.dict(f"{prefix}-dict")
             newest = (await table.contents()).version
@@ -151,16 +153,16 @@ async def test_a_backup_of_a_kit_cluster_restores_intact(tmp_path: Path) -> None
 async def test_a_replicated_class_opens_intact(tmp_path: Path) -> None:
     with recorded(COMMIT, "objects", PORTS["objects"], tmp_path) as (directory, peers):
         expected = load(directory / "expected.json")
-        async with running(directory / "logs", peers, lambda _: Library()) as nodes:
+        async with nodes_at(directory / "logs", peers, lambda _: Library()) as nodes:
             for node in nodes:
-                assert await node.read(typed, timeout=TIMEOUT_S) == expected
-                await node.snapshot(timeout=TIMEOUT_S)
-        async with running(directory / "logs", peers, lambda _: Library()) as nodes:
+                assert await node.read(typed, timeout=TIMEOUT) == expected
+                await node.snapshot(timeout=TIMEOUT)
+        async with nodes_at(directory / "logs", peers, lambda _: Library()) as nodes:
             for node in nodes:
-                assert await node.read(typed, timeout=TIMEOUT_S) == expected
-            assert await nodes[1].within(TIMEOUT_S).call(Library.charge, "bob", Decimal(1)) == Decimal("2.25")
-            assert await nodes[2].within(TIMEOUT_S).call(Library.owed) == Decimal("2.76")
-            assert await nodes[0].at("doors", "door 0").within(TIMEOUT_S).call(Tally.hit) == 3
+                assert await node.read(typed, timeout=TIMEOUT) == expected
+            assert await nodes[1].within(TIMEOUT).call(Library.charge, "bob", Decimal(1)) == Decimal("2.25")
+            assert await nodes[2].within(TIMEOUT).call(Library.owed) == Decimal("2.76")
+            assert await nodes[0].at("doors", "door 0").within(TIMEOUT).call(Tally.hit) == 3
 
 
 async def test_an_sql_cluster_opens_intact(tmp_path: Path) -> None:
@@ -171,16 +173,16 @@ async def test_an_sql_cluster_opens_intact(tmp_path: Path) -> None:
         # Node 3 rebuilds its database from the snapshot and the log.
         for file in directory.glob("3.db*"):
             file.unlink()
-        async with running(
+        async with nodes_at(
             directory / "logs", peers, lambda n: kit.SqliteStore(directory / f"{n}.db", versions=versions)
         ) as nodes:
             for node in nodes:
                 database = kit.SqliteStore.on(node)
                 for table, rows in expected.items():
-                    found = await database.query(f"SELECT * FROM {table} ORDER BY 1", timeout=TIMEOUT_S)
+                    found = await database.query(f"SELECT * FROM {table} ORDER BY 1", timeout=TIMEOUT)
                     assert typed(list(found)) == rows, table
             insert = "INSERT INTO users (name) VALUES ('new') RETURNING id"
-            assert await database.execute(insert, timeout=TIMEOUT_S) == [(13,)]
+            assert await database.execute(insert, timeout=TIMEOUT) == [(13,)]
     with closing(sqlite3.connect(directory / "3.db")) as file:
         assert file.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
         assert file.execute("SELECT count(*) FROM users").fetchall() == [(11,)]

@@ -5,19 +5,19 @@ Names start with a stage: `snapshot` for values in the snapshots, and `log` for 
 
 from __future__ import annotations
 
-import json
 import sqlite3
 import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
 from child_environment import environment
+from harness import ProcessCluster, script
 from locations import PROGRAMS
-from processes import Process, run_command
+from polling import TIMEOUT
+from processes import run_command
 from programs.recorded_shop import Sale, Shop
 from recorded_checks_0_2_0 import (
     PORTS,
@@ -28,7 +28,7 @@ from recorded_checks_0_2_0 import (
     connected,
     fields,
 )
-from released import TIMEOUT_S, load, recorded, restore, serving, typed, unpacked
+from released import load, recorded, restore, serving, typed, unpacked
 
 from raftify_ffi import BlockingClient, kit
 
@@ -61,23 +61,12 @@ def test_a_backup_of_a_kit_cluster_restores_intact(tmp_path: Path) -> None:
 # ---- a replicated class with kit parts
 
 
-@contextmanager
-def running_shops(log_dir: Path, peers: dict[int, str]) -> Iterator[None]:
-    with ExitStack() as stack:
-        for node_id in peers:
-            program = [
-                sys.executable,
-                str(PROGRAMS / "recorded_shop.py"),
-                str(node_id),
-                json.dumps(peers),
-                str(log_dir),
-            ]
-            stack.enter_context(Process(program, log_dir, environment()))
-        yield
+def running_shops(log_dir: Path, peers: dict[int, str]) -> ProcessCluster:
+    return ProcessCluster(log_dir, script("recorded_shop.py", log_dir=str(log_dir)), peers)
 
 
 def kit_of_shop(client: BlockingClient) -> kit.BlockingShared:
-    return kit.on(client, queues="orders", channels="news", dicts="config", leases="locks").within(TIMEOUT_S)
+    return kit.on(client, queues="orders", channels="news", dicts="config", leases="locks").within(TIMEOUT)
 
 
 def shop_contents(addr: str) -> Any:
@@ -85,7 +74,7 @@ def shop_contents(addr: str) -> Any:
         shared = kit_of_shop(client)
         return typed(
             [
-                client.within(TIMEOUT_S).call(Shop.everything),
+                client.within(TIMEOUT).call(Shop.everything),
                 fields(shared.queue("ship").jobs(), "number value"),
                 fields(shared.dict("hours").scan(), "key value version"),
                 fields(shared.list_channels(), "name messages"),
@@ -104,7 +93,7 @@ def test_a_replicated_class_opens_intact(tmp_path: Path) -> None:
             quota = client.status().quota
             assert (quota.limit, quota.enforced) == (1000, True)
             client.set_state_quota(None)
-            assert client.within(TIMEOUT_S).call(Shop.sell, Sale("item 0.9", datetime(2030, 1, 1), "new")) == 41
+            assert client.within(TIMEOUT).call(Shop.sell, Sale("item 0.9", datetime(2030, 1, 1), "new")) == 41
             assert [holder.value for holder in kit_of_shop(client).lock("door").holders()] == ["ann"]
             assert_three_equal_states(client)
 
@@ -155,5 +144,5 @@ def test_the_data_of_the_adapters_opens_intact(tmp_path: Path) -> None:
         serving(directory / "logs", peers),
     ):
         program = [sys.executable, str(PROGRAMS / "recorded_adapters.py"), f"raftify://{peers[1]}"]
-        done = run_command(program, directory, environment(), timeout=4 * TIMEOUT_S)
+        done = run_command(program, directory, environment(), timeout=4 * TIMEOUT)
     assert (done.returncode, done.stdout) == (0, "intact\n"), done.stderr

@@ -8,11 +8,12 @@ from pathlib import Path
 import pytest
 from child_environment import environment
 from locations import PROGRAMS
+from polling import TIMEOUT
 from processes import run_command
 from recorded_checks_0_3_0 import PEERS
 from recorded_checks_0_3_0 import data as data
 from recorded_checks_0_3_0 import ports as ports
-from released import TIMEOUT_S, running_in_thread
+from released import running_in_thread
 
 from raftify_ffi import kit
 
@@ -35,5 +36,5 @@ def test_the_data_of_the_adapters_opens_intact(data: Path) -> None:
     ):
         urls = [f"raftify://{PEERS[name][1]}" for name in ("adapters", "orm")]
         program = [sys.executable, str(PROGRAMS / "recorded_adapters.py"), *urls]
-        done = run_command(program, data / "adapters", environment(), timeout=4 * TIMEOUT_S)
+        done = run_command(program, data / "adapters", environment(), timeout=4 * TIMEOUT)
     assert (done.returncode, done.stdout) == (0, "intact\nintact with the additions of 0.3.0\n"), done.stderr

@@ -6,22 +6,22 @@
 from __future__ import annotations
 
 import json
-import signal
 import sqlite3
 import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from child_environment import environment
-from cluster import free_addrs
+from harness import ProcessCluster, Program, free_addrs, script, serve
 from leader_failures import Failure
 from locations import PROGRAMS
-from older_releases import PATIENCE, older_environment
-from polling import eventually
+from older_releases import older_environment
+from polling import TIMEOUT
 from processes import Process, run_command
 
 from raftify_ffi import InvalidArgument, MembershipError, connect_blocking, kit
@@ -36,16 +36,8 @@ pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 @pytest.mark.parametrize("commit", ["6caa62d", *LIBRARY_FORMATS])
 def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commit: str) -> None:
     older = older_environment(commit)
-    peers = dict(enumerate(free_addrs(3), start=1))
-
-    def node(node_id: int, release: dict[str, str]) -> Process:
-        program = [sys.executable, str(PROGRAMS / "older_node.py"), str(node_id), str(tmp_path), json.dumps(peers)]
-        return Process(program, tmp_path, release)
-
-    with ExitStack() as running:
-        nodes = {node_id: running.enter_context(node(node_id, older)) for node_id in peers}
-        for process in nodes.values():
-            process.wait_for_line("up", PATIENCE)
+    with ProcessCluster(tmp_path, script("older_node.py", environment=older)) as cluster, ExitStack() as running:
+        peers = cluster.addrs
         program = [sys.executable, str(PROGRAMS / "older_client.py"), *peers.values()]
         clients = [running.enter_context(Process(program, tmp_path, release)) for release in (older, environment())]
         blocking = running.enter_context(connect_blocking(*peers.values()))
@@ -55,19 +47,16 @@ def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commi
             for client in clients:
                 # The client proposes each line twice: with a session, and without one.
                 client.send_line(when)
-                numbers.extend(int(client.wait_for_line(f" {when}", PATIENCE).partition(" ")[0]) for _ in range(2))
-            numbers.append(int(blocking.propose(when.encode(), timeout=PATIENCE).partition(b" ")[0]))
-            assert blocking.status(timeout=PATIENCE).voters == (1, 2, 3)
+                numbers.extend(int(client.wait_for_line(f" {when}").partition(" ")[0]) for _ in range(2))
+            numbers.append(int(blocking.propose(when.encode(), timeout=TIMEOUT).partition(b" ")[0]))
+            assert blocking.status(timeout=TIMEOUT).voters == (1, 2, 3)
 
         everybody_writes("before")
         if commit == "6caa62d":
             with pytest.raises(InvalidArgument, match="does not know the request; it may be of an older version"):
-                blocking.query(b"newest", timeout=PATIENCE)
+                blocking.query(b"newest", timeout=TIMEOUT)
         for node_id in peers:
-            nodes[node_id].close_input()
-            assert nodes[node_id].wait(PATIENCE) == 0, nodes[node_id].text()
-            nodes[node_id] = running.enter_context(node(node_id, environment()))
-            nodes[node_id].wait_for_line("up", PATIENCE)
+            cluster[node_id].restart(script("older_node.py"), graceful=True)
             everybody_writes(f"with-{node_id}")
             if node_id < 3 and commit == "5ebaf16":
                 with connect_blocking(peers[1]) as new:
@@ -77,8 +66,8 @@ def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commi
                             request()
                     found = new.status().verification
                     assert found is not None and found.last is None and 3 in found.waiting_for
-        assert blocking.repair(2, timeout=PATIENCE).source == 2
-        assert blocking.verify(timeout=PATIENCE).differences == ()
+        assert blocking.repair(2, timeout=TIMEOUT).source == 2
+        assert blocking.verify(timeout=TIMEOUT).differences == ()
     # Each command was applied once, in the order of the answers.
     assert numbers == list(range(1, 21))
 
@@ -90,32 +79,25 @@ def test_a_mixed_cluster_survives_failed_leaders(
 ) -> None:
     """Nodes of 0.1.0 do not act on a refused connection (S31, fast failover)."""
     older = older_environment(commit)
-    peers = dict(enumerate(free_addrs(size), start=1))
-    with ExitStack() as running:
-
-        def start(node_id: int) -> Process:
-            program = [sys.executable, str(PROGRAMS / "older_node.py"), str(node_id), str(tmp_path), json.dumps(peers)]
-            return running.enter_context(Process(program, tmp_path, environment() if node_id <= upgraded else older))
-
-        nodes = {node_id: start(node_id) for node_id in peers}
-        client = running.enter_context(connect_blocking(*peers.values(), session=True))
-        numbers = [int(client.propose(b"", timeout=PATIENCE))]
+    cluster = ProcessCluster(tmp_path, script("older_node.py", environment=older), size)
+    for node in cluster.nodes[:upgraded]:
+        node.program = script("older_node.py")
+    with cluster, cluster.connect(session=True) as client:
+        numbers = [int(client.propose(b""))]
         for _ in range(4):
-            leader = eventually("a leader is known", lambda: client.status(timeout=PATIENCE).leader_id)
-            failure.fail_process(nodes[leader].pid)
-            numbers.append(int(client.propose(b"", timeout=PATIENCE)))
-            nodes[leader].kill()
-            nodes[leader] = start(leader)
-            nodes[leader].wait_for_line("up", PATIENCE)
+            leader = cluster.leader()
+            failure.fail_process(leader.process)
+            numbers.append(int(client.propose(b"")))
+            leader.restart()
     assert numbers == [1, 2, 3, 4, 5]
 
 
 def wait_for_format(addr: str, active: int, waiting_for: list[int]) -> None:
     """Waits until this node reports the library format, and the members that block a newer one."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     with connect_blocking(addr) as client:
         while True:
-            found = client.status(timeout=PATIENCE).format
+            found = client.status(timeout=TIMEOUT).format
             assert found is None or found.active <= active
             if found is not None and (found.active, list(found.waiting_for)) == (active, waiting_for):
                 return
@@ -129,46 +111,36 @@ def upgraded_under_load(
     commit: str,
     service: str,
     peers: dict[int, str],
-    command: Callable[[int], list[str]],
+    program: Callable[..., Program],
     prepare: Callable[[], object] = lambda: None,
 ) -> Iterator[dict[str, dict[str, Any]]]:
     """Upgrades a cluster of an earlier release while an old and a new client write to it.
 
+    `program` is called with the `environment` of a release.
     Yields the answers to all writes, by their kind and key, while the upgraded cluster runs.
     """
     releases = {"old": older_environment(commit), "new": environment()}
     new_format = requested_format(kit.SharedState) if service == "kit" else SQL_FORMAT
     old_format = min(LIBRARY_FORMATS[commit], new_format)  # SQL stayed in format 3 on 0.4.0
     keeps_format = old_format == new_format
-    with ExitStack() as running:
-        nodes: dict[int, Process] = {}
-
-        def start(node_id: int, release: str) -> None:
-            if node := nodes.get(node_id):
-                node.interrupt(signal.SIGTERM)
-                assert node.wait(PATIENCE) == 0, node.text()
-                wait_for_writes()
-            nodes[node_id] = running.enter_context(Process(command(node_id), directory, releases[release]))
+    with ProcessCluster(directory, program(environment=releases["old"]), peers) as cluster, ExitStack() as running:
 
         def wait_for_writes() -> None:
             for client in clients:
                 client.send_line("")
             for client in clients:
-                client.wait_for_line("progress", PATIENCE)
+                client.wait_for_line("progress")
 
         def restart(node_id: int, release: str) -> None:
-            start(node_id, release)
-            nodes[node_id].wait_for_line("serves at", PATIENCE)
+            cluster[node_id].stop()
+            wait_for_writes()
+            cluster[node_id].start(program(environment=releases[release]))
             wait_for_writes()
 
         def snapshot(node_id: int) -> None:
             with connect_blocking(peers[node_id]) as client:
-                client.snapshot(timeout=PATIENCE)
+                client.snapshot(timeout=TIMEOUT)
 
-        for node_id in peers:
-            start(node_id, "old")
-        for node in nodes.values():
-            node.wait_for_line("serves at", PATIENCE)
         prepare()
         load = [sys.executable, str(PROGRAMS / "older_load.py"), service]
         clients = [
@@ -202,7 +174,7 @@ def upgraded_under_load(
         for client in clients:
             client.close_input()
         for client in clients:
-            for kind, answers in json.loads(client.wait_for_line("results {", PATIENCE).partition(" ")[2]).items():
+            for kind, answers in json.loads(client.wait_for_line("results {").partition(" ")[2]).items():
                 results.setdefault(kind, {}).update(answers)
         yield results
 
@@ -215,9 +187,7 @@ def is_sequence(numbers: Any) -> bool:
 @pytest.mark.parametrize("commit", LIBRARY_FORMATS)
 def test_a_kit_cluster_is_upgraded_under_load(tmp_path: Path, commit: str) -> None:
     peers = dict(enumerate(free_addrs(3), start=1))
-    listed = ",".join(f"{node_id}={addr}" for node_id, addr in peers.items())
-    serve = [sys.executable, "-m", "raftify_ffi.cli", "serve", "--peers", listed, "--id"]
-    with upgraded_under_load(tmp_path, commit, "kit", peers, lambda node_id: [*serve, str(node_id)]) as results:
+    with upgraded_under_load(tmp_path, commit, "kit", peers, serve) as results:
         assert is_sequence(results["counter"].values())
         # Each job was put once and processed once, by either client.
         assert sorted(results["queue"].values()) == sorted(results["queue"])
@@ -226,7 +196,7 @@ def test_a_kit_cluster_is_upgraded_under_load(tmp_path: Path, commit: str) -> No
         assert list(tokens) == sorted(set(tokens))
         for addr in peers.values():
             with kit.connect_blocking(addr) as unlimited:
-                shared = unlimited.within(PATIENCE)
+                shared = unlimited.within(TIMEOUT)
                 assert shared.counter("total").value() == len(results["counter"])
                 assert shared.dict("guarded").get("count") == len(counts)
                 assert not any(shared.queue("jobs").counts())
@@ -250,14 +220,13 @@ INSERT INTO total VALUES (0);
 def test_an_sql_cluster_is_upgraded_under_load(tmp_path: Path, commit: str) -> None:
     peers = dict(enumerate(free_addrs(3), start=1))
 
-    def command(node_id: int) -> list[str]:
-        return [sys.executable, str(PROGRAMS / "older_sql_node.py"), str(node_id), json.dumps(peers)]
-
     def create_tables() -> None:
         with connect_blocking(*peers.values()) as client:
-            kit.SqliteStore.on(client).executescript(SCHEMA, timeout=PATIENCE)
+            kit.SqliteStore.on(client).executescript(SCHEMA, timeout=TIMEOUT)
 
-    with upgraded_under_load(tmp_path, commit, "sql", peers, command, create_tables) as results:
+    with upgraded_under_load(
+        tmp_path, commit, "sql", peers, partial(script, "older_sql_node.py"), create_tables
+    ) as results:
         events = sorted((number, key, drawn) for key, (number, drawn) in results["insert"].items())
         ledger = sorted((count, key) for key, count in results["transaction"].items())
         assert is_sequence([row[0] for row in events])
@@ -265,9 +234,9 @@ def test_an_sql_cluster_is_upgraded_under_load(tmp_path: Path, commit: str) -> N
         for node_id, addr in peers.items():
             with connect_blocking(addr) as client:
                 database = kit.SqliteStore.on(client)
-                assert database.query("SELECT * FROM events ORDER BY id", timeout=PATIENCE) == events, node_id
-                assert database.query("SELECT * FROM ledger ORDER BY count", timeout=PATIENCE) == ledger, node_id
-                assert database.query("SELECT * FROM total", timeout=PATIENCE) == [(len(ledger),)], node_id
+                assert database.query("SELECT * FROM events ORDER BY id", timeout=TIMEOUT) == events, node_id
+                assert database.query("SELECT * FROM ledger ORDER BY count", timeout=TIMEOUT) == ledger, node_id
+                assert database.query("SELECT * FROM total", timeout=TIMEOUT) == [(len(ledger),)], node_id
     for node_id in peers:
         with closing(sqlite3.connect(tmp_path / f"{node_id}.db")) as file:
             assert file.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
@@ -284,12 +253,8 @@ def test_fencing_tokens_rise_when_both_releases_restore_and_run_the_same_data(tm
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    def serve(release: dict[str, str], log_dir: str) -> Process:
-        return Process([*cli, "serve", *peers, "--log-dir", log_dir], tmp_path, release)
-
     def take_lock(release: dict[str, str], log_dir: str) -> None:
-        with serve(release, log_dir) as node:
-            node.wait_for_line("serves at", PATIENCE)
+        with ProcessCluster(tmp_path, serve("--log-dir", log_dir, environment=release), {1: addr}):
             if not tokens:
                 run(release, "snapshot", "save", addr, "backup")
             tokens.append(int(run(release, "lock", addr, f"lock-{len(tokens)}", "--", "printenv", "RAFTIFY_TOKEN")))
@@ -299,9 +264,9 @@ def test_fencing_tokens_rise_when_both_releases_restore_and_run_the_same_data(tm
     take_lock(older, "restored")
 
     run(current, "recover", "restored/node-1", *peers, "--into", "recovered", "--yes")
-    with serve(older, "recovered") as rejected:
-        rejected.wait_for_line("by a newer version", PATIENCE)
-        assert rejected.wait(PATIENCE) != 0
+    with Process([*cli, "serve", *peers, "--log-dir", "recovered"], tmp_path, older) as rejected:
+        rejected.wait_for_line("by a newer version")
+        assert rejected.wait(TIMEOUT) != 0
     take_lock(current, "recovered")
 
     run(current, "snapshot", "restore", "backup", *peers, "--into", "again")

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import json
 import sys
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 from child_environment import environment
-from cluster import free_addrs
+from harness import ProcessCluster, free_addrs, serve
 from locations import PROGRAMS
 from older_releases import older_environment
 from processes import run_command
-from sql_nodes import node
-from sqlite_clusters import TIMEOUT_S, connect, session_of
+from sqlite_clusters import connect, session_of
 
 from raftify_ffi._client.caller import caller_of
 from raftify_ffi._sql.client import attempts
@@ -32,7 +30,7 @@ pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 def test_an_older_node_or_client_keeps_its_limits(tmp_path: Path, older: str) -> None:
     releases = {"node": environment(), "client": environment(), older: older_environment(RELEASE)}
     addrs = free_addrs(1)
-    with node(tmp_path, 1, addrs, environment=releases["node"]):
+    with ProcessCluster(tmp_path, serve("--sql", environment=releases["node"]), {1: addrs[0]}):
         program = [sys.executable, str(PROGRAMS / "large_results_client.py"), f"raftify://{addrs[0]}?timeout=60"]
         done = run_command(program, tmp_path, releases["client"])
     assert done.returncode == 0, done.stderr
@@ -42,7 +40,7 @@ def test_an_older_node_or_client_keeps_its_limits(tmp_path: Path, older: str) ->
 
 async def test_an_older_node_costs_no_extra_request(tmp_path: Path) -> None:
     addrs, sent = free_addrs(1), []
-    with node(tmp_path, 1, addrs, environment=older_environment(RELEASE)):
+    with ProcessCluster(tmp_path, serve("--sql", environment=older_environment(RELEASE)), {1: addrs[0]}):
         async with connect(*addrs) as client:
             caller, session = caller_of(client), session_of(client)
             await SqliteStore.on(client).execute("CREATE TABLE t (v)")
@@ -58,16 +56,16 @@ async def test_a_transfer_fails_over_to_an_older_node(
 ) -> None:
     """The transaction's replay compares a result in batches with the same rows in one reply."""
     monkeypatch.setattr(attempts, "BATCH_BYTES", 20)
-    addrs, older = free_addrs(3), older_environment(RELEASE)
-    with ExitStack() as stack:
-        newer = stack.enter_context(node(tmp_path, 1, addrs, environment=environment()))
-        for node_id in (2, 3):
-            stack.enter_context(node(tmp_path, node_id, addrs, environment=older))
+    cluster = ProcessCluster(tmp_path, serve("--sql", environment=older_environment(RELEASE)))
+    newer = cluster[1]
+    newer.program = serve("--sql", environment=environment())
+    addrs = cluster.addrs.values()
+    with cluster:
         async with connect(*addrs) as setup:
             await SqliteStore.on(setup).execute("CREATE TABLE t (v)")
-            await setup.transfer_leader(1, timeout=TIMEOUT_S)
+        cluster.transfer(newer)
         async with connect(*addrs) as client:
-            caller, session, kills = caller_of(client), session_of(client), [newer.kill]
+            caller, session, kills = caller_of(client), session_of(client), [newer.process.kill]
 
             def killing(send: Any) -> Any:
                 def kill_and_send(data: bytes, *arguments: Any, **named: Any) -> Any:

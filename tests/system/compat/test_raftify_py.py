@@ -16,8 +16,9 @@ from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import free_addrs
+from harness import free_addrs
 from locations import ROOT
+from polling import TIMEOUT
 from processes import Process, free_ports
 
 import raftify_ffi
@@ -25,7 +26,6 @@ from raftify_ffi import WrongDirectory, compat
 
 PAGE = (ROOT / "docs" / "guides" / "raftify-py.md").read_text(encoding="utf-8")
 RECORDED = ROOT / "tests" / "data" / "raftify-py"
-PATIENCE = 60.0
 
 
 def commands(name: str) -> str:
@@ -46,18 +46,13 @@ class Program(Process):
         return self
 
     def says(self, part: str) -> str:
-        return self.wait_for_line(part, PATIENCE)
-
-    def type(self, line: str) -> None:
-        assert self._process.stdin is not None
-        self._process.stdin.write(line + "\n")
-        self._process.stdin.flush()
+        return self.wait_for_line(part)
 
     def ends(self) -> None:
         """Ends the program. An empty line closes each of them."""
-        self.type("")
+        self.send_line("")
         self.says("closed")
-        assert self.wait(PATIENCE) == 0
+        assert self.wait(TIMEOUT) == 0
 
 
 @pytest.fixture
@@ -76,11 +71,11 @@ def test_a_program_of_0_1_28_moves(tmp_path: Path, running: ExitStack) -> None:
     mother, father = (f"127.0.0.1:{port}" for port in free_ports(2))
     first = running.enter_context(Program(tmp_path, "shopping.py", [mother]))
     first.says("ready, node 1")
-    first.type("bread")
+    first.send_line("bread")
     first.says("missing: bread")
     second = running.enter_context(Program(tmp_path, "shopping.py", [father, mother]))
     second.says("ready, node 2")
-    second.type("!milk")
+    second.send_line("!milk")
     for one in (first, second):
         one.says("missing: bread, milk")
     second.ends()
@@ -97,7 +92,7 @@ def test_a_program_of_0_1_67_moves(tmp_path: Path, running: ExitStack) -> None:
         referee.says(f"info: node {number} is listening on localhost:")
         referee.says(f"referee {number} of 3")
     for referee in referees:
-        referee.type("blue")
+        referee.send_line("blue")
     for referee in referees:
         referee.says("scores: [('blue', 3)]")
     for referee in referees:
@@ -112,11 +107,11 @@ def test_a_program_of_0_1_78_moves(tmp_path: Path, running: ExitStack) -> None:
     first_addr, second_addr = (f"127.0.0.1:{port}" for port in free_ports(2))
     first = running.enter_context(Program(tmp_path, "rota.py", [first_addr, "7"]))
     first.says("members: 7 Voter")
-    first.type("Ann")
+    first.send_line("Ann")
     first.says("on duty: Ann after 0")
     second = running.enter_context(Program(tmp_path, "rota.py", [second_addr, "join", first_addr]))
     second.says("members: 7 Voter, 8 ")
-    second.type("Bob")
+    second.send_line("Bob")
     for one in (first, second):
         one.says("on duty: Bob after 1")
     second.ends()
@@ -160,11 +155,11 @@ async def test_a_node_does_not_begin_without_its_old_data_and_says_how_it_comes_
 
     nodes = []
     for node_id, addr in peers.items():
-        config = compat.Config(log_dir=new_dir, initial_peers=peers, request_timeout=PATIENCE)
+        config = compat.Config(log_dir=new_dir, initial_peers=peers, request_timeout=TIMEOUT)
         raft = compat.Raft.bootstrap(node_id, addr, Pairs(), config)
         nodes.append((raft, raft.run()))
         async with raftify_ffi.RaftServiceClient.connect(addr) as client:
-            await client.propose(json.dumps([f"of {node_id}", "new"]).encode(), timeout=PATIENCE)
+            await client.propose(json.dumps([f"of {node_id}", "new"]).encode(), timeout=TIMEOUT)
     known = {**{f"k{n}": str(n) for n in range(2, 6)}, "of 1": "new", "of 2": "new", "of 3": "new"}
     for raft, _ in nodes:
         assert await raft.read(lambda store: dict(store.data)) == known

@@ -9,7 +9,7 @@ import logging
 from pathlib import Path
 
 import pytest
-from cluster import leader_of, nodes_in_one_loop
+from harness import nodes_in_one_loop, wait_settled
 from locations import PROGRAMS, ROOT
 
 PYTHON = ROOT / "benches" / "out" / "peers" / "raftify" / "bin" / "python"
@@ -46,7 +46,7 @@ async def test_a_client_program_of_raftify_py_proposes_and_looks(
 ) -> None:
     caplog.set_level(logging.WARNING)
     async with nodes_in_one_loop(tmp_path, 3, Notes) as rafts:
-        leader = await leader_of(rafts)
+        leader = await wait_settled(rafts)
         asked = leader if leads else next(raft for raft in rafts if raft is not leader)
         program = await asyncio.create_subprocess_exec(
             str(PYTHON),

@@ -17,8 +17,9 @@ from apscheduler.jobstores.base import ConflictingIdError, JobLookupError
 from apscheduler.jobstores.memory import MemoryJobStore
 from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from apscheduler.schedulers.background import BackgroundScheduler
-from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left
-from polling import eventually
+from blocking_clients import no_clients_left
+from harness import ProcessCluster, serve
+from polling import TIMEOUT, eventually
 from processes import Process
 
 from raftify_ffi.contrib.apscheduler import RaftifyJobStore
@@ -51,7 +52,7 @@ class Schedulers(ExitStack):
         self.runs = queue.Queue()
 
     def start(self, url, *, paused=False, store=None):
-        store = store or RaftifyJobStore(url, ttl=10 * PATIENCE_S)
+        store = store or RaftifyJobStore(url, ttl=10 * TIMEOUT)
         scheduler = BackgroundScheduler(
             jobstores={"default": store},
             executors={"default": {"type": "debug"}},
@@ -72,7 +73,7 @@ class Schedulers(ExitStack):
             self.runs.put((event.job_id, run_time))
 
     def next_runs(self, count):
-        return [self.runs.get(timeout=PATIENCE_S) for _ in range(count)]
+        return [self.runs.get(timeout=TIMEOUT) for _ in range(count)]
 
     def assert_nothing_else_runs(self, admin):
         admin.add_job(CALL, args=["last"], id="last")
@@ -103,7 +104,7 @@ def test_each_job_runs_once_whichever_scheduler_adds_it(url, schedulers):
 @pytest.mark.parametrize(("leave", "rejoin"), [("pause", "resume"), ("shutdown", "start")])
 def test_a_scheduler_that_leaves_hands_over_without_waiting_for_its_lease(url, schedulers, leave, rejoin):
     admin, first = schedulers.start(url, paused=True), schedulers.start(url)
-    eventually("it leads", lambda: first.store.is_leader, PATIENCE_S)
+    eventually("it leads", lambda: first.store.is_leader)
     second = schedulers.start(url)
     getattr(first, leave)()
     schedulers.assert_nothing_else_runs(admin)
@@ -115,7 +116,7 @@ def test_a_scheduler_that_leaves_hands_over_without_waiting_for_its_lease(url, s
 
 def test_a_store_that_is_removed_from_its_scheduler_hands_over(url, schedulers):
     first = schedulers.start(url)
-    eventually("it leads", lambda: first.store.is_leader, PATIENCE_S)
+    eventually("it leads", lambda: first.store.is_leader)
     first.remove_jobstore("default", shutdown=False)
     schedulers.assert_nothing_else_runs(schedulers.start(url))
     first.store.shutdown()
@@ -127,10 +128,10 @@ def test_a_shutdown_while_a_single_run_is_submitted_does_not_repeat_it(url, sche
     shutdown = threading.Thread(target=first.shutdown)
     scheduled_jobs.ACTIONS["shutdown"] = lambda: (
         shutdown.start(),
-        eventually("it stops", lambda: not first.running, PATIENCE_S),
+        eventually("it stops", lambda: not first.running),
     )
     admin.add_job(CALL, args=["shutdown"])
-    eventually("it stops", lambda: not first.running, PATIENCE_S)
+    eventually("it stops", lambda: not first.running)
     shutdown.join()
     assert admin.get_jobs() == []
 
@@ -138,10 +139,10 @@ def test_a_shutdown_while_a_single_run_is_submitted_does_not_repeat_it(url, sche
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_a_scheduler_whose_thread_dies_hands_over(url, schedulers):
     first, broken = schedulers.start(url), MemoryJobStore()
-    eventually("it leads", lambda: first.store.is_leader, PATIENCE_S)
+    eventually("it leads", lambda: first.store.is_leader)
     broken.get_next_run_time = lambda: 1 / 0
     first.add_jobstore(broken, "broken")
-    eventually("it stops leading", lambda: not first.store.is_leader, PATIENCE_S)
+    eventually("it stops leading", lambda: not first.store.is_leader)
     schedulers.assert_nothing_else_runs(schedulers.start(url))
 
 
@@ -206,7 +207,7 @@ def test_a_standby_replaces_a_suspended_scheduler_which_is_then_fenced(url, sche
     admin.modify_job("stop", coalesce=True)
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
     with Process([sys.executable, "-m", "scheduled_jobs", url], tmp_path, environment) as old:
-        old.wait_for_line("stopping", PATIENCE_S)  # it has read both jobs, and has not recorded the first
+        old.wait_for_line("stopping")  # it has read both jobs, and has not recorded the first
         if fate == "killed":
             old.kill()
         schedulers.start(url)
@@ -214,17 +215,17 @@ def test_a_standby_replaces_a_suspended_scheduler_which_is_then_fenced(url, sche
         admin.modify_job("stop", next_run_time=first + 9 * DAY)
         if fate == "resumed":
             old.interrupt(signal.SIGCONT)
-            old.wait_for_line("No jobs; waiting", PATIENCE_S)
+            old.wait_for_line("No jobs; waiting")
             assert "reported" not in old.output
     assert [job.next_run_time for job in admin.get_jobs()] == [first + 2 * DAY, first + 9 * DAY]
 
 
 def test_no_run_is_lost_or_repeated_when_the_raft_leader_fails(tmp_path, failure):
-    with kit_nodes(tmp_path, 3) as nodes, Schedulers() as schedulers:
+    with ProcessCluster(tmp_path, serve()) as nodes, Schedulers() as schedulers:
         two, first, step = [schedulers.start(nodes.url()) for _ in range(2)], now(), timedelta(seconds=0.05)
         two[0].add_job(CALL, "interval", seconds=0.05, args=["nothing"], id="tick", next_run_time=first)
         runs = schedulers.next_runs(3)
-        nodes.fail_leader(failure)
+        failure.fail_process(nodes.leader().process)
         killed = now()
         while runs[-1][1] < killed + 10 * step:
             runs += schedulers.next_runs(1)
@@ -232,9 +233,9 @@ def test_no_run_is_lost_or_repeated_when_the_raft_leader_fails(tmp_path, failure
 
 
 def test_a_run_is_recorded_after_an_outage_and_the_scheduler_continues(tmp_path, caplog):
-    with kit_nodes(tmp_path) as nodes, Schedulers() as schedulers:
+    with ProcessCluster(tmp_path, serve(), 1) as nodes, Schedulers() as schedulers:
         admin, first = schedulers.start(nodes.url(), paused=True), now()
-        scheduled_jobs.ACTIONS["kill"] = nodes.nodes[1].kill
+        scheduled_jobs.ACTIONS["kill"] = nodes[1].kill
         add_daily(admin, "kill", first)
         impatient = schedulers.start(nodes.url(timeout=0.5))
         assert schedulers.next_runs(1) == [("kill", first)]
@@ -243,9 +244,9 @@ def test_a_run_is_recorded_after_an_outage_and_the_scheduler_continues(tmp_path,
             impatient.get_jobs()
         with pytest.raises(ConnectionError):
             impatient.remove_job("kill")
-        with pytest.raises(ConnectionError, match=nodes.addrs[0]):
+        with pytest.raises(ConnectionError, match=nodes[1].addr):
             BackgroundScheduler(jobstores={"default": RaftifyJobStore(nodes.url(timeout=0.5))}, timezone="UTC").start()
-        nodes.start(1)
+        nodes.start()
         schedulers.assert_nothing_else_runs(admin)
         assert admin.get_job("kill").next_run_time == first + DAY
 

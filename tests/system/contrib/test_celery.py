@@ -20,8 +20,8 @@ from celery import states
 from celery.exceptions import ImproperlyConfigured
 from celery.exceptions import TimeoutError as ResultTimeout
 from celery.schedules import crontab
-from celery_cluster import PATIENCE_S, Cluster, app_for, cluster_of
-from polling import eventually
+from celery_workers import CeleryCluster, app_for
+from polling import TIMEOUT, eventually
 
 from raftify_ffi import InvalidConfig, kit
 from raftify_ffi.contrib.celery import Scheduler
@@ -32,13 +32,13 @@ SEEDS = range(3)
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with cluster_of(1, tmp_path_factory.mktemp("celery")) as cluster:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CeleryCluster]:
+    with CeleryCluster(tmp_path_factory.mktemp("celery"), 1) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def url(cluster: Cluster) -> str:
+def url(cluster: CeleryCluster) -> str:
     return cluster.url(uuid.uuid4().hex)
 
 
@@ -49,7 +49,7 @@ def shared(url: str) -> Iterator[kit.BlockingShared]:
 
 
 def connect(url: str, **options: object) -> Any:
-    return kombu.Connection(url, connect_timeout=PATIENCE_S, transport_options=options)
+    return kombu.Connection(url, connect_timeout=TIMEOUT, transport_options=options)
 
 
 def publish(url: str, *bodies: object, **options: Any) -> None:
@@ -62,7 +62,7 @@ def receive(connection: Any, count: int, *queues: kombu.Queue, **options: Any) -
     messages: list[Any] = []
     with connection.Consumer(queues or [kombu.Queue("mail")], on_message=messages.append, **options):
         while len(messages) < count:
-            connection.drain_events(timeout=PATIENCE_S)
+            connection.drain_events(timeout=TIMEOUT)
     return messages
 
 
@@ -197,8 +197,8 @@ def test_an_abandoned_reply_queue_expires_with_its_binding(url: str, shared: kit
         kombu.Queue("reply", exchange, "key", expires=3600, message_ttl=7200)(connection.default_channel).declare()
         kombu.Queue("abandoned", exchange, "key", expires=1)(connection.default_channel).declare()
     publish(url, "pong", exchange=exchange, routing_key="key", declare=[exchange])
-    eventually("the queue expires", lambda: [one.name for one in shared.list_queues()] == ["reply"], PATIENCE_S)
-    eventually("its binding expires", lambda: shared.dict("kombu.bindings").size() == 1, PATIENCE_S)
+    eventually("the queue expires", lambda: [one.name for one in shared.list_queues()] == ["reply"])
+    eventually("its binding expires", lambda: shared.dict("kombu.bindings").size() == 1)
     with connect(url) as connection:
         connection.default_channel.queue_unbind("reply", "replies", "key")
     assert shared.dict("kombu.bindings").size() == 0
@@ -208,14 +208,14 @@ def test_a_consumer_keeps_its_expiring_queue_bound(url: str, shared: kit.Blockin
     bindings, queue = shared.dict("kombu.bindings"), kombu.Queue("reply", kombu.Exchange("replies"), "key", expires=1)
     with connect(url) as connection, connection.Consumer([queue], on_message=print):
         bindings.clear()
-        eventually("the binding is renewed", bindings.size, PATIENCE_S)
-    eventually("the binding expires", lambda: not bindings.size(), PATIENCE_S)
+        eventually("the binding is renewed", bindings.size)
+    eventually("the binding expires", lambda: not bindings.size())
 
 
 def test_a_distant_task_waits_in_the_cluster_which_also_remembers_its_revocation(
     url: str, shared: kit.BlockingShared
 ) -> None:
-    app = app_for(url, broker_connection_timeout=PATIENCE_S)
+    app = app_for(url, broker_connection_timeout=TIMEOUT)
     app.send_task("run", countdown=5).revoke()
     assert (shared.queue("celery").counts()[:2], shared.dict("celery.revoked").size()) == ((1, 0), 0)
     distant = app.send_task("run", countdown=30 * 86_400)
@@ -238,7 +238,7 @@ def test_the_limit_on_redeliveries_applies_only_to_tasks(url: str, shared: kit.B
 
     with connect(url, max_redeliveries=2) as connection, connection.Consumer([kombu.Queue("mail")], on_message=requeue):
         while received.count("letter") < 6:
-            connection.drain_events(timeout=PATIENCE_S)
+            connection.drain_events(timeout=TIMEOUT)
     (letter,) = shared.queue("mail").dead_letters()
     assert received.count("task") == 3
     assert letter.reason == "3 deliveries were not acknowledged, and max_redeliveries is 2"
@@ -257,16 +257,16 @@ def test_a_task_on_its_last_delivery_shares_no_consumer_with_other_redelivered_t
         connection.Consumer([kombu.Queue("mail")], on_message=messages.append, prefetch_count=10),
     ):
         for _ in range(2):
-            connection.drain_events(timeout=PATIENCE_S)
+            connection.drain_events(timeout=TIMEOUT)
         assert payloads(messages) == ["first", "new"]
         messages[0].ack()
-        connection.drain_events(timeout=PATIENCE_S)
+        connection.drain_events(timeout=TIMEOUT)
         assert payloads(messages) == ["first", "new", "second"]
     assert shared.queue("mail").counts().dead == 0
 
 
 async def test_async_code_can_send_tasks_and_read_results(url: str) -> None:
-    assert app_for(url, broker_connection_timeout=PATIENCE_S).send_task("run").state == states.PENDING
+    assert app_for(url, broker_connection_timeout=TIMEOUT).send_task("run").state == states.PENDING
 
 
 def test_a_success_is_final(url: str) -> None:
@@ -289,7 +289,7 @@ def test_a_caller_sees_progress_and_the_results_of_a_large_group(url: str, share
         seen.append(meta["status"])
         app.backend.mark_as_done("first", 100)
 
-    assert app.AsyncResult("first").get(PATIENCE_S, on_message=on_message) == 100
+    assert app.AsyncResult("first").get(TIMEOUT, on_message=on_message) == 100
     assert seen == ["PROGRESS", "SUCCESS"]
     assert 0 < (shared.dict("celery.results").ttl("celery-task-meta-first") or 0) <= 3600
 
@@ -300,7 +300,7 @@ def test_a_caller_sees_progress_and_the_results_of_a_large_group(url: str, share
             app.backend.mark_as_done(f"id{unfinished[-1]}", unfinished.pop())
 
     group = app.GroupResult("group", [app.AsyncResult(f"id{number}") for number in unfinished])
-    assert group.get(PATIENCE_S, interval=0.01, on_interval=finish_all) == list(range(150))
+    assert group.get(TIMEOUT, interval=0.01, on_interval=finish_all) == list(range(150))
 
 
 def test_failures_can_expire_later_than_other_results(url: str, shared: kit.BlockingShared) -> None:
@@ -321,7 +321,7 @@ def test_a_caller_notices_a_failed_parent_without_polling(url: str) -> None:
 
     header = app.GroupResult("header", [app.AsyncResult("first"), app.AsyncResult("second")])
     with pytest.raises(KeyError, match="second"):
-        app.AsyncResult("body", parent=header).get(PATIENCE_S, interval=0.01, on_interval=on_interval)
+        app.AsyncResult("body", parent=header).get(TIMEOUT, interval=0.01, on_interval=on_interval)
     assert reads_by_interval[:3] == [2, 2, 2]
 
 
@@ -331,7 +331,7 @@ def test_waiting_for_results_calls_their_then_callbacks_once(url: str) -> None:
     for result in (single, group, *group):
         result.then(lambda ready: called.append(ready.id))
         app.backend.mark_as_done(result.id, result.id)
-    assert [result.get(PATIENCE_S) for result in (single, group, group)] == ["single", ["a", "b"], ["a", "b"]]
+    assert [result.get(TIMEOUT) for result in (single, group, group)] == ["single", ["a", "b"], ["a", "b"]]
     assert sorted(called) == ["a", "b", "group", "single"]
 
 
@@ -373,7 +373,7 @@ def test_schedulers_with_skewed_clocks_send_each_tick_once(url: str, shared: kit
 
     def start() -> Scheduler:
         skew = timedelta(seconds=rng.uniform(-20, 20))
-        app = app_for(url, timezone="Asia/Seoul", broker_connection_timeout=PATIENCE_S)
+        app = app_for(url, timezone="Asia/Seoul", broker_connection_timeout=TIMEOUT)
         app.now = lambda: (now + skew).astimezone(app.timezone)
         app.conf.beat_schedule = {"minutely": {"task": "tick", "schedule": crontab()}}
         return Scheduler(app)
@@ -397,7 +397,7 @@ class Hosts:
         self.url, self.shared, self.now = url, shared, datetime(2030, 1, 1, 12, 0, 30, tzinfo=timezone.utc)
 
     def start(self, schedule: object, error: timedelta = timedelta(0), name: str = "shop") -> Scheduler:
-        app = app_for(self.url, broker_connection_timeout=PATIENCE_S)
+        app = app_for(self.url, broker_connection_timeout=TIMEOUT)
         app.main, app.now = name, lambda: self.now + error
         app.conf.beat_schedule = {} if schedule is None else {"report": {"task": "tick", "schedule": schedule}}
         return Scheduler(app)

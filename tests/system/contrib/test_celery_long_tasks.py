@@ -6,10 +6,11 @@ import signal
 from pathlib import Path
 
 import pytest
-from celery_cluster import PATIENCE_S, app_for, cluster_of
+from celery_workers import CeleryCluster, app_for
 from cli_runner import raftify_cli
-from kit_nodes import kit_nodes
-from polling import eventually
+from harness import ProcessCluster, serve
+from older_releases import CLI_IN_FORMAT_2
+from polling import TIMEOUT, eventually
 
 from raftify_ffi import kit
 
@@ -27,95 +28,107 @@ def counts(url: str) -> tuple[int, ...]:
 @DEEP
 @pytest.mark.parametrize("pool", ["solo", "threads", "prefork"])
 def test_tasks_that_hold_the_gil_for_ten_leases_run_once(pool: str, tmp_path: Path) -> None:
-    with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app:
+    with CeleryCluster(tmp_path, 1) as cluster, app_for(url := cluster.url()) as app:
         for name in ("ann", "bob", "cat"):
-            cluster.worker(url, pool, name, lease=3).wait_for_line("ready.", PATIENCE_S)
+            cluster.worker(url, pool, name, lease=3).wait_for_line("ready.")
         results = [app.send_task("hold_gil", ["late", 30]), app.send_task("hold_gil_early", ["early", 30])]
         results += [app.send_task("run", [f"short{number}"]) for number in range(10)]
-        names = [result.get(PATIENCE_S) for result in results]
-        eventually("the queue is empty", lambda: counts(url) == (0, 0, 0, 0), PATIENCE_S)
+        names = [result.get(TIMEOUT) for result in results]
+        eventually("the queue is empty", lambda: counts(url) == (0, 0, 0, 0))
         assert cluster.records("started") == dict.fromkeys(names, 1)
 
 
 @pytest.mark.parametrize("pool", POOLS)
 def test_an_early_acknowledgement_is_committed_before_the_task_starts(pool: str, tmp_path: Path) -> None:
-    with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app:
+    with CeleryCluster(tmp_path, 1) as cluster, app_for(url := cluster.url()) as app:
         app.send_task("kill_worker_early", ["fatal"])
-        assert cluster.worker(url, pool).wait(PATIENCE_S) == -signal.SIGKILL
+        assert cluster.worker(url, pool).wait(TIMEOUT) == -signal.SIGKILL
         assert (cluster.records("started"), counts(url)) == ({"fatal": 1}, (0, 0, 0, 0))
 
 
 @DEEP
 def test_a_prefetched_task_that_another_worker_has_taken_does_not_start(tmp_path: Path) -> None:
-    with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app, kit.connect_blocking(url) as shared:
+    with (
+        CeleryCluster(tmp_path, 1) as cluster,
+        app_for(url := cluster.url()) as app,
+        kit.connect_blocking(url) as shared,
+    ):
         results = [app.send_task("run", [name], {"gate": "busy"}) for name in ("first", "second")]
         prefetched = app.send_task("hold_gil_early", ["prefetched", 0])
         worker = cluster.worker(url, "threads", lease=3)
-        worker.wait_for_line(f"[{prefetched.id}] received", PATIENCE_S)
+        worker.wait_for_line(f"[{prefetched.id}] received")
         worker.interrupt(signal.SIGSTOP)
         queue = shared.queue("celery")
-        while prefetched.id not in (job := queue.take(lease=600, timeout=PATIENCE_S)).value:
+        while prefetched.id not in (job := queue.take(lease=600, timeout=TIMEOUT)).value:
             pass
         worker.interrupt(signal.SIGCONT)
         cluster.open_gate("busy")
-        worker.wait_for_line(f"[{prefetched.id}] does not start here", PATIENCE_S)
-        assert [result.get(PATIENCE_S) for result in results] == ["first", "second"]
+        worker.wait_for_line(f"[{prefetched.id}] does not start here")
+        assert [result.get(TIMEOUT) for result in results] == ["first", "second"]
         assert "prefetched" not in cluster.records("started") and job.done()
 
 
 @DEEP
 def test_a_task_that_kills_its_process_becomes_a_dead_letter_that_the_cli_revives(tmp_path: Path) -> None:
-    with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app:
+    with CeleryCluster(tmp_path, 1) as cluster, app_for(url := cluster.url()) as app:
         result = app.send_task("crash", ["poison"])
         worker = cluster.worker(url, "prefork", max_redeliveries=1)
-        worker.wait_for_line(f"crash[{result.id}] is now a dead letter", PATIENCE_S)
+        worker.wait_for_line(f"crash[{result.id}] is now a dead letter")
         assert (cluster.records("started"), counts(url)) == ({"poison": 2}, (0, 0, 0, 1))
         assert "max_redeliveries is 1" in raftify_cli(tmp_path, "queue", "dead", url, "celery").stdout
         cluster.open_gate("poison")
         with kit.connect_blocking(url) as shared:
             (letter,) = shared.queue("celery").dead_letters()
         raftify_cli(tmp_path, "queue", "revive", url, "celery", str(letter.number))
-        assert result.get(PATIENCE_S) is None
+        assert result.get(TIMEOUT) is None
 
 
 @DEEP
 def test_the_tasks_that_die_with_a_poison_task_do_not_become_dead_letters(tmp_path: Path) -> None:
-    with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app:
+    with CeleryCluster(tmp_path, 1) as cluster, app_for(url := cluster.url()) as app:
         results = [app.send_task("run", ["before"])]
         app.send_task("crash", ["poison"])
         results += [app.send_task("run", [name]) for name in ("after", "last")]
         for _ in range(2):
-            assert cluster.worker(url, "solo", lease=3, max_redeliveries=1).wait(PATIENCE_S) == -signal.SIGKILL
-            eventually("the leases expire", lambda: counts(url)[2] == 0, PATIENCE_S)
+            assert cluster.worker(url, "solo", lease=3, max_redeliveries=1).wait(TIMEOUT) == -signal.SIGKILL
+            eventually("the leases expire", lambda: counts(url)[2] == 0)
         cluster.worker(url, "solo", lease=3, max_redeliveries=1)
-        assert [result.get(PATIENCE_S) for result in results] == ["before", "after", "last"]
-        eventually("only the poison task is left", lambda: counts(url) == (0, 0, 0, 1), PATIENCE_S)
+        assert [result.get(TIMEOUT) for result in results] == ["before", "after", "last"]
+        eventually("only the poison task is left", lambda: counts(url) == (0, 0, 0, 1))
         assert cluster.records("started")["poison"] == 2
 
 
 @DEEP
 def test_distant_tasks_wait_in_the_cluster_and_stay_revoked_without_a_worker(tmp_path: Path) -> None:
-    with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app, kit.connect_blocking(url) as shared:
+    with (
+        CeleryCluster(tmp_path, 1) as cluster,
+        app_for(url := cluster.url()) as app,
+        kit.connect_blocking(url) as shared,
+    ):
         app.send_task("run", ["tomorrow"], countdown=86_400)
         kept, revoked = (app.send_task("run", [name], countdown=20) for name in ("kept", "revoked"))
         revoked.revoke()
         assert shared.dict("celery.revoked").ttl(revoked.id) > 86_400
         cluster.worker(url, "solo")
-        assert kept.get(PATIENCE_S) == "kept"
-        eventually("the task is discarded", lambda: revoked.state == "REVOKED", PATIENCE_S)
-        eventually("only the distant task is left", lambda: counts(url) == (0, 1, 0, 0), PATIENCE_S)
+        assert kept.get(TIMEOUT) == "kept"
+        eventually("the task is discarded", lambda: revoked.state == "REVOKED")
+        eventually("only the distant task is left", lambda: counts(url) == (0, 1, 0, 0))
         assert cluster.records("started") == {"kept": 1}
 
 
 @DEEP
 def test_in_library_format_2_tasks_wait_in_the_worker_and_are_redelivered_without_limit(tmp_path: Path) -> None:
     (old := tmp_path / "old").mkdir()
-    with kit_nodes(old, format=2) as nodes, cluster_of(1, tmp_path) as cluster, app_for(url := nodes.url()) as app:
+    with (
+        ProcessCluster(old, serve(cli=CLI_IN_FORMAT_2), 1) as nodes,
+        CeleryCluster(tmp_path, 1) as cluster,
+        app_for(url := nodes.url()) as app,
+    ):
         worker = cluster.worker(url, "prefork", max_redeliveries=0)
         distant = app.send_task("run", ["distant"], countdown=3600)
         results = [app.send_task("crash_once", ["crash"]), app.send_task("hold_gil_early", ["early", 0])]
-        assert [result.get(PATIENCE_S) for result in results] == ["crash", "early"]
-        worker.wait_for_line(f"[{distant.id}] received", PATIENCE_S)
+        assert [result.get(TIMEOUT) for result in results] == ["crash", "early"]
+        worker.wait_for_line(f"[{distant.id}] received")
         distant.revoke()
-        assert app.control.inspect(timeout=PATIENCE_S, limit=1).revoked() == {"celery@worker": [distant.id]}
-        eventually("only the distant task is left", lambda: counts(url) == (0, 0, 1, 0), PATIENCE_S)
+        assert app.control.inspect(timeout=TIMEOUT, limit=1).revoked() == {"celery@worker": [distant.id]}
+        eventually("only the distant task is left", lambda: counts(url) == (0, 0, 1, 0))

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from celery import states
 from celery.exceptions import BackendStoreError
-from celery_cluster import PATIENCE_S, app_for, cluster_of
+from celery_workers import CeleryCluster, app_for
 from kombu import Exchange, Queue
-from polling import eventually
+from polling import TIMEOUT, eventually
 
 from raftify_ffi import QuotaExceeded, connect_blocking, kit
 
@@ -28,7 +28,7 @@ def is_empty(url: str) -> bool:
 
 
 def test_a_worker_drains_a_backlog_that_has_reached_the_quota(tmp_path: Path) -> None:
-    with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app:
+    with CeleryCluster(tmp_path, 1) as cluster, app_for(url := cluster.url()) as app:
         set_quota(url, 1_000_000)  # the last task exceeds it, but by less than the headroom for results
         run = app.signature("run")
         held = (run.clone(["held"], {"gate": "held"}) | run.clone()).delay()
@@ -37,24 +37,24 @@ def test_a_worker_drains_a_backlog_that_has_reached_the_quota(tmp_path: Path) ->
             for number in range(100):
                 results.append(run.apply_async([f"task{number}"], headers={"padding": "x" * 30_000}))
         worker = cluster.worker(url, "solo")
-        eventually("a task starts", lambda: cluster.records("started"), PATIENCE_S)
+        eventually("a task starts", lambda: cluster.records("started"))
         cluster.open_gate("held")
-        assert [result.get(PATIENCE_S) for result in results] == [f"task{number}" for number in range(len(results))]
-        assert held.get(PATIENCE_S) == "held"
+        assert [result.get(TIMEOUT) for result in results] == [f"task{number}" for number in range(len(results))]
+        assert held.get(TIMEOUT) == "held"
         worker.interrupt(signal.SIGTERM)
-        assert worker.wait(PATIENCE_S) == 0
+        assert worker.wait(TIMEOUT) == 0
 
 
 @pytest.mark.parametrize("pool", ["prefork", pytest.param("solo", marks=pytest.mark.deep)])
 def test_a_worker_starts_and_acknowledges_once_the_headroom_is_spent(pool: str, tmp_path: Path) -> None:
-    with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app:
+    with CeleryCluster(tmp_path, 1) as cluster, app_for(url := cluster.url()) as app:
         app.send_task("run", ["expired"], expires=0.001)
         app.send_task("run", ["failing", "not a number"], link_error=app.signature("join"))
         app.send_task("tracked", ["tracked"])
         stored = app.send_task("run", ["plain"])
         set_quota(url, 1)
         worker = cluster.worker(url, pool)
-        eventually("the queue is empty", lambda: is_empty(url), PATIENCE_S)
+        eventually("the queue is empty", lambda: is_empty(url))
         assert cluster.records("started") == {"failing": 1, "tracked": 1, "plain": 1}
         assert stored.state == states.PENDING
         with pytest.raises(BackendStoreError, match="raftify_cli quota set") as caught:
@@ -63,13 +63,17 @@ def test_a_worker_starts_and_acknowledges_once_the_headroom_is_spent(pool: str, 
         with pytest.raises(QuotaExceeded):
             app.control.ping()
         set_quota(url, 10**8)
-        assert app.send_task("run", ["later"]).get(PATIENCE_S) == "later"
+        assert app.send_task("run", ["later"]).get(TIMEOUT) == "later"
         worker.interrupt(signal.SIGTERM)
-        assert worker.wait(PATIENCE_S) == 0
+        assert worker.wait(TIMEOUT) == 0
 
 
 def test_a_binding_that_was_rejected_is_made_once_there_is_room(tmp_path: Path) -> None:
-    with cluster_of(1, tmp_path) as cluster, app_for(url := cluster.url()) as app, kit.connect_blocking(url) as shared:
+    with (
+        CeleryCluster(tmp_path, 1) as cluster,
+        app_for(url := cluster.url()) as app,
+        kit.connect_blocking(url) as shared,
+    ):
         set_quota(url, 1)
         with app.connection_for_write() as connection:
             channel, exchange = connection.default_channel, Exchange("news", "topic")
@@ -78,5 +82,5 @@ def test_a_binding_that_was_rejected_is_made_once_there_is_room(tmp_path: Path) 
             channel.queue_delete("deleted")
             assert [queue for _, _, queue in channel.get_table("news")] == ["kept"]
             set_quota(url, 10**8)
-            eventually("it is bound", lambda: not connection.transport.postponed, PATIENCE_S)
+            eventually("it is bound", lambda: not connection.transport.postponed)
         assert [one.key for one in shared.dict("kombu.bindings").scan()] == ['["news", "sport.*", "kept"]']

@@ -4,7 +4,6 @@ import asyncio
 import http.client
 import math
 import os
-import signal
 import socket
 import sys
 import uuid
@@ -12,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 
 import pytest
+from blocking_clients import no_clients_left, recorded_calls
 from django.conf import settings
 from django.contrib.sessions.backends import cache as cache_sessions
 from django.contrib.sessions.backends.base import UpdateError
@@ -19,9 +19,10 @@ from django.core.checks import run_checks
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
-from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left, recorded_calls
+from harness import ProcessCluster, serve
 from locations import PROGRAMS
-from polling import eventually
+from older_releases import CLI_IN_FORMAT_2
+from polling import TIMEOUT, eventually
 from processes import Process, free_ports, run_command
 
 from raftify_ffi import QuotaExceeded, RaftError, kit
@@ -59,10 +60,10 @@ def site(server, url, directory):
         command, ready, more = ["django_site:asgi", f"--port={port}", "--lifespan=off"], "Uvicorn running", {}
     with Process([sys.executable, "-m", server, *command], directory, environment(url, **more)) as process:
         try:
-            process.wait_for_line(ready, PATIENCE_S)
+            process.wait_for_line(ready)
             yield port
         finally:
-            os.killpg(process.pid, signal.SIGKILL)
+            process.kill_group()
 
 
 class Browser:
@@ -71,7 +72,7 @@ class Browser:
 
     def get(self, view):
         """Returns the numbers of this browser's visits and of all hits, or the status of an error."""
-        with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE_S)) as connection:
+        with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT)) as connection:
             connection.request("GET", f"/{view}", headers={"Cookie": self.cookie})
             response = connection.getresponse()
             self.cookie = response.getheader("Set-Cookie", self.cookie).partition(";")[0]
@@ -79,20 +80,20 @@ class Browser:
 
 
 def test_forked_workers_share_sessions_and_counters_through_a_failover(tmp_path, failure):
-    with kit_nodes(tmp_path, 3) as nodes, site("gunicorn", nodes.url(), tmp_path) as port:
+    with ProcessCluster(tmp_path, serve()) as nodes, site("gunicorn", nodes.url(), tmp_path) as port:
         browsers = [Browser(port) for _ in range(4)]
         with ThreadPoolExecutor(4) as threads:
             seen = list(threads.map(lambda browser: [browser.get(view) for view in VIEWS], browsers))
         assert [[visits for visits, _ in one] for one in seen] == [[1, 2, 3]] * 4
         assert sorted(hits for one in seen for _, hits in one) == list(range(1, 13))
-        nodes.fail_leader(failure)
+        failure.fail_process(nodes.leader().process)
         assert [browser.get("sync") for browser in browsers] == [(4, hits) for hits in range(13, 17)]
         # A request that saves its session does not undo a concurrent logout.
         assert [browsers[0].get("logout"), browsers[0].get("sync")] == [400, (1, 17)]
 
 
 def test_an_outage_fails_requests_but_logs_nobody_out(tmp_path):
-    with kit_nodes(tmp_path) as nodes, site("uvicorn", nodes.url(timeout=1), tmp_path) as port:
+    with ProcessCluster(tmp_path, serve(), 1) as nodes, site("uvicorn", nodes.url(timeout=1), tmp_path) as port:
 
         def visit(view):
             """Retries, because the deadline is short, and the circuit breaker closes only when its probe is answered."""
@@ -104,9 +105,9 @@ def test_an_outage_fails_requests_but_logs_nobody_out(tmp_path):
         browser = Browser(port)
         before = [visit(view) for view in VIEWS][-1]
         cookie = browser.cookie
-        nodes.nodes[1].kill()
+        nodes[1].kill()
         assert [browser.get("sync"), browser.get("async")] == [500, 500]
-        nodes.start(1)
+        nodes.start()
         assert visit("async") > before >= 3
         assert browser.cookie == cookie
 
@@ -160,7 +161,7 @@ def test_a_missing_certificate_is_improperly_configured(url, tmp_path):
 
 
 def test_a_wrong_location_stops_the_site_at_startup(tmp_path):
-    done = run_command([sys.executable, "-m", "django_site"], tmp_path, environment("raftify://127.0.0.1"), PATIENCE_S)
+    done = run_command([sys.executable, "-m", "django_site"], tmp_path, environment("raftify://127.0.0.1"), TIMEOUT)
     assert "ImproperlyConfigured: the LOCATION of a RaftifyCache is invalid" in done.stderr
 
 
@@ -198,7 +199,7 @@ def test_an_outage_can_count_as_a_miss_but_never_for_sessions_and_locks(sessions
 def test_parallel_saves_of_a_session_are_not_retried_and_undo_no_logout(url, tmp_path, sessions, format):
     with ExitStack() as stack:
         if format == 2:
-            url = stack.enter_context(kit_nodes(tmp_path, format=2)).url()
+            url = stack.enter_context(ProcessCluster(tmp_path, serve(cli=CLI_IN_FORMAT_2), 1)).url()
         sessions(RaftifyCache(url, {}))
         (first := SessionStore()).create()
         stores = [SessionStore(first.session_key) for _ in range(16)]
@@ -268,11 +269,11 @@ def test_the_system_check_rejects_evicted_sessions_and_conflicting_sizes(url, se
 
 def test_in_tests_only_the_sites_own_clusters_are_replaced(kit_node, url, sessions, monkeypatch):
     def site(name, **params):
-        return RaftifyCache(f"raftify://{real}/{name}?timeout={PATIENCE_S}", params)
+        return RaftifyCache(f"raftify://{real}/{name}?timeout={TIMEOUT}", params)
 
     real, early = f"127.0.0.1:{free_ports(1)[0]}", RaftifyCache(url, {})
     early.set("a", "real")
-    monkeypatch.setattr(_test_cluster, "_temporary_address", lambda: kit_node.url("any").split("/")[2])
+    monkeypatch.setattr(_test_cluster, "_temporary_address", lambda: kit_node[1].addr)
     monkeypatch.setattr(settings, "CACHES", {"default": {"LOCATION": f"raftify://{real}"}})
     setup_test_environment()
     try:
@@ -350,7 +351,7 @@ def test_a_lock_has_the_results_and_errors_of_redis_py(url):
         with pytest.raises(LockError, match=text):
             call()
 
-    assert first.extend(0.01, replace_ttl=True) and second.acquire(blocking_timeout=PATIENCE_S)
+    assert first.extend(0.01, replace_ttl=True) and second.acquire(blocking_timeout=TIMEOUT)
     for call in (first.reacquire, first.release):
         with pytest.raises(LockNotOwnedError):
             call()

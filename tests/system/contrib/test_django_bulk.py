@@ -5,6 +5,7 @@ import pickle
 import random
 
 import pytest
+from dbapi_helpers import drop_all
 from django.apps.registry import Apps
 from django.db import models
 from django.db.models import F, Value
@@ -12,8 +13,7 @@ from django.db.models.expressions import RawSQL
 from django.db.models.functions import Concat
 from django.test.utils import CaptureQueriesContext
 from django_databases import registered
-from kit_nodes import PATIENCE_S
-from sql_nodes import drop_all
+from polling import TIMEOUT
 
 from raftify_ffi.contrib.django.db import _batches
 
@@ -26,7 +26,7 @@ class PickledField(models.BinaryField):
 @pytest.fixture
 def connection(sql_addr):
     drop_all(sql_addr)
-    with registered(HOST=sql_addr, OPTIONS={"timeout": PATIENCE_S}) as connection:
+    with registered(HOST=sql_addr, OPTIONS={"timeout": TIMEOUT}) as connection:
         yield connection
     drop_all(sql_addr)
 

@@ -1,13 +1,13 @@
 """Django opens a connection for each request."""
 
-from contextlib import ExitStack
+from contextlib import contextmanager
 
 import pytest
 from django.db import OperationalError
 from django_databases import registered
-from kit_nodes import PATIENCE_S
+from harness import ProcessCluster, serve
+from polling import TIMEOUT
 from processes import free_ports
-from sql_nodes import node
 
 from raftify_ffi import ClusterMismatch, dbapi
 from raftify_ffi._client.client_caller import ClientCaller
@@ -34,7 +34,7 @@ def request(connection, sql="SELECT 1"):
 
 
 def test_only_the_first_connection_asks_for_the_version(sql_addr, queries):
-    with registered(HOST=sql_addr, OPTIONS={"timeout": PATIENCE_S}) as connection:
+    with registered(HOST=sql_addr, OPTIONS={"timeout": TIMEOUT}) as connection:
         ((version,),) = request(connection, "SELECT sqlite_version()")
         queries.clear()
         assert [request(connection) for _ in range(3)] == [[(1,)]] * 3
@@ -46,15 +46,13 @@ def test_only_the_first_connection_asks_for_the_version(sql_addr, queries):
 def test_new_connections_follow_a_replaced_cluster(tmp_path):
     addrs = [f"127.0.0.1:{free_ports(1)[0]}"]
 
+    @contextmanager
     def new_cluster(name):
-        (tmp_path / name).mkdir()
-        process = node(tmp_path / name, 1, addrs)
-        with ExitStack() as stack:
-            stack.enter_context(process)
-            db = dbapi.connect(f"raftify://localhost:{addrs[0].split(':')[1]}", PATIENCE_S)  # it has another client
+        with ProcessCluster(tmp_path / name, serve("--sql"), {1: addrs[0]}):
+            db = dbapi.connect(f"raftify://localhost:{addrs[0].split(':')[1]}", TIMEOUT)  # it has another client
             db.executescript(f"CREATE TABLE {name} (a)")
             db.close()
-            return stack.pop_all()
+            yield
 
     with registered(HOST=addrs[0]) as connection, registered(HOST=addrs[0], CONN_MAX_AGE=None) as persistent:
         with new_cluster("first"):
@@ -78,18 +76,18 @@ def test_the_default_leader_timeout_shortens_no_timeout_of_the_user(sql_addr, op
 
 
 def test_without_a_majority_requests_fail_before_their_own_timeouts(tmp_path):
-    addrs = [f"127.0.0.1:{port}" for port in free_ports(2)]
-    url = f"raftify://{addrs[0]}?timeout=3600&statement_timeout=3600"
-    with node(tmp_path, 1, addrs), registered(NAME=f"{url}&leader_timeout=3") as connection:
-        with node(tmp_path, 2, addrs):
-            dbapi.connect(url).close()
-            request(connection, "CREATE TABLE t (a)")
+    # The leader must step down well within `leader_timeout`.
+    cluster = ProcessCluster(tmp_path, serve("--sql", raft={"election_tick": 10}), 2)
+    url = f"raftify://{cluster[1].addr}?timeout=3600&statement_timeout=3600"
+    with cluster, registered(NAME=f"{url}&leader_timeout=3") as connection:
+        request(connection, "CREATE TABLE t (a)")
+        cluster[2].kill()
         for sql in ("SELECT 1", "INSERT INTO t VALUES (1)", "BEGIN IMMEDIATE"):
             with pytest.raises(OperationalError, match=r"no leader for leader_timeout=3s|the leader did not reply"):
                 request(connection, sql)
-        with node(tmp_path, 2, addrs):
-            dbapi.connect(url).close()
-            assert request(connection, "INSERT INTO t VALUES (2) RETURNING a") == [(2,)]
+        cluster[2].start()
+        dbapi.connect(url).close()
+        assert request(connection, "INSERT INTO t VALUES (2) RETURNING a") == [(2,)]
 
 
 def test_a_query_at_import_during_tests_raises_a_database_error(monkeypatch):

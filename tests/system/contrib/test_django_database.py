@@ -9,13 +9,12 @@ from contextlib import ExitStack, closing
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from celery_cluster import kill_group
+from dbapi_helpers import drop_all
 from django_databases import ENGINE, wrapper
-from kit_nodes import PATIENCE_S, kit_nodes
+from harness import ProcessCluster, serve
 from locations import PROGRAMS
-from polling import eventually
+from polling import TIMEOUT, eventually
 from processes import Process, free_ports, run_command
-from sql_nodes import drop_all, node
 
 from raftify_ffi import dbapi, kit
 from raftify_ffi.contrib.django.db import _checks, _migration_lock
@@ -31,7 +30,7 @@ def addresses(count):
 
 
 def connect(addr, **options):
-    return closing(dbapi.connect(f"raftify://{addr}", timeout=PATIENCE_S, isolation_level=None, **options))
+    return closing(dbapi.connect(f"raftify://{addr}", timeout=TIMEOUT, isolation_level=None, **options))
 
 
 def rows(addr, sql):
@@ -41,9 +40,8 @@ def rows(addr, sql):
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
-    addrs = addresses(1)
-    with node(tmp_path_factory.mktemp("node"), 1, addrs, *WITH_FUNCTIONS):
-        yield addrs[0]
+    with ProcessCluster(tmp_path_factory.mktemp("node"), serve("--sql", *WITH_FUNCTIONS), 1) as cluster:
+        yield cluster[1].addr
 
 
 @pytest.fixture
@@ -55,8 +53,8 @@ def addr(running):
 @pytest.fixture
 def environment(addr, tmp_path):
     """Every alias names the running node, in one of two ways. Temporary nodes keep their data in `tmp_path / "tmp"`."""
-    url = f"raftify://{addr}?timeout={PATIENCE_S}"
-    by_host = {"HOST": addr, "OPTIONS": {"node": addr, "timeout": PATIENCE_S}}
+    url = f"raftify://{addr}?timeout={TIMEOUT}"
+    by_host = {"HOST": addr, "OPTIONS": {"node": addr, "timeout": TIMEOUT}}
     databases = {
         "default": by_host,
         "other": {"NAME": url, "TEST": {"NAME": "other"}},
@@ -93,13 +91,15 @@ def reports(addr):
 
 @pytest.fixture
 def patient_checks(monkeypatch):
-    monkeypatch.setattr(_checks, "_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr(_checks, "_TIMEOUT_S", TIMEOUT)
 
 
 @pytest.mark.usefixtures("patient_checks")
 def test_the_check_asks_members_that_the_url_omits(tmp_path):
-    addrs = addresses(2)
-    with node(tmp_path, 1, addrs, *WITH_FUNCTIONS), node(tmp_path, 2, addrs):
+    cluster = ProcessCluster(tmp_path, serve("--sql"), 2)
+    cluster[1].program = serve("--sql", *WITH_FUNCTIONS)
+    addrs = list(cluster.addrs.values())
+    with cluster:
         rows(addrs[0], "CREATE TABLE started (a)")
         expected = f"Node 2 of DATABASES['default'], at {addrs[1]}, lacks Django's SQL functions."
         eventually("only node 2 is reported", lambda: reports(addrs[0]) == [("raftify.E003", expected)])
@@ -119,8 +119,8 @@ def test_the_check_names_the_functions_of_a_newer_django(addr, monkeypatch):
 @pytest.mark.deep
 @pytest.mark.usefixtures("patient_checks")
 def test_the_check_reports_a_cluster_with_the_kit(tmp_path):
-    with kit_nodes(tmp_path) as nodes:
-        addr = nodes.url("any").split("/")[2]
+    with ProcessCluster(tmp_path, serve(), 1) as nodes:
+        addr = nodes[1].addr
         assert [id for id, _ in reports(addr)] == ["raftify.E002"]
 
 
@@ -153,12 +153,12 @@ def test_features_do_not_depend_on_the_sqlite_of_the_client(manage):
 def test_a_second_migrate_waits_for_the_first(addr, environment, tmp_path):
     command = [*MANAGE, "migrate", "--skip-checks"]
     with Process(command, tmp_path, environment | {"PAUSE": "1"}) as first:
-        first.wait_for_line("paused", PATIENCE_S)
+        first.wait_for_line("paused")
         with Process(command, tmp_path, environment) as second:
-            second.wait_for_line(f"Waiting for the migrations of process {first.pid} on", PATIENCE_S)
+            second.wait_for_line(f"Waiting for the migrations of process {first.pid} on")
             first.send_line("")
-            second.wait_for_line("No migrations to apply", PATIENCE_S)
-            assert (first.wait(PATIENCE_S), second.wait(PATIENCE_S)) == (0, 0)
+            second.wait_for_line("No migrations to apply")
+            assert (first.wait(TIMEOUT), second.wait(TIMEOUT)) == (0, 0)
     assert rows(addr, "SELECT text FROM django_notes_note") == [("first",)]
     assert rows(addr, "SELECT name FROM sqlite_master WHERE name LIKE 'raftify%'") == []
 
@@ -182,11 +182,11 @@ def test_a_migrate_that_is_the_first_to_import_the_backend_waits_too(addr, envir
         (lock := _migration_lock.MigrationLock(db, print, bool)).fence()
         with Process([sys.executable, "-c", LATE_IMPORT], tmp_path, environment) as waiter:
             try:
-                waiter.wait_for_line(f"Waiting for the migrations of process {os.getpid()} on", PATIENCE_S)
+                waiter.wait_for_line(f"Waiting for the migrations of process {os.getpid()} on")
             finally:
                 lock.release()
-            waiter.wait_for_line("is locked: True", PATIENCE_S)
-            assert waiter.wait(PATIENCE_S) == 0
+            waiter.wait_for_line("is locked: True")
+            assert waiter.wait(TIMEOUT) == 0
     assert rows(addr, "SELECT text FROM django_notes_note") == [("first",)]
 
 
@@ -240,7 +240,7 @@ def test_keepdb_keeps_a_backup_until_a_run_without_it(addr, manage, tmp_path):
 
 @pytest.mark.deep
 def test_tests_need_no_cluster_for_their_caches(manage):
-    output = manage("test", CASES[-1], CACHE_URL=f"raftify://{addresses(1)[0]}?timeout={PATIENCE_S}")
+    output = manage("test", CASES[-1], CACHE_URL=f"raftify://{addresses(1)[0]}?timeout={TIMEOUT}")
     assert "Ran 2 tests" in output
     assert "No cluster answers" not in output
 
@@ -275,13 +275,13 @@ def test_pytest_reuses_the_database(addr, manage, tmp_path, workers):
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_an_interrupted_run_leaves_no_node(addr, environment, tmp_path, number):
     with Process([*MANAGE, "test", "django_notes.cases.Paused"], tmp_path, environment) as tests:
-        tests.wait_for_line("paused", PATIENCE_S)
+        tests.wait_for_line("paused")
         assert list(tmp_path.glob("tmp/raftify-*"))
         os.killpg(tests.pid, number)
         if number == signal.SIGINT:  # the running test finishes
             tests.send_line("")
-            tests.wait_for_line("OK", PATIENCE_S)
-        tests.wait(PATIENCE_S)
+            tests.wait_for_line("OK")
+        tests.wait(TIMEOUT)
     assert_nothing_is_left(addr, tmp_path)
 
 
@@ -308,13 +308,13 @@ def test_concurrent_requests_are_serialized(manage, environment, tmp_path, serve
     environment |= {"URLS": "django_notes.site", "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
 
     def get(path):
-        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/{path}", timeout=PATIENCE_S) as reply:
+        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/{path}", timeout=TIMEOUT) as reply:
             return int(reply.read())
 
     with ExitStack() as stack:
         site = stack.enter_context(Process([sys.executable, "-m", server, *command], tmp_path, environment))
-        stack.callback(kill_group, site)
-        site.wait_for_line(ready, PATIENCE_S)
+        stack.callback(site.kill_group)
+        site.wait_for_line(ready)
         with ThreadPoolExecutor(8) as pool:
             assert sorted(pool.map(get, ["add"] * 40)) == list(range(1, 41))
         assert get("count") == 41

@@ -10,7 +10,6 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from asgiref.testing import ApplicationCommunicator
-from celery_cluster import kill_group
 from child_environment import environment
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.wsgi import WSGIHandler
@@ -18,13 +17,12 @@ from django.http import HttpResponse, StreamingHttpResponse
 from django.test import override_settings
 from django.urls import path
 from django_databases import ENGINE, registered, wrapper
-from kit_nodes import PATIENCE_S
+from harness import ProcessCluster, serve
 from local_reads import barriers_of_three_queries
 from locations import PROGRAMS
-from polling import eventually, until
+from polling import TIMEOUT, eventually, until
 from processes import Process, free_ports, run_command
 from skips import need
-from sql_nodes import node
 
 from raftify_ffi.contrib.django.db import _checks
 from raftify_ffi.dbapi._url import parse_url
@@ -32,7 +30,7 @@ from raftify_ffi.dbapi._url import parse_url
 
 @pytest.fixture
 def url(sql_addr):
-    return f"raftify://{sql_addr}?timeout={PATIENCE_S}&local={sql_addr}"
+    return f"raftify://{sql_addr}?timeout={TIMEOUT}&local={sql_addr}"
 
 
 @pytest.fixture
@@ -99,8 +97,8 @@ async def test_an_asgi_request_takes_one_barrier(connection, url):
     async def request():
         application = ApplicationCommunicator(ASGIHandler(), {"type": "http", "method": "GET", "path": "/"})
         await application.send_input({"type": "http.request"})
-        _, body = [await application.receive_output(PATIENCE_S) for _ in range(2)]
-        await application.wait(PATIENCE_S)
+        _, body = [await application.receive_output(TIMEOUT) for _ in range(2)]
+        await application.wait(TIMEOUT)
         return body["body"]
 
     with site(view):
@@ -140,13 +138,13 @@ def test_real_servers_make_each_request_a_scope(url, tmp_path, server):
     variables["PYTHONPATH"] += f"{os.pathsep}{PROGRAMS}"
 
     def page(name):
-        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/{name}", timeout=PATIENCE_S) as reply:
+        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/{name}", timeout=TIMEOUT) as reply:
             return reply.read().decode()
 
     with ExitStack() as stack:
         process = stack.enter_context(Process([sys.executable, "-m", *command], tmp_path, variables))
-        stack.callback(kill_group, process)
-        process.wait_for_line(ready, PATIENCE_S)
+        stack.callback(process.kill_group)
+        process.wait_for_line(ready)
         for name, count in {"plain": "1", "streaming": "1", "background": "3"}.items():
             takes(count, partial(page, name))
         if server != "gevent":  # under gevent, Django forbids the queries of async views
@@ -192,9 +190,9 @@ def test_manage_py_check_names_a_missing_permission_and_its_cure(tmp_path):
         command[:0] = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
     addr, file = f"127.0.0.1:{free_ports(1)[0]}", tmp_path / "logs/sql-1/data.db"
     databases = json.dumps({"default": {"HOST": addr, "OPTIONS": {"local": addr}}})
-    check = partial(run_command, command, tmp_path, environment() | {"DATABASES": databases}, PATIENCE_S)
-    with node(tmp_path, 1, [addr], "--on-connect", f"{ENGINE}:add_functions"):
-        eventually("the check passes", lambda: "no issues" in check().stdout, PATIENCE_S)
+    check = partial(run_command, command, tmp_path, environment() | {"DATABASES": databases}, TIMEOUT)
+    with ProcessCluster(tmp_path, serve("--sql", "--on-connect", f"{ENGINE}:add_functions"), {1: addr}):
+        eventually("the check passes", lambda: "no issues" in check().stdout)
         file.chmod(0o200)
-        report = eventually("the check fails", lambda: (done := check()).returncode and done.stderr, PATIENCE_S)
+        report = eventually("the check fails", lambda: (done := check()).returncode and done.stderr)
     assert all(part in report for part in ("raftify.E004", f"may not read {file}", "chmod g+r")), report

@@ -3,15 +3,14 @@
 from contextlib import closing, contextmanager
 
 import pytest
+from dbapi_helpers import drop_all
 from django.core.management import CommandError
 from django.db import migrations, transaction
 from django.db.migrations.executor import MigrationExecutor
 from django_databases import registered
-from kit_nodes import PATIENCE_S
-from polling import eventually
+from polling import TIMEOUT, eventually
 from processes import free_ports
 from sql_faults import running_nodes
-from sql_nodes import drop_all
 
 from raftify_ffi import Config, Raft, dbapi
 from raftify_ffi._util.frameworks import patch
@@ -23,13 +22,13 @@ KEY = ("shop", "0001")
 
 
 def connect(url):
-    return closing(dbapi.connect(url, PATIENCE_S, isolation_level=None))
+    return closing(dbapi.connect(url, TIMEOUT, isolation_level=None))
 
 
 @pytest.fixture
 def url(sql_addr):
     drop_all(sql_addr)
-    return f"raftify://{sql_addr}?timeout={PATIENCE_S}"
+    return f"raftify://{sql_addr}?timeout={TIMEOUT}"
 
 
 @pytest.fixture(autouse=True)
@@ -84,7 +83,7 @@ def test_a_migration_is_replayed_after_its_leader_is_killed(nodes):
 
 def test_a_migration_that_pauses_keeps_the_write_lock(tmp_path):
     store, addr = SqliteStore(tmp_path / "data.db", idle_timeout=3), f"127.0.0.1:{free_ports(1)[0]}"
-    url = f"raftify://{addr}?timeout={PATIENCE_S}"
+    url = f"raftify://{addr}?timeout={TIMEOUT}"
     with Raft.build_blocking(1, addr, store, Config(log_dir=str(tmp_path))), registered(NAME=url) as connection:
 
         def pause():

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django_databases import ENGINE, registered, wrapper
-from kit_nodes import PATIENCE_S
+from polling import TIMEOUT
 from processes import free_ports
 
 import raftify_ffi.contrib.django.database_url
@@ -60,7 +60,7 @@ def test_a_database_url_means_the_same_as_in_name(from_url, url):
 
 def test_a_database_url_connects_through_its_last_node(from_url, sql_addr):
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
-    options = f"timeout={PATIENCE_S}&transaction_mode=deferred&init_command=PRAGMA+query_only%3D1"
+    options = f"timeout={TIMEOUT}&transaction_mode=deferred&init_command=PRAGMA+query_only%3D1"
     with registered(**from_url(f"raftify://{first}?node={second}&node={sql_addr}&{options}")) as connection:
         assert connection.cursor().execute("PRAGMA query_only").fetchall() == [(1,)]
         assert connection.cursor().execute("SELECT 1 + 1").fetchall() == [(2,)]
@@ -156,7 +156,7 @@ def test_atomic_requests_with_immediate_transactions_are_a_warning(sql_addr, is_
 
 
 def test_the_check_escapes_what_the_nodes_say(sql_addr, monkeypatch):
-    monkeypatch.setattr(_checks, "_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr(_checks, "_TIMEOUT_S", TIMEOUT)
     monkeypatch.setattr(_checks, "_functions_of", lambda *_: raftify_ffi.Refused("\x1b[2J\nforged"))
     with registered(HOST=sql_addr) as connection:
         (warning,) = _checks.check_databases([connection.alias])

@@ -13,16 +13,16 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
-import sql_nodes
+from blocking_clients import no_clients_left
 from celery import group, states
-from celery_cluster import PATIENCE_S, app_for, cluster_of, kill_group
-from kit_nodes import kit_nodes, no_clients_left
+from celery_workers import CeleryCluster, app_for
+from harness import ProcessCluster, serve
 from leader_failures import Failure
 from locations import SUPPORT
-from polling import eventually
+from polling import TIMEOUT, eventually
 from processes import Process, free_ports
 
-from raftify_ffi import connect_blocking, dbapi, kit
+from raftify_ffi import dbapi, kit
 
 pytest.importorskip("gevent")
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(900)]
@@ -40,17 +40,17 @@ def gunicorn(directory: Path, preloads: bool, **variables: str) -> Iterator[int]
     variables.update(HOME=str(directory), XDG_RUNTIME_DIR=str(directory))
     with Process(command, directory, {**os.environ, **variables}) as server:
         try:
-            server.wait_for_line("Booting worker", PATIENCE_S)
+            server.wait_for_line("Booting worker")
             yield port
             server.interrupt(signal.SIGTERM)
-            assert server.wait(PATIENCE_S) == 0
+            assert server.wait(TIMEOUT) == 0
             assert "Traceback" not in server.text(), server.text()
         finally:
-            kill_group(server)
+            server.kill_group()
 
 
 def get(port: int, path: str, cookies: dict[str, str] | None = None) -> str:
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)) as connection:
         connection.request("GET", path, headers=cookies or {})
         response = connection.getresponse()
         if cookies is not None and (cookie := response.getheader("Set-Cookie")):
@@ -60,18 +60,13 @@ def get(port: int, path: str, cookies: dict[str, str] | None = None) -> str:
 
 @pytest.mark.parametrize("preloads", [False, True])
 def test_a_site_survives_failovers_and_timeouts(tmp_path: Path, failure: Failure, preloads: bool) -> None:
-    addrs = [f"127.0.0.1:{port}" for port in free_ports(3)]
-    sql_url = f"raftify://{addrs[0]}?node={addrs[1]}&node={addrs[2]}&timeout={PATIENCE_S}"
-    (sql_dir := tmp_path / "sql").mkdir()
     with ExitStack() as stack:
         stack.enter_context(no_clients_left())
-        sql = {
-            id: stack.enter_context(sql_nodes.node(sql_dir, id, addrs, "--on-connect", ON_CONNECT)) for id in (1, 2, 3)
-        }
-        nodes = stack.enter_context(kit_nodes(tmp_path, 3))
-        db = stack.enter_context(closing(dbapi.connect(sql_url)))
+        sql = stack.enter_context(ProcessCluster(tmp_path / "sql", serve("--sql", "--on-connect", ON_CONNECT)))
+        nodes = stack.enter_context(ProcessCluster(tmp_path, serve()))
+        db = stack.enter_context(closing(dbapi.connect(sql.url())))
         cache = stack.enter_context(kit.connect_blocking(nodes.url())).dict("django.cache")
-        port = stack.enter_context(gunicorn(tmp_path, preloads, CACHE_URL=nodes.url(), DATABASE_URL=sql_url))
+        port = stack.enter_context(gunicorn(tmp_path, preloads, CACHE_URL=nodes.url(), DATABASE_URL=sql.url()))
         threads = stack.enter_context(ThreadPoolExecutor(8))
         browsers: list[dict[str, str]] = [{} for _ in range(8)]
         assert list(threads.map(lambda one: get(port, "/visit", one), browsers)) == ["1"] * 8
@@ -85,14 +80,15 @@ def test_a_site_survives_failovers_and_timeouts(tmp_path: Path, failure: Failure
         outcomes = {"waiting": waiting.result()}
         assert outcomes == {"waiting": "committed"}
 
+        sql_leader = sql.leader()
+        kit_leader = nodes.leader()
         # The timeouts interrupt every step of a request, before, during and after the failovers.
         timeouts = {f"write{number}": 0.001 * 1.3 ** (number % 30) for number in range(120)}
         writes = {name: threads.submit(get, port, f"/write/{name}?timeout={one}") for name, one in timeouts.items()}
         writes["write40"].result()
-        with connect_blocking(*addrs) as client:
-            failure.fail_process(sql[eventually("there is a leader", lambda: client.status().leader_id)].pid)
+        failure.fail_process(sql_leader.process)
         writes["write80"].result()
-        nodes.fail_leader(failure)
+        failure.fail_process(kit_leader.process)
         outcomes.update({name: write.result() for name, write in writes.items()})
 
         assert list(threads.map(lambda one: get(port, "/visit", one), browsers)) == ["2"] * 8
@@ -106,22 +102,26 @@ def test_a_site_survives_failovers_and_timeouts(tmp_path: Path, failure: Failure
 
 
 def test_a_pool_runs_tasks_together_and_frees_the_locks_of_interrupted_ones(tmp_path: Path, failure: Failure) -> None:
-    with cluster_of(3, tmp_path) as cluster, app_for(url := cluster.url()) as app, kit.connect_blocking(url) as shared:
+    with (
+        CeleryCluster(tmp_path, 3) as cluster,
+        app_for(url := cluster.url()) as app,
+        kit.connect_blocking(url) as shared,
+    ):
         worker = cluster.celery(url, "worker", "--pool=gevent", "--concurrency=20", "--loglevel=info")
         meet = app.signature("meet", [20])
-        assert group([meet.clone() for _ in range(20)], app=app)().get(PATIENCE_S) == ["met"] * 20
+        assert group([meet.clone() for _ in range(20)], app=app)().get(TIMEOUT) == ["met"] * 20
 
         lock = shared.lock("lock", ttl=3600)
         with lock:
             limited = app.send_task("lock", ["limited"], time_limit=2)
             killed, patient = (app.send_task("lock", [name]) for name in ("killed", "patient"))
-            eventually("the tasks wait", lambda: len(cluster.records("started")) == 3, PATIENCE_S)
-            failure.fail_process(cluster.nodes[cluster.leader()].pid)
+            eventually("the tasks wait", lambda: len(cluster.records("started")) == 3)
+            failure.fail_process(cluster.leader().process)
             killed.revoke(terminate=True)
             for result in (limited, killed):
-                eventually("the task ends", lambda result=result: result.state in states.EXCEPTION_STATES, PATIENCE_S)
-        assert patient.get(PATIENCE_S) == "patient"
+                eventually("the task ends", lambda result=result: result.state in states.EXCEPTION_STATES)
+        assert patient.get(TIMEOUT) == "patient"
         assert cluster.records("locked") == {"patient": 1} and lock.holders() == []
-        eventually("the queue is empty", lambda: shared.queue("celery").counts()[:4] == (0, 0, 0, 0), PATIENCE_S)
+        eventually("the queue is empty", lambda: shared.queue("celery").counts()[:4] == (0, 0, 0, 0))
         worker.interrupt(signal.SIGTERM)
-        assert worker.wait(PATIENCE_S) == 0
+        assert worker.wait(TIMEOUT) == 0

@@ -10,12 +10,13 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from kit_nodes import PATIENCE_S, kit_nodes, no_clients_left, recorded_calls
+from blocking_clients import no_clients_left, recorded_calls
+from harness import ProcessCluster, serve
 from limits import RateLimitItemPerYear, aio, strategies
 from limits.errors import ConfigurationError, StorageError
 from limits.storage import storage_from_string
-from polling import eventually
-from sql_nodes import serve
+from older_releases import CLI_IN_FORMAT_2
+from polling import TIMEOUT, eventually
 
 import raftify_ffi.contrib.limits
 from raftify_ffi import RaftError, connect_blocking
@@ -143,13 +144,12 @@ async def test_slowapi_limits_an_async_endpoint(url, strategy):
 
 def test_hits_survive_a_failover_and_an_outage_raises_storage_error(tmp_path, caplog, monkeypatch, failure):
     limit = per_decade(4)
-    with kit_nodes(tmp_path, 3) as nodes:
+    with ProcessCluster(tmp_path, serve()) as nodes:
         limiters = [limiter_at(nodes.url(name), name) for name in strategies.STRATEGIES]
         assert all(limiter.hit(limit, cost=3) for limiter in limiters)
-        nodes.fail_leader(failure)
+        failure.fail_process(nodes.leader().process)
         assert [limiter.hit(limit) for limiter in limiters * 2] == [True] * 3 + [False] * 3
-        for node in nodes.nodes.values():
-            node.kill()
+        nodes.kill()
         url = nodes.url(timeout=0.05)
         monkeypatch.setattr(_outages, "_STARTUP_TIMEOUT_S", 0.05)
         for name in strategies.STRATEGIES:
@@ -165,11 +165,11 @@ def test_hits_survive_a_failover_and_an_outage_raises_storage_error(tmp_path, ca
 
 
 def test_a_cluster_without_the_kit_is_a_configuration_error(tmp_path, monkeypatch):
-    monkeypatch.setattr(_outages, "_STARTUP_TIMEOUT_S", PATIENCE_S)
-    with serve(tmp_path) as addr:
+    monkeypatch.setattr(_outages, "_STARTUP_TIMEOUT_S", TIMEOUT)
+    with ProcessCluster(tmp_path, serve("--sql"), 1) as cluster:
         for scheme in ("raftify", "async+raftify"):
             with pytest.raises(ConfigurationError, match="cannot use the kit"):
-                storage_from_string(f"{scheme}://{addr}")
+                storage_from_string(f"{scheme}://{cluster[1].addr}")
 
 
 @pytest.mark.parametrize("scheme", ["raftify", "async+raftify"])
@@ -194,7 +194,7 @@ def test_a_hit_is_one_command_even_under_contention(url, strategy, scheme):
 
 def test_hits_in_library_format_2_still_count_after_the_upgrade(tmp_path, monkeypatch):
     limit = per_decade(12)
-    with kit_nodes(tmp_path, format=2) as nodes:
+    with ProcessCluster(tmp_path, serve(cli=CLI_IN_FORMAT_2), 1) as nodes:
         limiters = [
             limiter_at(scheme + nodes.url(name), name, fail_fast=False)
             for name in ("moving-window", "sliding-window-counter")
@@ -211,9 +211,7 @@ def test_hits_in_library_format_2_still_count_after_the_upgrade(tmp_path, monkey
             assert [hit(limiter, cost) for cost in (1, 7) for limiter in limiters] == [True] * 4 + [False] * 4
         assert not any(name.startswith("hit_") for name in sent)
 
-        nodes.nodes[1].kill()
-        nodes.format = None
-        nodes.start(1)
+        nodes[1].restart(serve())
         with connect_blocking(nodes.url()) as client:
             eventually("the format is raised", lambda: client.status().format.active >= 3)
         # The first clients keep using the older commands, like 0.2.0 clients.

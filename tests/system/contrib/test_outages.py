@@ -5,8 +5,9 @@ import socket
 from contextlib import suppress
 
 import pytest
-from celery_cluster import app_for
-from kit_nodes import kit_nodes, no_clients_left, recorded_calls
+from blocking_clients import no_clients_left, recorded_calls
+from celery_workers import app_for
+from harness import ProcessCluster, serve
 from kombu.exceptions import OperationalError
 from limits import RateLimitItemPerYear, aio, strategies
 from limits.errors import StorageError
@@ -61,10 +62,10 @@ def succeeds(call):
 def test_a_failover_causes_no_error_and_a_stopped_cluster_gets_no_calls_until_it_returns(
     tmp_path, monkeypatch, failure
 ):
-    with kit_nodes(tmp_path, 3) as nodes:
+    with ProcessCluster(tmp_path, serve()) as nodes:
         leader = nodes.leader()
         # The only address in the URL will refuse connections, but the other members will not.
-        url = f"raftify://{nodes.addrs[leader - 1]}?timeout={FOREVER_S}"
+        url = f"raftify://{leader.addr}?timeout={FOREVER_S}"
         with app_for(url, broker_connection_timeout=FOREVER_S) as app:
             breakers, create = [], breaker.CircuitBreaker.__init__
             monkeypatch.setattr(
@@ -73,11 +74,10 @@ def test_a_failover_causes_no_error_and_a_stopped_cluster_gets_no_calls_until_it
             calls = adapters(url, app)
             assert all(map(succeeds, calls))
             eventually("the members are known", lambda: sum(len(one._addrs) == 3 for one in breakers) == 3)
-            failure.fail_process(nodes.nodes[leader].pid)
+            failure.fail_process(leader.process)
             assert all(map(succeeds, calls))
 
-            for node in nodes.nodes.values():
-                node.kill()
+            nodes.kill()
             with pytest.raises(ConnectionError, match="every node refuses connections"):
                 calls[0]()
             with recorded_calls() as sent:
@@ -87,7 +87,7 @@ def test_a_failover_causes_no_error_and_a_stopped_cluster_gets_no_calls_until_it
                     assert not succeeds(lambda: other.send_task("run"))
             assert sent == []
 
-            nodes.start(1, 2, 3)
+            nodes.start()
             eventually("the breaker closes", lambda: succeeds(calls[0]))
             assert all(map(succeeds, calls))
 

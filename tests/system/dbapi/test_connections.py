@@ -20,9 +20,10 @@ from urllib.parse import urlencode
 
 import pytest
 from certificates import Authority
+from dbapi_helpers import drop_all, set_isolation_level
+from harness import ProcessCluster, serve
 from polling import eventually
-from processes import Process, free_ports
-from sql_nodes import CLI, drop_all, set_isolation_level
+from processes import CLI, free_ports
 
 from raftify_ffi import dbapi
 
@@ -381,10 +382,11 @@ def test_a_url_has_several_nodes_and_certificates(tmp_path: Path) -> None:
     down, up = (f"127.0.0.1:{port}" for port in free_ports(2))
     files = {f"tls_{name}": str(getattr(tls, name)) for name in ("cert", "key", "ca")}
     options = [f"--{name.replace('_', '-')}={path}" for name, path in files.items()]
-    with Process([*CLI, *options, "serve", "--sql", "--peers", f"1={up}"], tmp_path):
-        eventually("the database exists", (tmp_path / "logs" / "sql-1" / "data.db").exists)
-        with closing(dbapi.connect(f"raftify://{down}?node={up}&timeout=60&{urlencode(files)}")) as db:
-            assert db.execute("SELECT 1").fetchall() == [(1,)]
+    with (
+        ProcessCluster(tmp_path, serve("--sql", cli=[*CLI, *options]), {1: up}, tls=tls),
+        closing(dbapi.connect(f"raftify://{down}?node={up}&timeout=60&{urlencode(files)}")) as db,
+    ):
+        assert db.execute("SELECT 1").fetchall() == [(1,)]
 
 
 def test_vacuum_frees_pages_outside_a_transaction(db: dbapi.Connection) -> None:

@@ -21,8 +21,8 @@ from typing import Any
 
 import pytest
 import sqlalchemy as sa
+from dbapi_helpers import drop_all, set_isolation_level
 from polling import eventually
-from sql_nodes import drop_all, set_isolation_level
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftify_ffi import dbapi

@@ -18,15 +18,15 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-import sql_nodes
+from dbapi_helpers import drop_all
 from doc_examples import blocks
+from harness import ProcessCluster, serve
 from helpers.dbapi.local_reads import COUNT, connect, connected, run, until_local, warnings_in
 from helpers.dbapi.local_reads import patient as patient
 from locations import ROOT
 from msgspec.structs import replace
 from polling import eventually, until
-from processes import free_ports
-from sql_nodes import drop_all
+from processes import CLI, Process, free_ports
 from sqlite_clusters import stores
 
 from raftify_ffi import dbapi, kit
@@ -332,14 +332,14 @@ def test_a_node_of_another_cluster_is_not_used_although_its_id_and_address_match
     real, other = tmp_path / "real", tmp_path / "other"
     real.mkdir()
     if is_copy:
-        with sql_nodes.node(real, 1, [here]):
+        with ProcessCluster(real, serve("--sql"), {1: here}):
             connect(here, None).close()
     shutil.copytree(real, other)
     # A client stays with the first cluster that it reaches, so it connects before the other one exists.
     with (
-        sql_nodes.node(real, 1, [here], "--listen-addr", tunnel),
+        Process([*CLI, "serve", "--sql", f"--peers=1={here}", f"--listen-addr={tunnel}"], real),
         closing(connect(tunnel, here)) as db,
-        sql_nodes.node(other, 1, [here]),
+        ProcessCluster(other, serve("--sql"), {1: here}),
     ):
         connect(here, None).close()
         with pytest.raises(dbapi.ProgrammingError, match="not a member"):

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 from cli_runner import answer, raftify_cli
-from sql_nodes import drop_all
+from dbapi_helpers import drop_all
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftify_ffi import dbapi

@@ -21,16 +21,16 @@ from alembic.migration import MigrationContext
 from alembic.operations import Operations
 from alembic.runtime.migration import RevisionStep
 from alembic.script.revision import Revision, RevisionMap
-from cluster import free_addrs, one_node
+from dbapi_helpers import drop_all
 from doc_examples import blocks
+from harness import ProcessCluster, free_addrs, one_node, serve
 from leader_failures import Failure
 from locations import ROOT
 from polling import eventually
-from sql_nodes import drop_all, node
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
-from raftify_ffi import connect_blocking, dbapi
+from raftify_ffi import dbapi
 from raftify_ffi._sql.client import attempts
 from raftify_ffi.dbapi import _connection
 from raftify_ffi.kit import SqliteStore
@@ -277,8 +277,8 @@ async def test_the_url_of_the_other_clients_works_for_engines_and_migrations(add
 
 
 def test_concurrent_transfers_keep_their_total_when_the_leader_fails(tmp_path: Path, failure: Failure) -> None:
-    addrs = free_addrs(3)
-    engine = sa.create_engine(f"sqlite+raftify://{addrs[0]}?node={addrs[1]}&node={addrs[2]}&timeout=60")
+    cluster = ProcessCluster(tmp_path, serve("--sql"))
+    engine = sa.create_engine(f"sqlite+{cluster.url()}")
     stop, committed, rolled_back = threading.Event(), [], []
 
     def transfer(seed: int) -> None:
@@ -309,22 +309,20 @@ def test_concurrent_transfers_keep_their_total_when_the_leader_fails(tmp_path: P
             ((count,),) = file.execute("SELECT count(*) FROM transfers")
             return (count, [row[0] for row in file.execute("SELECT balance FROM accounts ORDER BY id")]) == expected
 
-    with ExitStack() as stack:
-        nodes = {number: stack.enter_context(node(tmp_path, number, addrs)) for number in (1, 2, 3)}
+    with cluster, ExitStack() as stack:
         stack.callback(engine.dispose)
         Base.metadata.create_all(engine)
         with orm.Session(engine) as session, session.begin():
             session.add_all(Account(id=number, balance=100) for number in range(4))
-        with ThreadPoolExecutor(3) as threads, connect_blocking(*addrs) as client:
+        with ThreadPoolExecutor(3) as threads:
             workers = [threads.submit(transfer, seed) for seed in range(3)]
             try:
                 wait_for_transfers()
                 for _ in range(2):
-                    leader = eventually("a leader", lambda: client.status(timeout=60).leader_id)
-                    failure.fail_process(nodes[leader].pid)
+                    leader = cluster.leader()
+                    failure.fail_process(leader.process)
                     wait_for_transfers()
-                    nodes[leader].kill()
-                    nodes[leader] = stack.enter_context(node(tmp_path, leader, addrs))
+                    leader.restart()
             finally:
                 stop.set()
         for worker in workers:
@@ -332,7 +330,7 @@ def test_concurrent_transfers_keep_their_total_when_the_leader_fails(tmp_path: P
         with orm.Session(engine) as session:
             transfers = session.scalars(sa.select(Transfer)).all()
             balances = session.scalars(sa.select(Account.balance).order_by(Account.id)).all()
-        for number in nodes:
+        for number in cluster.addrs:
             eventually("the node has the same rows", partial(has_rows, number, (len(transfers), balances)))
     numbers = {one.id for one in transfers}
     assert numbers.issuperset(committed) and numbers.isdisjoint(rolled_back)

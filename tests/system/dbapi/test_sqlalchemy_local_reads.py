@@ -9,9 +9,8 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 from doc_examples import blocks_of
-from kit_nodes import PATIENCE_S
 from local_reads import barriers_of_three_queries
-from polling import eventually, until
+from polling import TIMEOUT, eventually, until
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
@@ -20,7 +19,7 @@ from sqlalchemy.orm import Session
 
 def with_recipe(create: Callable[[str], Any], addr: str) -> Any:
     """Runs the recipe on an engine of this kind, in place of its own."""
-    engine = create(f"raftify://{addr}?timeout={PATIENCE_S}&local={addr}")
+    engine = create(f"raftify://{addr}?timeout={TIMEOUT}&local={addr}")
     lines = [line for line in RECIPE.splitlines() if not line.startswith("engine = ")]
     exec("\n".join(lines), {"engine": getattr(engine, "sync_engine", engine)})
     return engine

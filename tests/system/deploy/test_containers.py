@@ -15,8 +15,8 @@ import pytest
 from deployed import CMD, DEPLOY, ENTRYPOINT, Kubernetes, image_variables, output
 from doc_examples import blocks_of, directed
 from locations import ROOT, SUPPORT
-from namespaces import PATIENCE, Container, Network
-from polling import eventually
+from namespaces import Container, Network
+from polling import TIMEOUT, eventually
 from skips import need
 
 
@@ -153,7 +153,7 @@ def test_kubernetes_keeps_writes_through_restarts_a_lost_volume_and_a_restore(
     for number in order:
         cluster.publish(number)
     cluster.wait_for("readinessProbe", 0, 1, 2)
-    assert json.loads(cluster.nodes[2].wait_for_line("serves at", PATIENCE))["node_id"] == 3
+    assert json.loads(cluster.nodes[2].wait_for_line("serves at"))["node_id"] == 3
 
     app = cluster.create_app()
     assert "role" in app.run("raftify_cli", "snapshot", "save", "denied.snapshot").stderr
@@ -195,7 +195,7 @@ def test_kubernetes_keeps_writes_through_restarts_a_lost_volume_and_a_restore(
 
     # The restore.
     archiver.interrupt(signal.SIGTERM)
-    assert archiver.wait(PATIENCE) == 0
+    assert archiver.wait(TIMEOUT) == 0
     for number in range(3):
         cluster.stop(number)
     cluster.apply("# components:", "components:")

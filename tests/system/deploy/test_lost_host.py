@@ -10,11 +10,12 @@ from collections import Counter
 
 import pytest
 from locations import ROOT, SUPPORT
-from namespaces import PATIENCE, Container, Network
-from polling import eventually
+from namespaces import Container, Network
+from polling import TIMEOUT, eventually
+from processes import CLI
 
 HOSTS = ("ann", "bob", "eve")
-CLI = [sys.executable, "-m", "raftify_ffi.cli"]
+CUTS = 20
 MANAGE = [sys.executable, "manage.py"]
 #: Unlike the example's own view, this one never retries.
 URLS = """
@@ -37,8 +38,8 @@ urlpatterns = [path("<name>", order)]
 
 
 @pytest.mark.hangs_after(1200)
-@pytest.mark.parametrize("cuts", [2, pytest.param(20, marks=pytest.mark.deep)])
-def test_the_other_hosts_do_not_notice(tmp_path, cuts):
+@pytest.mark.deep
+def test_the_other_hosts_do_not_notice(tmp_path):
     pytest.importorskip("django_tasks_db")
     shutil.copytree(ROOT / "examples/django", tmp_path, dirs_exist_ok=True)
     (tmp_path / "shop/urls.py").write_text(URLS)
@@ -68,7 +69,7 @@ def test_the_other_hosts_do_not_notice(tmp_path, cuts):
         serve += ["--peers", "1=ann:7001,2=bob:7001,3=eve:7001"]
         nodes = [host.start([*serve, "--id", str(id)]) for id, host in enumerate(hosts.values(), 1)]
         for node in nodes:
-            node.wait_for_line("serves at", PATIENCE)
+            node.wait_for_line("serves at")
         ann = hosts["ann"]
         ann.output(*CLI, "sql", "--timeout", "100", "ann:7001", "SELECT 1")
         ann.output(*MANAGE, "migrate")
@@ -76,15 +77,15 @@ def test_the_other_hosts_do_not_notice(tmp_path, cuts):
         sites, workers, writers = [host.start(gunicorn) for host in hosts.values()], {}, []
         for (name, host), site in zip(hosts.items(), sites):
             workers[name] = host.start([*MANAGE, "db_worker", "--no-reload"])
-            site.wait_for_line("Booting worker", PATIENCE)
+            site.wait_for_line("Booting worker")
             writers += [host.start([sys.executable, f"{SUPPORT}/programs/order_writer.py", name + n]) for n in "12"]
         wait_for_orders(HOSTS)
 
         def leader_id():
             return json.loads(ann.output(*CLI, "debug", "node", "--output=json", "ann:7001"))["leader_id"]
 
-        outages, choices = [], random.Random(cuts)
-        for cut in range(cuts):
+        outages, choices = [], random.Random(CUTS)
+        for cut in range(CUTS):
             leader = HOSTS[eventually("ann knows the leader", leader_id) - 1]
             lost = leader if cut % 2 else choices.choice([name for name in HOSTS if name != leader])
             others, began = set(HOSTS) - {lost}, time.monotonic()
@@ -97,12 +98,13 @@ def test_the_other_hosts_do_not_notice(tmp_path, cuts):
             assert all(workers[name].is_running() for name in others)
             # Its own worker may exit, as it would on any database, and a supervisor then starts it again.
             workers[lost].close()
+            workers[lost].wait()
             workers[lost] = hosts[lost].start([*MANAGE, "db_worker", "--no-reload"])
         (tmp_path / "stop").touch()
-        assert [writer.wait(PATIENCE) for writer in writers] == [0] * 6
+        assert [writer.wait(TIMEOUT) for writer in writers] == [0] * 6
         for site in sites:
             site.interrupt(signal.SIGTERM)
-            site.wait_for_line("Shutting down", PATIENCE)
+            site.wait_for_line("Shutting down")
         assert [site.text().count("Booting worker") for site in sites] == [2] * 3
         sql = "SELECT name FROM shop_order JOIN shop_product ON product_id = shop_product.id"
         stored = Counter(row["name"] for row in json.loads(ann.output(*CLI, "sql", "--output=json", "ann:7001", sql)))

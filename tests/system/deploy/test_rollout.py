@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from control_plane import ControlPlane
-from namespaces import PATIENCE, Network
+from namespaces import Network
 from polling import eventually
 from skips import need
 
@@ -71,7 +71,7 @@ def test_an_update_never_takes_a_second_node_down(cluster: ControlPlane) -> None
     cluster.wait_until_ready(1, 2)
     cluster.shell("""kubectl patch statefulset/raftify --patch '{"spec": {"updateStrategy": {"type": "RollingUpdate",
         "rollingUpdate": {"partition": 0}}}}'; kubectl rollout restart statefulset/raftify""")
-    eventually("a pod is deleted", lambda: cluster.sync() is not None and cluster.stopped, PATIENCE)
+    eventually("a pod is deleted", lambda: cluster.sync() is not None and cluster.stopped)
     assert cluster.stopped[0] == (2, {1})
 
     # The manifests can be applied over that strategy, which earlier releases used. Deleting them keeps the data.
@@ -96,13 +96,13 @@ def test_scaling_keeps_the_majority_despite_mistakes(cluster: ControlPlane) -> N
 
     # The new pods are not ready until they are added.
     cluster.run_script("update")
-    eventually("the new pods run", lambda: cluster.sync() and cluster.running() == {0, 1, 2, 3, 4}, PATIENCE)
-    cluster.nodes[4].wait_for_line("raftify_cli member add", PATIENCE)
+    eventually("the new pods run", lambda: cluster.sync() and cluster.running() == {0, 1, 2, 3, 4})
+    cluster.nodes[4].wait_for_line("raftify_cli member add")
     assert cluster.sync() == {0, 1, 2}
     cluster.run_script("scale up")
     cluster.wait_until_ready(0, 1, 2, 3, 4)
     assert "5/5 voters up" in cluster.shell("kubectl exec raftify-0 -- raftify_cli health")
-    eventually("a drain may evict a pod", lambda: cluster.may_evict(0), PATIENCE)
+    eventually("a drain may evict a pod", lambda: cluster.may_evict(0))
 
     # The members were not removed first.
     for three, five in TO_FIVE.items():
@@ -112,8 +112,8 @@ def test_scaling_keeps_the_majority_despite_mistakes(cluster: ControlPlane) -> N
 
     # The script is bypassed, which leaves three of five voters. Neither a drain nor a restart may stop one of them.
     cluster.shell("kubectl scale statefulset/raftify --replicas=3; kubectl rollout restart statefulset/raftify")
-    eventually("two pods have stopped", lambda: cluster.sync() and cluster.running() == {0, 1, 2}, PATIENCE)
-    eventually("no drain may evict a pod", lambda: not cluster.may_evict(0), PATIENCE)
+    eventually("two pods have stopped", lambda: cluster.sync() and cluster.running() == {0, 1, 2})
+    eventually("no drain may evict a pod", lambda: not cluster.may_evict(0))
     assert "raftify-3 is still a member" in cluster.shell("sh ../apply.sh", status=1)
     assert "3/5 voters up" in cluster.shell("kubectl exec raftify-0 -- raftify_cli health", status=5)
     assert {number for number, _ in cluster.stopped} == {3, 4}
@@ -124,5 +124,5 @@ def test_scaling_keeps_the_majority_despite_mistakes(cluster: ControlPlane) -> N
     cluster.wait_until_ready(0, 1, 2)
     assert "3/3 voters up" in cluster.shell("kubectl exec raftify-0 -- raftify_cli health")
     assert all(len(others & {0, 1, 2}) >= 2 for _, others in cluster.stopped)
-    eventually("a drain may evict a pod", lambda: cluster.may_evict(0), PATIENCE)
+    eventually("a drain may evict a pod", lambda: cluster.may_evict(0))
     assert cluster.stop_writer(writer) == cluster.total()

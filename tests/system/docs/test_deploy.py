@@ -17,13 +17,12 @@ from pathlib import Path
 import pytest
 from doc_examples import Workspace, blocks_of, three_in, workspace_in
 from locations import ROOT
-from polling import eventually
+from polling import TIMEOUT, eventually
 from processes import Process, run_command
 from skips import need
 
 PAGE = blocks_of("operations", "deploy.md", "web-servers.md", "custom-image.md")
 SAVED = {block.directive.removeprefix("save "): block.text for block in PAGE if block.directive.startswith("save ")}
-PATIENCE = 60.0
 
 
 @pytest.fixture
@@ -53,7 +52,7 @@ def test_every_recipe_is_one_that_these_tests_check() -> None:
 def fetch(method: str, url: str) -> object:
     """Returns the answer, or None while the server does not listen or its cluster has no leader."""
     try:
-        with urllib.request.urlopen(urllib.request.Request(url, method=method), timeout=PATIENCE) as reply:
+        with urllib.request.urlopen(urllib.request.Request(url, method=method), timeout=TIMEOUT) as reply:
             return [json.load(reply)]
     except urllib.error.HTTPError as error:
         error.close()
@@ -84,9 +83,8 @@ def test_the_workers_of_a_web_server_are_clients_of_one_cluster(
             old = fetch("PUT", f"{url}{number}")
             assert old == [str(number - 1) if program == "web.py" else {"old": str(number - 1)}]
         server.interrupt(signal.SIGTERM)
-        assert server.wait(PATIENCE) == 0
-        with pytest.raises(AssertionError, match="ended"):
-            server.wait_for_line("a line that nobody says", PATIENCE)
+        assert server.wait(TIMEOUT) == 0
+        server.wait_for_end_of_output()
     workers = re.findall(r"Started server process \[(\d+)\]|Booting worker with pid: (\d+)", server.text())
     assert len(set(workers)) == int(shlex.split(command)[shlex.split(command).index("--workers") + 1])
     assert "Traceback" not in server.text()
@@ -109,8 +107,8 @@ def test_a_web_server_beside_the_node_answers_to_the_end(workspace: Workspace) -
 
         eventually("it has what the others wrote", contents)
         server.interrupt(signal.SIGINT)
-        server.wait_for_line("node 1 is shutting down after SIGINT", PATIENCE)
-        assert server.wait(PATIENCE) == 0
+        server.wait_for_line("node 1 is shutting down after SIGINT")
+        assert server.wait(TIMEOUT) == 0
         assert "Traceback" not in server.text()
 
 
@@ -143,7 +141,7 @@ def test_the_lines_of_the_dockerfile_make_a_node_that_starts(workspace: Workspac
     if not list((ROOT / "dist").glob("raftify_ffi-*.whl")):
         pytest.skip("there is no wheel in dist/; make wheel builds one")
     root = workspace.directory / "root"
-    made = run_command([sys.executable, "-m", "venv", str(root / "python")], workspace.directory, timeout=PATIENCE * 5)
+    made = run_command([sys.executable, "-m", "venv", str(root / "python")], workspace.directory, timeout=TIMEOUT * 5)
     assert made.returncode == 0, made.stderr
     environment = {**os.environ, "PATH": os.pathsep.join([str(root / "python" / "bin"), os.environ["PATH"]])}
     environment.pop("PYTHONPATH", None)
@@ -165,16 +163,16 @@ def test_the_lines_of_the_dockerfile_make_a_node_that_starts(workspace: Workspac
                     assert found, source
                     shutil.copy(found[0], inside(into))
             case "RUN":
-                done = run_command(["sh", "-c", inside(rest)], root, environment, timeout=PATIENCE * 10)
+                done = run_command(["sh", "-c", inside(rest)], root, environment, timeout=TIMEOUT * 10)
                 assert done.returncode == 0, done.stdout + done.stderr
             case "WORKDIR":
                 here = Path(inside(rest))
                 here.mkdir()
             case "ENTRYPOINT":
                 with Process([*json.loads(inside(rest)), "1"], here, environment) as node:
-                    node.wait_for_line("node 1 is waiting for a majority", PATIENCE)
+                    node.wait_for_line("node 1 is waiting for a majority")
                     node.interrupt(signal.SIGTERM)
-                    assert node.wait(PATIENCE) == 0
+                    assert node.wait(TIMEOUT) == 0
                 break
             case _:
                 raise AssertionError(f"nothing tries {line!r}")
@@ -188,11 +186,11 @@ def test_the_probes_of_docker_and_systemd_pass_once_the_node_is_ready(workspace:
     systemd = ["curl", *shlex.split(probes["probe with systemd"])[1:]]
     serve = "raftify_cli serve --peers 1=127.0.0.1:7001,2=127.0.0.1:7002"
     with workspace.start(f"{serve} --http 127.0.0.1:8001") as first:
-        first.wait_for_line("waiting for a majority", PATIENCE)
+        first.wait_for_line("waiting for a majority")
         failed = run_command(docker, workspace.directory, workspace.environment())
         assert (failed.returncode, "503" in failed.stderr) == (1, True)
         with Process(systemd, workspace.directory) as waiting, workspace.start(f"{serve} --id 2"):
-            assert waiting.wait(2 * PATIENCE) == 0
+            assert waiting.wait(2 * TIMEOUT) == 0
             eventually(
                 "it is healthy",
                 lambda: run_command(docker, workspace.directory, workspace.environment()).returncode == 0,

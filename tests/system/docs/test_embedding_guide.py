@@ -6,7 +6,8 @@ import urllib.request
 from contextlib import ExitStack
 
 import pytest
-from doc_examples import START_TIMEOUT, blocks_of, workspace_in
+from doc_examples import blocks_of, workspace_in
+from polling import TIMEOUT
 
 GUIDE = {block.directive: block.text for block in blocks_of("guides", "embedding.md")}
 PROGRAMS = ("flags.py", "service.py", "join.py", "app.py", "script.py")
@@ -25,25 +26,27 @@ def test_the_services_hand_over_their_work_and_accept_a_new_node_and_a_web_serve
     with ExitStack() as stack:
         nodes = {one: stack.enter_context(workspace.start(f"python service.py {one}")) for one in (1, 2, 3)}
         for node in nodes.values():
-            node.wait_for_line("ready: {'dark': True}", START_TIMEOUT)
-        stack.enter_context(workspace.start("python join.py")).wait_for_line("4 {'dark': True}", START_TIMEOUT)
+            node.wait_for_line("ready: {'dark': True}")
+        workspace.wait_settled(1, 2, 3)
+        stack.enter_context(workspace.start("python join.py")).wait_for_line("4 {'dark': True}")
         for leader_id in (1, 2):
+            workspace.wait_settled(1, 2, 3)
             assert workspace.run(f"raftify_cli leader transfer 127.0.0.1:7001 {leader_id}").returncode == 0
-            nodes[leader_id].wait_for_line("sending the report", START_TIMEOUT)
+            nodes[leader_id].wait_for_line("sending the report")
         first = nodes[1]
-        first.wait_for_line("the leader is now 2", START_TIMEOUT)
+        first.wait_for_line("the leader is now 2")
         first.interrupt(signal.SIGINT)
-        assert first.wait(START_TIMEOUT) == 0 and "Traceback" not in first.text()
+        assert first.wait(TIMEOUT) == 0 and "Traceback" not in first.text()
 
         serve = GUIDE["serve app.py"]
-        stack.enter_context(workspace.start(serve)).wait_for_line("Uvicorn running", START_TIMEOUT)
+        stack.enter_context(workspace.start(serve)).wait_for_line("Uvicorn running")
         url, value = workspace.adapt("http://127.0.0.1:8001/flags/beta"), {"users": [1, "ann"]}
         put = urllib.request.Request(
             url, json.dumps(value).encode(), {"Content-Type": "application/json"}, method="PUT"
         )
         with urllib.request.urlopen(put), urllib.request.urlopen(url) as reply:
             assert json.load(reply) == value
-        stack.enter_context(workspace.start(serve)).wait_for_line("connect to it as a client", START_TIMEOUT)
+        stack.enter_context(workspace.start(serve)).wait_for_line("connect to it as a client")
 
 
 def test_the_script(workspace):

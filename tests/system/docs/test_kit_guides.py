@@ -16,16 +16,16 @@ from pathlib import Path
 
 import pytest
 from doc_examples import Block, blocks_of
+from harness import ProcessCluster, serve, wait_settled_at
 from leader_failures import Failure
-from processes import Process, free_ports
+from polling import TIMEOUT
+from processes import CLI, Process, free_ports
 
 from raftify_ffi import kit
 from raftify_ffi.cli import run
 
 #: Each test starts several programs, which takes a while on a busy machine.
 pytestmark = pytest.mark.hangs_after(600)
-PATIENCE = 300.0
-CLI = (sys.executable, "-m", "raftify_ffi.cli")
 ENVIRONMENT: Mapping[str, str] = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}
 DONE = "that was all"
 
@@ -58,10 +58,8 @@ class Service:
 
 @pytest.fixture(scope="module")
 def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
-    directory, addr = tmp_path_factory.mktemp("service"), f"127.0.0.1:{free_ports(1)[0]}"
-    with Process([*CLI, "serve", "--peers", f"1={addr}"], directory, ENVIRONMENT) as node:
-        node.wait_for_line("serves at", PATIENCE)
-        yield Service(addr, directory)
+    with ProcessCluster(tmp_path_factory.mktemp("service"), serve(), 1) as cluster:
+        yield Service(cluster[1].addr, cluster.directory)
 
 
 def of(*pages: str) -> dict[str, list[Block]]:
@@ -95,18 +93,17 @@ def test_three_commands_start_what_the_overview_says(tmp_path: Path, failure: Fa
         nodes = []
         for line in placed(guide["three nodes"][0].text).splitlines():
             nodes.append(stack.enter_context(Process([*CLI, *shlex.split(line)[1:]], tmp_path, ENVIRONMENT)))
-        for node in nodes:
-            node.wait_for_line("serves at", PATIENCE)
+        wait_settled_at(f"127.0.0.1:{port}" for port in ports.values())
         (tmp_path / "visit.py").write_text(placed(visit.text))
         for number in (1, 2):
             with Process([sys.executable, "visit.py"], tmp_path, ENVIRONMENT) as program:
-                program.wait_for_line(f"visit {number}", PATIENCE)
-            failure.fail_process(nodes[0].pid)
+                program.wait_for_line(f"visit {number}")
+            failure.fail_process(nodes[0])
     (tmp_path / "shop").mkdir()
     (tmp_path / "shop" / "shop.py").write_text(placed(shop.text))
     with Process([sys.executable, "shop.py"], tmp_path / "shop", ENVIRONMENT) as program:
-        program.wait_for_line("1", PATIENCE)
-        assert program.wait(PATIENCE) == 0
+        program.wait_for_line("1")
+        assert program.wait(TIMEOUT) == 0
 
 
 @pytest.mark.parametrize(("page", "line"), [("channels.md", "hello"), ("rate-limits.md", "letter 3")])
@@ -115,7 +112,7 @@ def test_the_guides_to_channels_and_rate_limits_do_what_they_say(service: Servic
     assert guide.keys() == {"save", "run beside the service"}
     for block in guide["save"]:
         with service.start("program.py", block.text) as program:
-            program.wait_for_line(line, PATIENCE)
+            program.wait_for_line(line)
     for command in guide["run beside the service"][0].text.splitlines():
         service.type(command)
 
@@ -123,7 +120,7 @@ def test_the_guides_to_channels_and_rate_limits_do_what_they_say(service: Servic
 def test_the_guides_to_caches_and_prefix_quotas_do_what_they_say(service: Service) -> None:
     _, block = of("dicts.md")["save"]
     with service.start("pages.py", block.text) as program:
-        program.wait_for_line("cached: /blog /contact", PATIENCE)
+        program.wait_for_line("cached: /blog /contact")
     (block,) = (block for block in blocks_of("operations", "quota.md") if block.directive)
     *_, listing = map(service.type, block.text.splitlines())
     assert "shop" in listing
@@ -134,7 +131,7 @@ def test_the_guide_to_locks_does_what_it_says(service: Service) -> None:
     assert guide.keys() == {"save", "in a program", "run beside the service"}
     report, ledger, blocking = guide["save"]
     with service.start("first.py", report.text) as first, service.start("second.py", report.text) as second:
-        tokens = {one.wait_for_line("the token is", PATIENCE).split()[-1] for one in (first, second)}
+        tokens = {one.wait_for_line("the token is").split()[-1] for one in (first, second)}
         assert len(tokens) == 2
     use = """
 ledger = Ledger()
@@ -146,21 +143,21 @@ except Refused as error:
     print(ledger.rows, error)
 """
     with service.start("ledger.py", ledger.text + use) as program:
-        program.wait_for_line("['a row'] the lock has passed on", PATIENCE)
+        program.wait_for_line("['a row'] the lock has passed on")
     with service.start("more.py", inside(report.text, guide["in a program"])) as more:
-        more.wait_for_line("elected in term", PATIENCE)
-        more.wait_for_line("['10.0.0.5:8000']", PATIENCE)
-        more.wait_for_line(DONE, PATIENCE)
+        more.wait_for_line("elected in term")
+        more.wait_for_line("['10.0.0.5:8000']")
+        more.wait_for_line(DONE)
     with service.start("blocking.py", blocking.text) as program:
-        program.wait_for_line("page 2", PATIENCE)
-        assert program.wait(PATIENCE) == 0
+        program.wait_for_line("page 2")
+        assert program.wait(TIMEOUT) == 0
     answers = ("holding the lock", "elected", "[]")
     for line, said in zip(guide["run beside the service"][0].text.splitlines(), answers, strict=True):
         with Process(
             [*CLI, *shlex.split(line.replace("127.0.0.1:7001", service.addr))[1:]], service.directory, ENVIRONMENT
         ) as program:
-            program.wait_for_line(said, PATIENCE)
-            assert program.wait(PATIENCE) == 0
+            program.wait_for_line(said)
+            assert program.wait(TIMEOUT) == 0
 
 
 def test_the_guide_to_queues_does_what_it_says(service: Service) -> None:
@@ -168,23 +165,23 @@ def test_the_guide_to_queues_does_what_it_says(service: Service) -> None:
     assert guide.keys() == {"save", "in a program", "beside totals.py", "run beside the service"}
     program, totals = guide["save"]
     with service.start("mail.py", program.text) as worker:
-        worker.wait_for_line("to ann: hello", PATIENCE)
+        worker.wait_for_line("to ann: hello")
         service.type('raftify_cli queue put --json 127.0.0.1:7001 mail \'{"to": "bob", "text": "hi"}\'')
-        worker.wait_for_line("to bob: hi", PATIENCE)
+        worker.wait_for_line("to bob: hi")
         # The line comes before the cluster knows that the job is done.
         while json.loads(service.type("raftify_cli queue show 127.0.0.1:7001"))["mail"]["taken"]:
             pass
         worker.interrupt(signal.SIGINT)
-        worker.wait(PATIENCE)
+        worker.wait(TIMEOUT)
     service.type('raftify_cli queue put --json 127.0.0.1:7001 mail \'{"to": "cid", "text": "you"}\'')
     with service.start("more.py", inside(program.text, guide["in a program"])) as more:
-        more.wait_for_line("to cid: you", PATIENCE)
-        more.wait_for_line(DONE, PATIENCE)
+        more.wait_for_line("to cid: you")
+        more.wait_for_line(DONE)
     with service.start("totals.py", totals.text) as worker:
         with service.start("order.py", inside(program.text, guide["beside totals.py"])) as order:
-            order.wait_for_line("13", PATIENCE)
+            order.wait_for_line("13")
         worker.interrupt(signal.SIGTERM)
-        assert worker.wait(PATIENCE) == 0
+        assert worker.wait(TIMEOUT) == 0
     put, show = guide["run beside the service"][0].text.splitlines()
     assert int(service.type(put)) > 3
     counts = json.loads(service.type(show))
@@ -197,11 +194,11 @@ def test_the_guide_to_dicts_does_what_it_says(service: Service) -> None:
     assert guide.keys() == {"save", "in a program", "follow", "run beside the service"}
     program, _ = guide["save"]
     with service.start("theme.py", program.text) as first:
-        first.wait_for_line("blue {'colour': 'blue', 'offer': {'price': 5}}", PATIENCE)
-        first.wait_for_line("1", PATIENCE)
-        assert first.wait(PATIENCE) == 0
+        first.wait_for_line("blue {'colour': 'blue', 'offer': {'price': 5}}")
+        first.wait_for_line("1")
+        assert first.wait(TIMEOUT) == 0
     with service.start("money.py", inside(program.text, guide["in a program"])) as more:
-        more.wait_for_line(DONE, PATIENCE)
+        more.wait_for_line(DONE)
     assert json.loads(service.type("raftify_cli get 127.0.0.1:7001 money")) == {"ann": 90, "bob": 10}
     (follow,) = guide["follow"]
     begin = program.text.partition("async def main")[0] + follow.text
@@ -219,7 +216,7 @@ async def main() -> None:
 asyncio.run(main())
 """
     with service.start("follow.py", begin + main) as copy:
-        copy.wait_for_line("'size': 'large'", PATIENCE)
+        copy.wait_for_line("'size': 'large'")
     write, read = guide["run beside the service"][0].text.splitlines()
     service.type(write)
     assert json.loads(service.type(read)) == "small"
@@ -245,10 +242,10 @@ def test_the_command_line_has_dicts_and_queues(service: Service) -> None:
     with Process(
         [*CLI, "queue", "work", service.addr, "files", "--", "sh", "-c", script], service.directory, ENVIRONMENT
     ) as worker:
-        worker.wait_for_line("got a file", PATIENCE)
-        worker.wait_for_line("got last", PATIENCE)
+        worker.wait_for_line("got a file")
+        worker.wait_for_line("got last")
         worker.interrupt(signal.SIGTERM)
-        assert worker.wait(PATIENCE) == 130
+        assert worker.wait(TIMEOUT) == 130
     (dead,) = json.loads(service.type("raftify_cli queue dead 127.0.0.1:7001 files"))
     assert (dead["value"], dead["attempts"]) == ("a file", 1) and "sh exited with code 1" in dead["reason"]
     service.type(f"raftify_cli queue revive 127.0.0.1:7001 files {dead['number']}")
@@ -267,7 +264,7 @@ def test_the_job_of_a_killed_worker_goes_to_the_next_one(service: Service) -> No
     service.type("raftify_cli queue put 127.0.0.1:7001 films 'a film'")
     work = (*CLI, "queue", "work", "--lease", "1s", service.addr, "films", "--", "sh", "-c")
     with Process([*work, "echo begun; exec sleep 5"], service.directory, ENVIRONMENT) as first:
-        first.wait_for_line("begun", PATIENCE)
+        first.wait_for_line("begun")
         with Process([*work, "read -r name; echo got $name"], service.directory, ENVIRONMENT) as second:
             first.kill()
-            second.wait_for_line("got a film", PATIENCE)
+            second.wait_for_line("got a film")

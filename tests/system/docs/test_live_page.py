@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 from doc_examples import blocks, three_in, workspace_in
 from locations import ROOT
+from polling import TIMEOUT
 from processes import run_command
-
-PATIENCE = 60.0
 
 
 def test_a_page_gets_each_change_and_holds_up_no_end(tmp_path: Path) -> None:
@@ -21,13 +20,13 @@ def test_a_page_gets_each_change_and_holds_up_no_end(tmp_path: Path) -> None:
     workspace = workspace_in(tmp_path)
     (tmp_path / "live.py").write_text(page["save live.py"])
     with three_in(workspace), workspace.start(page["serve live.py"]) as server:
-        server.wait_for_line("Uvicorn running", PATIENCE)
+        server.wait_for_line("Uvicorn running")
         url = workspace.adapt("http://127.0.0.1:8001/contents")
-        with urllib.request.urlopen(url, timeout=PATIENCE) as events:
+        with urllib.request.urlopen(url, timeout=TIMEOUT) as events:
             assert b"node-3" in events.readline()
             put = ["raftify_cli", "call", workspace.adapt("127.0.0.1:7001"), "put", "colour", "red"]
             assert run_command(put, tmp_path, workspace.environment()).returncode == 0
             assert events.readline() == b"\n"
             assert b'"colour": "red"' in events.readline()
             server.interrupt(signal.SIGINT)
-            assert server.wait(PATIENCE) == 0
+            assert server.wait(TIMEOUT) == 0

@@ -22,8 +22,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from doc_examples import README, START_TIMEOUT, TUTORIAL, Block, Workspace, blocks, directed, three_in, workspace_in
+from doc_examples import README, TUTORIAL, Block, Workspace, blocks, directed, three_in, workspace_in
 from locations import ROOT
+from polling import TIMEOUT
 from processes import Process, run_command
 
 
@@ -67,7 +68,7 @@ def output_of(directive: str) -> str:
 def expect(workspace: Workspace, process: Process, shown: str, since_line: int = 0) -> None:
     """Waits until the process has printed these lines. Its log and its own output may interleave in any order."""
     expected = Counter(map(normalized, workspace.adapt(shown).splitlines()))
-    deadline = time.monotonic() + START_TIMEOUT
+    deadline = time.monotonic() + TIMEOUT
     while missing := expected - Counter(map(normalized, process.output[since_line:])):
         try:
             process.wait_for_line("", deadline - time.monotonic())
@@ -77,7 +78,7 @@ def expect(workspace: Workspace, process: Process, shown: str, since_line: int =
 
 def run_until_successful(workspace: Workspace, command: str) -> str:
     """Returns the output of a command. `health`, for example, fails until every node knows of a new leader."""
-    deadline = time.monotonic() + START_TIMEOUT
+    deadline = time.monotonic() + TIMEOUT
     while (done := workspace.run(command)).returncode != 0:
         assert time.monotonic() < deadline, f"{command}\n{done.stdout}{done.stderr}"
         time.sleep(0.1)
@@ -115,29 +116,30 @@ def test_the_counter_keeps_counting_after_its_leader_is_killed(workspace: Worksp
     save(workspace, "counter.py")
     with ExitStack() as stack:
         nodes = {node_id: stack.enter_context(workspace.start(f"python counter.py {node_id}")) for node_id in "123"}
-        first_lines = [node.wait_for_line(", leader ", START_TIMEOUT) for node in nodes.values()]
-        leader = first_lines[-1].split()[-1]
+        for node in nodes.values():
+            node.wait_for_line(", leader ")
+        leader = str(workspace.wait_settled(1, 2, 3))
         nodes.pop(leader).kill()
         for node in nodes.values():
-            while node.wait_for_line(", leader ", START_TIMEOUT).split()[-1] not in nodes:
+            while node.wait_for_line(", leader ").split()[-1] not in nodes:
                 pass
             expect(workspace, node, output_of("save counter.py"))
         counts = [int(count) for node in nodes.values() for count in re.findall(r"count (\d+)", node.text())]
         assert len(counts) == len(set(counts))
         with workspace.start(f"python counter.py {leader}") as restarted:
-            assert int(restarted.wait_for_line(", leader ", START_TIMEOUT).split()[1].rstrip(",")) > max(counts)
+            assert int(restarted.wait_for_line(", leader ").split()[1].rstrip(",")) > max(counts)
     assert not (workspace.directory / "logs").exists(), "the tutorial needs this directory for its own cluster"
 
 
 def test_the_byte_level_store_answers_a_client_and_restores_its_snapshot(workspace: Workspace) -> None:
     save(workspace, "total.py")
     with workspace.start("python total.py") as node:
-        node.wait_for_line("serves at", START_TIMEOUT)
+        node.wait_for_line("serves at")
         assert run_client(workspace, "call total.py") == text_of("call total.py").rpartition("# ")[2]
         check_console(workspace, "inspect total.py")
         run_until_successful(workspace, "raftify_cli snapshot create 127.0.0.1:7004")
     with workspace.start("python total.py") as node:
-        node.wait_for_line("serves at", START_TIMEOUT)
+        node.wait_for_line("serves at")
         assert run_client(workspace, "call total.py") == "b'14'\n"
 
 
@@ -150,18 +152,20 @@ def test_each_step_of_the_tutorial_prints_what_it_shows(workspace: Workspace) ->
         assert normalized(contents) in [normalized(line) for node in nodes for line in node.output]
 
         run_until_successful(workspace, "raftify_cli leader transfer 127.0.0.1:7001 3")  # the leader on the page
+        workspace.wait_settled(1, 2, 3)
         check_console(workspace, "inspect the cluster")
         check_console(workspace, "inspect the log")
 
         term = json.loads(run_until_successful(workspace, "raftify_cli debug node 127.0.0.1:7001"))["term"]
-        nodes[1].wait_for_line(f"is the leader in term {term}", START_TIMEOUT)
+        nodes[1].wait_for_output(f"is the leader in term {term}")
+        lines_before = len(nodes[1].output)
         nodes[0].kill()
-        expect(workspace, nodes[1], text_of("output after the kill"), since_line=len(nodes[1].output))
+        expect(workspace, nodes[1], text_of("output after the kill"), since_line=lines_before)
         check_console(workspace, "write without node 1")
         with workspace.start("python kv.py 1") as node:
             expect(workspace, node, text_of("output after the restart"))
             node.interrupt(signal.SIGINT)
-            assert node.wait(START_TIMEOUT) == 0
+            assert node.wait(TIMEOUT) == 0
 
         # A terminal shows each line as it is printed, but a pipe needs a flush.
         added = workspace.adapt("".join(block.text for block in directed("in a node"))) + "sys.stdout.flush()\n"
@@ -217,7 +221,7 @@ def test_the_guide_to_certificates_works_as_written(workspace: Workspace, way: s
         + "asyncio.run(main())\n"
     )
     with Process([sys.executable, "node.py"], workspace.directory, workspace.environment()) as node:
-        node.wait_for_line("up", START_TIMEOUT)
+        node.wait_for_line("up")
         run_shell(shell)
         run_shell(roles)
         if shutil.which("openssl") is not None:

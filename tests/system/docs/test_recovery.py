@@ -13,11 +13,10 @@ from typing import Any
 import pytest
 from doc_examples import Workspace, three_in, workspace_in
 from locations import ROOT
-from polling import eventually
+from polling import TIMEOUT, eventually
 from processes import run_command
 
 PAGE = (ROOT / "docs" / "operations" / "recovery.md").read_text(encoding="utf-8")
-PATIENCE = 60.0
 
 
 def blocks(name: str) -> list[str]:
@@ -39,7 +38,7 @@ def run(workspace: Workspace, commands: str) -> str:
 
 
 def put(workspace: Workspace, key: str, value: str) -> None:
-    run(workspace, f"raftify_cli call --timeout {PATIENCE} 127.0.0.1:7001,127.0.0.1:7002 put {key} {value}")
+    run(workspace, f"raftify_cli call --timeout {TIMEOUT} 127.0.0.1:7001,127.0.0.1:7002 put {key} {value}")
 
 
 def test_every_block_is_run() -> None:
@@ -62,7 +61,7 @@ def test_a_backup_brings_back_the_data_of_its_moment(workspace: Workspace) -> No
         for node in nodes:
             node.interrupt(signal.SIGINT)
         for node in nodes:
-            assert node.wait(PATIENCE) == 0
+            assert node.wait(TIMEOUT) == 0
     (backup,) = workspace.directory.glob("cluster-*.snapshot")
     backup.rename(workspace.directory / "cluster.snapshot")
     (restore,) = blocks("after all nodes have ended")

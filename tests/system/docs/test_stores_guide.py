@@ -10,8 +10,8 @@ from types import ModuleType
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
 from doc_examples import blocks_of
+from harness import free_addrs, one_node, quick_config
 from modules import module_of
 
 from raftify_ffi import Applied, ApplyError, Raft

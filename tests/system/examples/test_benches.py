@@ -111,6 +111,12 @@ def test_the_bridge_alone_is_measured(tmp_path: Path) -> None:
     assert not any(tmp_path.iterdir())
 
 
+def test_python_calls_are_counted(tmp_path: Path) -> None:
+    done = run(["python_calls.py"], tmp_path)
+    counts = [int(row.split("|")[2]) for row in done.stdout.splitlines()[2:]]
+    assert len(counts) == 3 and all(counts), done.stdout + done.stderr
+
+
 def test_the_start_of_the_cli_is_measured(tmp_path: Path) -> None:
     done = run(["startup.py", "--rounds", "1"], tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -13,12 +13,10 @@ from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
-from celery_cluster import PATIENCE_S, kill_group
+from harness import wait_settled_at
 from locations import ROOT
-from polling import eventually
+from polling import TIMEOUT, eventually
 from processes import Process, free_ports
-
-from raftify_ffi import kit
 
 EXAMPLE = ROOT / "examples" / "celery"
 
@@ -32,7 +30,7 @@ def test_an_order_is_packed_and_beat_restocks(tmp_path: Path) -> None:
 
     def request(method: str, path: str) -> Any:
         url = f"http://127.0.0.1:{ports['8001']}{path}"
-        with build_opener(ProxyHandler({})).open(Request(url, method=method), timeout=PATIENCE_S) as reply:
+        with build_opener(ProxyHandler({})).open(Request(url, method=method), timeout=TIMEOUT) as reply:
             return json.load(reply)
 
     (tmp_path / "shop.py").write_text(read("shop.py"))
@@ -44,15 +42,13 @@ def test_an_order_is_packed_and_beat_restocks(tmp_path: Path) -> None:
             module, *arguments = shlex.split(line.replace("raftify_cli", "raftify_ffi.cli"))
             process = Process([sys.executable, "-m", module, *arguments], tmp_path, environment)
             processes.append(stack.enter_context(process))
-            stack.callback(kill_group, process)
+            stack.callback(process.kill_group)
         *_, worker, _, web = processes
-        web.wait_for_line("Running on", PATIENCE_S)
-        with kit.connect_blocking(f"127.0.0.1:{ports['7001']}") as shared:
-            shared.within(PATIENCE_S).counter("started").add(1)
+        web.wait_for_line("Running on")
+        wait_settled_at(f"127.0.0.1:{ports[port]}" for port in ("7001", "7002", "7003"))
         task_id = request("POST", "/orders/tea")["id"]
         eventually(
             "the task succeeds",
             lambda: request("GET", f"/status/{task_id}") == {"state": "SUCCESS", "result": "packed tea"},
-            PATIENCE_S,
         )
-        worker.wait_for_line("restocked", PATIENCE_S)
+        worker.wait_for_line("restocked")

@@ -17,8 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from celery_cluster import PATIENCE_S, kill_group
-from cli_runner import answer, raftify_cli
+from harness import url_of, wait_settled_at
 from leader_failures import Failure
 from locations import ROOT
 from polling import eventually
@@ -55,7 +54,7 @@ class Site(contextlib.ExitStack):
         self.directory = directory
         ports = dict(zip(PORTS, map(str, free_ports(len(PORTS)))))
         *self.nodes, self.web = (f"127.0.0.1:{port}" for port in ports.values())
-        self.url = "raftify://{}?node={}&node={}&timeout=60".format(*self.nodes)
+        self.url = url_of(self.nodes)
         for file in EXAMPLE.rglob("*.*"):
             if not {"logs", "__pycache__"} & set((path := file.relative_to(EXAMPLE)).parts):
                 (directory / path).parent.mkdir(parents=True, exist_ok=True)
@@ -79,8 +78,8 @@ class Site(contextlib.ExitStack):
 
     def start(self, command: str, ready: str = "") -> Process:
         process = self.enter_context(Process(shlex.split(command), self.directory, self.environment))
-        self.callback(kill_group, process)
-        process.wait_for_line(ready, PATIENCE_S)
+        self.callback(process.kill_group)
+        process.wait_for_line(ready)
         return process
 
     @contextlib.contextmanager
@@ -91,12 +90,10 @@ class Site(contextlib.ExitStack):
         if failure.is_silent:
             self.run(kill)
         self.run(self._restart.replace(" 1\n", f" {node_id}\n"))
+        wait_settled_at(self.nodes)
 
     def leader(self) -> int:
-        def ask() -> Any:
-            return answer(raftify_cli(self.directory, "member", "list", ",".join(self.nodes), "--timeout=60"))
-
-        return eventually("there is a leader", lambda: ask()["leader_id"])
+        return wait_settled_at(self.nodes)
 
     def sql(self, statement: str) -> list[Any]:
         with contextlib.closing(dbapi.connect(self.url, isolation_level=None)) as connection:
@@ -121,8 +118,8 @@ def test_the_commands_of_the_readme_keep_the_site_serving(site: Site) -> None:
         with site.without_node(number, Failure(is_silent=False)):
             assert browser.buy(number) == number
             assert f"{number} order" in browser.get("/admin/shop/order/")
-    eventually("all orders are packed", lambda: browser.get("/").count("<td>packed</td>") == 3, PATIENCE_S)
-    eventually("the cached count has expired", lambda: "3 sold" in browser.get("/"), PATIENCE_S)
+    eventually("all orders are packed", lambda: browser.get("/").count("<td>packed</td>") == 3)
+    eventually("the cached count has expired", lambda: "3 sold" in browser.get("/"))
     site.run("python manage.py makemigrations --check; python manage.py test")
 
 
@@ -154,7 +151,7 @@ def test_each_order_commits_with_its_tasks_while_nodes_fail(site: Site, failure:
 
         def wait_for_more_orders() -> None:
             goal = count_orders() + 10
-            eventually("more orders are placed", lambda: count_orders() >= goal, PATIENCE_S)
+            eventually("more orders are placed", lambda: count_orders() >= goal)
 
         try:
             wait_for_more_orders()
@@ -170,12 +167,12 @@ def test_each_order_commits_with_its_tasks_while_nodes_fail(site: Site, failure:
             customer.result()
 
     if reads == "local":
-        web.wait_for_line("queries go over the network, because the local node", PATIENCE_S)
+        web.wait_for_line("queries go over the network, because the local node")
         site.run(f"python manage.py shell -c '{READ_LOCALLY}'")
     table = "django_tasks_database_dbtaskresult"
     unfinished = f"SELECT 1 FROM {table} WHERE status IN ('READY', 'RUNNING')"
     while left := len(site.sql(unfinished)):  # the backlog has no fixed size
-        eventually("another task has finished", lambda: len(site.sql(unfinished)) < left, PATIENCE_S)
+        eventually("another task has finished", lambda: len(site.sql(unfinished)) < left)
     orders = site.sql("SELECT id, product_id, packed FROM shop_order ORDER BY id")
     assert [(order, packed) for order, _, packed in orders] == [(order, 1) for order in sorted(acknowledged)]
     tasks = site.sql(f"SELECT task_path, args_kwargs, status, json_array_length(worker_ids) FROM {table}")
@@ -185,5 +182,5 @@ def test_each_order_commits_with_its_tasks_while_nodes_fail(site: Site, failure:
     )
     assert site.sql("SELECT DISTINCT stock FROM shop_product") == [(STOCK,)]  # each restock ran exactly once
     browser = Browser(site.web)
-    eventually("the cached count has expired", lambda: f"{len(orders)} sold" in browser.get("/"), PATIENCE_S)
+    eventually("the cached count has expired", lambda: f"{len(orders)} sold" in browser.get("/"))
     assert site.sql("SELECT cache_key FROM cache") == [(":1:sold",)]

@@ -12,7 +12,7 @@ import re
 import sqlite3
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -20,20 +20,19 @@ from typing import Any
 import pytest
 from cli_runner import run_line
 from doc_examples import blocks
+from harness import Launch, ProcessCluster, ProcessNode
 from leader_failures import Failure
 from locations import ROOT
-from polling import eventually
+from polling import TIMEOUT, eventually
 from processes import Process, free_ports, run_command
 from skips import need
 
-from raftify_ffi import RaftError, RaftServiceClient
+from raftify_ffi import RaftServiceClient
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import check
 
 PROGRAMS = ROOT / "examples" / "programs"
 GUIDE = blocks(PROGRAMS / "README.md")
-# Long enough for a loaded machine. It is reached only if something is wrong.
-PATIENCE = 90.0
 
 
 def module(name: str) -> ModuleType:
@@ -58,7 +57,6 @@ class Programs:
         self._ports = dict(zip(names, map(str, ports), strict=True))
         self.addrs = [f"127.0.0.1:{port}" for port in ports[:3]]
         self.web = {node: f"http://127.0.0.1:{port}" for node, port in enumerate(ports[3:], start=1)}
-        self.nodes: dict[int, Process] = {}
         for path in PROGRAMS.glob("*.py"):
             text = path.read_text().replace("port=8000 + node", f"port={dict(enumerate(ports[3:], start=1))}[node]")
             (directory / path.name).write_text(self.adapt(text))
@@ -68,37 +66,20 @@ class Programs:
 
     def run(self, *command: str) -> Process:
         """Starts a program, which ends with the test."""
-        environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
-        return self._stack.enter_context(Process([sys.executable, *command], self.directory, environment))
+        return self._stack.enter_context(
+            Process([sys.executable, *command], self.directory, {**os.environ, "PYTHONUNBUFFERED": "1"})
+        )
 
-    def start(self, program: str, *nodes: int) -> None:
-        for node in nodes or (1, 2, 3):
-            if node in self.nodes:
-                self.nodes[node].kill()
-            self.nodes[node] = self.run(program, str(node))
+    def start(self, program: str, ready: str | None = None) -> ProcessCluster:
+        """Runs a program as three nodes, which end with the test."""
+
+        def launch(node: ProcessNode) -> Launch:
+            return Launch([sys.executable, "-u", program, str(node.id)], ready=ready)
+
+        return self._stack.enter_context(ProcessCluster(self.directory, launch, dict(enumerate(self.addrs, start=1))))
 
     def client(self) -> RaftServiceClient:
         return RaftServiceClient.connect(*self.addrs)
-
-    async def leader(self, addr: str) -> int:
-        """Waits until the node at this address runs and knows a leader, and returns the leader's id."""
-        async with RaftServiceClient.connect(addr) as client:
-            for _ in range(int(PATIENCE / 0.1)):
-                with suppress(RaftError):
-                    if (leader := (await client.status(timeout=PATIENCE)).leader_id) is not None:
-                        return leader
-                await asyncio.sleep(0.1)
-        raise AssertionError(f"{addr} knows no leader: {[node.text() for node in self.nodes.values()]}")
-
-    async def fail_leader(self, failure: Failure) -> int:
-        """Makes the leader fail, and returns its id."""
-        leader = await self.leader(self.addrs[0])
-        failure.fail_process(self.nodes[leader].pid)
-        return leader
-
-    async def ready(self) -> None:
-        for addr in self.addrs:
-            await self.leader(addr)
 
     def shell(self, directive: str) -> list[str]:
         """Runs a block of the guide, and returns the output of each of its commands."""
@@ -153,34 +134,35 @@ def test_a_lock_passes_on_first_come_first_served_with_higher_tokens() -> None:
     assert locks.queues == {}
 
 
+@pytest.mark.deep
 async def test_one_owner_at_a_time_has_the_lock_while_the_leader_dies(programs: Programs, failure: Failure) -> None:
-    programs.start("locks.py")
+    cluster = programs.start("locks.py")
     # mkdir fails if another owner is there.
     alone = "mkdir busy && echo has $TOKEN && sleep 0.5 && rmdir busy"
     owners = [programs.run("locks.py", "shelf", "sh", "-c", alone) for _ in range(5)]
-    owners[0].wait_for_line("has ", PATIENCE)
-    await programs.fail_leader(failure)
+    owners[0].wait_for_line("has ")
+    failure.fail_process(cluster.leader().process)
     for owner in owners:
-        assert owner.wait(PATIENCE) == 0, owner.text()
+        assert owner.wait(TIMEOUT) == 0, owner.text()
     script = programs.script("with locks.py")
-    script.wait_for_line("saved with token", PATIENCE)
-    assert script.wait(PATIENCE) == 0
+    script.wait_for_line("saved with token")
+    assert script.wait(TIMEOUT) == 0
 
 
 @pytest.mark.deep
 async def test_the_lock_of_an_owner_that_is_killed_passes_on_and_a_lost_lock_ends_the_work(programs: Programs) -> None:
-    programs.start("locks.py")
+    cluster = programs.start("locks.py")
     # `read` ends with the standard input, which outlives the owner and not the test.
     hold = ("locks.py", "shelf", "sh", "-c", "echo has $TOKEN; read line")
     first = programs.run(*hold)
-    token = int(first.wait_for_line("has ", PATIENCE).split()[1])
+    token = int(first.wait_for_line("has ").split()[1])
     second = programs.run(*hold)
     first.kill()
-    assert int(second.wait_for_line("has ", PATIENCE).split()[1]) > token
+    assert int(second.wait_for_line("has ").split()[1]) > token
     for node in (1, 2):
-        programs.nodes[node].kill()
-    assert second.wait(PATIENCE) != 0
-    second.wait_for_line("lost the lock shelf: ", PATIENCE)
+        cluster[node].kill(settle=False)
+    assert second.wait(TIMEOUT) != 0
+    second.wait_for_line("lost the lock shelf: ")
 
 
 # ---- jobs ------------------------------------------------------------------------------------------------------------------------------
@@ -222,27 +204,29 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.deep
 async def test_every_job_is_done_although_a_worker_and_the_leader_die(programs: Programs, failure: Failure) -> None:
     jobs = module("jobs").Jobs
-    programs.start("jobs.py")
+    cluster = programs.start("jobs.py")
     (programs.directory / "worker.py").write_text(WORKER)
     names = [f"job-{number}" for number in range(20)]
     async with programs.client() as client:
         for name in names[:10]:
-            await client.within(PATIENCE).call(jobs.put, name)
+            await client.within(TIMEOUT).call(jobs.put, name)
         one = programs.run("worker.py", "job-3")
-        one.wait_for_line("begins job-3", PATIENCE)
+        one.wait_for_line("begins job-3")
         one.kill()
         other = programs.run("worker.py", "")
-        failed = await programs.fail_leader(failure)
+        failed = cluster.leader()
+        failure.fail_process(failed.process)
         for name in names[10:]:
-            await client.within(PATIENCE).call(jobs.put, name)
+            await client.within(TIMEOUT).call(jobs.put, name)
     left = set(names) - {f"job-{number}" for number in range(3)}
     while left:
-        left.discard(other.wait_for_line("has done", PATIENCE).split()[-1])
+        left.discard(other.wait_for_line("has done").split()[-1])
     other.kill()  # or it could take the job of the guide's script
-    programs.start("jobs.py", failed)
-    programs.script("with jobs.py").wait_for_line("resized cat.jpg", PATIENCE)
+    failed.restart()
+    programs.script("with jobs.py").wait_for_line("resized cat.jpg")
 
 
 # ---- sql -------------------------------------------------------------------------------------------------------------------------------
@@ -257,66 +241,65 @@ def rows_of(path: Path) -> list[Any]:
 async def test_the_database_has_the_same_rows_on_every_node_after_a_failover(
     programs: Programs, failure: Failure
 ) -> None:
-    programs.start("sql.py")
-    await programs.ready()
+    cluster = programs.start("sql.py")
     assert json.loads(programs.shell("while sql.py runs")[-1]) == [{"number": 3}]
-    failed = await programs.fail_leader(failure)
+    failed = cluster.leader()
+    failure.fail_process(failed.process)
     async with programs.client() as client:
         db = SqliteStore.on(client)
         for number in range(50):
-            await db.execute("INSERT INTO stock VALUES (?, ?)", [f"table-{number}", number], timeout=PATIENCE)
-        programs.start("sql.py", failed)
-        assert await db.query("SELECT count(*) FROM stock", timeout=PATIENCE) == [(51,)]
+            await db.execute("INSERT INTO stock VALUES (?, ?)", [f"table-{number}", number], timeout=TIMEOUT)
+        failed.restart()
+        assert await db.query("SELECT count(*) FROM stock", timeout=TIMEOUT) == [(51,)]
 
     def same() -> bool:
         first, *others = [rows_of(programs.directory / f"{node}.sqlite") for node in (1, 2, 3)]
         return len(first) == 51 and all(other == first for other in others)
 
-    eventually("all nodes have the same rows", same, PATIENCE)
+    eventually("all nodes have the same rows", same)
 
 
 # ---- batteries -------------------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.deep
 async def test_each_call_counts_once_while_the_leader_dies(programs: Programs, failure: Failure) -> None:
     kind = module("batteries").Batteries
-    programs.start("batteries.py")
+    cluster = programs.start("batteries.py")
 
     async def count(client: RaftServiceClient) -> int:
         """Adds 50 to the counter, and as much as it can to the text by compare-and-set."""
         done = 0
         for seen in range(50):
-            await client.within(PATIENCE).call(kind.add, "calls")
+            await client.within(TIMEOUT).call(kind.add, "calls")
             old = None if seen == 0 else str(seen)
-            if await client.within(PATIENCE).call(kind.replace, "number", old, str(seen + 1)):
+            if await client.within(TIMEOUT).call(kind.replace, "number", old, str(seen + 1)):
                 done += 1
         return done
 
     async with programs.client() as one, programs.client() as other:
-        await one.within(PATIENCE).call(kind.add, "calls", 0)
+        await one.within(TIMEOUT).call(kind.add, "calls", 0)
         counting = [asyncio.create_task(count(client)) for client in (one, other, one, other)]
-        await programs.fail_leader(failure)
+        failure.fail_process((await asyncio.to_thread(cluster.leader)).process)
         done = sum(await asyncio.gather(*counting))
-        assert await one.within(PATIENCE).call(kind.add, "calls", 0) == 200
-        assert await one.within(PATIENCE).call(kind.replace, "number", str(done), "over"), done
+        assert await one.within(TIMEOUT).call(kind.add, "calls", 0) == 200
+        assert await one.within(TIMEOUT).call(kind.replace, "number", str(done), "over"), done
 
 
 # ---- the web service -------------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.deep
 async def test_what_was_put_on_one_node_is_read_on_the_others_after_its_death(
     programs: Programs, failure: Failure
 ) -> None:
     need("curl")
-    programs.start("web_service.py")
-    for node in programs.nodes.values():
-        node.wait_for_line("Running on", PATIENCE)
-    await programs.ready()
+    cluster = programs.start("web_service.py", ready="Running on")
     assert programs.shell("while web_service.py runs")[-1] == '"blue"'
-    failure.fail_process(programs.nodes.pop(1).pid)
-    for node in programs.nodes:
+    failure.fail_process(cluster[1].process)
+    for node in (2, 3):
         read = functools.partial(run_command, ["curl", "-s", f"{programs.web[node]}/colour"], programs.directory)
-        eventually(f"node {node} answers", lambda read=read: read().stdout == '"blue"', PATIENCE)
+        eventually(f"node {node} answers", lambda read=read: read().stdout == '"blue"')
 
 
 # ---- all -------------------------------------------------------------------------------------------------------------------------------

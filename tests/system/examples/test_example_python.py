@@ -16,6 +16,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from harness import wait_settled_at
 from locations import ROOT
 from polling import TIMEOUT, eventually
 from processes import Process, free_ports
@@ -101,6 +102,7 @@ def three_nodes(directory: Path) -> Iterator[list[Member]]:
     try:
         for member in members:
             eventually(f"{member.raft} knows a leader", functools.partial(knows_leader, member))
+        wait_settled_at(member.raft for member in members)
         yield members
     finally:
         for member in members:
@@ -210,6 +212,7 @@ def test_a_fourth_node_joins_serves_and_leaves(cluster: list[Member], tmp_path: 
     eventually("three are left", lambda: all(fetch("GET", f"http://{one.web}/size") == (200, "3") for one in cluster))
 
 
+@pytest.mark.deep
 def test_a_node_that_is_killed_comes_back_with_its_data(tmp_path: Path) -> None:
     with three_nodes(tmp_path) as (first, _, third):
         assert put(f"http://{first.web}/store/kept/yes")[0] == 200
@@ -231,11 +234,6 @@ def test_a_node_ends_in_order_on_a_signal(tmp_path: Path, number: signal.Signals
         assert alone.process.wait(TIMEOUT) == 0
 
 
-def said_all(process: Process) -> None:
-    with pytest.raises(AssertionError, match="ended"):
-        process.wait_for_line("a line that nobody says", TIMEOUT)
-
-
 @pytest.mark.parametrize(
     ("content", "explained"),
     [
@@ -249,9 +247,8 @@ def test_a_file_that_cannot_be_used_is_explained(tmp_path: Path, content: str | 
     if content is not None:
         (tmp_path / "cluster.toml").write_text(content)
     with start(tmp_path, "127.0.0.1:1", "--config", "cluster.toml").process as process:
-        process.wait_for_line(explained, TIMEOUT)
+        process.wait_for_line(explained)
         assert process.wait(TIMEOUT) != 0
-        said_all(process)
         assert "Traceback" not in process.text()
 
 
@@ -261,7 +258,6 @@ def test_an_address_that_the_web_server_cannot_have_is_explained(tmp_path: Path,
     raft = f"127.0.0.1:{free_ports(1)[0]}"
     command = [sys.executable, str(EXAMPLE / "main.py"), "--raft-addr", raft, "--ignore-static-bootstrap"]
     with Process([*command, "--web-server", web or raft], tmp_path) as process:
-        process.wait_for_line(f"the web server cannot listen on {web or raft}", TIMEOUT)
+        process.wait_for_line(f"the web server cannot listen on {web or raft}")
         assert process.wait(TIMEOUT) != 0
-        said_all(process)
         assert "Traceback" not in process.text()

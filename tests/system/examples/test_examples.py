@@ -9,16 +9,16 @@ import re
 import shutil
 import signal
 import socket
-import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
-from example_clusters import PATIENCE, Cluster, Program, is_answer, is_ok
+from example_clusters import Cluster, Program, is_answer, is_ok
 from installed import install
 from locations import PROGRAMS, ROOT
+from polling import TIMEOUT
 from processes import Process, free_ports, run_command
 from skips import need
 
@@ -116,12 +116,8 @@ def program(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 @pytest.fixture
 def cluster(program: Program, tmp_path: Path) -> Iterator[Cluster]:
-    cluster = Cluster([program] * 3, tmp_path)
-    try:
-        cluster.start_all()
+    with Cluster([program] * 3, tmp_path) as cluster:
         yield cluster
-    finally:
-        cluster.close()
 
 
 def test_data_survives_kill_9_of_the_leader_and_the_killed_node_catches_up(cluster: Cluster) -> None:
@@ -133,23 +129,22 @@ def test_data_survives_kill_9_of_the_leader_and_the_killed_node_catches_up(clust
         assert cluster.ask(node, "get key29") == "value 29"
         assert cluster.ask(node, "get key7") == "none"
 
-    leader = cluster.leader(1)
-    cluster.kill(leader)
-    left = sorted(cluster.processes)
+    leader = cluster.leader().id
+    cluster[leader].kill()
+    left = [node.id for node in cluster.running]
     cluster.ask_until(left[0], "get key0", lambda answer: answer == "value 0")
-    assert cluster.leader(left[0]) != leader
+    assert json.loads(cluster.ask(left[0], "status"))["leader_id"] in left
     for i in (i for i in range(30) if i != 7):
         assert cluster.ask_until(left[i % 2], f"get key{i}", is_answer) == f"value {i}"
     cluster.ask_until(left[1], "put after kill", is_ok)
 
-    cluster.start(leader)
-    cluster.wait_ready(leader)
+    cluster[leader].start()
     assert cluster.ask_until(leader, "get after", is_answer) == "value kill"
     assert cluster.ask(leader, "get first") == "value one value with blanks"
 
     # All nodes are killed at once, and all the data is still there.
-    cluster.close()
-    cluster.start_all()
+    cluster.kill()
+    cluster.start()
     assert cluster.ask_until(3, "get after", is_answer) == "value kill"
     assert cluster.ask(3, "get key7") == "none"
 
@@ -158,29 +153,29 @@ def test_a_command_that_makes_no_sense_fails_alone_and_a_snapshot_brings_the_sta
     """`raftify_cli` sends requests that the clients of these programs never send."""
 
     def cli(*arguments: str) -> tuple[int, str]:
-        members = ",".join(f"127.0.0.1:{port}" for port in cluster.raft_ports.values())
-        command = [sys.executable, "-m", "raftify_ffi.cli", *arguments, members, "--timeout", str(PATIENCE / 2)]
-        done = run_command(command, cluster.directory, timeout=PATIENCE)
+        members = ",".join(cluster.addrs.values())
+        command = [sys.executable, "-m", "raftify_ffi.cli", *arguments, members, "--timeout", str(TIMEOUT / 2)]
+        done = run_command(command, cluster.directory, timeout=TIMEOUT)
         return done.returncode, done.stdout + done.stderr
 
     cluster.ask_until(1, "put before the snapshot", is_ok)
     cluster.ask_until(1, "put gone the snapshot", is_ok)
     status, said = cli("propose", "--data", "neither put nor del")
     assert (status != 0, "malformed command" in said) == (True, True), said
-    leader = cluster.leader(1)
+    leader = cluster.leader().id
     status, said = cli("snapshot", "create")
     assert status == 0, said
     cluster.ask_until(leader, "put after the snapshot", is_ok)
     cluster.ask_until(leader, "del gone", is_ok)
 
-    cluster.close()
-    cluster.start_all()
+    cluster.kill()
+    cluster.start()
     expected = {"before": "value the snapshot", "after": "value the snapshot", "gone": "none"}
     for key, answer in expected.items():
         assert cluster.ask_until(leader, f"get {key}", is_answer) == answer
 
 
-def peak_memory(process: subprocess.Popen[bytes]) -> int:
+def peak_memory(process: Process) -> int:
     """Returns the peak memory in bytes."""
     lines = Path(f"/proc/{process.pid}/status").read_text().splitlines()
     return 1024 * next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:"))
@@ -190,10 +185,10 @@ def peak_memory(process: subprocess.Popen[bytes]) -> int:
 def test_a_client_that_takes_no_answers_fills_no_memory_and_gets_all_of_them_later(cluster: Cluster) -> None:
     value, asked = "v" * 60_000, 3000
     cluster.ask_until(1, f"put large {value}", is_ok)
-    before = peak_memory(cluster.processes[1])
+    before = peak_memory(cluster[1].process)
     with (
-        socket.create_connection(("127.0.0.1", cluster.ports[1]), timeout=PATIENCE) as lazy,
-        socket.create_connection(("127.0.0.1", cluster.ports[1]), timeout=PATIENCE) as other,
+        socket.create_connection(("127.0.0.1", cluster.ports[1]), timeout=TIMEOUT) as lazy,
+        socket.create_connection(("127.0.0.1", cluster.ports[1]), timeout=TIMEOUT) as other,
     ):
         lazy.sendall(b"get large\n" * asked)
         lazy.shutdown(socket.SHUT_WR)
@@ -203,7 +198,7 @@ def test_a_client_that_takes_no_answers_fills_no_memory_and_gets_all_of_them_lat
             for _ in range(asked):
                 other.sendall(b"get nothing\n")
                 assert answers.readline() == "none\n"
-        assert peak_memory(cluster.processes[1]) - before < asked * len(value) // 4
+        assert peak_memory(cluster[1].process) - before < asked * len(value) // 4
         with lazy.makefile("r", encoding="utf-8") as answers:
             assert [len(line) for line in answers] == [len(f"value {value}\n")] * asked
 
@@ -213,22 +208,22 @@ def test_wrong_requests_are_answered_and_a_signal_closes_a_node_in_order(cluster
         assert cluster.ask(1, request).startswith("error use:"), request
     cluster.ask_until(1, "put a 1", is_ok)
     # Many requests in one packet are answered in order.
-    with socket.create_connection(("127.0.0.1", cluster.ports[2]), timeout=PATIENCE) as s:
+    with socket.create_connection(("127.0.0.1", cluster.ports[2]), timeout=TIMEOUT) as s:
         s.sendall(b"put a 2\nget a\nput a 3\nget a\nget b\n")
         with s.makefile("r", encoding="utf-8") as answers:
             said = [answers.readline().split()[0:2] for _ in range(5)]
     assert [words[0] for words in said] == ["ok", "value", "ok", "value", "none"]
     assert (said[1], said[3]) == (["value", "2"], ["value", "3"])
     for node in (1, 2, 3):
-        cluster.processes[node].send_signal(signal.SIGTERM)
+        cluster[node].process.interrupt(signal.SIGTERM)
     for node in (1, 2, 3):
-        assert cluster.processes[node].wait(PATIENCE) == 0
+        assert cluster[node].process.wait(TIMEOUT) == 0
 
 
 def test_without_a_majority_a_request_ends_with_what_became_of_it(cluster: Cluster) -> None:
     cluster.ask_until(1, "put a 1", is_ok)
-    cluster.kill(1)
-    cluster.kill(2)
+    cluster[1].kill()
+    cluster[2].kill()
     word, name, facts = cluster.ask(3, "put a 2").split(" ", 2)
     told = json.loads(facts)
     assert (word, name) == ("error", told["name"])
@@ -240,7 +235,7 @@ def test_without_a_majority_a_request_ends_with_what_became_of_it(cluster: Clust
 def test_a_start_that_cannot_work_says_why_and_what_to_do(program: Program, tmp_path: Path) -> None:
     def start(*arguments: str) -> tuple[int, str]:
         done = run_command(
-            [*program.command, *arguments], tmp_path, {**os.environ, **program.environment}, timeout=PATIENCE
+            [*program.command, *arguments], tmp_path, {**os.environ, **program.environment}, timeout=TIMEOUT
         )
         assert done.stdout == ""
         return done.returncode, done.stderr
@@ -273,12 +268,8 @@ def three_languages(tmp_path_factory: pytest.TempPathFactory) -> list[Program]:
 
 @pytest.mark.xdist_group("node")
 def test_programs_in_three_languages_are_one_cluster(three_languages: list[Program], tmp_path: Path) -> None:
-    cluster = Cluster(three_languages, tmp_path)
-    try:
-        cluster.start_all()
+    with Cluster(three_languages, tmp_path) as cluster:
         test_data_survives_kill_9_of_the_leader_and_the_killed_node_catches_up(cluster)
-    finally:
-        cluster.close()
 
 
 @pytest.mark.parametrize("program", [in_one_process(node)], indirect=True)
@@ -288,7 +279,7 @@ def test_a_snapshot_in_node_is_of_one_moment_also_where_the_machine_hands_out_it
     beside = Path(program.command[1]).parent
     shutil.copy(PROGRAMS / "live_snapshot.mjs", beside)
     command = ["node", str(beside / "live_snapshot.mjs"), str(tmp_path), f"127.0.0.1:{free_ports(1)[0]}"]
-    done = run_command(command, tmp_path, {**os.environ, **program.environment}, timeout=PATIENCE)
+    done = run_command(command, tmp_path, {**os.environ, **program.environment}, timeout=TIMEOUT)
     assert done.stdout == "as acknowledged\n", done.stdout + done.stderr
 
 
@@ -315,14 +306,14 @@ def test_a_program_in_node_calls_a_python_class_by_the_names_of_its_methods(prog
 
     def call(*arguments: str) -> tuple[int, str]:
         command = ["node", str(Path(program.command[1]).with_name("call.js")), address, *arguments]
-        done = run_command(command, tmp_path, {**os.environ, **program.environment}, timeout=PATIENCE)
+        done = run_command(command, tmp_path, {**os.environ, **program.environment}, timeout=TIMEOUT)
         return done.returncode, (done.stdout + done.stderr).rstrip()
 
     (tmp_path / "accounts.py").write_text(ACCOUNTS)
     with Process(
         [sys.executable, "accounts.py", str(ROOT / "docs" / "guides" / "objects.md"), address], tmp_path
     ) as cluster:
-        cluster.wait_for_line("serves", PATIENCE)
+        cluster.wait_for_line("serves")
         assert call("deposit", "who=ann", "amount=30") == (0, "30")
         assert call("withdraw", "who=ann", "amount=10") == (0, "20")
         assert call("total") == (0, "20")

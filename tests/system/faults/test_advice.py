@@ -19,8 +19,7 @@ from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import one_node
-from full_disks import fill
+from harness import one_node
 from polling import TIMEOUT, until
 from stores import KeyValue
 
@@ -86,22 +85,22 @@ async def health(node):
     return "; ".join([view.judge()[1], *map(str, view.advice())])
 
 
-async def keep_full(node, disk, left):
-    """A node that is short of space empties its write-ahead log in the background, so this takes that space too."""
+async def until_short(node, disk, left):
+    """A node that is short of space empties its write-ahead log in the background, if it has any room to do so."""
 
-    def is_full():
+    def is_short():
         wal_bytes = sum(file.stat().st_size for file in disk.glob("*-wal"))
-        fill(disk, left)
-        return node.status.disk.state in ("short", "paused") and (not left or wal_bytes < 1.5 * MIB)
+        has_freed_all = not left or wal_bytes < 1.5 * MIB
+        return has_freed_all and shutil.disk_usage(disk).free <= left and node.status.disk.state in ("short", "paused")
 
-    await until(is_full)
+    await until(is_short)
 
 
-def make_room(disk, advice):
+def make_room(filler, disk, advice):
     if advice == "enlarge":
-        subprocess.run(["mount", "-o", "remount,size=128m", disk], check=True)
+        filler.enlarge(disk)
     else:
-        (disk / "filler").unlink()
+        filler.release(disk)
 
 
 async def set_quota(node, directory, *words):
@@ -141,45 +140,48 @@ async def test_the_quota_of_a_byte_level_store(tmp_path, advice):
 
 
 @pytest.mark.parametrize("advice", ["enlarge", "free space"])
-async def test_a_disk_that_will_run_out_before_the_quota(small_disks, advice):
+async def test_a_disk_that_will_run_out_before_the_quota(small_disks, advice, filler):
     disk = small_disks(64)
     async with one_node(disk, Rows.store(disk), state_quota=12 * MIB) as node:
         for _ in range(6):
             await Rows(node).add(MIB)
         warning = f"will run out of disk space before the state reaches its quota, so[^;]* {advice}"
-        await until(lambda: fill(disk, 15 * MIB) and health(node), lambda text: re.search(warning, text))
-        make_room(disk, advice)
+        filler.keep_full(disk, 15 * MIB)
+        await until(lambda: health(node), lambda text: re.search(warning, text))
+        make_room(filler, disk, advice)
         await until(lambda: health(node), lambda text: "disk space" not in text)
         await until_accepted(Rows(node).add)
 
 
 @pytest.mark.parametrize("advice", ["enlarge", "free space"])
-async def test_a_full_archive(tmp_path, small_disks, advice):
+async def test_a_full_archive(tmp_path, small_disks, advice, filler):
     async with one_node(tmp_path, Rows.store(tmp_path)) as node:
         await Rows(node).add(MIB)
-        fill(disk := small_disks(16), MIB // 2)
+        filler.keep_full(disk := small_disks(16), MIB // 2)
         archive = partial(raftify_cli, tmp_path, "archive", "run", "--once", node.addr, str(disk / "archive"))
-        failed = await asyncio.to_thread(archive)
+        with pytest.MonkeyPatch.context() as patches:
+            patches.setattr("raftify_ffi._archive.archiver._ONCE_PATIENCE_S", 1.0)
+            failed = await asyncio.to_thread(archive)
         assert failed.returncode and advice in failed.stderr
-        make_room(disk, advice)
+        make_room(filler, disk, advice)
         await Rows(node).add()
         assert (await asyncio.to_thread(archive)).returncode == 0
 
 
-async def test_a_query_whose_temporary_files_do_not_fit(tmp_path, small_disks):
+async def test_a_query_whose_temporary_files_do_not_fit(tmp_path, small_disks, filler):
     async with one_node(tmp_path, Rows.store(disk := small_disks(64))) as node:
         await (data := Rows(node)).add()
-        fill(disk, 16 * MIB)
+        filler.keep_full(disk, 16 * MIB)
         assert "ask for less, or free some disk space" in await error_of(lambda: data.db.query(SORT, [25 * MIB]))
         await data.db.query(SORT, [MIB])
-        make_room(disk, "free space")
+        make_room(filler, disk, "free space")
         await data.db.query(SORT, [25 * MIB])
         await until_accepted(data.add)
 
 
 @pytest.mark.parametrize("advice", ["delete data", "enlarge", "free space"])
 @pytest.mark.parametrize("kind", [Rows, Keys])
-async def test_a_short_disk(tmp_path, small_disks, kind, advice):
+async def test_a_short_disk(tmp_path, small_disks, kind, advice, filler):
     disk = small_disks(64)
     async with one_node(disk, kind.store(disk), state_quota=12 * MIB) as node:
         data = kind(node)
@@ -187,7 +189,7 @@ async def test_a_short_disk(tmp_path, small_disks, kind, advice):
             await data.add()
 
         async def shrink():
-            fill(disk, min(24 * MIB, shutil.disk_usage(disk).free - MIB // 2))
+            filler.fill_once(disk, min(24 * MIB, shutil.disk_usage(disk).free - MIB // 2))
             await asyncio.sleep(0.5)  # the node notices each step, so it lacks less than half of its data
             error = await error_of(data.add)
             return error and re.search("free space on (this disk|it)", await health(node)) and error
@@ -196,11 +198,11 @@ async def test_a_short_disk(tmp_path, small_disks, kind, advice):
         if advice == "delete data":
             await data.delete_half()
         else:
-            make_room(disk, advice)
+            make_room(filler, disk, advice)
         await until_accepted(data.add)
 
 
-async def test_a_short_disk_takes_every_kind_of_write_into_free_pages_and_no_growth(small_disks):
+async def test_a_short_disk_takes_every_kind_of_write_into_free_pages_and_no_growth(small_disks, filler):
     disk = small_disks(64)
     async with one_node(disk, Rows.store(disk)) as node:
         data = Rows(node)
@@ -208,7 +210,8 @@ async def test_a_short_disk_takes_every_kind_of_write_into_free_pages_and_no_gro
             await data.add(200_000)
         await data.db.execute("DELETE FROM t WHERE rowid = 1")
         await node.snapshot()
-        await keep_full(node, disk, 12 * MIB)
+        filler.keep_full(disk, 12 * MIB)
+        await until_short(node, disk, 12 * MIB)
 
         def connect_and_write(isolation_level):
             with closing(dbapi.connect(f"raftify://{node.addr}", isolation_level=isolation_level)) as db:
@@ -219,39 +222,39 @@ async def test_a_short_disk_takes_every_kind_of_write_into_free_pages_and_no_gro
             await asyncio.to_thread(connect_and_write, isolation_level)
         await data.add()
         assert await data.db.query("SELECT count(*) FROM t") == [(42,)]
-        fill(disk, 12 * MIB)
         with pytest.raises(QuotaExceeded, match="short of disk space"):
             await data.add(300_000)
 
 
 @pytest.mark.parametrize("left", [0, 5 * MIB])
 @pytest.mark.parametrize("kind", [Rows, Keys])
-async def test_a_full_disk_is_backed_up_and_then_freed(tmp_path, small_disks, kind, left):
+async def test_a_full_disk_is_backed_up_and_then_freed(tmp_path, small_disks, kind, left, filler):
     disk = small_disks(64)
     async with one_node(disk, kind.store(disk)) as node:
         data = kind(node)
         for _ in range(7):
             await data.add(MIB)
-        await keep_full(node, disk, left)
+        filler.keep_full(disk, left)
+        await until_short(node, disk, left)
         assert (await node.backup(tmp_path / "backup")).size > 7 * MIB and check(tmp_path / "backup")["whole"]
-        assert "write to another disk" in await error_of(lambda: fill(disk, left) and node.backup(disk / "backup"))
-        assert "free space" in await error_of(lambda: fill(disk, left) and node.snapshot())
-        (disk / "filler").unlink()
+        assert "write to another disk" in await error_of(lambda: node.backup(disk / "backup"))
+        assert "free space" in await error_of(node.snapshot)
+        filler.release(disk)
         await until_accepted(node.snapshot)
         await until_accepted(data.add)
 
 
-async def test_a_start_without_room_to_copy_the_newest_segment(small_disks):
+async def test_a_start_without_room_to_copy_the_newest_segment(small_disks, filler):
     disk, value = small_disks(64), b"x" * 1000
     async with one_node(disk, KeyValue(), shutdown_snapshot_timeout=0) as node:
         await node.propose(b"key=" + value, timeout=TIMEOUT)
     (disk / "node-1/log/clean").unlink()  # a power loss can take both records of the last sync
     (disk / "node-1/log/durable").unlink()
-    filler = fill(disk)
+    filler.keep_full(disk)
     with pytest.raises(DiskFull, match=r"a new segment.*free space on this disk, and restart the node"):
         async with one_node(disk, KeyValue()):
             pass
-    filler.unlink()
+    filler.release(disk)
     async with one_node(disk, KeyValue()) as node:
         assert await node.propose(b"key=new", timeout=TIMEOUT) == value
 

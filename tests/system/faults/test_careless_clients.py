@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple, TypeVar
 
 import pytest
-from limited_nodes import TIMEOUT_S
+from polling import TIMEOUT
 from programs import careless_client, careless_sql_client
 from small_cluster import NAMES_A_WAY_OUT, UNHEALTHY, SmallCluster, rejection_of
 from steady_clients import SteadyKitClient, SteadySqlClient
@@ -204,7 +204,7 @@ def rewrite_a_nearly_full_database(cluster: SmallCluster) -> None:
 def pin_the_wal(cluster: SmallCluster, node_id: int, *, restart: bool) -> None:
     """Another process keeps a read transaction open on the node's file."""
     reader = cluster.nodes.run_beside(node_id, [sys.executable, "-c", PIN_THE_WAL, f"logs/sql-{node_id}/data.db"])
-    reader.wait_for_line("reading", TIMEOUT_S)
+    reader.wait_for_line("reading")
 
     def write_until_it_is_reported() -> None:
         for _ in range(2 * cluster.disk_bytes >> 20):
@@ -217,8 +217,8 @@ def pin_the_wal(cluster: SmallCluster, node_id: int, *, restart: bool) -> None:
 
     write_until_it_is_reported()
     if restart:
-        cluster.nodes.stop(node_id)
-        cluster.nodes.start(node_id)
+        cluster.nodes.kill(node_id)
+        cluster.nodes.cluster[node_id].start(settle=False)
         write_until_it_is_reported()
         code, report = cluster.health()
         assert code == UNHEALTHY and "another process" in report, report
@@ -236,9 +236,9 @@ def pin_the_leaders_wal(cluster: SmallCluster) -> None:
 
 
 def read_a_table_in_a_transaction(cluster: SmallCluster) -> None:
-    with cluster.steady.db.begin(timeout=TIMEOUT_S) as transaction:
-        rows = transaction.query("SELECT * FROM pages", timeout=TIMEOUT_S)
-        assert transaction.query("SELECT count(*) FROM pages", timeout=TIMEOUT_S) == [(len(rows),)]
+    with cluster.steady.db.begin(timeout=TIMEOUT) as transaction:
+        rows = transaction.query("SELECT * FROM pages", timeout=TIMEOUT)
+        assert transaction.query("SELECT count(*) FROM pages", timeout=TIMEOUT) == [(len(rows),)]
 
 
 def try_sql(directory: Path, seed: int, plan: Plan) -> None:

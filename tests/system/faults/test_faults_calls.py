@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from deadlines import growing_timeouts
 from helpers.faults.faults_calls import SHORT
-from members import CALM, Cluster, Member, cluster_of
+from members import Cluster, Member, cluster_of
 
 from raftify_ffi import (
     LeadershipLost,
@@ -115,12 +115,12 @@ async def test_a_stopped_leader_keeps_no_call_waiting(tmp_path: Path) -> None:
 
 
 async def test_a_node_that_leaves_while_it_was_away_is_told_on_its_return(tmp_path: Path) -> None:
-    async with cluster_of(tmp_path, **CALM) as cluster:
+    async with cluster_of(tmp_path) as cluster:
         leader = await cluster.leader()
         away, other = [member for member in cluster.members if member is not leader]
         await away.kill()
         await other.call("remove", member=away.node_id)
-        await away.start()
+        await away.start(settle=False)
         with pytest.raises(RaftError) as caught:
             await away.call("propose", data="x", timeout=10)
         assert isinstance(caught.value, Removed), repr(caught.value)
@@ -134,12 +134,12 @@ async def test_a_node_that_leaves_while_it_was_away_is_told_on_its_return(tmp_pa
 async def test_a_proposal_waits_for_the_next_leader_when_the_leaders_process_was_replaced(tmp_path: Path) -> None:
     """The new process does not lead, and it certainly did not take the proposals for the old one.
     So their outcome is not unknown, whatever was sent."""
-    async with cluster_of(tmp_path, **CALM) as cluster:
+    async with cluster_of(tmp_path) as cluster:
         leader = await cluster.leader()
         follower = next(member for member in cluster.members if member is not leader)
         await cluster.write(follower, "before")
-        await leader.kill()
-        await leader.start()
+        await leader.kill(settle=False)
+        await leader.start(settle=False)
         # Unless the machine is very slow, no election can have ended yet. So the follower first
         # sends the proposal to the old leader.
         for number in range(5):
@@ -150,7 +150,7 @@ async def test_a_proposal_waits_for_the_next_leader_when_the_leaders_process_was
 async def test_a_slow_apply_stops_neither_elections_nor_the_others(tmp_path: Path) -> None:
     """Two stores stand still for longer than any election timeout here. The leader's store suspends; a
     follower's store blocks its whole event loop."""
-    async with cluster_of(tmp_path, **CALM) as cluster:
+    async with cluster_of(tmp_path) as cluster:
         leader = await cluster.leader()
         blocked, free = [member for member in cluster.members if member is not leader]
         # Only now is it known which node leads. The stores learn it by a restart.

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, leader_of, one_node, quick_config, wait_for_successor
+from harness import free_addrs, one_node, quick_config, wait_settled
 from history import DONE
-from members import CALM, Member, cluster_of
+from members import cluster_of
 from stores import Bulky, KeyValue
 
 from raftify_ffi import Raft, RaftTimeout
@@ -66,8 +66,6 @@ async def test_a_snapshot_of_200_mib_reaches_a_member_that_was_away(tmp_path: Pa
     async with cluster_of(
         tmp_path,
         store={"kind": "Bulky", "mib": mib},
-        tick_interval=0.1,
-        raft_config={"election_tick": 20, "heartbeat_tick": 2},
         trailing_entries=5,
     ) as cluster:
         leader = await cluster.leader()
@@ -82,7 +80,7 @@ async def test_a_snapshot_of_200_mib_reaches_a_member_that_was_away(tmp_path: Pa
         taking = leader.submit("snapshot")
         await cluster.acknowledged(50)
         await taking
-        await away.start()
+        await away.start(settle=False)
         target = (await leader.call("status"))["commit_index"]
         catching_up = away.submit("wait_for", applied=target, timeout=None)
         await cluster.acknowledged(50)
@@ -109,7 +107,7 @@ async def test_the_log_stays_short_under_a_steady_load(tmp_path: Path, by: str, 
         else {"snapshot_entries": 0, "trailing_entries": 20, "snapshot_bytes": MIB}
     )
     size = 20_000
-    async with cluster_of(tmp_path, log_engine=log_engine, **settings, **CALM) as cluster:
+    async with cluster_of(tmp_path, log_engine=log_engine, **settings) as cluster:
         # The bound is what the configuration lets a directory hold. These are the entries between
         # two snapshots and the trailing ones, several times that for what is written while a
         # snapshot is made and for pages or segments that are kept for reuse, and a few MiB more.
@@ -135,18 +133,14 @@ async def test_the_log_stays_short_under_a_steady_load(tmp_path: Path, by: str, 
 
 async def test_a_new_member_is_brought_up_by_snapshot(tmp_path: Path) -> None:
     """The entries that the new member needs are in no log any more."""
-    async with cluster_of(tmp_path, snapshot_entries=100, trailing_entries=10, **CALM) as cluster:
+    async with cluster_of(tmp_path, snapshot_entries=100, trailing_entries=10) as cluster:
         assert await cluster.members[0].call("flood", prefix="x", count=500, size=100) == 500
         addr = free_addrs(1)[0]
-        joiner = Member(4, addr, None, tmp_path, join=[addr, cluster.addrs[1]])
-        try:
-            await joiner.start()
-            await joiner.event("joined")
-            assert await joiner.call("length") == 500
-            assert "SnapshotInstalled" in await joiner.call("events")
-            assert (await joiner.call("status"))["voters"] == [1, 2, 3, 4]
-        finally:
-            await joiner.close()
+        joiner = cluster.add_member(4, addr, join=[addr, cluster.addrs[1]])
+        await joiner.start()
+        assert await joiner.call("length") == 500
+        assert "SnapshotInstalled" in await joiner.call("events")
+        assert (await joiner.call("status"))["voters"] == [1, 2, 3, 4]
 
 
 async def test_a_new_member_is_served_for_longer_than_the_deadline_of_a_change(tmp_path: Path) -> None:
@@ -195,9 +189,9 @@ async def test_a_snapshot_may_come_while_the_last_one_is_still_being_restored(tm
             await one.propose_many([f"a{number}".encode() for number in range(20)], timeout=30)
             await three.wait_for(applied=one.status.applied_index)
             await three.snapshot()
-        await wait_for_successor(one, 3)
+        await wait_settled([one, two])
         await one.propose_many([f"b{number}".encode() for number in range(20)], timeout=30)
-        leader = await leader_of([one, two])
+        leader = await wait_settled([one, two])
         await leader.snapshot()
         store = Slow(mib=5)
         store.raft = again = build(3, store)

@@ -32,7 +32,7 @@ async def strike(cluster: Cluster, blow: str, rng: random.Random) -> None:
         "all": list(cluster.members),
         "twice": rng.sample(cluster.members, 1),
     }[blow]
-    await asyncio.gather(*(victim.kill() for victim in victims))
+    await asyncio.gather(*(victim.kill(settle=False) for victim in victims))
     if len(victims) == 1:
         # In some rounds, the others make progress while the node is away.
         await cluster.acknowledged(rng.choice([0, 1, 100]))
@@ -40,16 +40,20 @@ async def strike(cluster: Cluster, blow: str, rng: random.Random) -> None:
         await victims[0].spawn()
         if rng.random() < 0.5:
             await victims[0].event("running")
-        await victims[0].kill()
-    await asyncio.gather(*(victim.start() for victim in victims))
+        await victims[0].kill(settle=False)
+    await asyncio.gather(*(victim.start(settle=False) for victim in victims))
     await asyncio.gather(*(victim.load(writers=3) for victim in victims))
 
 
-@pytest.mark.deep
+@pytest.mark.parametrize(
+    "kinds", [sorted(set(BLOWS)), pytest.param(BLOWS, marks=pytest.mark.deep)], ids=["few", "many"]
+)
 @pytest.mark.parametrize("seed", [0])
-async def test_kills_at_random_moments_lose_nothing(seed: int, tmp_path: Path, log_engine: str) -> None:
+async def test_kills_at_random_moments_lose_nothing(
+    seed: int, kinds: list[str], tmp_path: Path, log_engine: str
+) -> None:
     rng = random.Random(seed)
-    blows = rng.sample(BLOWS, len(BLOWS))
+    blows = rng.sample(kinds, len(kinds))
     # The numbers are small, so that snapshots, compaction and both ways of catching up happen
     # within the test.
     async with cluster_of(tmp_path, snapshot_entries=400, trailing_entries=100, log_engine=log_engine) as cluster:
@@ -61,7 +65,7 @@ async def test_kills_at_random_moments_lose_nothing(seed: int, tmp_path: Path, l
             outside = [asyncio.create_task(write_on(propose, f"client.{number}", cluster.take)) for number in range(3)]
             await asyncio.gather(*(member.load(writers=3) for member in cluster.members))
             for blow in blows:
-                await cluster.acknowledged(rng.randrange(200))
+                await cluster.acknowledged(rng.randrange(50, 200))
                 await strike(cluster, blow, rng)
             await cluster.acknowledged(100)
             await asyncio.gather(*(member.call("stop_load") for member in cluster.members))
@@ -70,7 +74,7 @@ async def test_kills_at_random_moments_lose_nothing(seed: int, tmp_path: Path, l
             await asyncio.gather(*outside, return_exceptions=True)
         done = cluster.history.count(DONE)
         journal = await cluster.same_state()
-        assert len(journal) >= done > len(BLOWS) * 50
+        assert len(journal) >= done > len(blows) * 50
         for writers in ("client.", "1.", "2.", "3."):
             assert any(value.startswith(writers) for value in journal)
         # All nodes start once more, with nothing but their disks.
@@ -94,9 +98,9 @@ async def test_every_member_can_be_the_one_that_fails_with_proposals_under_way(
                 for follower in followers
             ]
             await cluster.acknowledged(20)
-            failure.fail_process(leader.pid)
+            failure.fail_process(leader.process)
             outcomes = await asyncio.gather(*under_way, return_exceptions=True)
             assert not any(type(outcome) is RaftTimeout for outcome in outcomes), outcomes
-            await leader.kill()
+            await leader.kill(settle=False)
             await leader.start()
         await cluster.same_state()

@@ -22,7 +22,7 @@ async def test_a_deposed_leader_never_answers_with_the_old_value(tmp_path: Path)
             # The other two elect a leader among them, which takes writes.
             for number in range(10):
                 written = 1 + await cluster.write_through(rest[number % 2], f"{round_}/{number}")
-            assert (await cluster.leader(among=rest)) is not leader
+            assert (await cluster.leader()) is not leader
             # These reads wait for the old leader when it is resumed, before it can have heard of
             # the new term.
             reads = [leader.submit("length", timeout=20) for _ in range(50)]
@@ -62,7 +62,7 @@ async def test_every_node_reads_what_was_acknowledged_while_leaders_change(tmp_p
             else:
                 await leader.kill()
                 await cluster.acknowledged(60)
-                await leader.start()
+                await leader.start(settle=False)
                 await leader.load(writers=2, readers=4)
         await cluster.acknowledged(60)
         await asyncio.gather(*(member.call("stop_load") for member in cluster.members))

@@ -7,15 +7,13 @@ import asyncio
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
-from members import CALM, PATIENCE, Member, cluster_of
-from polling import until
-from skips import need, not_applicable
+from harness import free_addrs, one_node, quick_config
+from members import cluster_of
+from polling import TIMEOUT, until
 from stores import KeyValue
 
 from raftify_ffi import (
@@ -35,23 +33,6 @@ def build(tmp_path: Path, **changes: Any) -> Raft[Any]:
 
 
 # ---- directories -----------------------------------------------------------------------------------------------------------------------
-
-
-@pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """Mounts a file system of 24 MiB. The test is skipped where mounting is not permitted."""
-    need("mount")
-    place = tmp_path / "disk"
-    place.mkdir()
-    done = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=24m", "tmpfs", str(place)], capture_output=True, text=True, check=False
-    )
-    if done.returncode != 0:
-        not_applicable(f"mounting is not permitted here: {done.stderr.strip()}")
-    try:
-        yield place
-    finally:
-        subprocess.run(["umount", "-l", str(place)], check=False)
 
 
 def remount(place: Path, how: str) -> None:
@@ -78,7 +59,7 @@ async def test_a_directory_that_cannot_be_written_is_named(small_disk: Path) -> 
 
 @pytest.mark.parametrize("removed_first", [True, False])
 async def test_a_wiped_node_is_refused_and_the_cluster_goes_on(tmp_path: Path, removed_first: bool) -> None:
-    async with cluster_of(tmp_path, **CALM) as cluster:
+    async with cluster_of(tmp_path) as cluster:
         leader = await cluster.leader()
         wiped, other = [member for member in cluster.members if member is not leader]
         for number in range(20):
@@ -86,7 +67,7 @@ async def test_a_wiped_node_is_refused_and_the_cluster_goes_on(tmp_path: Path, r
         await cluster.same_state()
         await wiped.kill()
         shutil.rmtree(wiped.directory)
-        await wiped.start()
+        await wiped.start(settle=False)
         error = await wiped.end_of_node()
         assert isinstance(error, WrongDirectory), repr(error)
         assert f"node {wiped.node_id}" in str(error)
@@ -100,15 +81,10 @@ async def test_a_wiped_node_is_refused_and_the_cluster_goes_on(tmp_path: Path, r
         if removed_first:
             await other.call("remove", member=wiped.node_id)
         asked_with = [wiped.addr] if removed_first else []
-        again = Member(4, wiped.addr, None, tmp_path, cluster.history, join=[*asked_with, other.addr])
+        again = cluster.add_member(4, wiped.addr, join=[*asked_with, other.addr])
         cluster.members.remove(wiped)
-        cluster.members.append(again)
-        try:
-            await again.start()
-            await again.event("joined")
-            assert len(await cluster.same_state()) == 40
-        finally:
-            await again.close()
+        await again.start()
+        assert len(await cluster.same_state()) == 40
 
 
 async def test_an_older_copy_of_a_directory_that_was_put_back_is_found_and_the_cluster_goes_on(
@@ -116,7 +92,7 @@ async def test_an_older_copy_of_a_directory_that_was_put_back_is_found_and_the_c
 ) -> None:
     """The leader counts on what this member has acknowledged since the copy. A member that has lost
     that may have lost a vote, too."""
-    async with cluster_of(tmp_path, log_engine=log_engine, **CALM) as cluster:
+    async with cluster_of(tmp_path, log_engine=log_engine) as cluster:
         old, other = await cluster.followers()
         await cluster.write(other, "before")
         await old.stop()
@@ -128,7 +104,7 @@ async def test_an_older_copy_of_a_directory_that_was_put_back_is_found_and_the_c
         await old.kill()
         shutil.rmtree(old.directory)
         shutil.copytree(tmp_path / "copy", old.directory)
-        await old.start()
+        await old.start(settle=False)
         error = await old.end_of_node()
         assert isinstance(error, CorruptData), repr(error)
         assert error.path == str(old.directory)
@@ -138,7 +114,6 @@ async def test_an_older_copy_of_a_directory_that_was_put_back_is_found_and_the_c
         cluster.members.remove(old)
         await cluster.write(other, "after", timeout=30)
         assert len(await cluster.same_state()) == 22
-        await old.close()
 
 
 async def test_a_directory_that_is_removed_under_its_node_ends_the_node_and_not_the_cluster(
@@ -146,7 +121,7 @@ async def test_a_directory_that_is_removed_under_its_node_ends_the_node_and_not_
 ) -> None:
     """The node could go on writing to files that have no name any more. It would acknowledge
     entries that its next start does not have."""
-    async with cluster_of(tmp_path, log_engine=log_engine, **CALM) as cluster:
+    async with cluster_of(tmp_path, log_engine=log_engine) as cluster:
         gone, other = await cluster.followers()
         await cluster.write(gone, "before")
         shutil.rmtree(gone.directory)
@@ -157,7 +132,6 @@ async def test_a_directory_that_is_removed_under_its_node_ends_the_node_and_not_
         assert error.path is not None and error.path.startswith(str(gone.directory))
         cluster.members.remove(gone)
         assert len(await cluster.same_state()) == 2
-        await gone.close()
 
 
 async def test_a_lone_founder_that_was_wiped_stops_once_its_old_cluster_greets_it(tmp_path: Path) -> None:
@@ -166,16 +140,14 @@ async def test_a_lone_founder_that_was_wiped_stops_once_its_old_cluster_greets_i
     async with cluster_of(tmp_path, 1) as cluster:
         founder = cluster.members[0]
         addr = free_addrs(1)[0]
-        second = Member(2, addr, None, tmp_path, cluster.history, join=[founder.addr])
-        cluster.members.append(second)
+        second = cluster.add_member(2, addr, join=[founder.addr])
         await second.start()
-        await second.event("joined")
         await cluster.write(founder, "before")
         await cluster.same_state()
         before = await second.call("stale_length")
         await founder.kill()
         shutil.rmtree(founder.directory)
-        await founder.start()
+        await founder.start(settle=False)
         error = await founder.end_of_node()
         assert isinstance(error, WrongDirectory), repr(error)
         assert "node 2" in str(error) and "wiped" in str(error)
@@ -196,30 +168,26 @@ async def test_a_join_program_that_is_killed_three_times_leaves_three_voters(
         first = cluster.members[0]
         addrs = free_addrs(2)
         joins = [[addr, first.addr] if named else [first.addr] for addr in addrs]
-        second = Member(2, addrs[0], None, tmp_path, cluster.history, join=joins[0])
-        third = Member(3, addrs[1], None, tmp_path, cluster.history, join=joins[1])
-        try:
-            await second.start()
-            await second.event("joined")
-            for _ in range(3):
-                await third.spawn()
-                await third.event(until)
-                await third.kill()
-            await third.start()
-            third.node_id = (await third.event("joined"))["node_id"]
-            await first.call("propose", data="a")
-            status = await first.call("status")
-            assert len(status["voters"]) == 3
-            assert status["learners"] == []
-            members = {1: first.addr, 2: addrs[0], third.node_id: addrs[1]}
-            assert {1: first.addr, **{int(peer): facts["addr"] for peer, facts in status["peers"].items()}} == members
-            # All three are up, so any one of them may die.
-            for member in (first, second, third):
-                assert await member.call("length", timeout=30) == 1
-            await second.kill()
-            assert await third.call("propose", data="b", timeout=30) == "1"
-        finally:
-            await asyncio.gather(second.close(), third.close())
+        second = cluster.add_member(2, addrs[0], join=joins[0])
+        third = cluster.add_member(3, addrs[1], join=joins[1])
+        await second.start()
+        for _ in range(3):
+            await third.spawn()
+            await third.event(until)
+            await third.kill(settle=False)
+        await third.start()
+        third.node_id = (await third.event("joined"))["node_id"]
+        await first.call("propose", data="a")
+        status = await first.call("status")
+        assert len(status["voters"]) == 3
+        assert status["learners"] == []
+        members = {1: first.addr, 2: addrs[0], third.node_id: addrs[1]}
+        assert {1: first.addr, **{int(peer): facts["addr"] for peer, facts in status["peers"].items()}} == members
+        # All three are up, so any one of them may die.
+        for member in (first, second, third):
+            assert await member.call("length", timeout=30) == 1
+        await second.kill()
+        assert await third.call("propose", data="b", timeout=30) == "1"
 
 
 LOCKER = """
@@ -260,7 +228,7 @@ async def test_a_node_whose_directory_another_process_has_taken_writes_nothing_m
         lock.read_bytes()
         await asyncio.sleep(0.01)
     with pytest.raises(DirectoryInUse) as caught:
-        await asyncio.wait_for(raft.wait(), PATIENCE)
+        await asyncio.wait_for(raft.wait(), TIMEOUT)
     assert str(waiting.pid) in str(caught.value) and "backup" in str(caught.value)
     await waiting.communicate(b"")
     # Nothing is lost.

@@ -6,10 +6,10 @@ import subprocess
 from contextlib import closing, suppress
 
 import pytest
+from harness import ProcessCluster, serve
 from polling import eventually
 from processes import free_ports
 from skips import need, not_applicable
-from sql_nodes import node
 
 from raftify_ffi import dbapi
 from raftify_ffi._capacity.plan import DiskPlan
@@ -43,7 +43,7 @@ def test_a_node_waits_at_a_quota_as_on_a_full_disk(tmp_path):
     need("cc")
     shim, addr = tmp_path / "quota.so", f"127.0.0.1:{free_ports(1)[0]}"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-o", shim, "-"], input=QUOTA, text=True, check=True)
-    with node(tmp_path, 1, [addr], environment={**os.environ, "LD_PRELOAD": str(shim)}):
+    with ProcessCluster(tmp_path, serve("--sql", environment={**os.environ, "LD_PRELOAD": str(shim)}), {1: addr}):
         execute(addr, "CREATE TABLE t (v)")
         (tmp_path / "full").touch()
         with pytest.raises(sqlite3.OperationalError):
@@ -80,14 +80,14 @@ def test_a_node_rejects_writes_before_it_reaches_the_quota_of_a_btrfs_subvolume(
             return execute(addr, insert) == []
 
     subprocess.run(["btrfs", "qgroup", "limit", *options, "200M", subvolume], check=True)
-    with node(subvolume, 1, [addr]):
+    with ProcessCluster(subvolume, serve("--sql"), {1: addr}):
         execute(addr, "CREATE TABLE t (v)")
         with pytest.raises(sqlite3.OperationalError, match="disk space"):
             while True:
                 execute(addr, insert)
                 rows += 1
     assert rows > 100
-    with node(subvolume, 1, [addr]):
+    with ProcessCluster(subvolume, serve("--sql"), {1: addr}):
         assert execute(addr, "SELECT count(*) FROM t") == [(rows,)]
         execute(addr, "DELETE FROM t WHERE rowid = 1")
         subprocess.run(["btrfs", "qgroup", "limit", *options, "800M", subvolume], check=True)

@@ -29,8 +29,7 @@ def test_nodes_with_256_mib_index_a_table_of_1_gb() -> None:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory()))  # pytest would keep gigabytes
         nodes = LimitedNodes(directory, 256, SERVE_SQL, stack)
-        first, *others = nodes.addrs.values()
-        url = f"raftify://{first}?" + "&".join(f"node={addr}" for addr in others)
+        url = nodes.cluster.url(timeout=TIMEOUT_S)
         db = stack.enter_context(closing(dbapi.connect(url, timeout=TIMEOUT_S, autocommit=True)))
         with nodes.phase("fill"):
             db.execute("CREATE TABLE t (key BLOB, body BLOB)")
@@ -39,6 +38,4 @@ def test_nodes_with_256_mib_index_a_table_of_1_gb() -> None:
         with nodes.phase("index"):
             db.execute("CREATE INDEX by_key ON t (key)")
             assert db.execute("SELECT count(key) FROM t INDEXED BY by_key").fetchall() == [(ROWS,)]
-            last_index = max(nodes.wait_for_index(node_id, 0).commit_index for node_id in nodes.addrs)
-            for node_id in nodes.addrs:
-                nodes.wait_for_index(node_id, last_index)
+            nodes.cluster.wait_settled(TIMEOUT_S)

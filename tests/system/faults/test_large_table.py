@@ -9,8 +9,10 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-from limited_nodes import SERVE_SQL, TIMEOUT_S, LimitedNodes
+from harness import serve
+from limited_nodes import SERVE_SQL, SETTINGS, LimitedNodes
 from locations import PROGRAMS
+from polling import TIMEOUT
 from sqlite_clusters import connect
 
 from raftify_ffi import dbapi
@@ -31,12 +33,9 @@ pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(1500)]
 
 
 def test_a_table_is_read_whole_with_little_memory(tmp_path: Path) -> None:
-    serve = ["-m", "raftify_ffi.cli", "serve", "--sql", "--state-quota", "none", "--config", "node.toml", "--id"]
     with ExitStack() as stack:
-        nodes = LimitedNodes(tmp_path, NODE_MB, serve, stack)
-        first, *others = nodes.addrs.values()
-        url = f"raftify://{first}?timeout={TIMEOUT_S}&statement_timeout={TRANSFER_TIMEOUT_S}"
-        url += "".join(f"&node={addr}" for addr in others)
+        nodes = LimitedNodes(tmp_path, NODE_MB, serve("--sql", "--state-quota=none", **SETTINGS), stack)
+        url = f"{nodes.cluster.url()}&statement_timeout={TRANSFER_TIMEOUT_S}"
 
         def count_keys(*arguments: str) -> int:
             """Runs the reader into a pipe, and counts the lines with a key."""
@@ -67,7 +66,7 @@ async def test_one_client_receives_many_large_results_at_once(tmp_path: Path) ->
     sql = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 25) SELECT zeroblob(100000) FROM n"
 
     async def count_rows() -> int:
-        return len(await SqliteStore.on(client).query(sql, timeout=TIMEOUT_S))
+        return len(await SqliteStore.on(client).query(sql, timeout=TIMEOUT))
 
     with ExitStack() as stack:
         nodes = LimitedNodes(tmp_path, NODE_MB, SERVE_SQL, stack)

@@ -6,7 +6,6 @@ import json
 import os
 import random
 import shutil
-import signal
 import sqlite3
 import sys
 import time
@@ -15,13 +14,12 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
-import sql_nodes
 from child_environment import environment
 from cli_runner import raftify_cli
-from kit_nodes import PATIENCE_S
+from harness import Launch, ProcessCluster, ProcessNode, peer_list, serve, url_of
 from local_reads import MAX_BARRIER_AGE_S, MISTAKES, SCHEMA, WRITER, Read, Write, violations
 from locations import PROGRAMS
-from polling import eventually
+from polling import TIMEOUT, eventually
 from processes import Process, free_ports
 
 from raftify_ffi import RaftError, connect_blocking, dbapi
@@ -31,7 +29,6 @@ pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(900)]
 
 LOCAL, OTHERS = 3, (1, 2)
 READERS = ("first", "second")
-CONFIG = "snapshot_entries = 300\ntrailing_entries = 10\n"
 
 
 class World:
@@ -42,28 +39,22 @@ class World:
         self.choices = random.Random(seed)
         self._ports = dict(enumerate(free_ports(3), start=1))
         self._links = stack.enter_context(closing(Links(self._ports)))
-        self._url = "raftify://{}?node={}&node={}".format(*self._links.addrs.values()) + f"&timeout={PATIENCE_S}"
-        self._nodes: dict[int, Process] = {}
+        self._url = url_of(self._links.addrs.values())
         self._clients: dict[str, Process] = {}
         self._files = {name: stack.enter_context((directory / name).open("a+b")) for name in (WRITER, *READERS)}
         self._events: dict[str, list[Read | Write]] = {name: [] for name in self._files}
         self._restores: list[tuple[float, float]] = []
-        (directory / "config.toml").write_text(CONFIG)
-        self._start_nodes(*self._ports)
+        self._cluster = stack.enter_context(ProcessCluster(directory, self._launch, self._links.addrs))
         with closing(dbapi.connect(self._url)) as db:
             db.executescript(SCHEMA)
         for name in self._files:
             self._start_client(name)
         self.wait_for_local_reads()
 
-    def _start_nodes(self, *node_ids: int) -> None:
-        options = ["--config=config.toml", "--on-connect=local_reads:add_functions", "--sql-setting=idle_timeout=2s"]
-        for node_id in node_ids:
-            addrs, own = list(self._links.addrs.values()), f"--listen-addr={self._addr(node_id)}"
-            node = sql_nodes.node(self._directory, node_id, addrs, own, *options, environment=environment())
-            self._nodes[node_id] = self._stack.enter_context(node)
-        for node_id in node_ids:
-            self._nodes[node_id].wait_for_line("serves at", PATIENCE_S)
+    def _launch(self, node: ProcessNode) -> Launch:
+        options = ["--sql", "--on-connect=local_reads:add_functions", "--sql-setting=idle_timeout=2s"]
+        settings = {"listen_addr": self._addr(node.id), "snapshot_entries": 300, "trailing_entries": 10}
+        return serve(*options, environment=environment(), **settings)(node)
 
     def _start_client(self, name: str) -> None:
         command = [sys.executable, str(PROGRAMS / "local_reads_client.py"), name, str(self.choices.random())]
@@ -74,7 +65,7 @@ class World:
         return f"127.0.0.1:{self._ports[node_id]}"
 
     def _admin(self, node_id: int = OTHERS[0]):
-        return closing(connect_blocking(f"raftify://{self._addr(node_id)}?timeout={PATIENCE_S}"))
+        return closing(connect_blocking(f"raftify://{self._addr(node_id)}?timeout={TIMEOUT}"))
 
     def _execute(self, sql: str) -> None:
         """Repeats a statement that an election has interrupted."""
@@ -88,7 +79,7 @@ class World:
                         raise
                     return False
 
-        eventually(sql, succeeds, PATIENCE_S)
+        eventually(sql, succeeds)
 
     # ---- the history ---------------------------------------------------------------------------------------------------
 
@@ -107,11 +98,10 @@ class World:
     def _wait_until(self, what: str, holds: Callable[[], object]) -> None:
         def checked() -> object:
             for client in self._clients.values():
-                if os.waitid(os.P_PID, client.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-                    client.wait_for_line("a line that it never prints", PATIENCE_S)  # this shows why it has ended
+                assert client.is_running(), client.text()
             return holds()
 
-        eventually(what, checked, PATIENCE_S)
+        eventually(what, checked)
 
     def _wait_for(
         self, count: int, what: str, names: tuple[str, ...], counts: Callable[[Read | Write], object]
@@ -147,15 +137,15 @@ class World:
 
     @contextmanager
     def _down(self, node_id: int) -> Iterator[None]:
-        self._nodes[node_id].kill()
+        self._cluster[node_id].kill(settle=False)
         yield
-        self._start_nodes(node_id)
+        self._cluster[node_id].start()
 
     @contextmanager
     def _paused(self, process: Process) -> Iterator[None]:
-        process.interrupt(signal.SIGSTOP)
+        process.pause()
         yield
-        process.interrupt(signal.SIGCONT)
+        process.resume()
 
     def _lead(self, node_id: int) -> None:
         with self._admin() as client, suppress(RaftError):  # an election can interfere, and a learner cannot lead
@@ -171,7 +161,7 @@ class World:
             self.wait_for_progress()
 
     def pause_local_node(self) -> None:
-        with self._paused(self._nodes[LOCAL]):
+        with self._paused(self._cluster[LOCAL].process):
             self.wait_for_progress()
 
     def partition(self) -> None:
@@ -208,7 +198,7 @@ class World:
 
     def repair(self) -> None:
         with self._admin() as client:
-            client.repair(self.choices.choice(OTHERS), timeout=PATIENCE_S)
+            client.repair(self.choices.choice(OTHERS), timeout=TIMEOUT)
 
     def restore(self) -> None:
         """Goes back to a backup. The new cluster has the addresses of the old one, and may get its files too."""
@@ -217,17 +207,16 @@ class World:
             client.backup(backup)
         self.wait_for_local_reads()
         began = time.monotonic()
-        for node in self._nodes.values():
-            node.kill()
+        self._cluster.kill()
         for path in list(logs.glob(self.choices.choice(["node-*", "*"]))):
             shutil.rmtree(path)
-        peers = ",".join(f"{node_id}={addr}" for node_id, addr in self._links.addrs.items())
+        peers = peer_list(self._cluster.addrs)
         done = raftify_cli(self._directory, "snapshot", "restore", str(backup), "--peers", peers)
         assert done.returncode == 0, done.stderr
         for path in list((self._directory / "restored").iterdir()):
             path.rename(logs / path.name)
         (self._directory / "restored").rmdir()
-        self._start_nodes(*self._ports)
+        self._cluster.start()
         self.wait_for_progress()  # a connection that has missed the change now reads values that are too low
         self._execute("UPDATE counter SET value = value + 1000000")
         self._restores.append((began, time.monotonic()))
@@ -279,4 +268,4 @@ def test_a_skipped_barrier_is_found(tmp_path: Path, kit_url: str, mistake: str) 
             world.wait_for_local_reads()
             return any(f"known before {mistake}" in violation for violation in world.violations())
 
-        eventually(f"a query misses a write from before {mistake}", is_found, 5 * PATIENCE_S)
+        eventually(f"a query misses a write from before {mistake}", is_found, 5 * TIMEOUT)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from cli_runner import raftify_cli
-from members import CALM, Cluster, Member, cluster_of
+from members import Cluster, Member, cluster_of
 
 from raftify_ffi import CorruptData, HistoryLost, RaftError
 
@@ -38,7 +38,7 @@ async def start_again(cluster: Cluster, member: Member) -> None:
 async def test_a_member_with_an_older_copy_elects_nobody_with_one_that_was_away(
     tmp_path: Path, log_engine: str
 ) -> None:
-    async with cluster_of(tmp_path, log_engine=log_engine, **CALM) as cluster:
+    async with cluster_of(tmp_path, log_engine=log_engine) as cluster:
         first, second, third = cluster.members
         await cluster.write_through(first, "before")
         await first.stop()
@@ -49,7 +49,7 @@ async def test_a_member_with_an_older_copy_elects_nobody_with_one_that_was_away(
         await first.stop()
         put_back(first, tmp_path / "copy")
         await second.kill()
-        await asyncio.gather(first.start(), third.start())
+        await asyncio.gather(first.start(settle=False), third.start(settle=False))
         error = await first.end_of_node()
         assert isinstance(error, CorruptData), repr(error)
         assert error.path == str(first.directory)
@@ -74,7 +74,7 @@ async def test_a_member_with_an_older_copy_elects_nobody_with_one_that_was_away(
 async def test_where_nobody_alive_can_know_who_has_the_lost_history_says_so_and_keeps_it(
     tmp_path: Path, log_engine: str
 ) -> None:
-    async with cluster_of(tmp_path, log_engine=log_engine, **CALM) as cluster:
+    async with cluster_of(tmp_path, log_engine=log_engine) as cluster:
         first, second, third = cluster.members
         await cluster.write_through(first, "before")
         await first.stop()
@@ -90,7 +90,7 @@ async def test_where_nobody_alive_can_know_who_has_the_lost_history_says_so_and_
         await asyncio.gather(first.start(), third.start())
         for number in range(5):
             await cluster.write_through(third, f"after/{number}")
-        await second.start()
+        await second.start(settle=False)
         error = await second.end_of_node()
         assert isinstance(error, HistoryLost), repr(error)
         assert error.path == str(second.directory)
@@ -108,7 +108,7 @@ async def test_where_nobody_alive_can_know_who_has_the_lost_history_says_so_and_
 async def test_all_members_come_back_from_copies_made_one_after_the_other_where_that_is_accepted(
     tmp_path: Path,
 ) -> None:
-    async with cluster_of(tmp_path, **CALM) as cluster:
+    async with cluster_of(tmp_path) as cluster:
         await cluster.write_through(cluster.members[0], "before")
         for member in cluster.members:
             await member.stop()
@@ -117,15 +117,15 @@ async def test_all_members_come_back_from_copies_made_one_after_the_other_where_
         for member in cluster.members:
             await member.stop()
             put_back(member, tmp_path / "copies" / str(member.node_id))
-        await asyncio.gather(*(member.start() for member in cluster.members))
+        await asyncio.gather(*(member.start(settle=False) for member in cluster.members))
         for member in cluster.members[:2]:
             error = await member.end_of_node()
             assert isinstance(error, CorruptData) and "accept_older_copy" in str(error), repr(error)
         for member in cluster.members:
-            await member.kill()
+            await member.kill(settle=False)
             member.settings["accept_older_copy"] = True
         first, second, third = cluster.members
-        await asyncio.gather(first.start(), second.start())
+        await asyncio.gather(first.start(settle=False), second.start(settle=False))
         # These two are a majority, but the copy of the third is newer.
         with pytest.raises(RaftError):
             await first.call("wait_for", leader=True, timeout=6)

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 from locations import PROGRAMS
 from processes import run_command
 

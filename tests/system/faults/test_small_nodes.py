@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -16,9 +15,10 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from limited_nodes import SERVE, SERVE_SQL, TIMEOUT_S, LimitedNodes
+from harness import script
+from limited_nodes import SERVE, SERVE_SQL, SETTINGS, LimitedNodes
 from msgspec import msgpack
-from polling import eventually
+from polling import TIMEOUT, eventually
 
 from raftify_ffi import BlockingClient, QuotaExceeded, RaftServiceClient, Refused, connect_blocking, kit
 from raftify_ffi._capacity.plan import MemoryPlan
@@ -32,6 +32,7 @@ MEMORY_MB = [int(one) for one in os.environ.get("NODE_MEMORY_MB", "256").split("
 #: Adds the data with this number to the state.
 Write = Callable[[BlockingClient, int], object]
 SHOP = """
+import json
 import sys
 from dataclasses import dataclass
 
@@ -57,31 +58,32 @@ class Shop(Replicated):
             self.orders[f"order-{number}"] = Order(customer, (number, number + 1))
 
 
-run(Shop(), node_id=int(sys.argv[1]), config=Config.from_toml("node.toml"))
+peers = {int(node_id): addr for node_id, addr in json.loads(sys.argv[2]).items()}
+run(Shop(), nodes=peers, node_id=int(sys.argv[1]), config=Config.from_dict(json.loads(sys.argv[3])))
 """
 
 
 def small_keys(client: BlockingClient, number: int) -> None:
     keys = (f"session:{(number * 5000 + key) * 2654435761 % 2**32:032x}" for key in range(5000))
-    kit.on(client).within(TIMEOUT_S).dict("sessions").update(dict.fromkeys(keys, "x" * 40), ttl=3600)
+    kit.on(client).within(TIMEOUT).dict("sessions").update(dict.fromkeys(keys, "x" * 40), ttl=3600)
 
 
 def large_values(client: BlockingClient, number: int) -> None:
-    shared = kit.on(client).within(TIMEOUT_S)
+    shared = kit.on(client).within(TIMEOUT)
     shared.dict("pages").update({f"{number}:{key}": os.urandom(20_000) for key in range(25)})
     shared.dict("files").set(str(number), os.urandom(500_000))
 
 
 def jobs(client: BlockingClient, number: int) -> None:
     arguments = {"queue": "mail", "jobs": [(msgpack.encode(os.urandom(200)), 0, 0.0, 5)] * 2000}
-    client.propose(msgpack.encode(["Queues", 1, "put_all", arguments, ["queues"]]), timeout=TIMEOUT_S)
+    client.propose(msgpack.encode(["Queues", 1, "put_all", arguments, ["queues"]]), timeout=TIMEOUT)
 
 
 def leases(client: BlockingClient, number: int) -> None:
     def claim(name: str) -> None:
         arguments = {"name": f"group/{name}", "owner": name, "ttl": 3600.0, "value": "x" * 2000}
         arguments |= {"room": 1, "together": 1, "wait": True}
-        client.propose(msgpack.encode(["Leases", 1, "claim", arguments, ["leases"]]), timeout=TIMEOUT_S)
+        client.propose(msgpack.encode(["Leases", 1, "claim", arguments, ["leases"]]), timeout=TIMEOUT)
 
     with ThreadPoolExecutor(50) as threads:
         list(threads.map(claim, (f"{number}-{lease}" for lease in range(500))))
@@ -89,14 +91,14 @@ def leases(client: BlockingClient, number: int) -> None:
 
 def records(client: BlockingClient, number: int) -> None:
     arguments = {"first": number * 2000, "customers": [f"customer-{one}" for one in range(2000)]}
-    client.propose(msgpack.encode(["Shop", 1, "add", arguments]), timeout=TIMEOUT_S)
+    client.propose(msgpack.encode(["Shop", 1, "add", arguments]), timeout=TIMEOUT)
 
 
 def churn(client: BlockingClient, megabytes: int) -> None:
     """Fills the log cache and the change history, without growing the state."""
     for _ in range(megabytes * 2):
         arguments = {"name": "churn", "values": {"key": msgpack.encode(bytes(1 << 19))}, "versions": {}, "ttls": {}}
-        client.propose(msgpack.encode(["Dicts", 1, "write", arguments, ["dicts"]]), timeout=TIMEOUT_S)
+        client.propose(msgpack.encode(["Dicts", 1, "write", arguments, ["dicts"]]), timeout=TIMEOUT)
 
 
 def accepts_writes(client: BlockingClient) -> bool:
@@ -111,19 +113,21 @@ def accepts_writes(client: BlockingClient) -> bool:
 def test_a_node_at_its_quota_survives_a_snapshot_a_catch_up_and_a_restart(
     tmp_path: Path, memory_mb: int, write: Write
 ) -> None:
+    (tmp_path / "shop.py").write_text(SHOP)
+    program = script(tmp_path / "shop.py", **SETTINGS) if write is records else SERVE
     with ExitStack() as stack:
-        nodes = LimitedNodes(tmp_path, memory_mb, ["-c", SHOP] if write is records else SERVE, stack, rlimit=True)
+        nodes = LimitedNodes(tmp_path, memory_mb, program, stack, rlimit=True)
         client = stack.enter_context(connect_blocking(*nodes.addrs.values()))
         with nodes.phase("idle"):
-            eventually("the initial state", lambda: accepts_writes(client), TIMEOUT_S)
+            eventually("the initial state", lambda: accepts_writes(client))
             quota = client.status().quota.limit
         with nodes.phase(f"filled to {quota >> 20} MiB and the headroom"):
-            client.set_state_quota(quota * 9 // 8, timeout=TIMEOUT_S)
+            client.set_state_quota(quota * 9 // 8, timeout=TIMEOUT)
             with suppress(QuotaExceeded):
                 for number in count():
                     write(client, number)
             assert client.status().quota.size > quota
-        leader = client.status().leader_id
+        leader = nodes.cluster.leader().id
         follower, other = (one for one in nodes.addrs if one != leader)
         direct = stack.enter_context(connect_blocking(nodes.addrs[leader]))
         with nodes.phase("snapshots"):
@@ -132,17 +136,15 @@ def test_a_node_at_its_quota_survives_a_snapshot_a_catch_up_and_a_restart(
                 nodes.snapshot(node_id)
         with nodes.phase("catch-up"):
             # The follower keeps its state, and misses more entries than the leader can have in flight.
-            nodes.processes[follower].interrupt(signal.SIGSTOP)
+            nodes.cluster[follower].pause()
             churn(direct, min(memory_mb // 16, 64) + 16)
             nodes.snapshot(leader)
-            nodes.processes[follower].interrupt(signal.SIGCONT)
-            installed = nodes.wait_for_index(follower, direct.status().applied_index).snapshot_index
-            assert installed == nodes.wait_for_index(leader, 0).snapshot_index
+            nodes.cluster[follower].resume()
+            assert nodes.cluster[follower].status().snapshot_index == nodes.cluster[leader].status().snapshot_index
         with nodes.phase("restart"):
             churn(direct, 20)
-            nodes.stop(other)
-            nodes.start(other)
-            nodes.wait_for_index(other, direct.status().applied_index)
+            nodes.kill(other)
+            nodes.cluster[other].start()
 
 
 async def flood(addrs: list[str], send: Callable[[RaftServiceClient], Awaitable[object]]) -> None:
@@ -155,7 +157,7 @@ async def flood(addrs: list[str], send: Callable[[RaftServiceClient], Awaitable[
     flooding = asyncio.gather(*map(send_three, addrs * 2))
     async with RaftServiceClient.connect(*addrs) as client:
         while not flooding.done():
-            await client.status(timeout=TIMEOUT_S)
+            await client.status(timeout=TIMEOUT)
             await asyncio.wait([flooding], timeout=0.1)
     await flooding
 
@@ -179,8 +181,8 @@ def test_a_node_at_its_quota_survives_a_flood_of_its_largest_commands(tmp_path: 
     with ExitStack() as stack:
         nodes = LimitedNodes(tmp_path, memory_mb, SERVE, stack, rlimit=True)
         client = stack.enter_context(connect_blocking(*nodes.addrs.values()))
-        eventually("the initial state", lambda: accepts_writes(client), TIMEOUT_S)
-        files = kit.on(client).within(TIMEOUT_S).dict("files")
+        eventually("the initial state", lambda: accepts_writes(client))
+        files = kit.on(client).within(TIMEOUT).dict("files")
         plan = MemoryPlan(memory_mb << 20)
         value = bytes(plan.max_proposal_size - 1000)
         with nodes.phase("filled"):
@@ -192,7 +194,7 @@ def test_a_node_at_its_quota_survives_a_flood_of_its_largest_commands(tmp_path: 
         async def send(client: RaftServiceClient) -> None:
             # `Overloaded` would mean that the command never got through to the state machine.
             with pytest.raises((QuotaExceeded, Refused)):
-                await kit.on(client).within(TIMEOUT_S).dict("flood").set("key", value)
+                await kit.on(client).within(TIMEOUT).dict("flood").set("key", value)
 
         with within_the_budget(nodes, plan):
             asyncio.run(flood(list(nodes.addrs.values()), send))
@@ -206,27 +208,27 @@ def test_an_sql_node_stays_within_its_budget_in_a_flood_of_its_largest_commands(
 
     async def send(client: RaftServiceClient) -> None:
         insert = "INSERT INTO sizes VALUES (min(length(?), length(?)))"
-        await kit.SqliteStore.on(client).execute(insert, [value, value], timeout=TIMEOUT_S)
+        await kit.SqliteStore.on(client).execute(insert, [value, value], timeout=TIMEOUT)
 
     with ExitStack() as stack:
         nodes = LimitedNodes(tmp_path, memory_mb, SERVE_SQL, stack)
         db = kit.SqliteStore.on(stack.enter_context(connect_blocking(*nodes.addrs.values())))
-        db.execute("CREATE TABLE sizes (size INTEGER)", timeout=TIMEOUT_S)
+        db.execute("CREATE TABLE sizes (size INTEGER)", timeout=TIMEOUT)
         with within_the_budget(nodes, plan):
             asyncio.run(flood(list(nodes.addrs.values()), send))
-        assert list(db.execute("SELECT count(*), min(size) FROM sizes", timeout=TIMEOUT_S)) == [(18, len(value))]
+        assert list(db.execute("SELECT count(*), min(size) FROM sizes", timeout=TIMEOUT)) == [(18, len(value))]
 
 
 def test_no_node_keeps_the_buffers_of_large_commands(tmp_path: Path) -> None:
     with ExitStack() as stack:
         nodes = LimitedNodes(tmp_path, 512, SERVE, stack, rlimit=True)
         clients = [stack.enter_context(connect_blocking(addr)) for addr in nodes.addrs.values()]
-        eventually("the initial state", lambda: accepts_writes(clients[0]), TIMEOUT_S)
+        eventually("the initial state", lambda: accepts_writes(clients[0]))
 
         def set_and_delete(size: int) -> None:
             """Uses each node, so that commands travel both to the leader and from it."""
             for client in clients:
-                files = kit.on(client).within(TIMEOUT_S).dict("files")
+                files = kit.on(client).within(TIMEOUT).dict("files")
                 files.set("large", bytes(size))
                 files.delete("large")
 

@@ -12,17 +12,16 @@ import sqlite3
 import subprocess
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs
+from harness import Launch, ProcessCluster, ProcessNode, Program, serve
 from locations import ROOT
 from loop_disks import LoopDisk, loop_disk
-from polling import until
-from processes import Process
+from polling import TIMEOUT, until
 from skips import need
-from sql_nodes import node
-from sqlite_clusters import TIMEOUT_S, connect, pages_of
+from sqlite_clusters import connect, pages_of
 
 from raftify_ffi import RaftError
 from raftify_ffi.kit import Database, SqliteStore
@@ -49,10 +48,11 @@ def checkpointed_index(path: Path) -> int:
 class PoweredCluster:
     """Three processes of `serve --sql`, and what their clients were told."""
 
-    def __init__(self, directory: Path, disks: Mapping[int, LoopDisk], environment: Mapping[str, str] | None) -> None:
-        self.directory, self.disks, self.addrs = directory, disks, free_addrs(len(IDS))
-        self.processes: dict[int, Process] = {}
-        self._environment = environment
+    def __init__(self, processes: ProcessCluster, disks: Mapping[int, LoopDisk]) -> None:
+        self.processes = processes
+        self.directory = processes.directory
+        self.addrs = list(processes.addrs.values())
+        self.disks = disks
         self._batches = itertools.count()
         #: The number of rows of each batch that may have committed, and the sum of each acknowledged one.
         self.sizes: dict[int, int] = {}
@@ -61,16 +61,6 @@ class PoweredCluster:
 
     def path(self, node_id: int) -> Path:
         return self.disks[node_id].path / f"logs/sql-{node_id}/data.db"
-
-    def start(self, node_id: int) -> None:
-        options = "--config", str(self.directory / "node.toml")
-        self.processes[node_id] = node(
-            self.disks[node_id].path, node_id, self.addrs, *options, environment=self._environment
-        )
-
-    def close(self) -> None:
-        for process in self.processes.values():
-            process.close()
 
     async def _write(self, db: Database, chance: random.Random) -> None:
         for batch in self._batches:
@@ -104,21 +94,21 @@ class PoweredCluster:
 
     async def wait_for_writes(self, count: int) -> None:
         goal = len(self.sums) + count
-        await until(lambda: len(self.sums) >= goal, timeout=TIMEOUT_S)
+        await until(lambda: len(self.sums) >= goal, timeout=TIMEOUT)
 
     async def wait_for_checkpoint(self, node_id: int) -> None:
         before = checkpointed_index(self.path(node_id))
-        await until(lambda: checkpointed_index(self.path(node_id)) > before, timeout=TIMEOUT_S)
+        await until(lambda: checkpointed_index(self.path(node_id)) > before, timeout=TIMEOUT)
 
     def cut_power(self, victims: Sequence[int]) -> None:
         """Afterwards, the disks are back and the processes are gone."""
         for victim in victims:
-            self.processes[victim].interrupt(signal.SIGSTOP)
+            self.processes[victim].process.interrupt(signal.SIGSTOP)
         checkpointed = {victim: checkpointed_index(self.path(victim)) for victim in victims}
         for victim in victims:
             self.disks[victim].cut_power()
         for victim in victims:
-            self.processes[victim].close()
+            self.processes[victim].kill(settle=False)
             self.disks[victim].restore_power()
             self._check_file(victim, checkpointed[victim])
 
@@ -152,20 +142,19 @@ class PoweredCluster:
         for addr in self.addrs:
             async with connect(addr) as client:
                 await SqliteStore.on(client).query("SELECT 1")
-        await until(lambda: len({pages_of(self.path(node_id)) for node_id in IDS}) == 1, timeout=TIMEOUT_S)
+        await until(lambda: len({pages_of(self.path(node_id)) for node_id in IDS}) == 1, timeout=TIMEOUT)
         assert not [file for node_id in IDS for file in self.path(node_id).parent.glob("*.damaged*")]
 
 
 @asynccontextmanager
-async def powered_cluster(
-    directory: Path, settings: str, environment: Mapping[str, str] | None = None
-) -> AsyncIterator[PoweredCluster]:
+async def powered_cluster(directory: Path, program: Program) -> AsyncIterator[PoweredCluster]:
     async with AsyncExitStack() as stack:
         disks = {node_id: stack.enter_context(loop_disk(directory / f"disk-{node_id}", 1 << 30)) for node_id in IDS}
-        (directory / "node.toml").write_text(settings)
-        cluster = stack.enter_context(closing(PoweredCluster(directory, disks, environment)))
-        for node_id in IDS:
-            cluster.start(node_id)
+
+        def on_its_disk(node: ProcessNode) -> Launch:
+            return replace(program(node), directory=disks[node.id].path)
+
+        cluster = PoweredCluster(stack.enter_context(ProcessCluster(directory, on_its_disk)), disks)
         async with connect(*cluster.addrs) as client:
             await SqliteStore.on(client).executescript(SCHEMA)
         await cluster.check_replicas()
@@ -176,26 +165,24 @@ async def powered_cluster(
 async def test_no_acknowledged_write_is_lost_when_one_node_or_all_lose_power(tmp_path: Path, seed: int) -> None:
     chance = random.Random(seed)
     # Large writes span several entries, and a node that was down needs a snapshot.
-    settings = "max_proposal_size = 131072\nsnapshot_entries = 40\ntrailing_entries = 0\n"
-    async with powered_cluster(tmp_path, settings) as cluster:
+    program = serve("--sql", max_proposal_size=131072, snapshot_entries=40, trailing_entries=0)
+    async with powered_cluster(tmp_path, program) as cluster:
         for kind in chance.sample(["leader", "any", "all", "all", "catching up"] * 2, 10):
             victims: Sequence[int] = IDS if kind == "all" else [chance.choice(IDS)]
             async with cluster.writing(chance):
                 if kind == "leader":
-                    async with connect(*cluster.addrs) as client:
-                        victims = [(await until(client.status, lambda status: status.leader_id)).leader_id]
+                    victims = [(await asyncio.to_thread(cluster.processes.leader)).id]
                 await cluster.wait_for_checkpoint(chance.choice(victims))
                 await cluster.wait_for_writes(chance.choice([0, 1, 5, 30]))
                 cluster.cut_power(victims)
                 if kind != "all":
                     await cluster.wait_for_writes(chance.choice([5, 60]))
-                for victim in victims:
-                    cluster.start(victim)
+                cluster.processes.start(settle=False)
                 if kind == "catching up":
-                    cluster.processes[victims[0]].wait_for_line("listen", TIMEOUT_S)
+                    cluster.processes[victims[0]].process.wait_for_line("listen")
                     await cluster.wait_for_writes(chance.randrange(20))
                     cluster.cut_power(victims)
-                    cluster.start(victims[0])
+                    cluster.processes.start(settle=False)
                 await cluster.wait_for_writes(3)
             await cluster.check_rows()
             assert not cluster.violations, kind
@@ -209,15 +196,14 @@ async def test_a_missing_sync_is_noticed(tmp_path: Path, files: str, violation: 
     library, flag = tmp_path / "skip_syncs.so", tmp_path / "skip"
     subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "tests/support/programs/skip_syncs.c"], check=True)
     environment = {**os.environ, "LD_PRELOAD": str(library), "SKIP_SYNCS_FLAG": str(flag), "SKIP_SYNCS_OF": files}
-    async with powered_cluster(tmp_path, "", environment) as cluster:
+    async with powered_cluster(tmp_path, serve("--sql", environment=environment)) as cluster:
         async with cluster.writing(random.Random(0)):
             flag.touch()
             await cluster.wait_for_writes(10)
             for node_id in IDS * 2:
                 await cluster.wait_for_checkpoint(node_id)
             cluster.cut_power(IDS)
-        for node_id in IDS:
-            cluster.start(node_id)
+        cluster.processes.start(settle=False)
         await cluster.check_rows()
     assert any(violation in found for found in cluster.violations), cluster.violations
     assert violation == LOST_WRITES or not any(LOST_WRITES in found for found in cluster.violations)

@@ -12,21 +12,21 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness import LoopCluster, ProcessCluster, serve
 from locations import PROGRAMS
-from polling import until
+from polling import TIMEOUT, until
 from processes import Process
 from programs.locked_writer import Ledger
 from skips import need
 
 from raftify_ffi import RaftTimeout, connect_blocking, kit
 from raftify_ffi.kit import SharedState
-from raftify_ffi.testing import Cluster, RaftClusters, free_ports
+from raftify_ffi.testing import RaftClusters, free_ports
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}
-PATIENCE = 60.0
 
 
-async def waiting(cluster: Cluster[Any], number: int) -> None:
+async def waiting(cluster: LoopCluster[Any], number: int) -> None:
     """Waits until so many wait for something."""
     await until(lambda: cluster.read(lambda state: len(state.leases.waiting.items) >= number))
 
@@ -36,13 +36,13 @@ async def test_a_holder_that_stood_still_changes_nothing_more(raft_cluster: Raft
     addrs = ",".join(cluster.addrs.values())
     command = [sys.executable, str(PROGRAMS / "locked_writer.py"), addrs, "1"]
     with Process(command, tmp_path, ENVIRONMENT) as writer:
-        first = int((await asyncio.to_thread(writer.wait_for_line, "locked", PATIENCE)).split()[1])
+        first = int((await asyncio.to_thread(writer.wait_for_line, "locked")).split()[1])
         writer.interrupt(signal.SIGSTOP)
         async with kit.on(cluster[1].raft, leases="locks") as shared, shared.lock("ledger") as token:
             assert token > first
             await cluster.call(Ledger.write, token)
             writer.interrupt(signal.SIGCONT)
-            await asyncio.to_thread(writer.wait_for_line, "lost", PATIENCE)
+            await asyncio.to_thread(writer.wait_for_line, "lost")
             rows = await cluster.read(lambda ledger: list(ledger.rows))
         assert rows[-1] == token and set(rows[:-1]) <= {first}
 
@@ -77,9 +77,8 @@ async def test_a_clock_that_is_set_an_hour_ahead_and_back_takes_nobody_s_lock(tm
     shim, ahead, addr = tmp_path / "clock.so", tmp_path / "ahead", f"127.0.0.1:{free_ports(1)[0]}"
     subprocess.run(["cc", "-shared", "-fPIC", "-o", shim, PROGRAMS / "clock.c", "-ldl"], check=True)
     ahead.write_bytes(bytes(8))
-    command = [sys.executable, "-m", "raftify_ffi.cli", "serve", "--peers", f"1={addr}"]
-    with Process(command, tmp_path, {**ENVIRONMENT, "LD_PRELOAD": str(shim), "AHEAD": str(ahead)}) as node:
-        await asyncio.to_thread(node.wait_for_line, "serves at", PATIENCE)
+    program = serve(environment={**ENVIRONMENT, "LD_PRELOAD": str(shim), "AHEAD": str(ahead)})
+    with ProcessCluster(tmp_path, program, {1: addr}):
         async with kit.connect(addr) as shared, kit.connect(addr) as other, shared.lock("report", ttl=5) as token:
             for seconds in (3600, -3600):
                 with ahead.open("r+b") as file:
@@ -88,7 +87,7 @@ async def test_a_clock_that_is_set_an_hour_ahead_and_back_takes_nobody_s_lock(tm
                     # The node goes by its new clock where dates are concerned, so this one is over.
                     date = datetime.now(timezone.utc) + timedelta(minutes=30)
                     await shared.timers.at("soon", date, queue="jobs")
-                    await (await shared.queue("jobs").take(timeout=PATIENCE)).done()
+                    await (await shared.queue("jobs").take(timeout=TIMEOUT)).done()
                 with pytest.raises(RaftTimeout):
                     async with other.lock("report", timeout=1.0):
                         pass
@@ -112,6 +111,6 @@ with kit.connect_blocking({cluster.addrs[1]!r}) as shared:
         with Process([sys.executable, "-c", program], tmp_path, ENVIRONMENT) as other:
             await waiting(cluster, 1)
             other.interrupt(signal.SIGINT)
-            await asyncio.to_thread(other.wait_for_line, "interrupted", PATIENCE)
+            await asyncio.to_thread(other.wait_for_line, "interrupted")
             while await cluster.read(lambda state: len(state.leases.claims)) > 1:
                 await asyncio.sleep(0.01)

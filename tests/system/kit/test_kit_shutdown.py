@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from harness import LoopCluster
 from leader_failures import Failure
+from polling import TIMEOUT
 from processes import Process
 
 from raftify_ffi import kit
@@ -20,10 +22,9 @@ from raftify_ffi.kit import Shared, SharedState
 from raftify_ffi.kit._common import releases
 from raftify_ffi.kit._leases import keeper
 from raftify_ffi.kit._queues import consumer
-from raftify_ffi.testing import Cluster, RaftClusters
+from raftify_ffi.testing import RaftClusters
 
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "PYTHONUNBUFFERED": "1"}
-PATIENCE = 60.0
 
 #: It ends by Ctrl-C, or by SIGTERM as the guide says. Nothing limits the wait of its end but the cluster, and its bodies do not wait at all.
 PROGRAM = """
@@ -62,7 +63,7 @@ HELD: dict[str, Callable[[Shared, Body], Coroutine[Any, Any, None]]] = {
 }
 
 
-async def nothing_is_held(cluster: Cluster[Any]) -> bool:
+async def nothing_is_held(cluster: LoopCluster[Any]) -> bool:
     return await cluster.read(lambda state: not state.leases.claims and not state.queues.busy.items)
 
 
@@ -75,7 +76,7 @@ async def nothing_is_held(cluster: Cluster[Any]) -> bool:
 async def test_a_program_that_ends_keeps_nothing(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch, what: str, leader: str, failure: Failure
 ) -> None:
-    monkeypatch.setattr(releases, "_SHUTDOWN_WAIT_S", PATIENCE)
+    monkeypatch.setattr(releases, "_SHUTDOWN_WAIT_S", TIMEOUT)
     cluster = await raft_cluster(SharedState, nodes=3)
     begun = asyncio.Event()
 
@@ -99,7 +100,7 @@ async def test_a_program_that_ends_keeps_nothing(
 async def test_a_job_is_done_also_if_its_worker_is_cancelled_while_it_says_so(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(releases, "_SHUTDOWN_WAIT_S", PATIENCE)
+    monkeypatch.setattr(releases, "_SHUTDOWN_WAIT_S", TIMEOUT)
     cluster = await raft_cluster(SharedState, nodes=3)
     begun, ends, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
     async with kit.connect(*cluster.addrs.values()) as shared:
@@ -132,10 +133,10 @@ async def test_a_program_with_threads_that_is_interrupted_when_the_leader_is_los
     """Without `with` the client is closed at the end of the program."""
     cluster = await raft_cluster(SharedState, nodes=3)
     with Process([sys.executable, "-c", PROGRAM, end, *cluster.addrs.values()], tmp_path, ENVIRONMENT) as program:
-        await asyncio.to_thread(program.wait_for_line, "has it", PATIENCE)
+        await asyncio.to_thread(program.wait_for_line, "has it")
         await failure.fail(cluster.leader)
         program.interrupt(by)
-        await asyncio.to_thread(program.wait, PATIENCE)
+        await asyncio.to_thread(program.wait, TIMEOUT)
     assert await nothing_is_held(cluster)
 
 
@@ -178,7 +179,7 @@ async def test_threads_that_wait_leave_the_line_when_their_program_ends(
             while await waiting() != (1, 1):
                 await asyncio.sleep(0.01)
             program.interrupt(signal.SIGINT)
-            await asyncio.to_thread(program.wait, PATIENCE)
+            await asyncio.to_thread(program.wait, TIMEOUT)
         assert await waiting() == (0, 0)
 
 

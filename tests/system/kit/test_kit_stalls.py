@@ -4,14 +4,14 @@ import ctypes
 import sys
 
 import pytest
-from celery_cluster import cluster_of
+from harness import ProcessCluster, serve
 
 from raftify_ffi import kit
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs the C library's sleep")
 def test_a_handler_that_holds_the_gil_keeps_its_job(tmp_path):
-    with cluster_of(1, tmp_path) as cluster, kit.connect_blocking(cluster.url()) as shared:
+    with ProcessCluster(tmp_path, serve(), 1) as cluster, kit.connect_blocking(cluster.url()) as shared:
         queue = shared.queue("mail")
         queue.put("letter")
         with queue.take(lease=4, max_stall="1m") as job:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from cli_runner import raftify_cli
-from cluster import one_node
+from harness import one_node
 from helpers.node.backups import Pairs, answer, pair
 from polling import until
 

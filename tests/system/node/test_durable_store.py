@@ -18,7 +18,6 @@ from processes import Process, free_ports
 pytestmark = pytest.mark.hangs_after(600)
 
 PROGRAM = PROGRAMS / "durable_node.py"
-PATIENCE = 60.0
 ROUNDS = 5
 
 
@@ -33,19 +32,16 @@ def test_a_durable_store_killed_with_its_node_hears_each_entry_once_from_its_ind
     behind = []
     for round_ in range(ROUNDS):
         with Process(command, tmp_path, environment()) as process:
-            index = int(process.wait_for_line("index ", PATIENCE).removeprefix("index "))
+            index = int(process.wait_for_line("index ").removeprefix("index "))
             ((kept,),) = asked(tmp_path, "SELECT count(*) FROM heard")
-            complete = int(process.wait_for_line("complete ", PATIENCE).removeprefix("complete "))
+            complete = int(process.wait_for_line("complete ").removeprefix("complete "))
             assert complete >= acknowledged
             behind.append(complete - kept)
             # The count changes each time, so that the process dies at another place of its
             # transaction.
             for _ in range(60 + 3 * round_):
-                process.wait_for_line("ack ", PATIENCE)
+                process.wait_for_line("ack ")
             process.kill()
-            process._reader.join(PATIENCE)
-            while (line := process._lines.get()) is not None:
-                process.output.append(line)
             assert "restore" not in process.output, "the log reaches back to its index"
             acknowledged = max(int(line.removeprefix("ack ")) for line in process.output if line.startswith("ack "))
             if round_ > 0:

@@ -2,7 +2,7 @@
 
 import pytest
 from accounts import Accounts
-from cluster import quick_config
+from harness import quick_config
 from scripts import run_program
 
 from raftify_ffi import Raft

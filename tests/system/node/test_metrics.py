@@ -17,10 +17,10 @@ from typing import Any
 
 import pytest
 from certificates import Authority
-from cluster import leader_of, nodes_in_one_loop
 from doc_examples import blocks, workspace_in
+from harness import nodes_in_one_loop, wait_settled
 from locations import ROOT
-from polling import eventually, until
+from polling import TIMEOUT, eventually, until
 from processes import Process, free_ports, run_command
 from stores import KeyValue
 
@@ -30,7 +30,6 @@ from raftify_ffi._telemetry.metrics import metrics_of
 
 PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "metrics.md")}
 DASHBOARD = json.loads((ROOT / "docs" / "operations" / "grafana.json").read_text())
-PATIENCE = 60.0
 
 
 def value(metrics: str, name: str) -> float:
@@ -66,8 +65,8 @@ def test_the_metrics_are_what_prometheus_reads() -> None:
 
 async def test_a_closed_node_reports_no_connections_and_no_lag(tmp_path: Path) -> None:
     async with nodes_in_one_loop(tmp_path, 2, KeyValue) as nodes:
-        leader = await leader_of(nodes)
-        await leader.propose(b"a=1", timeout=PATIENCE)
+        leader = await wait_settled(nodes)
+        await leader.propose(b"a=1", timeout=TIMEOUT)
         await until(lambda: all(peer.connected for node in nodes for peer in node.status.peers.values()))
     for node in nodes:
         metrics = node.metrics()

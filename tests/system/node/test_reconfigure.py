@@ -8,8 +8,8 @@ import textwrap
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
 from doc_examples import blocks, workspace_in
+from harness import free_addrs, one_node, quick_config
 from locations import ROOT
 from stores import KeyValue
 

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import re
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from child_environment import environment
 from cli_runner import raftify_cli
-from cluster import free_addrs, quick_config
+from harness import Launch, ProcessCluster, ProcessNode, free_addrs, quick_config
 from locations import PROGRAMS
+from polling import TIMEOUT
 from processes import Process
 from skips import need, not_applicable
 from stores import KeyValue
@@ -25,7 +24,6 @@ from stores import KeyValue
 from raftify_ffi import Raft, run
 
 PROGRAM = PROGRAMS / "run_node.py"
-PATIENCE = 60.0
 
 
 def start(directory: Path, node_id: int, nodes: dict[int, str], *before: str) -> Process:
@@ -33,20 +31,9 @@ def start(directory: Path, node_id: int, nodes: dict[int, str], *before: str) ->
     return Process(command, directory, environment())
 
 
-def rest_of(process: Process) -> str:
-    """Returns the output of a program that ends, once it has ended."""
-    with pytest.raises(AssertionError, match="without a line"):
-        process.wait_for_line("a line that nobody says", PATIENCE)
-    return process.text()
-
-
-@contextlib.contextmanager
-def three_nodes(directory: Path, nodes: dict[int, str]) -> Iterator[dict[int, Process]]:
-    with contextlib.ExitStack() as running:
-        processes = {node_id: running.enter_context(start(directory, node_id, nodes)) for node_id in nodes}
-        for process in processes.values():
-            process.wait_for_line("counted to ", PATIENCE)
-        yield processes
+def counting(node: ProcessNode) -> Launch:
+    command = [sys.executable, str(PROGRAM), str(node.id), json.dumps(node.cluster.addrs), str(node.cluster.directory)]
+    return Launch(command, environment(), ready="counted to ")
 
 
 # ---- what it says
@@ -57,11 +44,10 @@ def test_a_node_that_is_alone_names_the_others_and_ends_on_ctrl_c_without_a_trac
     with start(tmp_path, 1, nodes) as process:
         process.wait_for_line(
             f"WARNING node 1 is waiting for a majority, 2 of 3 voters; start node 2 at {nodes[2]} or node 3 at {nodes[3]}",
-            PATIENCE,
         )
         process.interrupt(signal.SIGINT)
-        assert process.wait(PATIENCE) == 0
-        said = rest_of(process)
+        assert process.wait(TIMEOUT) == 0
+        said = process.wait_for_end_of_output()
     assert "returned in term None" in said
     assert "Traceback" not in said
 
@@ -69,7 +55,7 @@ def test_a_node_that_is_alone_names_the_others_and_ends_on_ctrl_c_without_a_trac
 def test_a_program_that_has_set_up_logging_keeps_its_own(tmp_path: Path) -> None:
     program = f"""
 import logging, sys
-from cluster import quick_config
+from harness import quick_config
 from raftify_ffi import run
 from stores import KeyValue
 
@@ -86,21 +72,20 @@ run(KeyValue(), nodes={{1: {free_addrs(1)[0]!r}}}, node_id=1, config=quick_confi
         ([], r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d INFO node 1 serves at "),
     ):
         command = [sys.executable, "-c", program, *arguments]
-        ran = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=PATIENCE, cwd=tmp_path)
+        ran = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=TIMEOUT, cwd=tmp_path)
         assert ran.returncode == 0, ran.stderr
         assert len(re.findall(f"^{line}", ran.stderr, re.MULTILINE)) == ran.stderr.count("serves at") == 1, ran.stderr
 
 
 def test_a_node_that_is_removed_says_so_and_does_not_start_again(tmp_path: Path) -> None:
-    nodes = dict(enumerate(free_addrs(3), start=1))
-    with three_nodes(tmp_path, nodes) as processes:
-        assert raftify_cli(tmp_path, "member", "remove", nodes[1], "3").returncode == 0
-        processes[3].wait_for_line("WARNING node 3 was removed from its cluster; stop it", PATIENCE)
-        processes[3].interrupt(signal.SIGTERM)
-        assert processes[3].wait(PATIENCE) == 0
-        with start(tmp_path, 3, nodes) as again:
-            again.wait_for_line("node 3 cannot serve: node 3 was removed from its cluster; join again", PATIENCE)
-            assert again.wait(PATIENCE) == 1
+    with ProcessCluster(tmp_path, counting) as cluster:
+        assert raftify_cli(tmp_path, "member", "remove", cluster[1].addr, "3").returncode == 0
+        cluster[3].process.wait_for_line("WARNING node 3 was removed from its cluster; stop it")
+        cluster[3].process.interrupt(signal.SIGTERM)
+        assert cluster[3].process.wait(TIMEOUT) == 0
+        with start(tmp_path, 3, cluster.addrs) as again:
+            again.wait_for_line("node 3 cannot serve: node 3 was removed from its cluster; join again")
+            assert again.wait(TIMEOUT) == 1
 
 
 # ---- how it ends
@@ -108,12 +93,11 @@ def test_a_node_that_is_removed_says_so_and_does_not_start_again(tmp_path: Path)
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_leader_that_is_told_to_end_hands_over_first(tmp_path: Path, number: signal.Signals) -> None:
-    nodes = dict(enumerate(free_addrs(3), start=1))
-    with three_nodes(tmp_path, nodes) as processes:
-        leader = int(re.findall(r"node (\d) is the leader in term", processes[1].text())[-1])
-        processes[leader].interrupt(number)
-        said = rest_of(processes[leader])
-        assert processes[leader].wait(PATIENCE) == 0
+    with ProcessCluster(tmp_path, counting) as cluster:
+        leader = cluster.leader().id
+        cluster[leader].process.interrupt(number)
+        said = cluster[leader].process.wait_for_end_of_output()
+        assert cluster[leader].process.wait(TIMEOUT) == 0
         assert f"node {leader} is shutting down after {number.name}" in said
         # It has heard of its successor's election. A leader that just goes ends in its own term.
         (last,) = re.findall(r"returned in term (\d+)", said)
@@ -126,12 +110,12 @@ def test_process_1_of_a_container_ends_in_order_on_sigterm(tmp_path: Path) -> No
     if subprocess.run(["unshare", "--pid", "--fork", "true"], capture_output=True).returncode != 0:
         not_applicable("creating a PID namespace is not permitted here")
     with start(tmp_path, 1, {1: free_addrs(1)[0]}, "unshare", "--pid", "--fork", "--kill-child") as outside:
-        outside.wait_for_line("counted to 1", PATIENCE)
+        outside.wait_for_line("counted to 1")
         (inside,) = Path(f"/proc/{outside.pid}/task/{outside.pid}/children").read_text().split()
         assert Path(f"/proc/{inside}/status").read_text().split("NSpid:")[1].split()[1] == "1"
         os.kill(int(inside), signal.SIGTERM)
-        assert "returned in term" in rest_of(outside)
-        assert outside.wait(PATIENCE) == 0
+        assert "returned in term" in outside.wait_for_end_of_output()
+        assert outside.wait(TIMEOUT) == 0
 
 
 def run_here(directory: Path, main: Any = None, **arguments: Any) -> None:
@@ -156,7 +140,7 @@ def test_what_main_raises_is_raised_once_the_node_has_ended(tmp_path: Path, erro
 def test_a_second_ctrl_c_ends_a_program_at_once_that_does_not_end(tmp_path: Path) -> None:
     program = f"""
 import asyncio
-from cluster import quick_config
+from harness import quick_config
 from raftify_ffi import run
 from stores import KeyValue
 
@@ -171,13 +155,13 @@ async def main(raft):
 run(KeyValue(), nodes={{1: {free_addrs(1)[0]!r}}}, node_id=1, config=quick_config(".", request_timeout=600), main=main)
 """
     with Process([sys.executable, "-c", program], tmp_path, environment()) as process:
-        process.wait_for_line("up", PATIENCE)
+        process.wait_for_line("up")
         process.interrupt(signal.SIGTERM)
-        process.wait_for_line("no", PATIENCE)
+        process.wait_for_line("no")
         process.interrupt(signal.SIGTERM)  # a supervisor may repeat it
         process.interrupt(signal.SIGINT)
-        assert process.wait(PATIENCE) == -signal.SIGINT
-        assert "Traceback" not in rest_of(process)
+        assert process.wait(TIMEOUT) == -signal.SIGINT
+        assert "Traceback" not in process.wait_for_end_of_output()
 
 
 # ---- what cannot be
@@ -189,18 +173,18 @@ def test_a_start_that_fails_ends_the_program_with_the_reason(tmp_path: Path) -> 
     one.mkdir()
     two.mkdir()
     with start(one, 1, {1: addr}) as first:
-        first.wait_for_line("counted to 1", PATIENCE)
+        first.wait_for_line("counted to 1")
         with start(two, 1, {1: addr}) as second:
-            said = rest_of(second)
-            assert second.wait(PATIENCE) == 1
+            said = second.wait_for_end_of_output()
+            assert second.wait(TIMEOUT) == 1
     assert re.search(rf"^node 1 did not start: .*{addr}.*stop it or use another port$", said, re.MULTILINE), said
     assert "Traceback" not in said
 
 
 def test_a_node_that_waits_for_its_own_name_says_so(tmp_path: Path) -> None:
     with start(tmp_path, 1, {1: "nobody.invalid:7001"}) as node:
-        node.wait_for_line("is waiting for its own host name, nobody.invalid", PATIENCE)
+        node.wait_for_line("is waiting for its own host name, nobody.invalid")
         node.interrupt(signal.SIGINT)
-        node.wait_for_line("node 1 is shutting down after SIGINT; press Ctrl-C to exit immediately", PATIENCE)
+        node.wait_for_line("node 1 is shutting down after SIGINT; press Ctrl-C to exit immediately")
         node.interrupt(signal.SIGINT)
-        assert node.wait(PATIENCE) != 0
+        assert node.wait(TIMEOUT) != 0

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from child_environment import environment
-from cluster import one_node
+from harness import one_node
 from locations import PROGRAMS
 from stores import KeyValue
 

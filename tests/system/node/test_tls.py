@@ -6,7 +6,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 from processes import run_command
 from skips import need
 from stores import KeyValue

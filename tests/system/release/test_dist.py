@@ -114,16 +114,12 @@ def test_the_example_in_c_that_lies_beside_it_is_a_cluster(target: Target, prefi
     source = prefix / "share" / "doc" / "raftify" / "examples" / "c"
     done = run_command(["make", f"OUT={tmp_path}", f"CC={shlex.join(target.compiler())}"], source, found, timeout=600)
     assert done.returncode == 0, done.stdout + done.stderr
-    cluster = Cluster([Program([*target.emulator(), str(tmp_path / "kv")])] * 3, tmp_path)
-    try:
-        cluster.start_all()
+    with Cluster([Program([*target.emulator(), str(tmp_path / "kv")])] * 3, tmp_path) as cluster:
         cluster.ask_until(1, "put colour blue", is_ok)
         assert cluster.ask_until(2, "get colour", is_answer) == "value blue"
-        cluster.close()
-        cluster.start_all()
+        cluster.kill()
+        cluster.start()
         assert cluster.ask_until(3, "get colour", is_answer) == "value blue"
-    finally:
-        cluster.close()
 
 
 @each_target

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 import pytest
-from cluster import one_node
+from harness import one_node
 
 from raftify_ffi import InvalidArgument, Json, Replicated, command
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from cluster import nodes_in_one_loop
+from harness import nodes_in_one_loop
 from helpers.replicated.objects_format import Count, rows
 from helpers.replicated.objects_format import accounts as accounts
 from processes import free_ports, run_command

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from cluster import leader_of, nodes_in_one_loop, one_node
+from harness import nodes_in_one_loop, one_node, wait_settled
 from leader_failures import Failure
 from members import Member, cluster_of
 from stores import Purses
@@ -40,10 +40,10 @@ async def test_leaders_fail_under_load_and_each_call_of_the_others_counts_once(
         for _ in range(4):
             await asyncio.wait_for(more(400, cluster.members), 60)
             leader = await cluster.leader()
-            failure.fail_process(leader.pid)
+            failure.fail_process(leader.process)
             if failure.is_silent:  # a restart would end any wait for it
                 await asyncio.wait_for(more(400, [one for one in cluster.members if one is not leader]), 60)
-            await leader.kill()
+            await leader.kill(settle=False)
             await leader.start()
             await earn(leader)
         await asyncio.wait_for(more(400, cluster.members), 60)
@@ -66,7 +66,7 @@ async def test_calls_stay_in_order_while_leaders_change(tmp_path: Path) -> None:
             await asyncio.sleep(0.01)
             if turn % 5 == 2:
                 with suppress(NotLeader):
-                    await (await leader_of(rafts)).step_down()
+                    await (await wait_settled(rafts)).step_down()
         places = await asyncio.gather(*calls)
         assert places == list(range(2, 2002))
 

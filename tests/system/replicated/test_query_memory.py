@@ -7,7 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from processes import Process, free_ports, run_command
+from harness import ProcessCluster, serve
+from processes import CLI, run_command
 
 from raftify_ffi import ProposalTooLarge, kit
 
@@ -16,21 +17,18 @@ MIB = 1 << 20
 
 @pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux")
 @pytest.mark.parametrize(
-    ("settings", "limit_bytes"), [("", 32 * MIB // 5), ("max_proposal_size = 8_000_000", 8_000_000)]
+    ("settings", "limit_bytes"), [({}, 32 * MIB // 5), ({"max_proposal_size": 8_000_000}, 8_000_000)]
 )
-def test_serve_adapts_to_a_memory_limit(tmp_path: Path, settings: str, limit_bytes: int) -> None:
-    (tmp_path / "node.toml").write_text(settings)
-    addr = f"127.0.0.1:{free_ports(1)[0]}"
-    limited = ["sh", "-c", 'ulimit -d 262144 && exec "$@"', "sh", sys.executable]
-    with Process(
-        [*limited, "-m", "raftify_ffi.cli", "serve", "--config=node.toml", f"--peers=1={addr}"], tmp_path
-    ) as node:
-        node.wait_for_line("serves at", 60)
-        with kit.connect_blocking(addr) as shared:
-            files = shared.within(60).dict("files")
-            files.set("a", bytes(limit_bytes - 10_000))
-            with pytest.raises(ProposalTooLarge, match="max_proposal_size"):
-                files.set("a", bytes(limit_bytes + 10_000))
+def test_serve_adapts_to_a_memory_limit(tmp_path: Path, settings: dict[str, int], limit_bytes: int) -> None:
+    limited = ["sh", "-c", 'ulimit -d 262144 && exec "$@"', "sh", *CLI]
+    with (
+        ProcessCluster(tmp_path, serve(cli=limited, **settings), 1) as cluster,
+        kit.connect_blocking(cluster.url()) as shared,
+    ):
+        files = shared.within(60).dict("files")
+        files.set("a", bytes(limit_bytes - 10_000))
+        with pytest.raises(ProposalTooLarge, match="max_proposal_size"):
+            files.set("a", bytes(limit_bytes + 10_000))
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the test measures glibc's heaps and default stack")

@@ -9,17 +9,16 @@ import asyncio
 import random
 import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs
+from harness import ProcessCluster, ProcessNode, serve
 from leader_failures import Failure
 from plain_sqlite import PlainSqlite, bundled_version_environment
-from polling import until
+from polling import TIMEOUT, until
 from skips import not_applicable
-from sql_nodes import node
 from sqlite_clusters import pages_of, stores
 
 from raftify_ffi import MembershipError, RaftServiceClient, Refused
@@ -27,7 +26,6 @@ from raftify_ffi._sql.node_store import SqlNodeStore
 from raftify_ffi.kit import Database, Rows, SqliteStore
 from raftify_ffi.testing import RaftClusters
 
-TIMEOUT_S = 120.0
 TABLES = ("users", "orders", "items")
 Statement = tuple[str, list[Any]]
 SEEDS = range(2)
@@ -206,7 +204,7 @@ async def compare_command(db: Database, plain: PlainSqlite, statements: list[Sta
             break
         if is_interactive and plain.in_transaction:
             flush(plain)
-    found = await outcome_of(db.transaction(statements, timeout=TIMEOUT_S))
+    found = await outcome_of(db.transaction(statements, timeout=TIMEOUT))
     if isinstance(found, str):
         assert found == expected[-1], statements
     else:
@@ -218,9 +216,9 @@ async def compare_transaction(db: Database, plain: PlainSqlite, generator: Gener
     foreign_keys = generator.pick(True, True, False)
     plain.execute(f"PRAGMA foreign_keys = {foreign_keys}")
     begin(plain)
-    tx = await db.begin(foreign_keys=foreign_keys, timeout=TIMEOUT_S)
+    tx = await db.begin(foreign_keys=foreign_keys, timeout=TIMEOUT)
     for sql, parameters in generator.observed([generator.step() for _ in range(generator.pick(1, 4, 10))]):
-        found = await outcome_of(tx.execute(sql, parameters, timeout=TIMEOUT_S))
+        found = await outcome_of(tx.execute(sql, parameters, timeout=TIMEOUT))
         assert (found if isinstance(found, str) else described(found, sql)) == expected_of(plain, sql, parameters), sql
         assert tx.active == plain.in_transaction, sql
         if not tx.active:
@@ -236,13 +234,13 @@ async def compare_transaction(db: Database, plain: PlainSqlite, generator: Gener
 
 async def copy_result(db: Database, plain: PlainSqlite, expression: str) -> None:
     """Stores a value on the cluster, and then the acknowledged one in plain SQLite."""
-    ((value,),) = await db.execute(f"INSERT INTO log VALUES ({expression}, 0) RETURNING x", timeout=TIMEOUT_S)
+    ((value,),) = await db.execute(f"INSERT INTO log VALUES ({expression}, 0) RETURNING x", timeout=TIMEOUT)
     plain.execute("INSERT INTO log VALUES (?, 0)", [value])
 
 
 async def compare_steps(db: Database, plain: PlainSqlite, generator: Generator, seed: int) -> AsyncIterator[int]:
     """Creates a schema, and yields the number of each step after it has run."""
-    assert await db.query("SELECT sqlite_version()", timeout=TIMEOUT_S) == plain.execute("SELECT sqlite_version()")
+    assert await db.query("SELECT sqlite_version()", timeout=TIMEOUT) == plain.execute("SELECT sqlite_version()")
     plain.execute("PRAGMA foreign_keys = ON")
     plain.execute("CREATE TABLE temp.start (unused)")
     search = f"VIRTUAL TABLE search USING {generator.pick('fts4', 'fts5')}" if seed % 2 else "TABLE search "
@@ -267,7 +265,7 @@ async def compare_steps(db: Database, plain: PlainSqlite, generator: Generator, 
                 await copy_result(db, plain, generator.pick(*NONDETERMINISTIC))
                 await compare_command(db, plain, [generator.bulk(), generator.statement()])
             if number % 50 == 0:
-                await db.execute("VACUUM", timeout=TIMEOUT_S)
+                await db.execute("VACUUM", timeout=TIMEOUT)
                 plain.execute("VACUUM")
         yield number
 
@@ -292,7 +290,7 @@ async def compare_files(db: Database, plain: PlainSqlite, paths: list[Path]) -> 
     assert files[0] == files[1] == files[2]
     if replicates_pages():
         assert len(set(map(pages_of, paths))) == 1
-        found = await db.query("PRAGMA integrity_check", timeout=TIMEOUT_S)
+        found = await db.query("PRAGMA integrity_check", timeout=TIMEOUT)
         assert found == plain.execute("PRAGMA main.integrity_check") == [("ok",)]
 
 
@@ -327,9 +325,9 @@ async def test_a_cluster_agrees_with_plain_sqlite(
                 await member.raft.snapshot()
             elif number % 40 == 30:
                 with suppress(MembershipError):  # on a busy machine, no follower may be ready
-                    await client.transfer_leader(timeout=TIMEOUT_S)
+                    await client.transfer_leader(timeout=TIMEOUT)
             elif number == 40:  # the follower catches up from a snapshot
-                leader = await cluster.wait_for_leader(timeout=TIMEOUT_S)
+                leader = await cluster.wait_for_leader(timeout=TIMEOUT)
                 absent = next(one for one in cluster.nodes if one is not leader)
                 await absent.kill()
             elif number == 45:
@@ -344,38 +342,31 @@ async def test_a_cluster_agrees_with_plain_sqlite(
 async def test_processes_with_different_system_sqlites_agree_with_plain_sqlite_through_kills(
     plain: PlainSqlite, tmp_path: Path, seed: int, failure: Failure
 ) -> None:
-    generator, addrs = Generator(seed), free_addrs(3)
-    (tmp_path / "node.toml").write_text(f"max_proposal_size = {MAX_PROPOSAL_SIZE}\ntrailing_entries = 0\n")
+    generator = Generator(seed)
+    settings = {"max_proposal_size": MAX_PROPOSAL_SIZE, "trailing_entries": 0}
+    cluster = ProcessCluster(tmp_path, serve("--sql", **settings))
     # The Python of node 1 has the bundled version, and the others have the system's.
-    environments = {1: bundled_version_environment(), 2: None, 3: None}
-    with ExitStack() as stack:
+    cluster[1].program = serve("--sql", environment=bundled_version_environment(), **settings)
 
-        def start(id: int) -> Any:
-            return stack.enter_context(node(tmp_path, id, addrs, "--config", "node.toml", environment=environments[id]))
+    async def fail_soon(node: ProcessNode) -> None:
+        await asyncio.sleep(generator.random.random() / 20)
+        failure.fail_process(node.process)
 
-        async def kill_soon(id: int) -> None:
-            await asyncio.sleep(generator.random.random() / 20)
-            failure.fail_process(processes[id].pid)
-
-        processes = {id: start(id) for id in environments}
-        async with RaftServiceClient.connect(*addrs) as client:
+    with cluster:
+        async with RaftServiceClient.connect(cluster.url()) as client:
             db = SqliteStore.on(client)
             async for number in compare_steps(db, plain, generator, seed):
-                victim = generator.pick(*processes)
+                victim = generator.pick(*cluster.nodes)
                 if number % 30 == 10:  # at a random point of a large transaction
                     if number != 70:
-                        victim = (await client.status(timeout=TIMEOUT_S)).leader_id or victim
+                        victim = await asyncio.to_thread(cluster.leader)
                     statements = [generator.bulk() for _ in range(3)]
-                    await asyncio.gather(compare_command(db, plain, statements), kill_soon(victim))
-                    processes[victim].kill()
-                    processes[victim] = start(victim)
-                    async with RaftServiceClient.connect(addrs[victim - 1]) as restarted:
-                        await SqliteStore.on(restarted).query("SELECT 1", timeout=TIMEOUT_S)
+                    await asyncio.gather(compare_command(db, plain, statements), fail_soon(victim))
+                    await asyncio.to_thread(victim.restart)
                 elif number % 30 == 20:
-                    await client.snapshot(timeout=TIMEOUT_S)
+                    await client.snapshot(timeout=TIMEOUT)
                 elif number % 30 == 0:
-                    with suppress(MembershipError):  # on a busy machine, it may not be ready
-                        await client.transfer_leader(number // 30 % 3 + 1, timeout=TIMEOUT_S)
-            paths = [tmp_path / f"logs/sql-{id}/data.db" for id in processes]
+                    await asyncio.to_thread(cluster.transfer, cluster[number // 30 % 3 + 1])
+            paths = [tmp_path / f"logs/sql-{node.id}/data.db" for node in cluster.nodes]
             await until(lambda: len(set(map(pages_of, paths))) == 1)
             await compare_files(db, plain, paths)

@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import shutil
 import sqlite3
-import subprocess
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, leader_of, one_node, quick_config
-from full_disks import fill
-from helpers.sql.sqlite_disk import CREATE, NUMBERS, REWRITE, TIMEOUT_S, insert, share, wal_bytes
+from full_disks import Filler
+from harness import elect, free_addrs, one_node, quick_config
+from helpers.sql.sqlite_disk import CREATE, NUMBERS, REWRITE, insert, share, wal_bytes
 from limited_nodes import SERVE_SQL, LimitedNodes
-from polling import until
-from skips import need, not_applicable
+from polling import TIMEOUT, until
 from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi import Closed, DiskFull, QuotaExceeded, Raft, Refused, connect_blocking
@@ -38,28 +35,9 @@ PLAN = DiskPlan(64 * MIB)
 PINNED = "another process keeps a read transaction open"
 
 
-@pytest.fixture(scope="module")
-def mounts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Path]]:
-    need("mount")
-    with ExitStack() as stack:
-        paths = [tmp_path_factory.mktemp("disk") for _ in range(3)]
-        for path in paths:
-            command = ["mount", "-t", "tmpfs", "-o", f"size={PLAN.total}", "tmpfs", path]
-            if (done := subprocess.run(command, capture_output=True, text=True)).returncode:
-                not_applicable(f"mounting is not permitted here: {done.stderr.strip()}")
-            stack.callback(subprocess.run, ["umount", "-l", path])
-        yield paths
-
-
 @pytest.fixture
-def disks(mounts: list[Path]) -> Iterator[list[Path]]:
-    """Three empty directories, each on a disk of its own."""
-    paths = [mount / "node" for mount in mounts]
-    for path in paths:
-        path.mkdir()
-    yield paths
-    for path in paths:
-        shutil.rmtree(path)
+def disks(small_disks: Callable[[int], Path]) -> list[Path]:
+    return [small_disks(PLAN.total // MIB) for _ in range(3)]
 
 
 @asynccontextmanager
@@ -90,7 +68,7 @@ class Members:
 
     async def start(self, node_id: int) -> None:
         disk = self.disks[node_id]
-        config = quick_config(disk, state_quota=PLAN.state_quota, hung_program=600)
+        config = quick_config(disk, state_quota=PLAN.state_quota)
         store = SqliteStore(disk / "data.db", **self._options)
         node = Raft.build(node_id, self.addrs[node_id], store, config, self.addrs)
         self.nodes[node_id] = await node.__aenter__()
@@ -101,7 +79,7 @@ class Members:
     async def __aenter__(self) -> Members:
         for node_id in self.addrs:
             await self.start(node_id)
-        self.leader = await leader_of(list(self.nodes.values()))
+        self.leader = await elect(list(self.nodes.values()))
         self.followers = [node_id for node_id in self.addrs if node_id != self.leader.node_id]
         await self.execute(CREATE)
         return self
@@ -110,21 +88,21 @@ class Members:
         await asyncio.gather(*map(self.stop, list(self.nodes)))
 
     async def execute(self, sql: str) -> None:
-        await SqliteStore.on(self.leader).execute(sql, timeout=TIMEOUT_S)
+        await SqliteStore.on(self.leader).execute(sql, timeout=TIMEOUT)
 
     async def health(self) -> tuple[bool, str]:
-        return (await assess([self.leader.addr], TIMEOUT_S, 0.2)).judge()
+        return (await assess([self.leader.addr], TIMEOUT, 0.2)).judge()
 
     async def assert_equal(self) -> None:
         sql = "SELECT count(*), sum(id), max(data) FROM t"
-        answers = [await SqliteStore.on(node).query(sql, timeout=TIMEOUT_S) for node in self.nodes.values()]
+        answers = [await SqliteStore.on(node).query(sql, timeout=TIMEOUT) for node in self.nodes.values()]
         assert answers == answers[:1] * 3
 
 
-def test_the_size_of_a_disk_does_not_depend_on_its_files(disks: list[Path]) -> None:
+def test_the_size_of_a_disk_does_not_depend_on_its_files(disks: list[Path], filler: Filler) -> None:
     path = disks[0] / "absent" / "data.db"
     assert disk_size(path) == PLAN.total
-    fill(disks[0], MIB)
+    filler.keep_full(disks[0], MIB)
     assert disk_size(path) == PLAN.total
 
 
@@ -132,7 +110,9 @@ def test_the_size_of_a_disk_does_not_depend_on_its_files(disks: list[Path]) -> N
 
 
 @pytest.mark.parametrize("options", [{}, {"max_wal_bytes": 1 << 30}], ids=["default", "larger than the disk"])
-async def test_a_long_read_is_ended_before_the_disk_fills(disks: list[Path], options: dict[str, int]) -> None:
+async def test_a_long_read_is_ended_before_the_disk_fills(
+    disks: list[Path], options: dict[str, int], filler: Filler
+) -> None:
     async with opened(disks[0] / "data.db", idle_timeout=3600, **options) as db:
 
         async def read(read_index: int | None) -> int:
@@ -141,7 +121,7 @@ async def test_a_long_read_is_ended_before_the_disk_fills(disks: list[Path], opt
 
         await db.run(CREATE, insert(MIB))
         if options:
-            fill(disks[0], PLAN.reserve + 10 * MIB)
+            filler.fill_once(disks[0], PLAN.reserve + 10 * MIB)
         read_index = await read(None)
         for _ in range(12 if options else 7):
             assert await db.run(REWRITE) == [[]]
@@ -180,31 +160,31 @@ async def test_a_follower_whose_wal_is_pinned_pauses_restarts_and_catches_up(dis
                     await members.start(pinned)
                 await until(members.health, lambda result: not result[0] and PINNED in result[1])
                 await members.execute(REWRITE)
-        await members.assert_equal()
         await until(members.health, lambda result: result[0] and PINNED not in result[1])
+        await members.assert_equal()
 
 
 # ---- pausing -----------------------------------------------------------------------------------------------------------
 
 
 async def test_a_store_whose_wal_is_pinned_names_the_cause_until_the_reader_ends(
-    tmp_path: Path, disks: list[Path]
+    tmp_path: Path, disks: list[Path], filler: Filler
 ) -> None:
     async with opened(tmp_path / "data.db") as leader, reporting(disks[0], max_wal_bytes=MIB // 2) as (db, rooms):
         await leader.run(CREATE)
         await db.replay(*leader.log)
         with closing(sqlite3.connect(db.path)) as other:
             other.executescript("BEGIN; SELECT count(*) FROM t")
-            fill(disks[0], PLAN.reserve // 4 + 3 * MIB)
+            filler.keep_full(disks[0], PLAN.reserve // 4 + 3 * MIB)
             await leader.run(insert(MIB))
             await db.replay(*leader.log[db.index :])
             await leader.run(REWRITE, REWRITE, REWRITE)
             applying = asyncio.create_task(db.replay(*leader.log[db.index :]))
             assert PINNED in await until_paused(rooms)
-            fill(disks[0], 0)  # the checkpoint still has room for the new pages
+            filler.fill_once(disks[0], 0)  # the checkpoint still has room for the new pages
             assert not applying.done()
         await until(lambda: wal_bytes(disks[0]) == 0 or applying.done())
-        (disks[0] / "filler").unlink()
+        filler.release(disks[0])
         await applying
         await until(lambda: rooms[-1] is None)
         assert db.rows() == leader.rows()
@@ -213,17 +193,17 @@ async def test_a_store_whose_wal_is_pinned_names_the_cause_until_the_reader_ends
 @pytest.mark.parametrize("size", [40_000, 6 * MIB], ids=["small", "with fragments"])
 @pytest.mark.parametrize("restores", [False, True], ids=["applying", "restoring"])
 async def test_a_store_on_a_full_disk_waits_for_room(
-    tmp_path: Path, disks: list[Path], size: int, restores: bool
+    tmp_path: Path, disks: list[Path], size: int, restores: bool, filler: Filler
 ) -> None:
     async with opened(tmp_path / "data.db") as leader, reporting(disks[0]) as (db, rooms):
         await leader.run(CREATE)
         await db.replay(*leader.log)
         await leader.run(insert(size))
-        filler = fill(disks[0], 0)
+        filler.keep_full(disks[0], 0)
         work = db.methods.restore_chunks(await copied(leader)) if restores else db.replay(*leader.log[db.index :])
         waiting = asyncio.create_task(work)
         assert "free some" in await until_paused(rooms)  # small work notices that only when a write fails
-        filler.unlink()
+        filler.release(disks[0])
         await waiting
         await until(lambda: rooms[-1] is None)
         assert db.rows() == leader.rows()
@@ -232,7 +212,13 @@ async def test_a_store_on_a_full_disk_waits_for_room(
 @pytest.mark.parametrize(("size", "free"), [(40_000, 0), (6 * MIB, 4 * MIB)], ids=["small", "large"])
 @pytest.mark.parametrize("stops", [False, True], ids=["gets room", "stops"])
 async def test_a_restore_from_statements_to_pages_waits_for_room(
-    tmp_path: Path, disks: list[Path], monkeypatch: pytest.MonkeyPatch, size: int, free: int, stops: bool
+    tmp_path: Path,
+    disks: list[Path],
+    monkeypatch: pytest.MonkeyPatch,
+    size: int,
+    free: int,
+    stops: bool,
+    filler: Filler,
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr("raftify_ffi._sql.node_store.SqlNodeStore._request_pages", lambda *_: None)
@@ -241,57 +227,59 @@ async def test_a_restore_from_statements_to_pages_waits_for_room(
             before = older.rows()
     async with opened(tmp_path / "data.db") as leader, reporting(disks[0]) as (db, rooms):
         await leader.run(CREATE, insert(size))
-        filler = fill(disks[0], free)
+        filler.fill_once(disks[0], free)
         waiting = asyncio.create_task(db.methods.restore_chunks(await copied(leader)))
         assert "free some" in await until_paused(rooms)
         if stops:
             db.methods.interrupt()
             with pytest.raises((Closed, DiskFull)):
                 await waiting
-        filler.unlink()
+        filler.release(disks[0])
         if not stops:
             await waiting
         assert rooms[-1] is None and db.rows() == (before if stops else leader.rows())
 
 
-async def test_the_wal_takes_over_the_space_of_the_fragments(tmp_path: Path, disks: list[Path]) -> None:
+async def test_the_wal_takes_over_the_space_of_the_fragments(tmp_path: Path, disks: list[Path], filler: Filler) -> None:
     async with opened(tmp_path / "data.db") as leader, reporting(disks[0]) as (db, rooms):
         await leader.run(CREATE, insert(10 * MIB))
         await leader.run(REWRITE)
         *earlier, last = leader.log
         await db.replay(*earlier)
-        fill(disks[0], 6 * MIB)  # less than the write-ahead log needs
+        filler.fill_once(disks[0], 6 * MIB)  # less than the write-ahead log needs
         await db.replay(last)
         assert rooms == [None] and await db.ask("SELECT max(data) FROM t") == await leader.ask(
             "SELECT max(data) FROM t"
         )
 
 
-async def test_a_paused_node_stops_cleanly(tmp_path: Path, disks: list[Path], caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_paused_node_stops_cleanly(
+    tmp_path: Path, disks: list[Path], caplog: pytest.LogCaptureFixture, filler: Filler
+) -> None:
     async with one_node(tmp_path, SqliteStore(disks[0] / "data.db")) as raft:
         db = SqliteStore.on(raft)
-        await db.execute(CREATE, timeout=TIMEOUT_S)
+        await db.execute(CREATE, timeout=TIMEOUT)
         with closing(sqlite3.connect(disks[0] / "data.db")) as other:
             other.executescript("BEGIN; SELECT count(*) FROM t")
-            filler = fill(disks[0], 0)
-            writing = asyncio.create_task(db.execute(insert(40_000), timeout=TIMEOUT_S))
+            filler.keep_full(disks[0], 0)
+            writing = asyncio.create_task(db.execute(insert(40_000), timeout=TIMEOUT))
             await until(lambda: "free some" in str(raft.status.error))
     await asyncio.gather(writing, return_exceptions=True)
     assert "CRITICAL" not in caplog.text
-    filler.unlink()
+    filler.release(disks[0])
     async with one_node(tmp_path, SqliteStore(disks[0] / "data.db")) as raft:
-        await SqliteStore.on(raft).execute(insert(4096), timeout=TIMEOUT_S)
+        await SqliteStore.on(raft).execute(insert(4096), timeout=TIMEOUT)
 
 
 # ---- the reserve -------------------------------------------------------------------------------------------------------
 
 
-async def test_requests_keep_the_reserve_and_deletes_may_use_half_of_it(disks: list[Path]) -> None:
+async def test_requests_keep_the_reserve_and_deletes_may_use_half_of_it(disks: list[Path], filler: Filler) -> None:
     async with opened(disks[0] / "data.db") as db:
         await db.run(CREATE, insert(3 * MIB))
         await db.run("CREATE TABLE other AS SELECT 1")
         await db.restart()
-        fill(disks[0], PLAN.reserve + 3 * MIB)
+        filler.keep_full(disks[0], PLAN.reserve + 3 * MIB)
         sort = f"{NUMBERS.format(-1)} SELECT zeroblob(9000) FROM n ORDER BY -i"
         for outcome in await asyncio.gather(*(db.ask(sort) for _ in range(4)), return_exceptions=True):
             assert "would fill the node's disk" in str(outcome)
@@ -301,7 +289,7 @@ async def test_requests_keep_the_reserve_and_deletes_may_use_half_of_it(disks: l
                 isinstance(outcome, Refused) and outcome.committed is False and "free some disk space" in str(outcome)
             )
         assert share(db, "temporary_files").used == 0
-        fill(disks[0], PLAN.reserve - MIB)
+        filler.fill_once(disks[0], PLAN.reserve - MIB)
         assert "delete in smaller batches" in str(*await db.run("DELETE FROM t WHERE id % 2"))
         assert await db.run("DELETE FROM t WHERE id % 2 AND id < 1000", "DROP TABLE other") == [[], []]
 
@@ -368,17 +356,18 @@ async def test_a_transaction_may_use_space_that_is_being_freed_and_its_commit_wa
             assert str(rejection).endswith("; free space on its disk. Otherwise, write less at a time")
 
 
-async def test_a_write_is_rejected_if_a_majority_lacks_room_for_it(disks: list[Path]) -> None:
+async def test_a_write_is_rejected_if_a_majority_lacks_room_for_it(disks: list[Path], filler: Filler) -> None:
     async with Members(disks) as members:
         await members.execute(insert(MIB))
         await members.assert_equal()
-        fillers = [fill(members.disks[node_id], PLAN.reserve + 5 * MIB) for node_id in members.followers]
+        for node_id in members.followers:
+            filler.keep_full(members.disks[node_id], PLAN.reserve + 5 * MIB)
         db = SqliteStore.on(members.leader)
 
         async def rejection() -> str:
             try:
-                async with db.begin(timeout=TIMEOUT_S) as tx:
-                    await tx.execute(insert(4 * MIB), timeout=TIMEOUT_S)
+                async with db.begin(timeout=TIMEOUT) as tx:
+                    await tx.execute(insert(4 * MIB), timeout=TIMEOUT)
                     await tx.rollback()
             except (Refused, QuotaExceeded) as error:
                 return str(error)
@@ -389,8 +378,8 @@ async def test_a_write_is_rejected_if_a_majority_lacks_room_for_it(disks: list[P
             await members.execute(insert(4 * MIB))
         assert caught.value.committed is False
         await members.execute("DELETE FROM t WHERE id % 2")
-        for filler in fillers:
-            filler.unlink()
+        for node_id in members.followers:
+            filler.release(members.disks[node_id])
         await until(rejection, lambda text: not text)
         await members.assert_equal()
 
@@ -422,14 +411,16 @@ async def test_a_failed_vacuum_has_no_effect_and_later_writes_can_roll_back(tmp_
         assert (await db.ask("SELECT count(*) FROM t"), await db.ask("PRAGMA integrity_check")) == ([(200,)], [("ok",)])
 
 
-async def test_a_vacuum_without_room_says_what_it_needs(disks: list[Path], monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_vacuum_without_room_says_what_it_needs(
+    disks: list[Path], monkeypatch: pytest.MonkeyPatch, filler: Filler
+) -> None:
     monkeypatch.setattr(page_leader, "_VACUUM_WAIT_S", 0.0)
     async with opened(disks[0] / "data.db") as db:
         await db.run(CREATE, insert(2 * MIB))
-        fill(disks[0], PLAN.reserve // 2 + MIB)
+        filler.keep_full(disks[0], PLAN.reserve // 2 + MIB)
         assert "It needs up to 4.0 MiB" in str(*await db.run("VACUUM"))
-        (disks[0] / "filler").unlink()
-        fill(disks[0], PLAN.reserve // 2 + 5 * MIB)
+        filler.release(disks[0])
+        filler.fill_once(disks[0], PLAN.reserve // 2 + 5 * MIB)
         assert await db.run("VACUUM") == [[]]
 
 
@@ -454,16 +445,16 @@ def test_three_small_containers_can_vacuum_at_their_quota(tmp_path: Path, delete
         nodes = LimitedNodes(tmp_path, 256, SERVE_SQL, stack, disk_mb=256)
         client = stack.enter_context(connect_blocking(*nodes.addrs.values()))
         db = SqliteStore.on(client)
-        db.execute(CREATE, timeout=TIMEOUT_S)
+        db.execute(CREATE, timeout=TIMEOUT)
         for _ in range(2):
             for size in (4 * MIB, 100_000):
                 with pytest.raises(QuotaExceeded, match="quota of"):
                     while True:
-                        db.execute(insert(size), timeout=TIMEOUT_S)
-            db.execute(f"DELETE FROM t WHERE abs(random()) % {deleted_one_in} = 0", timeout=TIMEOUT_S)
-            db.execute("VACUUM", timeout=TIMEOUT_S)
-            db.execute(insert(4096), timeout=TIMEOUT_S)
-            index = client.status(timeout=TIMEOUT_S).applied_index
+                        db.execute(insert(size), timeout=TIMEOUT)
+            db.execute(f"DELETE FROM t WHERE abs(random()) % {deleted_one_in} = 0", timeout=TIMEOUT)
+            db.execute("VACUUM", timeout=TIMEOUT)
+            db.execute(insert(4096), timeout=TIMEOUT)
+            index = client.status(timeout=TIMEOUT).applied_index
             for node_id in nodes.addrs:
                 assert nodes.wait_for_index(node_id, index).quota.limit == 256 * MIB // 5
                 nodes.snapshot(node_id)

@@ -11,12 +11,13 @@ from typing import Any, NamedTuple
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import free_addrs, one_node, quick_config
+from harness import free_addrs, one_node, quick_config
 from helpers.sql.sqlite_extensions import SEARCH, WRITES, insert
 from helpers.sql.sqlite_extensions import vec as vec
 from leader_failures import Failure
+from polling import TIMEOUT
 from skips import need
-from sqlite_clusters import TIMEOUT_S, connect
+from sqlite_clusters import connect
 
 from raftify_ffi import Raft
 from raftify_ffi._ffi.offline import rebuild
@@ -48,8 +49,8 @@ async def raft(tmp_path: Path, vec: str) -> AsyncIterator[Raft[Any]]:
 
 
 async def search(db: Database) -> list[Any]:
-    assert await db.query("PRAGMA integrity_check", timeout=TIMEOUT_S) == [("ok",)]
-    return list(await db.query(SEARCH, timeout=TIMEOUT_S))
+    assert await db.query("PRAGMA integrity_check", timeout=TIMEOUT) == [("ok",)]
+    return list(await db.query(SEARCH, timeout=TIMEOUT))
 
 
 async def sql(directory: Path, addr: str, *options: str, stdin: bytes = b"") -> str:
@@ -91,5 +92,5 @@ async def test_a_search_matches_plain_sqlite_after_each_kind_of_import(
         await sql(tmp_path, raft.addr, "--import", str(source))
         assert await search(db) == plain.rows
         own_dump.write_text(await sql(tmp_path, raft.addr, stdin=b".dump\n"))
-        await db.execute(insert(200, 20), timeout=TIMEOUT_S)
-        await db.execute("DROP TABLE items", timeout=TIMEOUT_S)
+        await db.execute(insert(200, 20), timeout=TIMEOUT)
+        await db.execute("DROP TABLE items", timeout=TIMEOUT)

@@ -14,9 +14,10 @@ from typing import Any
 import pytest
 from child_environment import environment
 from cli_runner import raftify_cli
-from cluster import free_addrs, one_node, quick_config
 from doc_examples import blocks_of
+from harness import free_addrs, one_node, quick_config
 from locations import PROGRAMS
+from polling import TIMEOUT
 from processes import Process, free_ports, run_command
 from sqlite_clusters import rows_of, stores
 
@@ -30,8 +31,6 @@ from raftify_ffi import (
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
-# It is reached only if something is wrong: a busy machine takes a minute to start a program.
-PATIENCE = 240.0
 #: Some tests start several programs, one after the other.
 pytestmark = pytest.mark.hangs_after(600)
 PROGRAM = PROGRAMS / "sqlite_node.py"
@@ -57,7 +56,7 @@ async def test_sql_comes_to_the_same_from_every_node_and_client(raft_cluster: Ra
         watched = db.watch("SELECT number FROM stock WHERE item = 'chair'")
         assert await anext(watched) == [(5,)]
         await first.execute("UPDATE stock SET number = 6")
-        assert await asyncio.wait_for(anext(watched), PATIENCE) == [(6,)]
+        assert await asyncio.wait_for(anext(watched), TIMEOUT) == [(6,)]
         assert await db.query("SELECT count(*) FROM stock", level="stale") == [(3,)]
         with pytest.raises(Refused, match="no such table") as refused:
             await db.query("SELECT * FROM missing")
@@ -118,16 +117,13 @@ async def test_a_node_killed_in_the_middle_of_writes_has_each_of_them_once(tmp_p
     for round_ in range(3):
         with Process(command, tmp_path, environment()) as process:
             if round_ > 0:
-                has = int(process.wait_for_line("has ", PATIENCE).removeprefix("has "))
+                has = int(process.wait_for_line("has ").removeprefix("has "))
                 assert has >= max(acknowledged)
-            complete = int(process.wait_for_line("complete ", PATIENCE).removeprefix("complete "))
+            complete = int(process.wait_for_line("complete ").removeprefix("complete "))
             assert complete >= max(acknowledged, default=0)
             for _ in range(150 + 3 * round_):
-                process.wait_for_line("ack ", PATIENCE)
+                process.wait_for_line("ack ")
             process.kill()
-            process._reader.join(PATIENCE)
-            while (line := process._lines.get()) is not None:
-                process.output.append(line)
             acknowledged |= {int(line.removeprefix("ack ")) for line in process.output if line.startswith("ack ")}
     with closing(sqlite3.connect(tmp_path / "data.db")) as db:
         numbers = [number for (number,) in db.execute("SELECT number FROM heard ORDER BY number")]
@@ -154,7 +150,7 @@ async def test_the_command_line_runs_sql(tmp_path: Path) -> None:
         assert (await run(f"{several}; SELECT * FROM missing")).returncode == 4
         (tmp_path / "several.sql").write_text(f"-- so\n{several};\n")
         command = ["sh", "-c", '"$0" -m raftify_ffi.cli sql "$1" - < several.sql', sys.executable, raft.addr]
-        done = await asyncio.to_thread(run_command, command, tmp_path, environment(), PATIENCE)
+        done = await asyncio.to_thread(run_command, command, tmp_path, environment(), TIMEOUT)
         assert json.loads(done.stdout) == [
             {"changed": 1},
             [{"number": 5, "text": "a;b", "number:1": 7}],
@@ -179,7 +175,7 @@ async def test_the_blocks_of_the_page_work(
     assert [program.directive, *(one.directive for one in in_a_node)] == ["save stock.py", *["in a node"] * 3]
     (tmp_path / "stock.py").write_text(program.text.replace(":7001", f":{free_ports(1)[0]}"))
     for _ in range(2):
-        done = await asyncio.to_thread(run_command, [sys.executable, "stock.py"], tmp_path, environment(), PATIENCE)
+        done = await asyncio.to_thread(run_command, [sys.executable, "stock.py"], tmp_path, environment(), TIMEOUT)
         assert done.stdout == "[('chair', 4)]\n", done.stderr
     monkeypatch.chdir(tmp_path)
     schema = """

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import sqlite3
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, one_node
-from sql_nodes import node
+from full_disks import Filler
+from harness import ProcessCluster, one_node, serve
+from polling import TIMEOUT
 
 from raftify_ffi import (
     RaftError,
@@ -17,7 +18,6 @@ from raftify_ffi import (
 )
 from raftify_ffi.kit import SqliteStore
 
-TIMEOUT_S = 120.0
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)"
 
 
@@ -38,61 +38,60 @@ def add(db):
 
 async def test_a_node_with_pages_does_not_load_the_statement_based_code(tmp_path: Path) -> None:
     (tmp_path / "functions.py").write_text(LISTS_MODULES)
-    addrs = free_addrs(1)
-    with node(tmp_path, 1, addrs, "--on-connect", "functions:add"):
-        async with RaftServiceClient.connect(*addrs) as client:
+    with ProcessCluster(tmp_path, serve("--sql", "--on-connect", "functions:add"), 1) as cluster:
+        async with RaftServiceClient.connect(cluster.url()) as client:
             db = SqliteStore.on(client)
-            await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-            [(modules,)] = await db.query("SELECT modules()", timeout=TIMEOUT_S)
+            await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT)
+            [(modules,)] = await db.query("SELECT modules()", timeout=TIMEOUT)
     assert "_sql.node.pages" in modules and "_sql.legacy" not in modules
 
 
 async def test_serve_gives_each_connection_the_functions_of_on_connect(tmp_path: Path) -> None:
     (tmp_path / "functions.py").write_text(ON_CONNECT)
-    addrs = free_addrs(1)
-    with node(tmp_path, 1, addrs, "--on-connect", "functions:add"):
-        async with RaftServiceClient.connect(*addrs) as client:
+    with ProcessCluster(tmp_path, serve("--sql", "--on-connect", "functions:add"), 1) as cluster:
+        async with RaftServiceClient.connect(cluster.url()) as client:
             db = SqliteStore.on(client)
             script = "CREATE TABLE t (v); CREATE INDEX i ON t (twice(v)); INSERT INTO t VALUES (twice('a')), ('b')"
-            await db.executescript(script, timeout=TIMEOUT_S)
+            await db.executescript(script, timeout=TIMEOUT)
             for _ in range(2):  # a repeated query is first tried on the event loop
-                rows = await db.query("SELECT twice(v) FROM t ORDER BY v COLLATE backwards", timeout=TIMEOUT_S)
+                rows = await db.query("SELECT twice(v) FROM t ORDER BY v COLLATE backwards", timeout=TIMEOUT)
                 assert rows == [("bb",), ("aaaa",)]
             with pytest.raises(Refused, match="TypeError"):
-                await db.execute("INSERT INTO t VALUES (NULL)", timeout=TIMEOUT_S)
+                await db.execute("INSERT INTO t VALUES (NULL)", timeout=TIMEOUT)
 
 
 async def test_a_request_that_would_fill_the_disk_is_rejected(tmp_path: Path, small_disk: Path) -> None:
     async with one_node(tmp_path, SqliteStore(small_disk / "data.db")) as raft:
         db, insert = SqliteStore.on(raft), f"{NUMBERS} INSERT INTO t SELECT randomblob(100000) FROM n"
-        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT)
         for rows in (130, -1):  # the leader has room to run the first, but not to apply it
             with pytest.raises(Refused, match=r"free (some disk )?space") as caught:
-                await db.execute(insert, [rows], timeout=TIMEOUT_S)
+                await db.execute(insert, [rows], timeout=TIMEOUT)
             assert caught.value.committed is False
         with pytest.raises(Refused, match=r"free (some disk )?space"):
-            async with db.begin(timeout=TIMEOUT_S) as tx:
-                await tx.execute(insert, [130], timeout=TIMEOUT_S)
+            async with db.begin(timeout=TIMEOUT) as tx:
+                await tx.execute(insert, [130], timeout=TIMEOUT)
         with pytest.raises(Refused, match="would fill the node's disk"):
-            await db.query(f"{NUMBERS} SELECT zeroblob(9000) FROM n ORDER BY -i", [-1], timeout=TIMEOUT_S)
-        await db.execute(insert, [20], timeout=TIMEOUT_S)
-        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT_S) == [(20,)]
+            await db.query(f"{NUMBERS} SELECT zeroblob(9000) FROM n ORDER BY -i", [-1], timeout=TIMEOUT)
+        await db.execute(insert, [20], timeout=TIMEOUT)
+        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT) == [(20,)]
 
 
-async def test_only_the_snapshot_fails_if_it_cannot_record_its_index(tmp_path: Path, small_disk: Path) -> None:
-    path, filler = small_disk / "data.db", small_disk / "filler"
+async def test_only_the_snapshot_fails_if_it_cannot_record_its_index(
+    tmp_path: Path, small_disk: Path, filler: Filler
+) -> None:
+    path = small_disk / "data.db"
     async with one_node(tmp_path, SqliteStore(path)) as raft:
-        await SqliteStore.on(raft).execute("CREATE TABLE t AS SELECT 1", timeout=TIMEOUT_S)
+        await SqliteStore.on(raft).execute("CREATE TABLE t AS SELECT 1", timeout=TIMEOUT)
         with closing(sqlite3.connect(path)) as reader:
             reader.executescript("BEGIN; SELECT * FROM t")  # the write-ahead log now has to grow
-            with suppress(OSError):
-                filler.write_bytes(bytes(16 << 20))
+            filler.keep_full(small_disk)
             with pytest.raises(RaftError, match="disk is full"):
                 for extra in range(100):
-                    await raft.set_state_quota((1 << 30) + extra, timeout=TIMEOUT_S)
+                    await raft.set_state_quota((1 << 30) + extra, timeout=TIMEOUT)
                     await raft.snapshot()
-        filler.unlink()
+        filler.release(small_disk)
         await raft.snapshot()
     async with one_node(tmp_path, SqliteStore(path)) as raft:
-        await SqliteStore.on(raft).execute("INSERT INTO t VALUES (2)", timeout=TIMEOUT_S)
-        assert await SqliteStore.on(raft).query("SELECT * FROM t", timeout=TIMEOUT_S) == [(1,), (2,)]
+        await SqliteStore.on(raft).execute("INSERT INTO t VALUES (2)", timeout=TIMEOUT)
+        assert await SqliteStore.on(raft).query("SELECT * FROM t", timeout=TIMEOUT) == [(1,), (2,)]

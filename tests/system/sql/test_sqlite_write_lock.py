@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster import one_node
-from polling import until
+from harness import one_node
+from polling import TIMEOUT, until
 from processes import Process
 
 from raftify_ffi import RaftServiceClient
@@ -17,7 +17,6 @@ from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
-TIMEOUT_S = 120.0
 #: Longer than any test, so that no timeout can release the lock.
 NEVER_S = 3600.0
 ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n) SELECT count(*) FROM n"
@@ -34,18 +33,18 @@ input()
 async def test_cancelling_a_statement_stops_it_on_the_leader(
     raft_cluster: RaftClusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT)
     cluster = await raft_cluster(
         lambda node_id: SqliteStore(tmp_path / f"{node_id}.db", write_timeout=NEVER_S, idle_timeout=NEVER_S),
     )
     follower = next(node for node in cluster.nodes if node is not cluster.leader)
     async with RaftServiceClient.connect(cluster.addrs[follower.id]) as client:
         for db in (SqliteStore.on(client), SqliteStore.on(follower.raft)):
-            tx = await db.begin(timeout=TIMEOUT_S)
+            tx = await db.begin(timeout=TIMEOUT)
             running = asyncio.create_task(tx.execute(f"CREATE TABLE t AS {ENDLESS}", timeout=NEVER_S))
             await until(lambda: cluster.leader.raft.store._node.opened.queries._watchdog._watches)
             running.cancel()
-            assert await db.execute("SELECT name FROM sqlite_master WHERE name = 't'", timeout=TIMEOUT_S) == []
+            assert await db.execute("SELECT name FROM sqlite_master WHERE name = 't'", timeout=TIMEOUT) == []
             await asyncio.wait([running])
 
 
@@ -55,9 +54,9 @@ async def test_the_transaction_of_a_killed_client_is_rolled_back_before_its_idle
     monkeypatch.setattr(WriteLimits, "heartbeat_timeout", 1.5)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
         db = SqliteStore.on(raft)
-        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT)
         with Process([sys.executable, "-c", HOLDER, raft.addr], tmp_path) as holder:
-            await asyncio.to_thread(holder.wait_for_line, "holding", TIMEOUT_S)
+            await asyncio.to_thread(holder.wait_for_line, "holding")
             holder.kill()
-        await db.execute("INSERT INTO t VALUES ('next')", timeout=TIMEOUT_S)
-        assert await db.query("SELECT v FROM t", timeout=TIMEOUT_S) == [("next",)]
+        await db.execute("INSERT INTO t VALUES ('next')", timeout=TIMEOUT)
+        assert await db.query("SELECT v FROM t", timeout=TIMEOUT) == [("next",)]

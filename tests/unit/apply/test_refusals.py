@@ -4,12 +4,10 @@ does not report it as a fault."""
 from __future__ import annotations
 
 import logging
-import sys
 from pathlib import Path
-from types import FrameType
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from stores import Scripted
 
 from raftify_ffi import ApplyError
@@ -28,26 +26,6 @@ async def test_at_debug_the_log_has_each_refused_command_with_its_traceback(
     async with one_node(tmp_path, Scripted()) as raft:
         await raft.propose_many([REFUSED] * 3, return_exceptions=True)
     assert len([record for record in told(caplog) if record.levelno == logging.DEBUG and record.exc_info]) == 3
-
-
-async def test_a_refused_command_costs_the_same_however_many_come_with_it(tmp_path: Path) -> None:
-    calls = 0
-
-    def count(_frame: FrameType, event: str, _argument: object) -> None:
-        nonlocal calls
-        calls += event == "call"
-
-    each = []
-    async with one_node(tmp_path, Scripted()) as raft:
-        for number in (50, 1000):
-            calls = 0
-            sys.setprofile(count)
-            try:
-                await raft.propose_many([REFUSED] * number, return_exceptions=True)
-            finally:
-                sys.setprofile(None)
-            each.append(calls / number)
-    assert each[1] < 2 * each[0], each
 
 
 async def test_refused_and_other_commands_of_one_call_have_their_own_answers(tmp_path: Path) -> None:

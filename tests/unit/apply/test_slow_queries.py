@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
 from deadlines import times_out
-from helpers.apply.slow_queries import PATIENCE, Gate, Purse
+from harness import one_node
+from helpers.apply.slow_queries import Gate, Purse
 from helpers.apply.slow_queries import gate as gate
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import (
     Closed,
@@ -59,7 +59,7 @@ async def test_a_query_that_takes_too_long_is_an_error_at_its_caller_that_says_w
 async def test_a_query_holds_up_the_event_loop_no_more_than_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, seconds in (("_FAST_QUERY_S", PATIENCE), ("_REPEAT_WINDOW_S", PATIENCE), ("_LOOP_STALL_S", 0.0)):
+    for name, seconds in (("_FAST_QUERY_S", TIMEOUT), ("_REPEAT_WINDOW_S", TIMEOUT), ("_LOOP_STALL_S", 0.0)):
         monkeypatch.setattr(query_threads, name, seconds)
     async with one_node(tmp_path, Purse()) as raft, RaftServiceClient.connect(raft.addr) as client:
         for caller in (raft, client):
@@ -69,14 +69,14 @@ async def test_a_query_holds_up_the_event_loop_no_more_than_once(
 
 
 async def test_a_query_sees_one_state_however_long_it_takes(tmp_path: Path, gate: Gate) -> None:
-    async with one_node(tmp_path, Purse(), hung_program=PATIENCE) as raft:
+    async with one_node(tmp_path, Purse()) as raft:
         await raft.call(Purse.put, 1)
         async with RaftServiceClient.connect(raft.addr) as client:
             for caller in (raft, client):
-                slow = asyncio.create_task(caller.within(PATIENCE).call(Purse.slow))
+                slow = asyncio.create_task(caller.within(TIMEOUT).call(Purse.slow))
                 await gate.wait_for()
                 before = raft.store.count()
-                puts = [asyncio.create_task(raft.within(PATIENCE).call(Purse.put, coin)) for coin in range(20)]
+                puts = [asyncio.create_task(raft.within(TIMEOUT).call(Purse.put, coin)) for coin in range(20)]
                 await raft.wait_for(leader=True)
                 await until(lambda: raft.status.commit_index != raft.status.applied_index)
                 gate.opened.set()
@@ -90,7 +90,7 @@ async def test_queries_that_are_asked_together_do_not_wait_for_a_long_one_among_
 ) -> None:
     async with one_node(tmp_path, Purse()) as raft, RaftServiceClient.connect(raft.addr) as client:
         for caller in (raft, client):
-            asks = caller.within(PATIENCE)
+            asks = caller.within(TIMEOUT)
             for turn in range(3):  # the first ones go one by one, and the next together
                 together = [asyncio.create_task(asks.call(Purse.plus, number)) for number in range(100)]
                 slow = asyncio.create_task(asks.call(Purse.slow, turn))
@@ -107,10 +107,10 @@ async def test_equal_queries_of_clients_share_one_run_even_if_the_first_caller_l
     tmp_path: Path, gate: Gate
 ) -> None:
     async with one_node(tmp_path, Purse()) as raft, RaftServiceClient.connect(raft.addr) as client:
-        calls = client.within(PATIENCE)
+        calls = client.within(TIMEOUT)
         await calls.call(Purse.put, 1)
         async with RaftServiceClient.connect(raft.addr) as leaving:
-            first = asyncio.create_task(leaving.within(PATIENCE).call(Purse.slow))
+            first = asyncio.create_task(leaving.within(TIMEOUT).call(Purse.slow))
             await gate.wait_for()
             others = asyncio.gather(*(calls.call(Purse.slow) for _ in range(20)))
             for _ in range(2):  # the second one is certainly sent after the others
@@ -127,13 +127,13 @@ async def test_equal_queries_of_clients_share_one_run_even_if_the_first_caller_l
 async def test_queries_that_never_end_are_no_more_than_a_few(tmp_path: Path, gate: Gate) -> None:
     async with one_node(tmp_path, Purse(), hung_program=0.1) as raft:
         for number in range(8):
-            slow = asyncio.create_task(raft.within(PATIENCE).call(Purse.slow, number))
+            slow = asyncio.create_task(raft.within(TIMEOUT).call(Purse.slow, number))
             await gate.wait_for()
-            await raft.within(PATIENCE).call(Purse.put, number)
+            await raft.within(TIMEOUT).call(Purse.put, number)
             with pytest.raises(Refused, match="was abandoned"):
                 await slow
         with pytest.raises(Refused, match="because 8 abandoned queries are still running; use another node"):
-            await raft.within(PATIENCE).call(Purse.slow, 8)
+            await raft.within(TIMEOUT).call(Purse.slow, 8)
         assert await raft.call(Purse.put, 8) == 9, "commands go on"
         gate.opened.set()
         while True:
@@ -146,7 +146,7 @@ async def test_queries_that_never_end_are_no_more_than_a_few(tmp_path: Path, gat
 
 @pytest.mark.parametrize("blocks_a_command", [False, True])
 async def test_a_node_is_closed_while_its_queries_run(tmp_path: Path, gate: Gate, blocks_a_command: bool) -> None:
-    async with one_node(tmp_path, Purse(), hung_program=PATIENCE) as raft:
+    async with one_node(tmp_path, Purse()) as raft:
         slow = asyncio.create_task(raft.within(None).call(Purse.slow))
         await gate.wait_for()
         if blocks_a_command:

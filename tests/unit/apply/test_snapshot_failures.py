@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
-from cluster import quick_config
+from harness import quick_config
 from stores import KeyValue
 
 from raftify_ffi import Raft, SnapshotFailed

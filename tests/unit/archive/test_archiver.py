@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from cli_runner import failure, raftify_cli
-from cluster import free_addrs
+from harness import free_addrs
 from helpers.archive.archiver import archived, archiving, commands_in, reasons, write
 from helpers.archive.archiver import catalog as catalog
 from helpers.archive.archiver import destination as destination

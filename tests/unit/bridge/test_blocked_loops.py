@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from helpers.bridge.blocked_loops import blocked
 from helpers.bridge.blocked_loops import home as home
 from stores import KeyValue

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
+from harness import free_addrs, one_node, quick_config
 from polling import until
 from stores import KeyValue
 

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import nodes_in_one_loop
+from harness import nodes_in_one_loop
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import RaftServiceClient, TlsConfig
@@ -106,7 +107,7 @@ async def test_files_that_windows_has_saved_and_joined_lose_no_certificate(tmp_p
         nodes_in_one_loop(tmp_path, 1, KeyValue, tls=files(ours, "node")) as rafts,
         RaftServiceClient.connect(rafts[0].addr, tls=files(ours, "web")) as client,
     ):
-        await client.propose(b"a=1", timeout=60)
+        await client.propose(b"a=1", timeout=TIMEOUT)
 
 
 @pytest.mark.parametrize(

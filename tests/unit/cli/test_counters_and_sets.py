@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 from certificates import Authority
-from cluster import quick_config
+from harness import quick_config
+from polling import TIMEOUT
 
 from raftify_ffi import Raft, kit
 from raftify_ffi.cli._app import execute
@@ -82,7 +83,7 @@ async def test_a_url_carries_the_nodes_and_the_certificates(
     monkeypatch.setenv("RAFTIFY_ENDPOINTS", url)
     monkeypatch.setenv("RAFTIFY_TLS_CERT", "overridden by the URL")
     async with Raft.build(1, up, kit.SharedState(), config) as raft:
-        await raft.wait_for(ready=True, timeout=60)
+        await raft.wait_for(ready=True, timeout=TIMEOUT)
         assert await output_of("counter add visits", capsys) == 1
         assert (await output_of(f"health {url}", capsys))["healthy"]
         assert (await output_of("leader show", capsys))["leader_addr"] == up

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 from cli_runner import answer, raftify_cli
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 from locations import DATA
+from polling import TIMEOUT
 
 from raftify_ffi import Raft
 from raftify_ffi.cli._exit import ExitCode
@@ -65,7 +66,7 @@ async def test_an_imported_node_goes_on_with_all_that_was_in_the_old_log(old: Pa
     assert [e["data"] for e in entries if e["kind"] == "command"] == [f'["k{n}", "{n}"]' for n in range(2, 6)]
 
     async with Raft.build(3, addr, Pairs(), quick_config(tmp_path / "new"), {3: addr}) as raft:
-        await raft.wait_for(leader=True, timeout=30)
+        await raft.wait_for(leader=True, timeout=TIMEOUT)
         await raft.propose(b'["of", "ours"]')
         data = await raft.read(lambda store: dict(store.data))
     assert data == {**{f"k{n}": str(n) for n in range(2, 6)}, "of": "ours"}

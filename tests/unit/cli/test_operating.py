@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from cli_runner import status_of, unreachable
-from cluster import free_addrs, quick_config
 from deadlines import times_out
 from doc_examples import blocks_of
+from harness import free_addrs, quick_config
 from stores import KeyValue
 
 from raftify_ffi import NoLeader, Raft

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import wait_for_successor
 from leader_failures import Failure
 from sqlite_clusters import stores
 
@@ -38,8 +37,7 @@ async def test_commands_continue_without_the_first_address(
     old, followers = cluster.leader, cluster.followers
     addrs = ",".join(node.raft.addr for node in (old, *followers))
     await failure.fail(old)
-    for node in followers:
-        await wait_for_successor(node.raft, old.id)
+    await cluster.wait_settled()
     for command, arguments in [
         ("sql", ["CREATE TABLE t (v)"]),
         ("leader show", []),

@@ -18,7 +18,8 @@ from typing import Any
 
 import pytest
 from blocking_accounts import Accounts
-from cluster import free_addrs
+from harness import free_addrs
+from polling import TIMEOUT
 from stores import KeyValue
 
 import raftify_ffi
@@ -40,8 +41,6 @@ from raftify_ffi._client.blocking import BlockingAt, BlockingClient, BlockingMem
 from raftify_ffi._client.selections import ClientAt, Within
 from raftify_ffi._model.members import MemberChanges
 from raftify_ffi.testing import RaftClusters
-
-PATIENCE = 60.0
 
 
 class Tickets(Replicated):
@@ -77,13 +76,13 @@ async def test_a_batch_returns_each_outcome_and_members_can_be_changed(raft_clus
     def work() -> None:
         with connect_blocking(*cluster.addrs.values()) as client:
             commands = iter([b"a=1", b"\xff", b"a=2"])
-            old, failed, new = client.propose_many(commands, timeout=PATIENCE, return_exceptions=True)
+            old, failed, new = client.propose_many(commands, timeout=TIMEOUT, return_exceptions=True)
             assert (old, new) == (b"", b"1") and isinstance(failed, RaftError)
-            client.members.add(2, first, learner=True, timeout=PATIENCE)
-            client.members.update_address(2, second, timeout=PATIENCE)
+            client.members.add(2, first, learner=True, timeout=TIMEOUT)
+            client.members.update_address(2, second, timeout=TIMEOUT)
 
     await asyncio.to_thread(work)
-    await cluster[1].raft.read(timeout=PATIENCE)
+    await cluster[1].raft.read(timeout=TIMEOUT)
     assert (cluster[1].status.learners, cluster[1].status.peers[2].addr) == ((2,), second)
 
 
@@ -93,7 +92,7 @@ async def test_the_commands_of_a_part_are_called_there(raft_cluster: RaftCluster
     def work() -> None:
         with connect_blocking(*cluster.addrs.values()) as client:
             north = client.at("tickets", "north")
-            assert [north.call(Tickets.sell), north.within(PATIENCE).call(Tickets.sell)] == [1, 2]
+            assert [north.call(Tickets.sell), north.within(TIMEOUT).call(Tickets.sell)] == [1, 2]
             counts = north.watch(Tickets.count, 10)
             assert next(counts) == 12
             north.call(Tickets.sell)
@@ -188,7 +187,7 @@ def test_a_close_ends_the_calls_of_other_threads() -> None:
         client.close()
         for call in waiting:
             with pytest.raises(Closed):
-                call.result(PATIENCE)
+                call.result(TIMEOUT)
     client.close()
     with pytest.raises(Closed, match="the client is closed"):
         client.status()
@@ -201,7 +200,7 @@ def test_a_client_that_nobody_has_any_more_leaves_no_thread() -> None:
     thread = client._threads.existing()
     del client
     gc.collect()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     assert thread._thread is not None and not thread._thread.is_alive()
 
 

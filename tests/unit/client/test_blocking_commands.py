@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
-from helpers.client.blocking_commands import PATIENCE, Notes
+from harness import one_node
+from helpers.client.blocking_commands import Notes
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import Closed, InvalidArgument, Refused, connect_blocking
@@ -21,8 +22,8 @@ from raftify_ffi.testing import RaftClusters
 async def test_a_refused_command_is_not_sent_again(tmp_path: Path) -> None:
     def work(addr: str) -> None:
         with connect_blocking(addr) as client:
-            assert client.within(PATIENCE).call(Notes.add, "a") == 1
-            assert (client.call(Notes.add, "b"), client.within(PATIENCE).call(Notes.add, text="c")) == (2, 3)
+            assert client.within(TIMEOUT).call(Notes.add, "a") == 1
+            assert (client.call(Notes.add, "b"), client.within(TIMEOUT).call(Notes.add, text="c")) == (2, 3)
             with pytest.raises(Refused, match="no"):
                 client.call(Notes.add, "raftify.other")
             with pytest.raises(InvalidArgument, match="Expected `str`"):
@@ -43,12 +44,12 @@ async def test_closing_the_client_ends_a_waiting_command(
 ) -> None:
     cluster = await raft_cluster(Notes, nodes=1)
     client = connect_blocking(*cluster.addrs.values())
-    await asyncio.to_thread(client.within(PATIENCE).call, Notes.add, "first")
+    await asyncio.to_thread(client.within(TIMEOUT).call, Notes.add, "first")
     await cluster.nodes[0].kill()
     waits, outcome = threading.Event(), ThreadCall.outcome
     monkeypatch.setattr(ThreadCall, "outcome", lambda call: waits.set() or outcome(call))
     waiting = asyncio.ensure_future(asyncio.to_thread(client.within(None).call, Notes.add, "second"))
-    assert await asyncio.to_thread(waits.wait, PATIENCE)
+    assert await asyncio.to_thread(waits.wait, TIMEOUT)
     await asyncio.to_thread(client.close)
     with pytest.raises(Closed):
         await waiting
@@ -62,13 +63,13 @@ async def test_a_signal_handler_may_use_and_close_the_client_during_a_call(
 
         def outcome_after_handler(call: ThreadCall[Any]) -> Any:
             monkeypatch.setattr(ThreadCall, "outcome", outcome)
-            client.propose(b"handler=ran", timeout=PATIENCE)
+            client.propose(b"handler=ran", timeout=TIMEOUT)
             client.close()
             return outcome(call)
 
         monkeypatch.setattr(ThreadCall, "outcome", outcome_after_handler)
         with suppress(Closed):
-            client.propose(b"key=value", timeout=PATIENCE)
+            client.propose(b"key=value", timeout=TIMEOUT)
 
     store = KeyValue()
     async with one_node(tmp_path, store) as raft:

@@ -6,7 +6,7 @@ import pickle
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cluster import free_addrs
+from harness import free_addrs
 from polling import eventually
 
 from raftify_ffi import Closed, InvalidArgument, RaftTimeout, connect_blocking, kit

@@ -9,13 +9,13 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
+from harness import free_addrs, one_node, quick_config
 from msgspec import msgpack
+from polling import TIMEOUT
 
 from raftify_ffi import Config, InvalidConfig, Overloaded, Raft, RaftServiceClient, Replicated, command
 
 MIB = 1 << 20
-TIMEOUT_S = 120
 #: The limits of a node with 256 MiB of memory.
 SMALL_NODE = {"max_proposal_size": 6 * MIB, "max_inflight_bytes": 16 * MIB}
 
@@ -75,11 +75,11 @@ async def test_a_burst_is_not_sent_several_times(tmp_path: Path, calls: int, siz
         Raft.build(1, addr, Sink(), quick_config(tmp_path, listen_addr=listen_addr, **SMALL_NODE)) as raft,
         RaftServiceClient.connect(addr) as client,
     ):
-        await raft.within(TIMEOUT_S).call(Sink.put, b"")  # waits for the initial state
+        await raft.within(TIMEOUT).call(Sink.put, b"")  # waits for the initial state
         # Without a session, a slow machine cannot make the client repeat a command that has timed out.
         entry = msgpack.encode(["Sink", 1, "put", {"data": data}])
-        await asyncio.gather(*(client.propose(entry, timeout=TIMEOUT_S) for _ in range(calls)))
-        assert await client.within(TIMEOUT_S).call(Sink.put, b"") == calls * size
+        await asyncio.gather(*(client.propose(entry, timeout=TIMEOUT) for _ in range(calls)))
+        assert await client.within(TIMEOUT).call(Sink.put, b"") == calls * size
     print(f"sent {sum(sent) / (calls * size):.2f} times")
     assert calls * size < sum(sent) < 1.5 * calls * size
 
@@ -90,18 +90,18 @@ async def test_the_largest_commands_get_through_a_total_that_has_no_room_for_the
 
         async def send() -> None:
             async with RaftServiceClient.connect(raft.addr) as client:
-                calls = (client.within(TIMEOUT_S).call(Sink.put, one) for one in (data, data, b"small"))
+                calls = (client.within(TIMEOUT).call(Sink.put, one) for one in (data, data, b"small"))
                 await asyncio.gather(*calls)
 
         await asyncio.gather(send(), send(), send())
-        assert await raft.within(TIMEOUT_S).call(Sink.put, data) == 7 * len(data) + 15
+        assert await raft.within(TIMEOUT).call(Sink.put, data) == 7 * len(data) + 15
 
 
 async def test_a_node_accepts_or_rejects_each_of_its_own_large_commands_separately(tmp_path: Path) -> None:
     async with one_node(tmp_path, Sink(), max_proposal_size=6 * MIB, max_buffer_bytes=6 * MIB) as raft:
-        await raft.within(TIMEOUT_S).call(Sink.put, b"")  # waits for the initial state
+        await raft.within(TIMEOUT).call(Sink.put, b"")  # waits for the initial state
         large, small = (msgpack.encode(["Sink", 1, "put", {"data": bytes(size)}]) for size in (5 * MIB, 1))
-        calls = (raft.propose(entry, timeout=TIMEOUT_S) for entry in [large] * 20 + [small])
+        calls = (raft.propose(entry, timeout=TIMEOUT) for entry in [large] * 20 + [small])
         first, *others, last = await asyncio.gather(*calls, return_exceptions=True)
     rejected = [outcome for outcome in others if not isinstance(outcome, bytes)]
     assert isinstance(first, bytes) and isinstance(last, bytes) and rejected
@@ -114,7 +114,7 @@ async def test_the_status_lists_the_shares_of_the_engine_and_then_those_of_the_a
         one_node(tmp_path, Sink(), max_buffer_bytes=100 * MIB, max_pending_bytes=20 * MIB) as raft,
         RaftServiceClient.connect(raft.addr) as client,
     ):
-        await client.within(TIMEOUT_S).call(Sink.put, bytes(100_000))
+        await client.within(TIMEOUT).call(Sink.put, bytes(100_000))
         with pytest.raises(InvalidConfig, match=r"shares: .*use a JSON list"):
             raft._caller.node().change_setting("shares", json.dumps([{**own, "resource": "time"}]))
         raft._caller.node().change_setting("shares", json.dumps([own]))

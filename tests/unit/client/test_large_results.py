@@ -6,13 +6,12 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import one_node
-from polling import until
+from harness import one_node
+from polling import TIMEOUT, until
 
 from raftify_ffi import Config, InvalidConfig, RaftServiceClient, Replicated, ResultLost, command, query
 
 LIMIT = 1 << 20
-TIMEOUT_S = 120
 
 
 class Source(Replicated):
@@ -39,7 +38,7 @@ class Source(Replicated):
 async def test_queries_wait_for_room_and_all_get_their_result(tmp_path: Path, calls: int, size: int) -> None:
     async with one_node(tmp_path, Source(), max_reply_bytes="1MiB") as raft:
         async with RaftServiceClient.connect(raft.addr) as client:
-            reads = [client.within(TIMEOUT_S).call(Source.read, byte, size) for byte in range(calls)]
+            reads = [client.within(TIMEOUT).call(Source.read, byte, size) for byte in range(calls)]
             assert await asyncio.gather(*reads) == [bytes([byte]) * size for byte in range(calls)]
             replies = await until(lambda: raft.status.replies, lambda replies: replies.size == 0)
         assert (replies.limit, replies.dropped) == (LIMIT, 0)
@@ -54,7 +53,7 @@ async def test_watchers_of_one_result_all_get_it(tmp_path: Path) -> None:
         watches = [client.watch(Source.news) for _ in range(30)]
         assert await asyncio.gather(*map(anext, watches)) == [b""] * 30
         waiting = asyncio.gather(*map(anext, watches))
-        await client.within(TIMEOUT_S).call(Source.take, 0, 0)
+        await client.within(TIMEOUT).call(Source.take, 0, 0)
         assert await waiting == [bytes(200_000)] * 30
 
 
@@ -63,7 +62,7 @@ async def test_a_command_is_applied_once_whether_or_not_its_result_fits(tmp_path
     source, size = Source(), 300_000
     async with one_node(tmp_path, source, max_reply_bytes=limit) as raft:
         async with RaftServiceClient.connect(raft.addr) as client:
-            takes = [client.within(TIMEOUT_S).call(Source.take, byte, size) for byte in range(30)]
+            takes = [client.within(TIMEOUT).call(Source.take, byte, size) for byte in range(30)]
             for byte, result in enumerate(await asyncio.gather(*takes, return_exceptions=True)):
                 if isinstance(result, ResultLost):
                     assert (limit, result.committed) == (LIMIT, True)
@@ -71,7 +70,7 @@ async def test_a_command_is_applied_once_whether_or_not_its_result_fits(tmp_path
                 else:
                     assert result == bytes([byte]) * size
             await until(lambda: raft.status.replies.size == 0)
-            assert await client.within(TIMEOUT_S).call(Source.take, 7, size) == b"\7" * size
+            assert await client.within(TIMEOUT).call(Source.take, 7, size) == b"\7" * size
         assert source.commands == 31
 
 

@@ -9,8 +9,9 @@ from typing import Any
 
 import msgspec
 import pytest
-from cluster import one_node
+from harness import one_node
 from helpers.client.queries import Answering, Purse
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import (
@@ -92,7 +93,7 @@ async def test_a_part_answers_queries_of_clients(tmp_path: Path) -> None:
             assert await anext(watch) in ("ball", "car")
             await client.at("boxes", "a").call(Box.put, "car")
             await client.at("boxes", "a").call(Box.put, "doll")
-            assert await asyncio.wait_for(anext(watch), 30) in ("car", "doll")
+            assert await asyncio.wait_for(anext(watch), TIMEOUT) in ("car", "doll")
             await client.at("boxes", "a").call(Box.put, "car")
         with pytest.raises(Refused, match="has no part 'bags'; available parts: boxes"):
             await client.at("bags").call(Box.last)
@@ -130,8 +131,8 @@ async def test_an_answer_that_is_not_bytes_fails_that_query_only(tmp_path: Path)
 
     async with one_node(tmp_path, Careless()) as raft, RaftServiceClient.connect(raft.addr) as client:
         with pytest.raises(ApplyError, match=r"query must return bytes.* not str"):
-            await client.query(b"", timeout=60)
-        assert await client.query(b"next", timeout=60) == b"next"
+            await client.query(b"", timeout=TIMEOUT)
+        assert await client.query(b"next", timeout=TIMEOUT) == b"next"
 
 
 async def test_closing_a_node_cancels_an_async_query_that_never_ends(tmp_path: Path) -> None:
@@ -146,7 +147,7 @@ async def test_closing_a_node_cancels_an_async_query_that_never_ends(tmp_path: P
                 ended.set()
 
     async with one_node(tmp_path, Endless()) as raft, RaftServiceClient.connect(raft.addr) as client:
-        asking = asyncio.ensure_future(client.query(b"", timeout=60))
+        asking = asyncio.ensure_future(client.query(b"", timeout=TIMEOUT))
         await entered.wait()
         await raft.close(timeout=0.2)
         await ended.wait()

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from polling import TIMEOUT, until
 from stores import KeyValue
 
@@ -76,7 +76,7 @@ async def test_queued_queries_of_a_closed_client_never_start(tmp_path: Path, mon
     monkeypatch.setattr(query_threads, "_MAX_THREADS", 2)
     STARTED.clear()
     RELEASED.clear()
-    async with one_node(tmp_path, Reports(), hung_program=TIMEOUT) as raft:
+    async with one_node(tmp_path, Reports()) as raft:
         queries = raft._caller.node()._queries
         async with RaftServiceClient.connect(raft.addr) as client:
             await client.call(Reports.quick)  # a client's first call goes alone

@@ -8,7 +8,8 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
-from cluster import one_node
+from harness import one_node
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import RaftServiceClient, RaftTimeout
@@ -82,9 +83,9 @@ async def test_a_delayed_copy_does_not_overwrite_a_later_write(tmp_path: Path, e
         DelayingProxy(raft.status.addr).running() as proxy,
         RaftServiceClient.connect(proxy.addr, session=True) as client,
     ):
-        await client.propose(b"key=first", timeout=60)
+        await client.propose(b"key=first", timeout=TIMEOUT)
         proxy.hold()
-        older = asyncio.create_task(client.propose(b"other=older", timeout=60))
+        older = asyncio.create_task(client.propose(b"other=older", timeout=TIMEOUT))
         timeout = 0.2 if ended_by == "deadline" else 60
         abandoned = asyncio.create_task(client.propose(b"key=abandoned", timeout=timeout))
         await proxy.wait_until_held(b"key=abandoned", abandoned)
@@ -93,14 +94,14 @@ async def test_a_delayed_copy_does_not_overwrite_a_later_write(tmp_path: Path, e
             abandoned.cancel()
         with suppress(asyncio.CancelledError, RaftTimeout):
             await abandoned
-        later = asyncio.create_task(client.propose(b"key=later", timeout=60))
+        later = asyncio.create_task(client.propose(b"key=later", timeout=TIMEOUT))
         proxy.disconnect_client()
         await asyncio.gather(older, later)
 
         first_copy = raft.status.last_index + 1
         proxy.deliver(delayed)
-        await raft.wait_for(applied=first_copy, timeout=60)
-        await client.propose(b"other=last", timeout=60)
+        await raft.wait_for(applied=first_copy, timeout=TIMEOUT)
+        await client.propose(b"other=last", timeout=TIMEOUT)
         assert store.data == {"key": "later", "other": "last"}
 
 
@@ -110,12 +111,12 @@ async def test_a_cancellation_reaches_the_library_before_the_next_command(tmp_pa
         DelayingProxy(raft.status.addr).running() as proxy,
         RaftServiceClient.connect(proxy.addr, session=True) as client,
     ):
-        await client.propose(b"key=first", timeout=60)
+        await client.propose(b"key=first", timeout=TIMEOUT)
         proxy.hold()
-        abandoned = asyncio.create_task(client.propose(b"key=abandoned", timeout=60))
+        abandoned = asyncio.create_task(client.propose(b"key=abandoned", timeout=TIMEOUT))
         await proxy.wait_until_held(b"key=abandoned", abandoned)
         # The later command is queued before the cancelled task has run again.
-        later = asyncio.create_task(client.propose(b"key=later", timeout=60))
+        later = asyncio.create_task(client.propose(b"key=later", timeout=TIMEOUT))
         abandoned.cancel()
         await proxy.wait_until_held(b"key=later", later)
         proxy.deliver(proxy.held)

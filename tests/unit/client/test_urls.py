@@ -5,7 +5,7 @@ from urllib.parse import urlencode
 
 import pytest
 from certificates import Authority
-from cluster import free_addrs, one_node
+from harness import free_addrs, one_node
 
 from raftify_ffi import InvalidConfig, RaftServiceClient, RaftTimeout, TlsConfig, connect_blocking, kit
 from raftify_ffi._model.url import ClusterUrl, parse_url

@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from helpers.client.watch import Counter
 from stores import KeyValue
 

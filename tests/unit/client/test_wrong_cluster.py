@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
 
 from raftify_ffi import InvalidArgument, RaftError, RaftServiceClient, Refused, Replicated, command, kit, query
 from raftify_ffi.cli._app import execute

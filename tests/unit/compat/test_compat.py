@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, quick_config
 from deadlines import times_out
+from harness import free_addrs, quick_config
 from helpers.compat.compat import HashStore, Log
+from polling import TIMEOUT
 
 import raftify_ffi
 from raftify_ffi import NoLeader, RaftServiceClient
@@ -59,7 +60,7 @@ async def test_a_name_for_others_and_an_address_to_listen_at(tmp_path: Path) -> 
     assert (raft.addr, raft.config.listen_addr, config.listen_addr) == (f"localhost:{port}", addr, None)
     running = raft.run()
     async with await RaftServiceClient.build(addr) as client:
-        await client.propose(b"a=1", timeout=60)
+        await client.propose(b"a=1", timeout=TIMEOUT)
     await raft.close()
     await running
 

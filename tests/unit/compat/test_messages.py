@@ -7,7 +7,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, one_node
+from harness import free_addrs, one_node
+from polling import TIMEOUT
 
 import raftify_ffi as r
 from raftify_ffi._legacy.eraftpb import encode_message
@@ -72,11 +73,13 @@ async def test_a_prepared_message_changes_the_members(tmp_path: Path, through: s
         handle.prepare_change_config(
             r.ConfChangeRequest([r.ConfChangeSingle(2, r.ConfChangeType.AddLearnerNode)], [addr])
         )
-        await handle.change_config(timeout=60)
-        await raft.read(timeout=60)
+        await handle.change_config(timeout=TIMEOUT)
+        await raft.read(timeout=TIMEOUT)
         assert (raft.status.learners, raft.status.peers[2].addr) == ((2,), addr)
         with pytest.raises(r.InvalidArgument, match="prepare_change_config"):
             await handle.change_config()
-        await handle.change_config(r.ConfChangeV2([r.ConfChangeSingle(2, r.ConfChangeType.RemoveNode)]), timeout=60)
-        await raft.read(timeout=60)
+        await handle.change_config(
+            r.ConfChangeV2([r.ConfChangeSingle(2, r.ConfChangeType.RemoveNode)]), timeout=TIMEOUT
+        )
+        await raft.read(timeout=TIMEOUT)
         assert raft.status.learners == ()

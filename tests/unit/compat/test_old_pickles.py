@@ -4,7 +4,7 @@ import asyncio
 import pickle
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from locations import DATA
 from pickled_values import ADDR, Reminders, values
 

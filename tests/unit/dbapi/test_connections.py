@@ -6,8 +6,8 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
+from harness import ProcessCluster, serve
 from processes import free_ports
-from sql_nodes import node
 
 from raftify_ffi import dbapi
 
@@ -19,8 +19,7 @@ def test_a_new_connection_reaches_a_new_cluster_at_the_same_address(tmp_path: Pa
     addr = f"127.0.0.1:{free_ports(1)[0]}"
     with ExitStack() as stack:
         for name in ("first", "second"):
-            (tmp_path / name).mkdir()
-            with node(tmp_path / name, 1, [addr]):
+            with ProcessCluster(tmp_path / name, serve("--sql"), {1: addr}):
                 stack.enter_context(closing(dbapi.connect(f"raftify://{addr}", 60))).execute("CREATE TABLE t (v)")
 
 

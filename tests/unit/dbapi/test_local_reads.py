@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import SLOW_ELECTIONS, free_addrs, one_node, quick_config
+from harness import SLOW_ELECTIONS, free_addrs, one_node, quick_config
 from helpers.dbapi.local_reads import COUNT, connected, run, until_local, warnings_in
 from helpers.dbapi.local_reads import patient as patient
-from polling import until
+from polling import TIMEOUT, until
 from sqlite_clusters import stores
 
 from raftify_ffi import Raft, TlsConfig, dbapi
@@ -40,7 +40,7 @@ async def test_the_functions_and_limits_are_those_of_the_node(
     await SqliteStore.on(cluster.leader.raft).executescript(
         """CREATE TABLE t (a, b AS (lower(a))); CREATE INDEX doubled ON t (double(a)); INSERT INTO t VALUES ('É');
         CREATE VIEW lowered AS SELECT lower(a) FROM t""",
-        timeout=60,
+        timeout=TIMEOUT,
     )
     expected = {
         "SELECT a, upper('a') FROM t": ([("É", "A")], True),
@@ -66,7 +66,7 @@ async def test_queries_that_need_an_extension_go_to_the_node(tmp_path: Path, cap
     store = SqliteStore(tmp_path / "data.db", extensions=[pytest.importorskip("sqlite_vec").loadable_path()])
     async with one_node(tmp_path, store) as raft, connected(raft.addr, raft.addr) as db:
         script = "CREATE TABLE t (v); CREATE VIRTUAL TABLE points USING vec0(at float[2])"
-        await SqliteStore.on(raft).executescript(script, timeout=60)
+        await SqliteStore.on(raft).executescript(script, timeout=TIMEOUT)
         queries = [COUNT, "SELECT count(*) FROM points", "SELECT vec_length('[1, 2]')"]
         found = [await asyncio.to_thread(run, db, sql) for sql in queries]
     assert found == [([(0,)], True), ([(0,)], False), ([(2,)], False)] and not warnings_in(caplog)
@@ -84,7 +84,7 @@ async def test_a_read_only_client_can_use_a_learner_over_tls(tmp_path: Path) -> 
         Raft.build(2, addr, store(2), quick_config(tmp_path, tls=node), {1: leader.addr}),
         connected(leader.addr, addr, f"&tls_cert={client.cert}&tls_key={client.key}&tls_ca={client.ca}") as db,
     ):
-        await SqliteStore.on(leader).executescript("CREATE TABLE t (v); INSERT INTO t VALUES (1)", timeout=60)
+        await SqliteStore.on(leader).executescript("CREATE TABLE t (v); INSERT INTO t VALUES (1)", timeout=TIMEOUT)
         assert await asyncio.to_thread(run, db, COUNT) == ([(1,)], False)
         await leader.members.add(2, addr, learner=True)
         assert await until_local(db) == [(1,)]
@@ -97,13 +97,13 @@ async def test_a_read_only_client_can_use_a_learner_over_tls(tmp_path: Path) -> 
 async def test_a_node_that_is_cut_off_stops_being_used(raft_cluster: RaftClusters, tmp_path: Path) -> None:
     cluster = await raft_cluster(stores(tmp_path), raft_config=SLOW_ELECTIONS)
     writer, local = SqliteStore.on(cluster.leader.raft), cluster.followers[0]
-    await writer.execute("CREATE TABLE t (v)", timeout=60)
+    await writer.execute("CREATE TABLE t (v)", timeout=TIMEOUT)
     async with connected(cluster.addrs[cluster.leader.id], cluster.addrs[local.id]) as db:
         with db.read_scope():
             await until_local(db)
             with cluster.partition([local]):
                 await until(lambda: asyncio.to_thread(run, db, COUNT), lambda found: not found[1])
-                await writer.execute("INSERT INTO t VALUES (1)", timeout=60)
+                await writer.execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT)
                 assert await asyncio.to_thread(run, db, COUNT) == ([(1,)], False)
             assert await until_local(db) == [(1,)]
 

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
+from polling import TIMEOUT
 from sql_spellings import SAVEPOINT_NAMES, Spellings
 from sqlite_store import opened
 
@@ -42,7 +43,7 @@ async def test_a_connection_treats_each_spelling_as_sqlite3_does(tmp_path: Path,
     spell, choose = Spellings(choices), choices.choice
 
     def compare(addr: str) -> None:
-        ours = dbapi.connect(f"raftify://{addr}", timeout=60, isolation_level=None)
+        ours = dbapi.connect(f"raftify://{addr}", timeout=TIMEOUT, isolation_level=None)
         with closing(ours), closing(sqlite3.connect(":memory:", isolation_level=None)) as model:
             steps, names = [("execute", "CREATE TABLE t (v)")], choices.sample(SAVEPOINT_NAMES, 3)
             for number in range(400):
@@ -65,7 +66,7 @@ async def test_a_transaction_named_immediate_takes_no_lock(tmp_path: Path) -> No
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=600)) as raft:
         with closing(await asyncio.to_thread(dbapi.connect, f"raftify://{raft.addr}", 60)) as db:
             await asyncio.to_thread(db.execute, "BEGIN TRANSACTION immediate;;")
-            await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=60)
+            await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT)
             assert db.in_transaction
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node
+from harness import free_addrs, one_node
 from helpers.faults.faults_calls import CALLS, SHORT
 from stores import Scripted
 

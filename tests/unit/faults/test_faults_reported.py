@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
-from members import PATIENCE
+from harness import free_addrs, one_node, quick_config
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import (
@@ -115,12 +115,12 @@ async def test_a_quota_is_a_full_disk_of_its_own(tmp_path: Path) -> None:
 
     async def fill() -> None:
         for number in range(2000):
-            await raft.propose(f"k{number}={'x' * 20_000}".encode(), timeout=30)
+            await raft.propose(f"k{number}={'x' * 20_000}".encode(), timeout=TIMEOUT)
 
     with pytest.raises(RaftError):
         await fill()
     with pytest.raises(DiskFull) as caught:
-        await asyncio.wait_for(raft.wait(), PATIENCE)
+        await asyncio.wait_for(raft.wait(), TIMEOUT)
     assert "node-1" in str(caught.value.path)
     assert "disk_quota" in str(caught.value)
 
@@ -130,7 +130,7 @@ async def test_snapshots_keep_a_log_within_its_quota(tmp_path: Path) -> None:
     quota = 8 << 20
     async with one_node(tmp_path, KeyValue(), disk_quota=quota) as raft:
         for number in range(100):
-            await raft.propose_many([f"k{at}={number}{'x' * 20_000}".encode() for at in range(20)], timeout=60)
+            await raft.propose_many([f"k{at}={number}{'x' * 20_000}".encode() for at in range(20)], timeout=TIMEOUT)
             # A snapshot is due after a quarter of the quota, which is 105 of these entries. On a
             # busy disk, a log may grow faster than its snapshots are made.
             while raft.status.last_index - raft.status.snapshot_index > 120:

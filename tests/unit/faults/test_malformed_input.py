@@ -9,7 +9,7 @@ import random
 from pathlib import Path
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from strange import raises_nothing_but, texts
 
 from raftify_ffi import ApplyError, ClusterJoinTicket, Config, InvalidArgument, InvalidConfig, RaftError

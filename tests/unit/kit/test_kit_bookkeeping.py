@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from helpers.kit.kit_bookkeeping import QUOTA, Leader
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import QuotaExceeded, kit
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
@@ -48,7 +48,7 @@ async def test_writes_resume_once_everything_is_deleted(raft_cluster: RaftCluste
     rng = random.Random(seed)
     cluster = await raft_cluster(SharedState, nodes=1)
     raft = cluster.leader.raft
-    async with kit.on(raft).within(60) as shared:
+    async with kit.on(raft).within(TIMEOUT) as shared:
         # Nothing gives way before the quota is set, so each of the three would exceed it alone.
         for kind in rng.sample(["channel", "limiter", "fired timer"], 3):
             await asyncio.gather(*(USES[kind](shared, f"{kind} {number}".ljust(600)) for number in range(110)))

@@ -8,6 +8,7 @@ from itertools import pairwise
 import pytest
 from helpers.kit.kit_caches import QUOTA, VALUE, fill
 from machines import Replica
+from polling import TIMEOUT
 from processes import free_ports
 
 from raftify_ffi import InvalidArgument, QuotaExceeded, Refused, kit
@@ -68,7 +69,7 @@ def test_only_a_node_can_evict_and_only_format_3_knows_the_headroom() -> None:
 async def test_the_headroom_admits_only_the_writes_that_ask_for_it(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(SharedState, nodes=1, state_quota=QUOTA)
     async with kit.connect(*cluster.addrs.values()) as connection:
-        shared = connection.within(60)
+        shared = connection.within(TIMEOUT)
         await fill(lambda key: shared.queue("jobs").put(VALUE))
         outcomes = await asyncio.gather(
             *(one.dict("d").set(str(id(one)), 1) for one in (shared, shared.with_headroom())), return_exceptions=True

@@ -5,7 +5,7 @@ import random
 from contextlib import nullcontext
 
 import pytest
-from cluster import free_addrs
+from harness import free_addrs
 from machines import Replica
 
 from raftify_ffi import Raft, RaftTimeout, Refused, Replicated, kit

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from msgspec import msgpack
+from polling import TIMEOUT
 
 from raftify_ffi import Refused, Replicated, command, kit
 from raftify_ffi._capacity.object_sizes import command_memory, contents_of
@@ -451,7 +452,7 @@ def test_long_keys_are_cleared_in_more_steps_from_format_4(format: int, pages: l
 
 async def test_workers_that_ask_together_all_get_their_large_jobs(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(SharedState, nodes=1, state_quota=32 * MIB)
-    queue = kit.on(cluster.leader.raft).within(60).queue("q")
+    queue = kit.on(cluster.leader.raft).within(TIMEOUT).queue("q")
     for number in range(6):
         await queue.put(bytes([number]) * 3 * MIB)
     jobs = await asyncio.gather(*(queue.take(timeout=0, lease=600) for _ in range(6)))

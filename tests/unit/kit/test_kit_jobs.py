@@ -9,12 +9,13 @@ from datetime import datetime
 from typing import Any
 
 import pytest
+from harness import LoopCluster
 from polling import until
 
 from raftify_ffi import InvalidArgument, ProposalTooLarge, Refused, kit
 from raftify_ffi.kit import Queues, SharedState
 from raftify_ffi.kit._common.retry import with_retries
-from raftify_ffi.testing import Cluster, RaftClusters
+from raftify_ffi.testing import RaftClusters
 
 
 async def _workers(queue: Any, number: int) -> bool:
@@ -152,7 +153,7 @@ async def test_wrong_arguments_are_told_to_their_caller(raft_cluster: RaftCluste
 
 
 async def test_threads_work_on_jobs_too(raft_cluster: RaftClusters) -> None:
-    cluster: Cluster[SharedState] = await raft_cluster(SharedState, nodes=1)
+    cluster: LoopCluster[SharedState] = await raft_cluster(SharedState, nodes=1)
 
     def program() -> list[Any]:
         found: list[Any] = []

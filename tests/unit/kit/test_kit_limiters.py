@@ -5,7 +5,7 @@ import random
 from types import SimpleNamespace
 
 import pytest
-from cluster import free_addrs
+from harness import free_addrs
 from polling import until
 
 from raftify_ffi import Closed, InvalidArgument, Refused, Replicated, kit

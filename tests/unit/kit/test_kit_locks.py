@@ -8,18 +8,18 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from polling import until
+from harness import LoopCluster
+from polling import TIMEOUT, until
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, RaftTimeout, kit
 from raftify_ffi.kit import Leases, SharedState
-from raftify_ffi.testing import Cluster, RaftClusters, free_ports
+from raftify_ffi.testing import RaftClusters, free_ports
 
-PATIENCE = 60.0
 #: An address that no test connects to.
 NOBODY = f"127.0.0.1:{free_ports(1)[0]}"
 
 
-async def waiting(cluster: Cluster[Any], number: int) -> None:
+async def waiting(cluster: LoopCluster[Any], number: int) -> None:
     """Waits until so many wait for something."""
     await until(lambda: cluster.read(lambda state: len(state.leases.waiting.items) >= number))
 
@@ -36,7 +36,7 @@ async def test_a_wait_that_ends_early_leaves_no_claim(raft_cluster: RaftClusters
             waits.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await waits
-        async with other.lock("report", timeout=PATIENCE):
+        async with other.lock("report", timeout=TIMEOUT):
             assert len(cluster[1].store.leases.claims) == 1
 
 
@@ -77,7 +77,7 @@ async def test_threads_have_the_same_as_tasks(raft_cluster: RaftClusters) -> Non
 async def test_readers_semaphores_groups_and_barriers(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(SharedState, nodes=1)
     async with kit.connect(cluster.addrs[1]) as shared:
-        prices = shared.rwlock("prices", timeout=PATIENCE)
+        prices = shared.rwlock("prices", timeout=TIMEOUT)
         async with prices.read(), shared.rwlock("prices").read():
             with pytest.raises(RaftTimeout):
                 async with shared.rwlock("prices", timeout=0).write():
@@ -99,7 +99,7 @@ async def test_readers_semaphores_groups_and_barriers(raft_cluster: RaftClusters
         barrier = shared.barrier("start", 3)
         with pytest.raises(RaftTimeout):
             await barrier.wait(timeout=0.05)
-        went = await asyncio.gather(*(barrier.wait(timeout=PATIENCE) for _ in range(6)))
+        went = await asyncio.gather(*(barrier.wait(timeout=TIMEOUT) for _ in range(6)))
         assert sorted(went.count(number) for number in set(went)) == [3, 3]
 
 

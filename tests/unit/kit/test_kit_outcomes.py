@@ -9,7 +9,7 @@ import pytest
 from deadlines import times_out
 from helpers.kit.kit_outcomes import cluster as cluster
 from helpers.kit.kit_outcomes import shared as shared
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, Refused, Timed, kit
 from raftify_ffi._replicated.calls import Path, beginning_of
@@ -61,7 +61,7 @@ async def test_only_a_shutdown_returns_a_job_without_counting_the_attempt(cluste
 
     def program():
         with kit.connect_blocking(*cluster.addrs.values()) as shared:
-            queue = shared.within(60).queue("mail")
+            queue = shared.within(TIMEOUT).queue("mail")
             queue.put("a letter", attempts=1)
             with pytest.raises(type(error)):
                 queue.work(do)

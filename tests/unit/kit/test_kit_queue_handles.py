@@ -7,7 +7,7 @@ from datetime import datetime
 from zoneinfo import ZoneInfo
 
 import pytest
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import InvalidArgument, Refused, kit
 from raftify_ffi.kit import Queues, SharedState
@@ -28,8 +28,8 @@ async def cluster(raft_cluster):
 @pytest.fixture
 async def shared(cluster):
     async with kit.connect(f"raftify://{cluster.addrs[1]}/shop") as shared:
-        await shared.within(60).counter("ready").add()
-        yield shared.within(60)
+        await shared.within(TIMEOUT).counter("ready").add()
+        yield shared.within(TIMEOUT)
 
 
 async def test_a_worker_takes_typed_batches_from_several_queues(cluster, shared):
@@ -112,7 +112,7 @@ async def test_jobs_expire_and_everything_is_listed_by_page(cluster, shared):
 async def test_threads_have_the_same_calls(cluster):
     def program():
         with kit.connect_blocking(*cluster.addrs.values()) as connected:
-            shared = connected.within(60)
+            shared = connected.within(TIMEOUT)
             mail, group = shared.queue("mail", Letter), shared.queues(iter(["post", "mail"]), Letter, round_robin=True)
             numbers = [mail.put(Letter(name), ttl="1h") for name in ("ann", "bob", "eve")]
             jobs = group.take_many(2)

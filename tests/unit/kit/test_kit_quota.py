@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import ProposalTooLarge, Refused, kit
 from raftify_ffi.kit import SharedState, _sets
@@ -20,7 +20,7 @@ async def test_one_large_call_is_split_or_rejected_before_it_is_logged(
 ) -> None:
     cluster = await raft_cluster(SharedState, nodes=1)
     async with kit.connect(*cluster.addrs.values()) as connection:
-        shared = connection.within(60)
+        shared = connection.within(TIMEOUT)
         for module in (dict_calls, _sets):
             monkeypatch.setattr(module, "MAX_COMMAND_ITEMS", 2)
         with pytest.raises(Refused, match="has 3 keys, but the limit is 2") as caught:
@@ -31,7 +31,7 @@ async def test_one_large_call_is_split_or_rejected_before_it_is_logged(
 
 async def test_a_set_splits_its_calls_to_fit_a_lower_max_proposal_size(raft_cluster: RaftClusters) -> None:
     cluster = await raft_cluster(SharedState, nodes=1, max_proposal_size=20_000)
-    async with kit.connect(*cluster.addrs.values()).within(60) as shared:
+    async with kit.connect(*cluster.addrs.values()).within(TIMEOUT) as shared:
         members = [f"{number:03000}" for number in range(30)]
         assert (await shared.set("s").add(*members), await shared.set("s").discard(*members[1:])) == (30, 29)
         with pytest.raises(ProposalTooLarge, match="max_proposal_size"):
@@ -42,7 +42,7 @@ async def test_a_set_splits_its_calls_to_fit_a_lower_max_proposal_size(raft_clus
 async def test_at_a_quota_a_timer_keeps_only_one_job(raft_cluster: RaftClusters, prefix: str) -> None:
     cluster = await raft_cluster(SharedState, nodes=1)
     raft = cluster.leader.raft
-    async with kit.connect(*cluster.addrs.values()).within(60) as shared:
+    async with kit.connect(*cluster.addrs.values()).within(TIMEOUT) as shared:
         queue, clock = shared.queue("app:fired"), shared.queue("clock")
         await shared.timers.every("large", 0.01, queue="app:fired", value=bytes(10_000))
         await shared.timers.every("clock", 0.01, queue="clock")
@@ -50,14 +50,14 @@ async def test_at_a_quota_a_timer_keeps_only_one_job(raft_cluster: RaftClusters,
         await set_quota(5000)
         await until(lambda: raft.store.queues._throttled_timers)
         await queue.purge()
-        job = await queue.take(timeout=60)  # it still fires, so that it can start a cleanup
+        job = await queue.take(timeout=TIMEOUT)  # it still fires, so that it can start a cleanup
         await job.dead_letter()
         for _ in range(5):
-            await (await clock.take(timeout=60)).done()
+            await (await clock.take(timeout=TIMEOUT)).done()
         counts = await queue.counts()
         assert (counts.waiting, counts.dead) == (0, 1)
         await set_quota(10_000_000)
-        assert (await queue.take(timeout=60)).number > job.number
+        assert (await queue.take(timeout=TIMEOUT)).number > job.number
 
 
 def creations(shared: kit.Shared, name: str) -> list[Callable[[], Awaitable[Any]]]:

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
+from polling import TIMEOUT
 
 from raftify_ffi import kit
 from raftify_ffi.kit import Leases, SharedState, _counters, _sets
@@ -50,7 +51,7 @@ async def cluster(raft_cluster):
 @pytest.fixture
 async def shared(cluster):
     shared = kit.connect_blocking(*cluster.addrs.values())
-    yield shared.within(60)
+    yield shared.within(TIMEOUT)
     await asyncio.to_thread(shared.close)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import free_addrs, one_node
+from harness import free_addrs, one_node
 from helpers.node.backups import Pairs, pair
 
 from raftify_ffi import (

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import Closed, InvalidArgument, Raft, RaftTimeout
@@ -69,7 +70,7 @@ async def test_reads_and_leadership_wait_for_the_start(tmp_path: Path) -> None:
     raft = build(tmp_path, KeyValue())
 
     async def lead() -> int:
-        async with raft.leadership(timeout=30) as term:
+        async with raft.leadership(timeout=TIMEOUT) as term:
             return term
 
     start = asyncio.create_task(raft.run())
@@ -107,7 +108,7 @@ async def test_a_read_that_waited_for_the_start_has_what_is_left_of_its_deadline
     store = Slow()
     raft = build(tmp_path, store)
     start = asyncio.create_task(raft.run())
-    read = asyncio.ensure_future(raft.read(timeout=60))
+    read = asyncio.ensure_future(raft.read(timeout=TIMEOUT))
     await store.asked.wait()
     begun = time.monotonic()
     await asyncio.sleep(0.3)

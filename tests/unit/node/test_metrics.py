@@ -8,16 +8,16 @@ import re
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
 from doc_examples import blocks
+from harness import free_addrs, one_node, quick_config
 from locations import ROOT
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import NoLeader, Raft
 
 PAGE = {block.directive: block.text for block in blocks(ROOT / "docs" / "operations" / "metrics.md")}
 DASHBOARD = json.loads((ROOT / "docs" / "operations" / "grafana.json").read_text())
-PATIENCE = 60.0
 
 
 def value(metrics: str, name: str) -> float:
@@ -35,7 +35,7 @@ async def test_proposals_commits_syncs_and_batches_are_measured(tmp_path: Path) 
         for name in ("propose", "commit", "sync", "apply"):
             series = f"raftify_{name}_duration_seconds"
             count, seconds = (value(metrics, f'{series}_{end}{{node_id="1"}}') for end in ("count", "sum"))
-            assert count > 0 and 0 < seconds < PATIENCE, name
+            assert count > 0 and 0 < seconds < TIMEOUT, name
             assert value(metrics, f'{series}_bucket{{node_id="1",le="+Inf"}}') == count
             assert value(metrics, f'{series}_bucket{{node_id="1",le="5"}}') <= count
         # Of 307 proposals, one is measured for each turn of the event loop that made some.

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, nodes_in_one_loop, one_node, quick_config
+from harness import free_addrs, nodes_in_one_loop, one_node, quick_config
 from stores import KeyValue, Scripted
 
 from raftify_ffi import (

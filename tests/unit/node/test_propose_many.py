@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
 from deadlines import growing_timeouts
-from polling import until
+from harness import one_node
+from polling import TIMEOUT, until
 from stores import KeyValue, Scripted
 
 from raftify_ffi import ApplyError, Closed, InvalidArgument, ProposalTooLarge, RaftServiceClient, RaftTimeout
@@ -56,7 +56,7 @@ async def test_the_calls_of_one_turn_keep_their_order_and_none_takes_another_wit
             raft.propose(b"5"),
             raft.propose(b"x" * 1001),
             raft.propose(b"6"),
-            raft.propose_many([b"7", b"8", b"9"], timeout=60),
+            raft.propose_many([b"7", b"8", b"9"], timeout=TIMEOUT),
         )
         tasks = [asyncio.create_task(call) for call in calls]
         asyncio.get_running_loop().call_soon(never_sent.cancel)
@@ -208,7 +208,7 @@ async def test_commands_of_a_cancelled_client_are_given_up(tmp_path: Path) -> No
         never_sent = asyncio.create_task(client.propose_many([b"never", b"sent"]))
         await asyncio.sleep(0)
         never_sent.cancel()
-        waits = asyncio.create_task(client.propose_many([b"wait", b"a=2"], timeout=60))
+        waits = asyncio.create_task(client.propose_many([b"wait", b"a=2"], timeout=TIMEOUT))
         await store.entered.wait()
         waits.cancel()
         with pytest.raises(asyncio.CancelledError):

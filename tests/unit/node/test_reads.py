@@ -6,7 +6,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, one_node
+from harness import free_addrs, one_node
+from polling import TIMEOUT
 from stores import AsyncKeyValue, KeyValue, Scripted
 
 from raftify_ffi import RaftTimeout
@@ -83,7 +84,7 @@ async def test_reads_of_one_turn_share_a_request_and_nothing_else(tmp_path: Path
         await raft.propose(b"a=1")
         waiters = raft._running.bridge.waiters  # type: ignore[union-attr]
         reads = [asyncio.create_task(raft.read(lambda s: s.data["a"])) for _ in range(50)]
-        slow = asyncio.create_task(raft.read(lambda s: s.data["absent"], timeout=30))
+        slow = asyncio.create_task(raft.read(lambda s: s.data["absent"], timeout=TIMEOUT))
         await asyncio.sleep(0)
         assert len(waiters) == 0
         reads[7].cancel()

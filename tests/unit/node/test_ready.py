@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
+from harness import free_addrs, one_node, quick_config
 from stores import KeyValue
 
 from raftify_ffi import Closed, Leadership, NoLeader, Raft

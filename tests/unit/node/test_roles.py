@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import one_node
+from harness import one_node
 
 from raftify_ffi import Config, InvalidConfig, PermissionDenied, RaftServiceClient, TlsConfig, kit
 from raftify_ffi.cli._certificates import Authority

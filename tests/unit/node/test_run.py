@@ -9,14 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import PeerStatus, Raft, Role, Status, run
 from raftify_ffi._node.wait_reason import awaited
-
-PATIENCE = 60.0
-
 
 # ---- what it says
 
@@ -71,7 +69,7 @@ def test_main_is_cancelled_while_the_node_still_serves(tmp_path: Path) -> None:
         answers.append(await raft.propose(b"a=1"))
         signal.raise_signal(signal.SIGTERM)
         try:
-            await asyncio.sleep(PATIENCE)
+            await asyncio.sleep(TIMEOUT)
         except asyncio.CancelledError:
             answers.append(await raft.propose(b"a=2"))
             raise

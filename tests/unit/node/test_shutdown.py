@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
 from deadlines import times_out
+from harness import free_addrs, one_node, quick_config
 from helpers.node.shutdown import SOON, elsewhere, node
 from helpers.node.shutdown import orphan as orphan
 from helpers.node.shutdown import threads_end_with_their_test as threads_end_with_their_test

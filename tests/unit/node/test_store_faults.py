@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 from applier_fakes import ENTRY, Clock, Node, Store, batch
-from cluster import free_addrs, one_node, quick_config
-from polling import until
+from harness import free_addrs, one_node, quick_config
+from polling import TIMEOUT, until
 from stores import KeyValue
 
 from raftify_ffi import ApplyError, Closed, MachineFailed, Raft, RaftError
@@ -22,8 +22,6 @@ from raftify_ffi._bridge.cross_loop import Errand
 from raftify_ffi._bridge.reads import Readers
 from raftify_ffi._ffi.logs import NodeLog
 from raftify_ffi._model.store_requests import ApplyRequest
-
-PATIENCE = 60.0
 
 
 async def test_nothing_is_applied_behind_a_request_that_was_lost_on_its_way() -> None:
@@ -37,7 +35,7 @@ async def test_nothing_is_applied_behind_a_request_that_was_lost_on_its_way() ->
     while store.applied < 2:
         await asyncio.sleep(0)
     applier.put(batch([1])._replace(request=3))
-    await asyncio.wait_for(task, PATIENCE)
+    await asyncio.wait_for(task, TIMEOUT)
     assert store.applied == 2
     assert "request 2" in str(applier.fault)
 
@@ -61,7 +59,7 @@ async def test_a_node_whose_command_was_lost_stops_also_where_a_snapshot_comes_n
         await until(lambda: lost)
         ended.append(asyncio.create_task(raft.snapshot()))  # type: ignore[arg-type]
         with pytest.raises(MachineFailed, match="but received request"):
-            await raft.wait(timeout=PATIENCE)
+            await raft.wait(timeout=TIMEOUT)
         assert all(isinstance(error, RaftError) for error in await asyncio.gather(*ended, return_exceptions=True))
 
 
@@ -154,7 +152,7 @@ async def test_a_full_disk_within_a_task_group_is_this_nodes_fault(tmp_path: Pat
     with pytest.raises(RaftError):
         await raft.propose(b"disk")
     with pytest.raises(MachineFailed):
-        await asyncio.wait_for(raft.wait(), PATIENCE)
+        await asyncio.wait_for(raft.wait(), TIMEOUT)
 
 
 async def test_what_a_command_raised_is_kept_for_proposers_of_this_node_alone() -> None:
@@ -195,7 +193,7 @@ async def test_a_wait_that_is_cancelled_ends_however_much_happens_meanwhile(tmp_
             for _ in range(number % 7):
                 await asyncio.sleep(0)
             waiting.cancel()
-            done, _ = await asyncio.wait([waiting], timeout=PATIENCE)
+            done, _ = await asyncio.wait([waiting], timeout=TIMEOUT)
             assert done and waiting.cancelled(), number
         over = True
         await asyncio.gather(*load)
@@ -203,7 +201,7 @@ async def test_a_wait_that_is_cancelled_ends_however_much_happens_meanwhile(tmp_
 
 async def test_a_call_whose_home_loop_has_ended_is_not_told_that_it_was_cancelled() -> None:
     before = asyncio.all_tasks()
-    errand = Errand(asyncio.sleep(PATIENCE), asyncio.get_running_loop())
+    errand = Errand(asyncio.sleep(TIMEOUT), asyncio.get_running_loop())
     errand.begin()
     (running,) = asyncio.all_tasks() - before
     running.cancel()

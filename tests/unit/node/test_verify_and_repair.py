@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from polling import TIMEOUT
 
 from raftify_ffi import (
     ConnectionFailed,
@@ -16,8 +17,6 @@ from raftify_ffi import (
     Verification,
 )
 from raftify_ffi._client import integrity
-
-DEADLINE_S = 60
 
 
 async def started_at_index_5(timeout: object) -> bytes:
@@ -36,7 +35,7 @@ async def test_work_that_cannot_finish_is_an_error(wait: Any, status: dict[str, 
         return SimpleNamespace(commit_index=6, **status)
 
     with pytest.raises(MembershipError, match=said):
-        await wait(started_at_index_5, poll, None, DEADLINE_S)
+        await wait(started_at_index_5, poll, None, TIMEOUT)
 
 
 async def test_a_repair_whose_node_stops_answering_times_out_as_committed() -> None:

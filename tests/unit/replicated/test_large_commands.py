@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from helpers.replicated.large_commands import MIB, call, machine_of, outcomes, write
 from msgspec import msgpack
+from polling import TIMEOUT
 
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._capacity import admission
@@ -209,7 +210,7 @@ async def test_a_set_splits_members_that_exceed_the_size_of_a_command(
 ) -> None:
     monkeypatch.setattr(_sets, "_MAX_BATCH_BYTES", 90_000)
     cluster = await raft_cluster(SharedState, nodes=1, max_proposal_size=100_000)
-    shared, members = kit.on(cluster.leader.raft).within(60).set("s"), [f"{number:01000}" for number in range(300)]
+    shared, members = kit.on(cluster.leader.raft).within(TIMEOUT).set("s"), [f"{number:01000}" for number in range(300)]
     assert (await shared.add(*members), await shared.add(), await shared.discard(*members[1:])) == (300, 0, 299)
     assert await shared.size() == 1
 

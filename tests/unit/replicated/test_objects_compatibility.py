@@ -10,10 +10,11 @@ from typing import Annotated, Any, NamedTuple
 
 import attrs
 import pytest
-from cluster import one_node
+from harness import one_node
 from helpers.replicated.objects_compatibility import Hall, HallV1
 from machines import Replica, holder_of
 from msgspec import Meta, msgpack
+from polling import TIMEOUT
 
 from raftify_ffi import InvalidArgument, InvalidConfig, Refused, Replicated, WrongDirectory, command
 from raftify_ffi._replicated.machine import Machine
@@ -109,7 +110,7 @@ LOSSY_INITIAL_STATE = r"after __init__, Till\.price holds 500, which would be re
 async def test_a_new_cluster_is_rejected(tmp_path: Path) -> None:
     async with one_node(tmp_path, Till()) as raft:
         with pytest.raises(InvalidConfig, match=f"cannot bootstrap a cluster with Till: {LOSSY_INITIAL_STATE}"):
-            await raft.within(60.0).call(Till.count)
+            await raft.within(TIMEOUT).call(Till.count)
     with pytest.raises(CheckFailed, match=LOSSY_INITIAL_STATE):
         check(Till, [Till.count])
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 import pytest
-from cluster import one_node
 from doc_examples import blocks
+from harness import one_node
 from helpers.replicated.objects_format import GUIDE, Count, rows
 from helpers.replicated.objects_format import accounts as accounts
 from locations import ROOT

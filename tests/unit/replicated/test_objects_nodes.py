@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 from accounts import Accounts
-from cluster import free_addrs, one_node, quick_config
 from deadlines import times_out
+from harness import free_addrs, one_node, quick_config
+from polling import TIMEOUT
 from stores import KeyValue
 
 from raftify_ffi import (
@@ -33,7 +34,7 @@ async def test_arguments_may_have_the_names_of_the_librarys_own(tmp_path: Path) 
             return f"{method} {timeout} {session}"
 
     async with one_node(tmp_path, Free()) as raft, RaftServiceClient.connect(raft.addr) as client:
-        for caller in (raft, raft.within(30.0), client, client.within(30.0)):
+        for caller in (raft, raft.within(TIMEOUT), client, client.within(TIMEOUT)):
             assert await caller.call(Free.put, method="a", timeout=0.0, session=False) == "a 0.0 False"
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from helpers.replicated.objects_part_states import HallV1
 from msgspec import msgpack
 from parts import Lock, Shelf, Shop

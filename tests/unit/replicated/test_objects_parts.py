@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Generic
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from helpers.replicated.objects_parts import WRONG
 from msgspec import msgpack
 from parts import Account, Lock, Shelf, Shop, Table, V

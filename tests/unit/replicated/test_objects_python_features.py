@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from machines import Replica
+from polling import TIMEOUT
 
 from raftify_ffi import RaftServiceClient, Refused, Replicated, command, kit, query
 from raftify_ffi._errors import apply_error
@@ -192,15 +193,15 @@ class App(Counted, version=3):
 
 async def test_a_client_calls_inherited_methods_through_their_base_class(tmp_path: Path) -> None:
     async with one_node(tmp_path, App()) as raft, RaftServiceClient.connect(raft.addr) as client:
-        await raft.within(60.0).call(App.reset, 0)
+        await raft.within(TIMEOUT).call(App.reset, 0)
         for place in (client, client.at("visits")):
-            caller = place.within(60.0)
+            caller = place.within(TIMEOUT)
             assert [await caller.call(Counted.add), await caller.call(Counted.add, 2)] == [1, 3]
             assert await caller.call(Counted.check, 0) == 3
             with pytest.raises(Refused, match="the command is for Unrelated"):
                 await caller.call(Unrelated.add)
         with pytest.raises(Refused, match=r"App does not have Counted\.reset with these parameters, defaults"):
-            await client.within(60.0).call(Counted.reset)
+            await client.within(TIMEOUT).call(Counted.reset)
 
 
 def assert_too_high(error: Any) -> None:
@@ -213,7 +214,7 @@ async def test_a_subclass_of_refused_arrives_as_that_class(tmp_path: Path) -> No
         for caller in (raft, client):
             for method in (Counted.add, Counted.check):
                 with pytest.raises(Refused) as caught:
-                    await caller.within(60.0).call(method, 11)
+                    await caller.within(TIMEOUT).call(method, 11)
                 assert_too_high(caught.value)
 
 

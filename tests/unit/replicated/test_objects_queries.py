@@ -7,7 +7,7 @@ from functools import cached_property
 from pathlib import Path
 
 import pytest
-from cluster import one_node
+from harness import one_node
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, Replicated, command, query
 

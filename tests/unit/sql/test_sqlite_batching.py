@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from helpers.sql.sqlite_batching import Answering, done, together
 
 from raftify_ffi import InvalidArgument, RaftTimeout, connect_blocking

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 from cli_runner import raftify_cli
-from cluster import one_node
-from polling import until
-from sqlite_clusters import TIMEOUT_S, connect, session_of
+from harness import one_node
+from polling import TIMEOUT, until
+from sqlite_clusters import connect, session_of
 
 from raftify_ffi import Raft, RaftError, Refused
 from raftify_ffi._client.caller import caller_of
@@ -35,7 +35,7 @@ async def raft(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     monkeypatch.setattr(lock_holder, "_NOTICE_INTERVAL_S", 0.01)
     monkeypatch.setattr(lock_holder, "_NOTICE_AFTER_S", 0.0)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
-        await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT)
         yield raft
 
 
@@ -43,7 +43,7 @@ async def test_health_fails_until_an_operator_ends_the_transaction(
     raft: Raft, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def cli(*args: str) -> tuple[int, str]:
-        done = await asyncio.to_thread(raftify_cli, tmp_path, args[0], f"--timeout={TIMEOUT_S}", *args[1:])
+        done = await asyncio.to_thread(raftify_cli, tmp_path, args[0], f"--timeout={TIMEOUT}", *args[1:])
         return done.returncode, done.stdout
 
     caplog.set_level(logging.INFO, "raftify")
@@ -59,7 +59,7 @@ async def test_health_fails_until_an_operator_ends_the_transaction(
             with pytest.raises(RaftError):
                 await db.begin(timeout=0.1)
         leader._open.blocks_since -= NEVER_S  # that writer has given up, and the next one comes much later
-        waiting = asyncio.create_task(db.execute("INSERT INTO t VALUES ('waited')", timeout=TIMEOUT_S))
+        waiting = asyncio.create_task(db.execute("INSERT INTO t VALUES ('waited')", timeout=TIMEOUT))
         await until(lambda: raft.status.store_alarm)
         code, output = await cli("health", raft.addr)
         reason = json.loads(output)["reason"]
@@ -84,7 +84,7 @@ async def test_health_fails_until_an_operator_ends_the_transaction(
         assert (await cli("sql", "--end-transaction=1", raft.addr))[0] == 2
         await session.commit()
     await until(lambda: raft.status.store_alarm is None)
-    assert await db.query("SELECT v FROM t", timeout=TIMEOUT_S) == [("waited",), ("later",)]
+    assert await db.query("SELECT v FROM t", timeout=TIMEOUT) == [("waited",), ("later",)]
     assert caplog.text.count(f"audit: {PROCESS} ended transaction {command[2]} of {PROCESS}") == 1
 
 
@@ -95,15 +95,15 @@ async def test_an_ended_transaction_is_not_replayed_once_the_leader_has_forgotte
     if not has_heard:
         monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", NEVER_S)
     db, leader = SqliteStore.on(raft), raft.store._node.opened.leader
-    tx = await db.begin(timeout=TIMEOUT_S)
-    await tx.execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)
+    tx = await db.begin(timeout=TIMEOUT)
+    await tx.execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT)
     await until(lambda: raft.status.store_notice)
     name = re.findall(r"--end-transaction (\w+)", raft.status.store_notice)[0]
-    await terminate(caller_of(raft), name, TIMEOUT_S)
+    await terminate(caller_of(raft), name, TIMEOUT)
     if has_heard:
         await until(lambda: tx._attempt._interrupter.error)
         leader._monitor._terminated.clear()  # as on a new leader
     leader._ended.clear()  # as after many other transactions
     with pytest.raises(Refused, match="an operator ended it"):
         await tx.commit()
-    assert await db.query("SELECT v FROM t", timeout=TIMEOUT_S) == []
+    assert await db.query("SELECT v FROM t", timeout=TIMEOUT) == []

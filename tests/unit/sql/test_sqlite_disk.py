@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from helpers.sql.sqlite_disk import CREATE, REWRITE, TIMEOUT_S, insert, share, wal_bytes
-from polling import until
+from helpers.sql.sqlite_disk import CREATE, REWRITE, insert, share, wal_bytes
+from polling import TIMEOUT, until
 from sqlite_store import Alone, opened
 
 from raftify_ffi._capacity.plan import MIB
@@ -34,7 +34,7 @@ async def test_a_cancelled_open_releases_the_file(tmp_path: Path, monkeypatch: p
 
     def open_slowly(*arguments: Any, open_database: Any = database.Database) -> Any:
         databases.append(open_database(*arguments))
-        may_return.wait(TIMEOUT_S)
+        may_return.wait(TIMEOUT)
         return databases[-1]
 
     monkeypatch.setattr(database, "Database", open_slowly)
@@ -52,7 +52,7 @@ async def test_a_cancelled_open_waits_for_the_thread_that_inspects_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     has_begun, may_return = threading.Event(), threading.Event()
-    monkeypatch.setattr(native, "file_mode", lambda _: (has_begun.set(), may_return.wait(TIMEOUT_S)))
+    monkeypatch.setattr(native, "file_mode", lambda _: (has_begun.set(), may_return.wait(TIMEOUT)))
     opening = asyncio.create_task(Alone(tmp_path / "data.db").methods.open())
     await until(has_begun.is_set)
     opening.cancel()

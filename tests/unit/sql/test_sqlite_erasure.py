@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
-from sqlite_clusters import TIMEOUT_S
+from harness import one_node
+from polling import TIMEOUT
 from sqlite_store import TIME, Alone, copied, opened
 
 from raftify_ffi._model.prepare import DiskRoom, PrepareBatch, Proposal
@@ -30,9 +30,9 @@ async def test_a_backup_lacks_deleted_and_overwritten_values(tmp_path: Path) -> 
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
         db = SqliteStore.on(raft)
         small = f"INSERT INTO t (note) VALUES ('the {SECRET} of a person'), ('another')"
-        await db.transaction([CREATE, "CREATE INDEX by_note ON t (note)", small, FILL], timeout=TIMEOUT_S)
+        await db.transaction([CREATE, "CREATE INDEX by_note ON t (note)", small, FILL], timeout=TIMEOUT)
         await raft.backup(tmp_path / "before")
-        async with db.begin(timeout=TIMEOUT_S) as tx:
+        async with db.begin(timeout=TIMEOUT) as tx:
             await tx.execute("DELETE FROM t WHERE id IN (1, 3, 4)")
             await tx.execute("UPDATE t SET note = zeroblob(5000) WHERE id > 4")  # it reuses the freed pages
         await raft.backup(tmp_path / "after")
@@ -56,17 +56,17 @@ async def test_erasing_does_not_count_against_max_write_bytes_and_adds_little_to
 async def test_erasing_again_after_a_rollback_does_not_count_either(tmp_path: Path, sql: str) -> None:
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", max_write_bytes=6 << 20)) as raft:
         db = SqliteStore.on(raft)
-        await db.execute(CREATE, timeout=TIMEOUT_S)
+        await db.execute(CREATE, timeout=TIMEOUT)
         for _ in range(4):
-            await db.transaction([FILL] * 20, timeout=TIMEOUT_S)
-        async with db.begin(timeout=TIMEOUT_S) as tx:
+            await db.transaction([FILL] * 20, timeout=TIMEOUT)
+        async with db.begin(timeout=TIMEOUT) as tx:
             for _ in range(3):
                 for step in ("SAVEPOINT attempt", sql, "ROLLBACK TO attempt", "RELEASE attempt"):
-                    await tx.execute(step, timeout=TIMEOUT_S)
+                    await tx.execute(step, timeout=TIMEOUT)
             count = "SELECT count(*) FROM t WHERE instr(note, ?)"
-            assert await tx.query(count, [SECRET], timeout=TIMEOUT_S) == [(800,)]
-            await tx.execute(sql, timeout=TIMEOUT_S)
-        assert await db.query("PRAGMA integrity_check", timeout=TIMEOUT_S) == [("ok",)]
+            assert await tx.query(count, [SECRET], timeout=TIMEOUT) == [(800,)]
+            await tx.execute(sql, timeout=TIMEOUT)
+        assert await db.query("PRAGMA integrity_check", timeout=TIMEOUT) == [("ok",)]
 
 
 async def test_a_short_disk_skips_the_erasure_with_a_warning_and_a_vacuum_completes_it(tmp_path: Path) -> None:

@@ -9,9 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from cluster import one_node
-from polling import until
-from sqlite_clusters import TIMEOUT_S
+from harness import one_node
+from polling import TIMEOUT, until
 
 from raftify_ffi import RaftError, RaftServiceClient
 from raftify_ffi._sql.commands import write_query, write_statement
@@ -34,7 +33,7 @@ def _no_collections() -> Iterator[None]:
 async def test_the_data_of_a_failed_request_is_freed_at_once(tmp_path: Path, kind: str) -> None:
     store = SqliteStore(tmp_path / "data.db", max_write_bytes=SIZE_BYTES // 2)
     async with one_node(tmp_path, store) as raft, RaftServiceClient(raft.addr) as client:
-        await SqliteStore.on(raft).execute("CREATE TABLE t (x)", timeout=TIMEOUT_S)
+        await SqliteStore.on(raft).execute("CREATE TABLE t (x)", timeout=TIMEOUT)
         queries, value = store._node.opened.queries, [b"x" * SIZE_BYTES]
         if kind.endswith("write"):
             table = "missing" if kind == "write" else "t"
@@ -43,7 +42,7 @@ async def test_the_data_of_a_failed_request_is_freed_at_once(tmp_path: Path, kin
             sql = "SELECT ? FROM missing" if kind == "query" else ENDLESS
             send, request = client.query, write_query(sql, value, None)
         tracemalloc.start()
-        call = asyncio.ensure_future(send(request, timeout=TIMEOUT_S))
+        call = asyncio.ensure_future(send(request, timeout=TIMEOUT))
         if kind == "cancelled query":
             await until(lambda: queries.started)
             call.cancel()

@@ -10,9 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from cluster import one_node
-from polling import until
-from sqlite_clusters import TIMEOUT_S
+from harness import one_node
+from polling import TIMEOUT, until
 
 from raftify_ffi import RaftError, Role, StorageError
 from raftify_ffi._sql.legacy import checkpoints, syncs
@@ -30,7 +29,7 @@ async def test_an_idle_node_stops_once_its_database_has_failed(tmp_path: Path, m
 
     monkeypatch.setattr(disk, "_CHECK_INTERVAL_S", 0.01)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
-        await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT)
         monkeypatch.setattr(native.Database, "check", check)
         while (status := raft.status).role is not Role.STOPPED:
             await asyncio.sleep(0)  # to see the first status with that role
@@ -45,7 +44,7 @@ async def test_a_failed_checkpoint_stops_a_node_that_replicates_statements(
     monkeypatch.setattr(os, "fsync", fail_to_sync)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
         with suppress(RaftError):
-            await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+            await SqliteStore.on(raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT)
         await until(lambda: raft.status.role is Role.STOPPED)
         assert "data.db: a checkpoint has failed" in raft.status.error
 
@@ -55,4 +54,4 @@ def test_a_failed_sync_during_a_restore_is_raised(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(os, "fsync", lambda descriptor: (has_synced.set(), fail_to_sync(descriptor)))
     path = tmp_path / "copy.db"
     with path.open("wb"), pytest.raises(OSError, match="Input/output error"), syncs.synced_meanwhile(path):
-        assert has_synced.wait(TIMEOUT_S)
+        assert has_synced.wait(TIMEOUT)

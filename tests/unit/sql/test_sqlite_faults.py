@@ -9,8 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from msgspec import msgpack
+from polling import TIMEOUT
 from sqlite_clusters import stores
 from sqlite_store import Alone, copied, opened
 
@@ -24,7 +25,6 @@ from raftify_ffi._sql.legacy.leader import StatementLeader
 from raftify_ffi.kit import SqliteStore
 from raftify_ffi.testing import RaftClusters
 
-TIMEOUT_S = 120.0
 BEGIN = write_request(b"id", 1, Action.BEGIN)
 
 
@@ -153,15 +153,15 @@ async def test_a_command_that_an_older_leader_logged_is_harmless_anywhere_in_the
 async def test_a_write_that_an_older_leader_logged_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
         db = SqliteStore.on(raft)
-        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT)
 
         def log_unchanged(_: StatementLeader, batch: Any) -> list[bytes]:
             monkeypatch.undo()
             return [proposal.command for proposal in batch.proposals]
 
         monkeypatch.setattr(StatementLeader, "prepare", log_unchanged)
-        assert (await db.execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)).lastrowid == 1
-        assert await db.query("SELECT * FROM t", timeout=TIMEOUT_S) == [(1,)]
+        assert (await db.execute("INSERT INTO t VALUES (1)", timeout=TIMEOUT)).lastrowid == 1
+        assert await db.query("SELECT * FROM t", timeout=TIMEOUT) == [(1,)]
 
 
 @pytest.mark.parametrize(
@@ -204,7 +204,7 @@ async def test_a_repeated_commit_reports_the_outcome_of_the_first(
             raise RaftTimeout("the answer was lost", committed=None)
 
         with pytest.raises(Refused) as again:
-            async with db.begin(timeout=TIMEOUT_S) as tx:
+            async with db.begin(timeout=TIMEOUT) as tx:
                 await tx.execute("CREATE TABLE t (v)")
                 monkeypatch.setattr(Caller, "propose", lose_answer)
                 with pytest.raises(RaftTimeout):
@@ -234,14 +234,14 @@ async def test_a_rejection_survives_a_snapshot_on_the_follower_that_waits_for_it
     leader, follower = cluster.leader, cluster.followers[0]
     async with RaftServiceClient.connect(follower.raft.addr) as client:
         callers = [SqliteStore.on(one) for one in (follower.raft, client, leader.raft)]
-        await callers[0].executescript("CREATE TABLE t (v UNIQUE); INSERT INTO t VALUES (1)", timeout=TIMEOUT_S)
+        await callers[0].executescript("CREATE TABLE t (v UNIQUE); INSERT INTO t VALUES (1)", timeout=TIMEOUT)
         is_holding = True
-        inserts = [one.execute(f"INSERT INTO t VALUES (1) -- {n}", timeout=TIMEOUT_S) for n, one in enumerate(callers)]
+        inserts = [one.execute(f"INSERT INTO t VALUES (1) -- {n}", timeout=TIMEOUT) for n, one in enumerate(callers)]
         errors = asyncio.gather(*inserts, return_exceptions=True)
         waiting: set[bytes] = set()
         while len(waiting) < len(callers):
             waiting.add(await offered.get())
-        await leader.raft.repair(leader.id, timeout=TIMEOUT_S)
+        await leader.raft.repair(leader.id, timeout=TIMEOUT)
         is_holding = False
         wakes[-1]()
         for error in await errors:

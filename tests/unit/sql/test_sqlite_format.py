@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, quick_config
-from polling import until
+from harness import free_addrs, quick_config
+from polling import TIMEOUT, until
 
 from raftify_ffi import FormatTooNew, Raft, Refused, cli_main
 from raftify_ffi._sql import node_store
@@ -19,13 +19,11 @@ from raftify_ffi.testing import RaftClusters
 
 pytestmark = pytest.mark.usefixtures("sql_statements")
 
-PATIENCE = 60.0
-
 
 async def applied_format(raft: Raft[Any]) -> int:
     """Returns the format in which this node applies a command: only format 1 accepts `CREATE TABLE temp.x`."""
     try:
-        await SqliteStore.on(raft).execute("CREATE TABLE IF NOT EXISTS temp.probe (v)", timeout=PATIENCE)
+        await SqliteStore.on(raft).execute("CREATE TABLE IF NOT EXISTS temp.probe (v)", timeout=TIMEOUT)
     except Refused as error:
         if "temporary" not in str(error):
             raise
@@ -44,7 +42,7 @@ async def test_the_library_format_and_the_sqlite_version_rise_independently(
     versions = [sqlite3.sqlite_version, "9.1.0"]
     monkeypatch.setattr(node_store, "NEWEST_FORMAT", 1)
     cluster = await raft_cluster(lambda node_id: SqliteStore(tmp_path / f"{node_id}.db", versions=versions))
-    await SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE t (v)", timeout=PATIENCE)
+    await SqliteStore.on(cluster.leader.raft).execute("CREATE TABLE t (v)", timeout=TIMEOUT)
     format, version = 1, 2
     for upgrade in upgrades:
         if upgrade == "library":
@@ -65,10 +63,10 @@ async def test_the_library_format_and_the_sqlite_version_rise_independently(
         for node in cluster.nodes:
             db = SqliteStore.on(node.raft)
             assert await applied_format(node.raft) == format
-            await db.execute("INSERT INTO t VALUES (?)", [upgrade], timeout=PATIENCE)
-            assert await db.query("SELECT version FROM _raftify", timeout=PATIENCE) == [(version,)]
+            await db.execute("INSERT INTO t VALUES (?)", [upgrade], timeout=TIMEOUT)
+            assert await db.query("SELECT version FROM _raftify", timeout=TIMEOUT) == [(version,)]
     for node in cluster.nodes:
-        assert await SqliteStore.on(node.raft).query("SELECT count(*) FROM t", timeout=PATIENCE) == [(6,)]
+        assert await SqliteStore.on(node.raft).query("SELECT count(*) FROM t", timeout=TIMEOUT) == [(6,)]
 
 
 async def test_files_snapshots_and_backups_of_format_2_continue_in_format_2(
@@ -85,20 +83,20 @@ async def test_files_snapshots_and_backups_of_format_2_continue_in_format_2(
     async def check(name: str) -> None:
         async with node(name) as raft:
             assert await applied_format(raft) == 2
-            assert await SqliteStore.on(raft).query("SELECT v FROM t", timeout=PATIENCE) == [("old",), ("new",)]
+            assert await SqliteStore.on(raft).query("SELECT v FROM t", timeout=TIMEOUT) == [("old",), ("new",)]
 
     # The row 'old' exists only if its command is applied in format 1, and 'wrong' only if the next one is, too.
     with monkeypatch.context() as older:
         older.setattr(node_store, "NEWEST_FORMAT", 1)
         async with node("source") as raft:
             script = "CREATE TABLE t (v); CREATE TABLE temp.a (v); INSERT INTO t VALUES ('old')"
-            await SqliteStore.on(raft).executescript(script, timeout=PATIENCE)
+            await SqliteStore.on(raft).executescript(script, timeout=TIMEOUT)
     async with node("source") as raft:
         await wait_for_format_2(raft)
         db = SqliteStore.on(raft)
         with pytest.raises(Refused, match="temporary"):
-            await db.executescript("CREATE TABLE temp.b (v); INSERT INTO t VALUES ('wrong')", timeout=PATIENCE)
-        await db.execute("INSERT INTO t VALUES ('new')", timeout=PATIENCE)
+            await db.executescript("CREATE TABLE temp.b (v); INSERT INTO t VALUES ('wrong')", timeout=TIMEOUT)
+        await db.execute("INSERT INTO t VALUES ('new')", timeout=TIMEOUT)
     await check("source")  # from the file
     remove(tmp_path / "source.db")
     await check("source")  # from the log
@@ -110,5 +108,5 @@ async def test_files_snapshots_and_backups_of_format_2_continue_in_format_2(
         with monkeypatch.context() as older, pytest.raises(FormatTooNew, match="library format 2"):
             older.setattr(node_store, "NEWEST_FORMAT", 1)
             async with node(name) as raft:
-                await raft.wait(timeout=PATIENCE)
+                await raft.wait(timeout=TIMEOUT)
         await check(name)

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, one_node, quick_config
 from doc_examples import blocks_of
+from harness import free_addrs, one_node, quick_config
 from polling import until
 from sqlite_clusters import stores
 

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
+from polling import TIMEOUT
 from sqlite_clusters import pages_of
 from sqlite_store import copied, opened
 
@@ -26,7 +27,6 @@ from raftify_ffi._apply.faults import LocalFault
 from raftify_ffi._sql.node.pages.native import Writer
 from raftify_ffi.kit import SqliteStore
 
-TIMEOUT_S = 120.0
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?)"
 
 
@@ -38,16 +38,16 @@ async def test_a_commit_continues_while_its_client_is_between_two_attempts(
         return next_entry(writer)
 
     monkeypatch.setattr(Writer, "next_entry", slow_entry)
-    store = SqliteStore(tmp_path / "data.db", idle_timeout=TIMEOUT_S)
+    store = SqliteStore(tmp_path / "data.db", idle_timeout=TIMEOUT)
     async with (
         one_node(tmp_path, store, max_proposal_size=64 << 10) as raft,
         RaftServiceClient.connect(raft.addr) as client,
     ):
         db = SqliteStore.on(client)
-        async with db.begin(timeout=TIMEOUT_S) as tx:
-            await tx.execute("CREATE TABLE t AS SELECT randomblob(6e6) AS v", timeout=TIMEOUT_S)
-            sample = await tx.execute("SELECT substr(v, -16) FROM t", timeout=TIMEOUT_S)  # a replay would differ
-        assert await db.query("SELECT substr(v, -16) FROM t", timeout=TIMEOUT_S) == sample
+        async with db.begin(timeout=TIMEOUT) as tx:
+            await tx.execute("CREATE TABLE t AS SELECT randomblob(6e6) AS v", timeout=TIMEOUT)
+            sample = await tx.execute("SELECT substr(v, -16) FROM t", timeout=TIMEOUT)  # a replay would differ
+        assert await db.query("SELECT substr(v, -16) FROM t", timeout=TIMEOUT) == sample
 
 
 async def test_an_entry_for_other_pages_is_a_local_fault(tmp_path: Path) -> None:
@@ -84,9 +84,9 @@ async def test_a_later_exception_in_on_connect_fails_only_its_query(tmp_path: Pa
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", on_connect=lambda _: 1 / divisor)) as raft:
         db, divisor = SqliteStore.on(raft), 0
         with pytest.raises(Exception, match="division by zero"):
-            await db.query("SELECT 1", timeout=TIMEOUT_S)
+            await db.query("SELECT 1", timeout=TIMEOUT)
         divisor = 1
-        assert await db.query("SELECT 1", timeout=TIMEOUT_S) == [(1,)]
+        assert await db.query("SELECT 1", timeout=TIMEOUT) == [(1,)]
 
 
 async def test_a_node_restarts_with_a_schema_that_is_invalid_without_on_connect(tmp_path: Path) -> None:
@@ -107,7 +107,7 @@ async def test_a_node_restarts_with_a_schema_that_is_invalid_without_on_connect(
 
 
 def run_in_autocommit_mode(addr: str, sql: str, parameters: list[Any]) -> None:
-    with closing(dbapi.connect(f"raftify://{addr}", timeout=TIMEOUT_S, isolation_level=None)) as db:
+    with closing(dbapi.connect(f"raftify://{addr}", timeout=TIMEOUT, isolation_level=None)) as db:
         db.execute(sql, parameters)
 
 
@@ -115,34 +115,34 @@ async def test_the_quota_limits_a_single_transaction(tmp_path: Path) -> None:
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db")) as raft:
         db, insert = SqliteStore.on(raft), f"{NUMBERS} INSERT INTO t SELECT zeroblob(100000) FROM n"
         exceeded = partial(pytest.raises, QuotaExceeded, match="would exceed its state quota of 1.0 MiB")
-        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-        await db.execute(insert, [40], timeout=TIMEOUT_S)
-        await raft.set_state_quota(1 << 20, timeout=TIMEOUT_S)
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT)
+        await db.execute(insert, [40], timeout=TIMEOUT)
+        await raft.set_state_quota(1 << 20, timeout=TIMEOUT)
         with pytest.raises(QuotaExceeded):
-            await db.execute(insert, [1], timeout=TIMEOUT_S)
-        await db.execute("DELETE FROM t WHERE rowid > 30", timeout=TIMEOUT_S)
-        await db.execute("VACUUM", timeout=TIMEOUT_S)
-        async with db.begin(timeout=TIMEOUT_S) as tx:
-            await tx.execute("DELETE FROM t WHERE rowid > 20", timeout=TIMEOUT_S)
-        await db.execute("DELETE FROM t WHERE rowid > 5", timeout=TIMEOUT_S)
+            await db.execute(insert, [1], timeout=TIMEOUT)
+        await db.execute("DELETE FROM t WHERE rowid > 30", timeout=TIMEOUT)
+        await db.execute("VACUUM", timeout=TIMEOUT)
+        async with db.begin(timeout=TIMEOUT) as tx:
+            await tx.execute("DELETE FROM t WHERE rowid > 20", timeout=TIMEOUT)
+        await db.execute("DELETE FROM t WHERE rowid > 5", timeout=TIMEOUT)
 
         for rows in (10, -1):  # the first fits into free pages, and the second never ends
             with exceeded() as caught:
-                await db.execute(insert, [rows], timeout=TIMEOUT_S)
+                await db.execute(insert, [rows], timeout=TIMEOUT)
             assert caught.value.committed is False
         with exceeded():
-            async with db.begin(timeout=TIMEOUT_S) as tx:
+            async with db.begin(timeout=TIMEOUT) as tx:
                 for _ in range(10):
-                    await tx.execute(insert, [1], timeout=TIMEOUT_S)
+                    await tx.execute(insert, [1], timeout=TIMEOUT)
         with pytest.raises(sqlite3.OperationalError, match="would exceed its state quota"):
             await asyncio.to_thread(run_in_autocommit_mode, raft.addr, insert, [10])
-        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT_S) == [(5,)]
+        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT) == [(5,)]
 
-        await db.transaction([(insert, [9]), "DELETE FROM t WHERE rowid <= 5"], timeout=TIMEOUT_S)
-        calls = (db.execute("INSERT INTO t VALUES (zeroblob(?))", [size], timeout=TIMEOUT_S) for size in (1, 10**6, 1))
+        await db.transaction([(insert, [9]), "DELETE FROM t WHERE rowid <= 5"], timeout=TIMEOUT)
+        calls = (db.execute("INSERT INTO t VALUES (zeroblob(?))", [size], timeout=TIMEOUT) for size in (1, 10**6, 1))
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
         assert [isinstance(one, QuotaExceeded) for one in outcomes] == [False, True, False]
-        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT_S) == [(11,)]
+        assert await db.query("SELECT count(*) FROM t", timeout=TIMEOUT) == [(11,)]
 
 
 @pytest.mark.parametrize(("name", "value"), [("switch_version", 2), ("prepare_step", None), ("format", 2)])

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 from native_sql import native_sql
-from polling import until
+from polling import TIMEOUT, until
 from sqlite_store import Alone, opened
 
 from raftify_ffi import InvalidConfig, Refused
@@ -28,7 +28,6 @@ from raftify_ffi.kit import SqliteStore
 
 MIB = 1 << 20
 POOL = 32 * MIB
-TIMEOUT_S = 120.0
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
 
 
@@ -44,7 +43,7 @@ class Pauses:
 
     def pause(self, name: str) -> int:
         self.reached.add(name)
-        return self._resumed.setdefault(name, threading.Event()).wait(TIMEOUT_S)
+        return self._resumed.setdefault(name, threading.Event()).wait(TIMEOUT)
 
     def define(self, connection: Any) -> None:
         connection.create_function("pause", 1, self.pause)
@@ -60,7 +59,7 @@ class Node:
     def used(self) -> int:
         return self.db.methods.pool_usage().used
 
-    def ask(self, sql: str, *parameters: Any, seconds: float = TIMEOUT_S) -> asyncio.Task[bytes]:
+    def ask(self, sql: str, *parameters: Any, seconds: float = TIMEOUT) -> asyncio.Task[bytes]:
         return asyncio.ensure_future(self.db.methods.query(write_query(sql, parameters, seconds)))
 
     async def holding(self, name: str, size_mb: int) -> asyncio.Task[bytes]:
@@ -136,7 +135,7 @@ async def test_a_result_stays_charged_until_the_event_loop_has_it(node: Node) ->
 async def test_the_caches_of_read_transactions_give_way_and_their_snapshots_stay(node: Node) -> None:
     async def read(number: int, index: int | None) -> int:
         id = number.to_bytes(ID_BYTES, "big")
-        query = write_session_query(id, "SELECT count(v || '') FROM t", (), TIMEOUT_S, True, index, 0)
+        query = write_session_query(id, "SELECT count(v || '') FROM t", (), TIMEOUT, True, index, 0)
         rows, index = read_indexed_rows(await node.db.methods.query(query))
         assert rows == [(500,)] and node.used <= POOL
         return index
@@ -152,12 +151,12 @@ async def test_the_caches_of_read_transactions_give_way_and_their_snapshots_stay
 async def test_a_paused_cursor_is_charged_and_can_be_the_largest(node: Node) -> None:
     id, header = bytes(ID_BYTES), RequestHeader(MIB)
     sql = f"{NUMBERS.format(9)} SELECT zeroblob(6e5) FROM n WHERE (SELECT min(randomblob(18e6), 1))"
-    after, _ = split_batch(await node.db.methods.query(write_session_query(id, sql, (), TIMEOUT_S, header=header)))
+    after, _ = split_batch(await node.db.methods.query(write_session_query(id, sql, (), TIMEOUT, header=header)))
     assert after is not None and node.used > 18e6
     assert await node.db.run("SELECT min(randomblob(4e6), randomblob(4e6), randomblob(4e6), 1)") == [[(1,)]]
     assert node.used < MIB
     with full_pool():
-        await node.db.methods.query(write_fetch(Fetch(id, TIMEOUT_S, RequestHeader(MIB, after))))
+        await node.db.methods.query(write_fetch(Fetch(id, TIMEOUT, RequestHeader(MIB, after))))
 
 
 def test_the_temporary_files_of_a_write_share_their_memory(tmp_path: Path) -> None:
@@ -188,7 +187,7 @@ async def test_a_stalled_transfer_sends_back_the_newest_queries_but_none_of_an_o
     async with opened(tmp_path / "data.db", idle_timeout=3600) as db:
 
         def ask(sql: str, header: RequestHeader | None) -> asyncio.Task[bytes]:
-            query = write_session_query(os.urandom(ID_BYTES), sql, (), TIMEOUT_S, header=header)
+            query = write_session_query(os.urandom(ID_BYTES), sql, (), TIMEOUT, header=header)
             return asyncio.ensure_future(db.methods.query(query))
 
         assert split_batch(await ask(f"{NUMBERS.format(9)} SELECT i FROM n", RequestHeader(1)))[0]

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from helpers.sql.sqlite_replay import NEVER_S, SCHEMA
 from msgspec.structs import replace
-from polling import until
-from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
+from polling import TIMEOUT, until
+from sqlite_clusters import Send, connect, intercept, session_of
 
 from raftify_ffi import Closed, LeadershipLost, RaftError, RaftServiceClient, RaftTimeout, Refused
 from raftify_ffi._client.caller import caller_of
@@ -36,7 +36,7 @@ class Site:
     async def lose(self, *writes: str) -> None:
         await self.leader.discard()
         for sql in writes:
-            await self.other.execute(sql, timeout=TIMEOUT_S)
+            await self.other.execute(sql, timeout=TIMEOUT)
 
     async def interrupt(self, reason: str = "the leader changed") -> None:
         """Ends the open transaction on the thread that serves its heartbeats."""
@@ -46,7 +46,7 @@ class Site:
 @pytest.fixture
 async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
     monkeypatch.setattr(attempts, "HEARTBEAT_INTERVAL_S", NEVER_S)  # a heartbeat could race with `lose`
-    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT)
     store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
     async with one_node(tmp_path, store) as raft, connect(raft.addr) as client:
         await SqliteStore.on(client).executescript(SCHEMA)
@@ -256,7 +256,7 @@ async def test_a_transaction_is_retryable_unless_its_own_sql_ended_it(site: Site
         return await send()
 
     intercept(site.client, network)
-    async with site.other.begin(timeout=TIMEOUT_S):
+    async with site.other.begin(timeout=TIMEOUT):
         for waiting in (site.db.begin(timeout=0.3), site.db.execute("DELETE FROM t", timeout=0.3)):
             with pytest.raises(RaftError) as locked:
                 await waiting

@@ -12,12 +12,12 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cluster import one_node
+from harness import one_node
 from helpers.sql.sqlite_results import NUMBERS, SCHEMA, intercept_fetches
 from helpers.sql.sqlite_results import tiny_batches as tiny_batches
 from msgspec import msgpack
-from polling import until
-from sqlite_clusters import TIMEOUT_S, Send, connect, intercept, session_of
+from polling import TIMEOUT, until
+from sqlite_clusters import Send, connect, intercept, session_of
 
 from raftify_ffi import LeadershipLost, RaftServiceClient, RaftTimeout, Refused, StorageError
 from raftify_ffi._client.caller import caller_of
@@ -153,9 +153,9 @@ async def test_a_delayed_copy_of_a_query_never_adds_rows_of_another_snapshot(sit
 
     async def run_copy() -> None:
         await site.other.execute("UPDATE t SET v = 'new'")
-        header, _ = split_batch(await type(caller).ask_stale(caller, asked[0], TIMEOUT_S))
+        header, _ = split_batch(await type(caller).ask_stale(caller, asked[0], TIMEOUT))
         fetch = Fetch(commands.read_query(asked[0]).id, None, RequestHeader(40, header))
-        await type(caller).ask_stale(caller, write_fetch(fetch), TIMEOUT_S)  # it is now at the same position
+        await type(caller).ask_stale(caller, write_fetch(fetch), TIMEOUT)  # it is now at the same position
 
     site.in_mid_transfer(run_copy)
     assert await site.db.query("SELECT * FROM t") == [(id, "new") for id, _ in ROWS]
@@ -264,15 +264,15 @@ async def test_the_deadline_is_for_the_whole_result_unless_it_is_for_each_batch(
         monkeypatch.setattr(module, "time", clock)
 
     async def slow_network(_: Fetch, send: Send) -> bytes:
-        clock.now += TIMEOUT_S / 3
+        clock.now += TIMEOUT / 3
         return await send()
 
     intercept_fetches(site.client, slow_network)
     with pytest.raises(RaftTimeout, match=r"not complete at the deadline: .* had arrived") as late:
-        await site.db.query("SELECT * FROM t", timeout=TIMEOUT_S)
+        await site.db.query("SELECT * FROM t", timeout=TIMEOUT)
     await attempts.finish_cleanups()
     assert late.value.committed is False and not site.queries._transactions
-    rows = await client_queries.run_query(caller_of(site.client), "SELECT * FROM t", (), TIMEOUT_S, per_batch=True)
+    rows = await client_queries.run_query(caller_of(site.client), "SELECT * FROM t", (), TIMEOUT, per_batch=True)
     assert list(rows) == ROWS
 
 
@@ -344,7 +344,7 @@ async def test_a_fetch_that_is_cancelled_as_it_completes_is_forgotten(
 async def test_the_cursor_of_a_dead_client_expires(tmp_path: Path) -> None:
     async with open_site(tmp_path, idle_timeout=0.05) as site:
         query = commands.write_session_query(b"id", "SELECT * FROM t", (), None, header=RequestHeader(40))
-        assert split_batch(await caller_of(site.client).ask_stale(query, TIMEOUT_S))[0] is not None
+        assert split_batch(await caller_of(site.client).ask_stale(query, TIMEOUT))[0] is not None
         await until(lambda: not site.queries._transactions)
 
 
@@ -360,7 +360,7 @@ async def test_a_full_write_ahead_log_ends_a_transfer(tmp_path: Path, monkeypatc
 
         async def write_until_the_cursor_is_gone() -> None:
             while site.queries._transactions:
-                await site.other.execute("UPDATE t SET v = randomblob(200000) WHERE id = 1", timeout=TIMEOUT_S)
+                await site.other.execute("UPDATE t SET v = randomblob(200000) WHERE id = 1", timeout=TIMEOUT)
                 await asyncio.sleep(0.05)  # limits the size of the log until the node checks it
 
         site.in_mid_transfer(write_until_the_cursor_is_gone)

@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from cluster import one_node
-from helpers.sql.sqlite_sessions import ENDLESS, TIMEOUT_S, connected
-from polling import until
+from harness import one_node
+from helpers.sql.sqlite_sessions import ENDLESS, connected
+from polling import TIMEOUT, until
 from sqlite_store import opened
 
 from raftify_ffi import Refused
@@ -24,7 +24,7 @@ from raftify_ffi.kit import SqliteStore
 async def test_cancelling_a_query_stops_it_on_the_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statements: list[str]
 ) -> None:
-    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT)
     store = SqliteStore(tmp_path / "data.db")
     async with one_node(tmp_path, store) as raft, connected(raft.addr) as session:
         for sql in statements:
@@ -41,7 +41,7 @@ async def test_a_snapshot_whose_first_answer_was_lost_is_not_used_again(tmp_path
     async with opened(tmp_path / "data.db") as db:
 
         async def read(read_index: int | None) -> tuple[list[tuple[int]], int]:
-            query = write_session_query(b"id", "SELECT v FROM t", (), TIMEOUT_S, True, read_index, 0)
+            query = write_session_query(b"id", "SELECT v FROM t", (), TIMEOUT, True, read_index, 0)
             return read_indexed_rows(await db.methods.query(query))
 
         await db.run("CREATE TABLE t (v)")
@@ -56,7 +56,7 @@ async def test_a_snapshot_whose_first_answer_was_lost_is_not_used_again(tmp_path
 async def test_a_failed_first_read_leaves_no_snapshot_open(tmp_path: Path) -> None:
     async with opened(tmp_path / "data.db") as db:
         with pytest.raises(Refused, match="no such table"):
-            await db.methods.query(write_session_query(b"id", "SELECT v FROM t", (), TIMEOUT_S, True, None, 0))
+            await db.methods.query(write_session_query(b"id", "SELECT v FROM t", (), TIMEOUT, True, None, 0))
         assert not db.store._node.opened.queries._transactions
 
 
@@ -86,7 +86,7 @@ async def test_slow_queries_do_not_block_others_and_start_again_when_a_thread_is
         asked = (db.methods.query(write_session_query(id, sql, (), 3600, False, None, 0)) for id in ids)
         slow = [asyncio.ensure_future(one) for one in asked]
         await until(lambda: len(db.store._node.opened.queries._slow_threads._waiters or ()) == 2)
-        monkeypatch.setattr(queries, "_SLOW_QUERY_S", TIMEOUT_S)
+        monkeypatch.setattr(queries, "_SLOW_QUERY_S", TIMEOUT)
         assert await db.ask("SELECT 1") == [(1,)]
         for id, task in zip(ids, slow):
             assert not task.done()

@@ -6,22 +6,21 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from cluster import one_node
 from deadlines import times_out
+from harness import one_node
+from polling import TIMEOUT
 
 from raftify_ffi import Refused, connect_blocking
 from raftify_ffi.kit import SqliteStore
 
-TIMEOUT_S = 120.0
-
 
 async def test_writers_wait_in_order_and_queries_see_only_committed_rows(tmp_path: Path) -> None:
-    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=TIMEOUT_S)) as raft:
+    async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=TIMEOUT)) as raft:
         db = SqliteStore.on(raft)
         await db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, v)")
 
         async def write(value: int) -> None:
-            async with db.begin(timeout=TIMEOUT_S) as tx:
+            async with db.begin(timeout=TIMEOUT) as tx:
                 await tx.execute("INSERT INTO t (v) VALUES (?)", [value])
 
         async with db.begin() as tx:
@@ -50,9 +49,9 @@ async def test_an_idle_or_oversized_transaction_is_rolled_back(tmp_path: Path) -
     async with one_node(tmp_path, store) as raft:
         db = SqliteStore.on(raft)
         await db.execute("CREATE TABLE t (v)")
-        idle = await db.begin(timeout=TIMEOUT_S)
+        idle = await db.begin(timeout=TIMEOUT)
         await idle.execute("INSERT INTO t VALUES ('idle')")
-        await db.execute("INSERT INTO t VALUES ('waited')", timeout=TIMEOUT_S)
+        await db.execute("INSERT INTO t VALUES ('waited')", timeout=TIMEOUT)
         with pytest.raises(Refused, match="idle_timeout") as ended:
             await idle.commit()
         assert ended.value.committed is False and not idle.active
@@ -67,7 +66,7 @@ async def test_the_blocking_form_commits_or_rolls_back(tmp_path: Path) -> None:
     def use(addr: str) -> list[tuple[int]]:
         with connect_blocking(addr) as client:
             db = SqliteStore.on(client)
-            with db.begin(timeout=TIMEOUT_S) as tx:
+            with db.begin(timeout=TIMEOUT) as tx:
                 tx.execute("CREATE TABLE t (v)")
                 tx.executemany("INSERT INTO t VALUES (?)", [[1], [2]])
                 tx.executescript("SAVEPOINT s; DELETE FROM t; ROLLBACK TO s")

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import one_node
-from polling import until
+from harness import one_node
+from polling import TIMEOUT, until
 from sqlite_clusters import connect, session_of
 
 from raftify_ffi import RaftServiceClient, Refused
@@ -26,7 +26,6 @@ from raftify_ffi._sql.node.limits import WriteLimits
 from raftify_ffi.cli import _status
 from raftify_ffi.kit import SqliteStore
 
-TIMEOUT_S = 120.0
 #: Longer than any test, so that no timeout can release the lock.
 NEVER_S = 3600.0
 #: The number of commands that a session may send after its oldest unanswered one.
@@ -40,17 +39,17 @@ async def test_a_commit_passes_the_waiting_and_cancelled_writes_of_its_own_clien
     store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
     async with one_node(tmp_path, store) as raft, RaftServiceClient.connect(raft.addr) as client:
         db = SqliteStore.on(client if from_client else raft)
-        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-        async with db.begin(timeout=TIMEOUT_S / 4) as tx:
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT)
+        async with db.begin(timeout=TIMEOUT / 4) as tx:
             unbatched = "INSERT INTO t VALUES (?) RETURNING v"
-            waiting = [asyncio.create_task(db.execute(unbatched, [n], timeout=TIMEOUT_S)) for n in range(writers)]
-            await tx.execute("INSERT INTO t VALUES ('first')", timeout=TIMEOUT_S)
+            waiting = [asyncio.create_task(db.execute(unbatched, [n], timeout=TIMEOUT)) for n in range(writers)]
+            await tx.execute("INSERT INTO t VALUES ('first')", timeout=TIMEOUT)
             cancelled = waiting.pop()
             cancelled.cancel()
             await asyncio.wait([cancelled])
         expected = [(n,) for n in range(writers - 1)]
         assert [rows[0] for rows in await asyncio.gather(*waiting)] == expected
-        first, *later = await db.query("SELECT v FROM t", timeout=TIMEOUT_S)
+        first, *later = await db.query("SELECT v FROM t", timeout=TIMEOUT)
         # A client retries the writes of a long backlog, which can reorder them.
         assert [first, *(sorted(later) if from_client else later)] == [("first",), *expected]
 
@@ -59,15 +58,15 @@ async def test_a_write_that_waits_for_its_own_client_keeps_its_place_before_othe
     store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
     async with one_node(tmp_path, store) as raft, RaftServiceClient.connect(raft.addr) as client:
         db, other = SqliteStore.on(client), SqliteStore.on(raft)
-        await other.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-        async with db.begin(timeout=TIMEOUT_S) as tx:
+        await other.execute("CREATE TABLE t (v)", timeout=TIMEOUT)
+        async with db.begin(timeout=TIMEOUT) as tx:
             waiting = []
             for number, handle in enumerate((db, other, db)):
                 waiting.append(
-                    asyncio.create_task(handle.execute("INSERT INTO t VALUES (?)", [number], timeout=TIMEOUT_S))
+                    asyncio.create_task(handle.execute("INSERT INTO t VALUES (?)", [number], timeout=TIMEOUT))
                 )
                 for _ in range(2):  # the write has reached the leader before the second statement
-                    await tx.query("SELECT 1", timeout=TIMEOUT_S)
+                    await tx.query("SELECT 1", timeout=TIMEOUT)
         assert [rows.lastrowid for rows in await asyncio.gather(*waiting)] == [1, 2, 3]
 
 
@@ -76,16 +75,16 @@ async def test_mixed_writers_with_cancellations_never_block_each_other(tmp_path:
     choices = random.Random(seed)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)) as raft:
         db = SqliteStore.on(raft)
-        await db.execute("CREATE TABLE t (v UNIQUE, rows_before)", timeout=TIMEOUT_S)
+        await db.execute("CREATE TABLE t (v UNIQUE, rows_before)", timeout=TIMEOUT)
 
         async def write(number: int, kind: int) -> int:
             if kind:
                 sql = "INSERT INTO t SELECT ?, count(*) FROM t" + " RETURNING v" * (kind - 1)
-                await db.execute(sql, [number], timeout=TIMEOUT_S)
+                await db.execute(sql, [number], timeout=TIMEOUT)
                 return number
-            async with db.begin(timeout=TIMEOUT_S) as tx:
-                ((count,),) = await tx.query("SELECT count(*) FROM t", timeout=TIMEOUT_S)
-                await tx.execute("INSERT INTO t VALUES (?, ?)", [number, count], timeout=TIMEOUT_S)
+            async with db.begin(timeout=TIMEOUT) as tx:
+                ((count,),) = await tx.query("SELECT count(*) FROM t", timeout=TIMEOUT)
+                await tx.execute("INSERT INTO t VALUES (?, ?)", [number, count], timeout=TIMEOUT)
             return number
 
         tasks: list[asyncio.Task[Any]] = []
@@ -97,7 +96,7 @@ async def test_mixed_writers_with_cancellations_never_block_each_other(tmp_path:
                 choices.choice(tasks[-6:]).cancel()
         await asyncio.wait(tasks)
         await write(80, 1)
-        rows = await db.query("SELECT * FROM t ORDER BY rowid", timeout=TIMEOUT_S)
+        rows = await db.query("SELECT * FROM t ORDER BY rowid", timeout=TIMEOUT)
         assert {task.result() for task in tasks if not task.cancelled()} <= {number for number, _ in rows}
         assert [count for _, count in rows] == list(range(len(rows)))
         assert not db._calls.gate.transactions and not db._calls.gate._admitted
@@ -109,16 +108,16 @@ async def test_an_idle_transaction_keeps_the_lock_while_nobody_waits(
     monkeypatch.setattr(WriteLimits, "heartbeat_timeout", 0.001)
     async with one_node(tmp_path, SqliteStore(tmp_path / "data.db", idle_timeout=0.001)) as raft:
         db = SqliteStore.on(raft)
-        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S)
-        async with db.begin(timeout=TIMEOUT_S) as tx:
-            unrepeatable = await tx.execute("INSERT INTO t VALUES (random()) RETURNING v", timeout=TIMEOUT_S)
+        await db.execute("CREATE TABLE t (v)", timeout=TIMEOUT)
+        async with db.begin(timeout=TIMEOUT) as tx:
+            unrepeatable = await tx.execute("INSERT INTO t VALUES (random()) RETURNING v", timeout=TIMEOUT)
             held = raft.store._node.opened.leader._open
             await until(lambda: held.idle_deadline + 0.2 < held.heartbeat_deadline < math.inf)  # several heartbeats
             async with connect(raft.addr) as client:  # nor do reads, snapshots or other clients' rollbacks end it
                 assert await SqliteStore.on(client).query("SELECT * FROM t") == []
                 await client.snapshot()
                 await client.propose(write_request(b"other", 0, Action.ROLLBACK))
-        assert await db.query("SELECT v FROM t", timeout=TIMEOUT_S) == unrepeatable
+        assert await db.query("SELECT v FROM t", timeout=TIMEOUT) == unrepeatable
 
 
 @pytest.mark.parametrize("writer", ["other client", "autocommit", "same client", "same session", "no heartbeats"])
@@ -131,7 +130,7 @@ async def test_a_waiting_writer_takes_the_lock_of_an_idle_transaction_whose_next
     store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S if writer == "no heartbeats" else 0.05)
     async with one_node(tmp_path, store) as raft, connect(raft.addr, session=writer == "same session") as client:
         db, other = SqliteStore.on(client), SqliteStore.on(raft)
-        write = partial((db if writer.startswith("same") else other).execute, timeout=TIMEOUT_S)
+        write = partial((db if writer.startswith("same") else other).execute, timeout=TIMEOUT)
         if writer == "autocommit":
             write = session_of(raft).execute
         await db.executescript("CREATE TABLE t (v); CREATE TABLE unrelated (v)")
@@ -158,13 +157,13 @@ async def test_a_transaction_that_holds_the_lock_for_long_is_reported(
     store = SqliteStore(tmp_path / "data.db", idle_timeout=NEVER_S)
     async with one_node(tmp_path, store) as raft:
         db = SqliteStore.on(raft)
-        async with db.begin(timeout=TIMEOUT_S):
-            waiting = asyncio.create_task(db.execute("CREATE TABLE t (v)", timeout=TIMEOUT_S))
+        async with db.begin(timeout=TIMEOUT):
+            waiting = asyncio.create_task(db.execute("CREATE TABLE t (v)", timeout=TIMEOUT))
             store._node.opened.leader._open.began -= NEVER_S
             await until(lambda: "has held the write lock" in caplog.text)
             await until(lambda: raft.status.store_notice)
             holder = f"a transaction of process {os.getpid()} on {socket.gethostname()} has held the write lock for 36"
-            (advice,) = (await _status.look([raft.addr], TIMEOUT_S)).advice()
+            (advice,) = (await _status.look([raft.addr], TIMEOUT)).advice()
             assert str(advice).startswith(holder)
             assert frame(raft.status, None, None, True, 0)["warnings"][0].startswith(holder)
         await waiting
@@ -181,7 +180,7 @@ async def test_the_waiters_of_a_lost_host_do_not_each_get_the_lock(tmp_path, mon
         def begin(name, client="lost"):
             header = attempts.request_header() if client else None
             request = write_request(name, 1, Action.BEGIN, b"", Begin(client=client), b"", header)
-            return asyncio.ensure_future(raft.propose(request, timeout=TIMEOUT_S))
+            return asyncio.ensure_future(raft.propose(request, timeout=TIMEOUT))
 
         await begin(b"holder")
         dead = [begin(b"%d" % number, f"process {number % 2} on lost") for number in range(4)]

@@ -7,14 +7,13 @@ import threading
 from collections.abc import Iterator
 
 import pytest
+from polling import TIMEOUT
 
 from raftify_ffi import (
     Replicated,
     command,
     query,
 )
-
-PATIENCE = 60.0
 
 
 class Gate:
@@ -26,12 +25,12 @@ class Gate:
 
     def pass_through(self) -> None:
         self.begun.release()
-        assert self.opened.wait(PATIENCE)
+        assert self.opened.wait(TIMEOUT)
 
     async def wait_for(self, count: int = 1) -> None:
         """Waits until so many more queries have begun."""
         for _ in range(count):
-            assert await asyncio.to_thread(self.begun.acquire, True, PATIENCE)
+            assert await asyncio.to_thread(self.begun.acquire, True, TIMEOUT)
 
 
 GATE = Gate()

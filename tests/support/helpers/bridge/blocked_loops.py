@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import free_addrs, quick_config
+from harness import free_addrs, quick_config
 from stores import KeyValue
 
 from raftify_ffi import Raft

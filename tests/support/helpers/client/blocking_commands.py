@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from raftify_ffi import Refused, Replicated, command
 
-PATIENCE = 60.0
-
 
 class Notes(Replicated):
     texts: list[str]

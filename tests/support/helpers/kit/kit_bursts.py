@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 import pytest
-from polling import until
+from polling import TIMEOUT, until
 
 from raftify_ffi import QuotaExceeded, kit
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
@@ -29,8 +29,8 @@ class Cluster:
     async def start(self, raft_cluster: RaftClusters) -> None:
         self.raft = (await raft_cluster(SharedState, nodes=1, state_quota=QUOTA)).leader.raft
         self.machine = self.raft._machine
-        self.shared = kit.on(self.raft).within(120)
-        self.dicts, self.queues = self.shared.dict("d")._stored.part, self.shared.queue("q")._calls.part.within(120)
+        self.shared = kit.on(self.raft).within(TIMEOUT)
+        self.dicts, self.queues = self.shared.dict("d")._stored.part, self.shared.queue("q")._calls.part.within(TIMEOUT)
 
     @property
     def size(self) -> int:

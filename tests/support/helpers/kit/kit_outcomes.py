@@ -1,6 +1,7 @@
 """Helpers that the `test_kit_outcomes.py` files share."""
 
 import pytest
+from polling import TIMEOUT
 
 from raftify_ffi import kit
 from raftify_ffi.kit import SharedState
@@ -14,5 +15,5 @@ async def cluster(raft_cluster):
 @pytest.fixture
 async def shared(cluster):
     async with kit.connect(*cluster.addrs.values()) as shared:
-        await shared.within(60).counter("ready").add()
+        await shared.within(TIMEOUT).counter("ready").add()
         yield shared

@@ -2,8 +2,9 @@
 
 import asyncio
 
+from harness import LoopCluster
+
 from raftify_ffi import Replicated, Timed, command, query
-from raftify_ffi.testing import Cluster
 
 
 class Guests(Timed):
@@ -47,7 +48,7 @@ class House(Replicated):
         self.rooms, self.guests = 1, Guests()
 
 
-async def have_left(cluster: Cluster[House], names: list[str]) -> None:
+async def have_left(cluster: LoopCluster[House], names: list[str]) -> None:
     """Waits until these guests have left, and no others."""
     while (left := await cluster.at("guests").call(Guests.left)) != names:
         assert left == names[: len(left)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-TIMEOUT_S = 120.0
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
 CREATE = "CREATE TABLE t (id INTEGER PRIMARY KEY, data)"
 REWRITE = "UPDATE t SET data = randomblob(900)"

@@ -7,7 +7,8 @@ from functools import partial
 from typing import Any
 
 import pytest
-from sqlite_clusters import TIMEOUT_S, Send
+from polling import TIMEOUT
+from sqlite_clusters import Send
 
 from raftify_ffi import RaftServiceClient
 from raftify_ffi._client.caller import caller_of
@@ -34,5 +35,5 @@ def intercept_fetches(client: RaftServiceClient, network: Callable[[Fetch, Send]
 @pytest.fixture(autouse=True)
 def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(attempts, "BATCH_BYTES", 40)
-    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(attempts, "_ROLLBACK_TIMEOUT_S", TIMEOUT)
     monkeypatch.setattr(results, "_MEMORY_BYTES", 100)

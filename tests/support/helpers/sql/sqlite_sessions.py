@@ -5,18 +5,19 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from polling import TIMEOUT
+
 from raftify_ffi import RaftServiceClient
 from raftify_ffi._client.caller import caller_of
 from raftify_ffi._sql.client.sessions import Session, Settings
 
-TIMEOUT_S = 120.0
 ENDLESS = "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x FROM n)"
 
 
 @asynccontextmanager
 async def connected(addr: str) -> AsyncIterator[Session]:
     async with RaftServiceClient.connect(addr) as client:
-        session = Session(Settings([addr], lock_timeout=TIMEOUT_S, statement_timeout=3600), caller_of(client))
+        session = Session(Settings([addr], lock_timeout=TIMEOUT, statement_timeout=3600), caller_of(client))
         try:
             yield session
         finally:
