@@ -20,17 +20,28 @@ unexport PYTHONDONTWRITEBYTECODE
 TOOLS := $(VENV)/.build-packages
 DEVELOP := $(VENV)/.develop
 SETUP := $(DEVELOP) $(VENV)/.test-packages
+LINTERS := $(VENV)/lint/.packages
+LINT_BIN := $(abspath $(VENV))/lint/bin
 
 LIBRARY := libraftify_capi.$(if $(filter Darwin,$(shell uname)),dylib,so)
 RUST_SOURCES := Cargo.toml Cargo.lock .cargo/config.toml \
 	$(shell find engine capi interop sqlite -name '*.rs' -o -name '*.[ch]' -o -name Cargo.toml)
 LOCK := tests/requirements.txt
-UV_INSTALL = $(BIN)/uv pip install --quiet --system-certs $$(cat $(VENV)/.uv-options)
+# $(call pip_install,ENVIRONMENT). Only pip downloads packages, so all its settings for a mirror apply. uv reads none of them.
+pip_install = $(BIN)/python -m pip --python $(1) install --quiet --disable-pip-version-check --no-warn-script-location
+# setuptools prints a general notice for every editable installation.
+install_in_place = RAFTIFY_LIBRARY_IS_BUILT=1 PYTHONWARNINGS="ignore:Editable installation" \
+	$(call pip_install,$(@D)) --no-build-isolation --no-deps --editable .
 PYTEST_OPTIONS = -q --durations=5 $(PYTEST_ARGS)
+
+# The numbers of pytest workers. Tests with nodes mostly wait, so there are more workers than the two cores of CI.
+TEST_WORKERS ?= 4
+CLUSTER_WORKERS ?= 6
+SYSTEM_WORKERS ?= 4
 
 include $(addprefix tools/make/,package.mk rust.mk deep.mk bench.mk maintain.mk)
 
-.PHONY: help setup demo test lint test-rust test-cluster test-system docs clean py-lint py-types repo-checks
+.PHONY: help setup demo test lint test-rust test-cluster test-system docs clean quick-lint py-lint py-types repo-checks
 
 # A target is listed with the comment `## GROUP: what it does`.
 list = echo; echo "$(2)"; sed -nE 's/^([a-z-]+):.*\#\# $(1): /  \1\t/p' $(MAKEFILE_LIST) | expand -t 22
@@ -54,7 +65,7 @@ demo: $(DEVELOP) ## start: run three nodes with a web page whose buttons kill th
 
 test: $(SETUP) ## start: run the quick Python tests, and the main flows on three real nodes
 	@echo "==> Running the quick tests (about 4 minutes on two cores)"
-	$(BIN)/pytest -n 4 $(PYTEST_OPTIONS)
+	$(BIN)/pytest -n $(TEST_WORKERS) $(PYTEST_OPTIONS)
 
 docs: $(VENV)/docs/.packages ## start: build the documentation site in target/site; a broken link fails the build
 	NO_MKDOCS_2_WARNING=1 $(VENV)/docs/bin/mkdocs build --strict
@@ -67,43 +78,64 @@ clean: ## start: remove everything that the other targets created
 
 # ---- the other checks that .ci/run calls
 
-lint: rust-fmt py-lint repo-checks py-types docs rust-lint ## gate: run the linters, mypy, the docs build and the checks of the repository
+lint: quick-lint docs rust-lint ## gate: run the linters, mypy, the docs build and the checks of the repository
 
 test-rust: rust-build rust-unit rust-test sim ## gate: run the Rust tests, the simulator and the model checker
 
-# Tests with several nodes mostly wait, so they get more workers than there are cores.
 test-cluster: $(SETUP) ## gate: run the Python tests with several nodes, and the slow model tests
-	$(BIN)/pytest -n 6 tests/cluster $(PYTEST_OPTIONS)
+	$(BIN)/pytest -n $(CLUSTER_WORKERS) tests/cluster $(PYTEST_OPTIONS)
 
 test-system: $(OPTIMISED) symbols ## gate: test the optimised wheel with processes, frameworks, the guides and other Pythons
-	$(OPTIMISED_BIN)/pytest -n 6 tests/system $(PYTEST_OPTIONS)
+	$(OPTIMISED_BIN)/pytest -n $(SYSTEM_WORKERS) tests/system $(PYTEST_OPTIONS)
 	@$(MAKE) py-smoke
 
-py-lint: $(VENV)/.lint-packages ## step: run ruff
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
+quick-lint: rust-fmt py-lint py-types repo-checks ## step: run the checks that CI starts with: rustfmt, ruff, mypy and tests/repo
 
-py-types: $(VENV)/.lint-packages ## step: run mypy --strict on the source and the Python examples
-	$(BIN)/mypy
+py-lint: $(LINTERS) ## step: run ruff
+	$(LINT_BIN)/ruff check .
+	$(LINT_BIN)/ruff format --check .
 
-repo-checks: $(SETUP) $(VENV)/.lint-packages ## step: check the layers, the declarations, the generated code and the links
-	$(BIN)/pytest tests/repo $(PYTEST_OPTIONS)
+py-types: $(LINTERS) ## step: run mypy --strict on the source and the Python examples
+	$(LINT_BIN)/mypy
+
+repo-checks: $(LINTERS) ## step: check the layers, the declarations, the generated code and the links
+	$(LINT_BIN)/pytest tests/repo $(PYTEST_OPTIONS)
 
 # ---- the development build
 
-$(VENV)/.uv-options: $(LOCK)
-	@echo "==> Creating $(VENV) with uv in it (about 10 seconds)"
+$(VENV)/.pip: $(LOCK)
+	@echo "==> Creating $(VENV) (about 10 seconds)"
 	@tools/create_venv.sh $(PYTHON) $(VENV) $(LOCK)
-
-# Installs one of the dependency groups in pyproject.toml, with the versions and hashes of the lock file.
-$(VENV)/.lint-packages: EXTRAS := --all-extras
-$(VENV)/.test-packages: EXTRAS := --extra testing --extra tls --extra toml
-$(addprefix $(VENV)/.,build-packages test-packages lint-packages): $(VENV)/.%-packages: $(VENV)/.uv-options pyproject.toml
-	@echo "==> Installing the Python packages of the group '$*' (about 10 seconds)"
-	@$(UV_INSTALL) --python $(VENV) --compile-bytecode --constraints $(LOCK) --requirements pyproject.toml --group $* $(EXTRAS)
 	@touch $@
 
-$(VENV)/docs/.packages: packaging/site/requirements.txt | $(VENV)/.uv-options
+# $(call install_groups,GROUPS,EXTRAS,PIP_OPTIONS) installs the package's dependencies and these groups of pyproject.toml
+# in the target's directory, with the versions and hashes of the lock file. If the list of an earlier run is still
+# there, pip was interrupted, and may take a partly installed package for a complete one.
+define install_groups
+@echo "==> Installing the Python packages for: $(1) (about 20 seconds)"
+@$(BIN)/python tools/list_dependencies.py $(2) >$@.txt
+@$(call pip_install,$(@D)) --constraint $(LOCK) --requirement $@.txt $(1:%=--group %) $(3) \
+	$(if $(wildcard $@.txt),--force-reinstall)
+@rm $@.txt
+endef
+
+$(TOOLS): $(VENV)/.pip pyproject.toml
+	$(call install_groups,build)
+	@touch $@
+
+$(VENV)/.test-packages: $(TOOLS)
+	$(call install_groups,test,testing tls toml)
+	@touch $@
+
+# The linters need the frameworks' types. They get their own environment, so that `make test` never has more than the
+# packages of `make setup`.
+$(LINTERS): $(DEVELOP)
+	@$(BIN)/python -m venv --without-pip $(@D)
+	$(call install_groups,lint test,--all-extras,--no-compile)
+	@$(install_in_place)
+	@touch $@
+
+$(VENV)/docs/.packages: packaging/site/requirements.txt | $(VENV)/.pip
 	@$(call create_env,$(BIN)/python,$<)
 
 # The Rust tests enable the same feature, so they reuse these dependencies. The file is replaced by a rename, because a
@@ -120,6 +152,6 @@ raftify_ffi/_native.py: raftify_ffi/_build_ffi.py include/raftify.h capi/raftify
 
 $(DEVELOP): $(TOOLS) setup.py | raftify_ffi/$(LIBRARY) raftify_ffi/_native.py
 	@echo "==> Installing the package in place (a few seconds)"
-	@RAFTIFY_LIBRARY_IS_BUILT=1 $(UV_INSTALL) --python $(VENV) --no-build-isolation --no-deps --reinstall --editable .
+	@$(install_in_place)
 	@$(BIN)/python -m compileall -q raftify_ffi
 	@touch $@

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Usage: create_venv.sh PYTHON DIRECTORY LOCK_FILE
 #
-# Checks the requirements of the build, and creates a virtual environment with the locked version of uv.
+# Checks the requirements of the build, and creates a virtual environment with the locked version of pip.
 set -euo pipefail
 python=$1 venv=$2 lock=$3
 
@@ -15,14 +15,12 @@ fail() {
 command -v cargo >/dev/null || fail "Rust is needed: install it from https://rustup.rs"
 command -v cc >/dev/null || fail "a C compiler is needed: apt-get install build-essential"
 
-# An interrupted run may have left a part of pip or uv behind.
-"$venv/bin/uv" --version >/dev/null 2>&1 || {
-    rm -rf "$venv"/lib/python*/site-packages/{pip,uv}{,-[0-9]*}
-    "$python" -m venv "$venv"
-}
-pip=("$venv/bin/python" -m pip --disable-pip-version-check)
-sed -n '/^uv==/,/[^\\]$/p' "$lock" >"$venv/uv.txt"
-"${pip[@]}" install --quiet --require-hashes --requirement "$venv/uv.txt"
+# An interrupted run may have left a part of pip behind.
+rm -rf "$venv"/lib/python*/site-packages/{pip,~ip,tomli}{,-[0-9]*}
+# Release 0.5.0 kept the index URL in this file, including any token.
+rm -f "$venv/.uv-options"
+"$python" -m venv "$venv"
 
-# uv does not read pip's configuration, so pass on a package mirror. The environment's setting is listed first.
-"${pip[@]}" config list | awk -F"'" '/\.index-url=/ && !found++ { print "--default-index", $2 }' >"$venv/.uv-options"
+# Python's own pip may be too old for dependency groups. Python 3.10 needs tomli for list_dependencies.py.
+sed -nE '/^(pip|tomli)==/,/[^\\]$/p' "$lock" >"$venv/bootstrap.txt"
+"$venv/bin/python" -m pip install --quiet --disable-pip-version-check --require-hashes --requirement "$venv/bootstrap.txt"

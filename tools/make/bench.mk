@@ -1,6 +1,6 @@
 # The benchmarks, which benches/README.md describes. They run on the optimised wheel.
 
-.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-disk bench-sql bench-parts plots
+.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-calls bench-disk bench-sql bench-parts plots
 
 RUN_BENCH = BENCH_PYTHON="$${BENCH_PYTHON:-$(OPTIMISED_BIN)/python}" $(OPTIMISED_BIN)/python
 
@@ -19,6 +19,9 @@ bench-kit: $(OPTIMISED) ## bench: compare the kit's locks, queues, dicts and row
 bench-startup: $(OPTIMISED) ## bench: measure the CPU time of imports and of short CLI commands
 	@$(RUN_BENCH) benches/startup.py $(BENCH)
 
+bench-calls: $(OPTIMISED) ## bench: count the Python calls of small operations, against their goals
+	@$(RUN_BENCH) benches/python_calls.py
+
 bench-disk: $(OPTIMISED) ## bench: measure what an SQL node writes for a backup, and to catch up
 	@$(RUN_BENCH) benches/disk_writes.py $(BENCH)
 
@@ -34,5 +37,5 @@ bench-parts: $(OPTIMISED) ## bench: benchmark components alone: the core without
 	@$(RUN_BENCH) benches/bridge.py $(BENCH)
 
 plots: $(TOOLS) ## bench: plot the results of bench-scale and bench-stress in docs/reference/plots
-	@$(UV_INSTALL) --python $(VENV) --requirements benches/requirements.txt
+	@$(call pip_install,$(VENV)) --requirement benches/requirements.txt
 	@$(BIN)/python benches/plots.py $(BENCH)

@@ -9,7 +9,7 @@ DEEP_PARTS := deep-newest deep-oldest deep-slow deep-seeds deep-known-bugs deep-
 test-deep: ## deep: run all deep-* parts, which the gate leaves out
 	@MAKE=$(MAKE) .ci/gate $(DEEP_PARTS)
 
-PYTEST = RAFTIFY_TEST_PROFILE=release $(OPTIMISED_BIN)/pytest -n 6 -m '' -o testpaths=tests $(PYTEST_OPTIONS)
+PYTEST = RAFTIFY_TEST_PROFILE=release $(OPTIMISED_BIN)/pytest -n $(SYSTEM_WORKERS) -m '' -o testpaths=tests $(PYTEST_OPTIONS)
 
 # ---- the parts; each can be run alone
 
@@ -123,7 +123,7 @@ test-upstream: $(TOOLS) ## deep: regenerate tests/data/upstream with the raftify
 # The releases whose nodes and clients interoperate with the current code. Each is built once, and they share
 # compiled dependencies. Cargo treats them as the same crates, and rebuilds those only because tar -m gives their
 # sources the current time.
-OLDER := 6caa62d 5ebaf16 f1f01b3 57dec56 9f031a1
+OLDER := 6caa62d 5ebaf16 f1f01b3 57dec56 9f031a1 8c29328
 $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	rm -rf $(@D)
 	mkdir -p $(@D)

@@ -7,7 +7,8 @@ COMPILE = $(BIN)/uv pip compile --system-certs --quiet --python-version $(OLDEST
 RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits s3 sqlalchemy testing tls toml,--extra $(extra)) pyproject.toml
 
 # The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
-lock: | $(VENV)/.uv-options ## maintain: lock the dependencies of the tests and of the documentation site, with hashes (UPGRADE= keeps the current versions)
+lock: | $(VENV)/.pip ## maintain: lock the dependencies of the tests and of the documentation site, with hashes (UPGRADE= keeps the current versions)
+	@$(call pip_install,$(VENV)) --constraint $(LOCK) uv
 	$(RESOLVE) --group all $(UPGRADE) --universal --generate-hashes --output-file tests/requirements.txt
 	$(RESOLVE) --resolution lowest-direct --no-deps | $(RESOLVE) --group all --constraints - \
 		$(UPGRADE) --generate-hashes --output-file tests/requirements-lowest.txt
@@ -21,8 +22,8 @@ lock: | $(VENV)/.uv-options ## maintain: lock the dependencies of the tests and 
 header: $(TOOLS) ## maintain: regenerate include/raftify.h after a change to the C ABI (rust-test fails while it is stale)
 	RAFTIFY_WRITE_HEADER=1 cargo test $(RUST) --test header
 
-blocking: $(DEVELOP) $(VENV)/.lint-packages ## maintain: regenerate the blocking methods that only forward to an async one (a test fails while they are stale)
-	$(BIN)/python tools/generate_blocking.py
+blocking: $(LINTERS) ## maintain: regenerate the blocking methods that only forward to an async one (a test fails while they are stale)
+	$(LINT_BIN)/python tools/generate_blocking.py
 
 reference: $(DEVELOP) ## maintain: regenerate docs/reference after a change to a public docstring or the CLI (a test fails while it is stale)
 	$(BIN)/python tools/generate_reference.py
@@ -33,6 +34,6 @@ lines: ## maintain: print the product's lines of code by area, without tests, co
 # The newest Python measures coverage with the least overhead. The tool imports sqlite3, which test_lazy_imports.py would notice.
 coverage: $(ENVS)/newest/.installed ## maintain: run the gate's Python tests, and list the lines of the package that they never ran
 	rm -rf target/coverage
-	$(<D)/bin/coverage run $(<D)/bin/pytest -n 6 tests $(PYTEST_OPTIONS) --ignore=tests/system/release/test_lazy_imports.py
+	$(<D)/bin/coverage run $(<D)/bin/pytest -n $(SYSTEM_WORKERS) tests $(PYTEST_OPTIONS) --ignore=tests/system/release/test_lazy_imports.py
 	$(<D)/bin/coverage combine --quiet
 	$(<D)/bin/coverage report

@@ -40,21 +40,20 @@ endif
 
 env_python = $(if $(filter default,$(1)),$(BIN)/python,$$(.ci/python $(if $(filter newest,$(1)),$(NEWEST_PYTHON),$(OLDEST_PYTHON))))
 # $(call create_env,PYTHON,LOCK_FILE) creates an environment in the target's directory.
-create_env = echo "==> Creating $(@D) (about 20 seconds)"; python=$(1); "$$python" -m venv --clear --without-pip $(@D); \
-	$(UV_INSTALL) --python $(@D) --require-hashes --requirements $(2); touch $@
+create_env = echo "==> Creating $(@D) (about 30 seconds)"; python=$(1); "$$python" -m venv --clear --without-pip $(@D); \
+	$(call pip_install,$(@D)) --no-compile --no-deps --require-hashes --requirement $(2); touch $@
 
 .PRECIOUS: $(ENVS)/%/.packages
-$(ENVS)/%/.packages: $(LOCK) tests/requirements-lowest.txt | $(VENV)/.uv-options
+$(ENVS)/%/.packages: $(LOCK) tests/requirements-lowest.txt | $(VENV)/.pip
 	@$(call create_env,$(call env_python,$*),tests/requirements$(if $(filter lowest,$*),-lowest).txt)
 
 $(ENVS)/%/.installed: $(ENVS)/%/.packages $(WHEEL)
-	@$(UV_INSTALL) --python $(@D) --no-cache --reinstall --no-deps dist/raftify_ffi-*.whl
-	@$(@D)/bin/python -m compileall -q $(@D)/lib/python*/site-packages/raftify_ffi
+	@$(call pip_install,$(@D)) --force-reinstall --no-deps dist/raftify_ffi-*.whl
 	@$(@D)/bin/raftify_cli version
 	@touch $@
 
 py-test: $(ENVS)/$(TEST_ENV)/.installed ## step: run the gate's Python tests, or PYTEST_ARGS, on the wheel in TEST_ENV (default, newest, oldest, lowest)
-	$(<D)/bin/pytest -n 6 -o testpaths=tests $(PYTEST_OPTIONS)
+	$(<D)/bin/pytest -n $(SYSTEM_WORKERS) -o testpaths=tests $(PYTEST_OPTIONS)
 
 SMOKE_FILES = $(shell grep -rl --include='test_*.py' mark.smoke tests)
 
@@ -62,7 +61,7 @@ py-smoke: ## step: run the smoke tests on the oldest and the newest Python
 	@for env in oldest newest; do \
 		python=$(OLDEST_PYTHON); [ $$env = oldest ] || python=$(NEWEST_PYTHON); \
 		if [ "$(CI)" != true ] && ! .ci/python $$python >/dev/null; then echo "py-smoke: skipped Python $$python"; continue; fi; \
-		$(MAKE) py-test TEST_ENV=$$env PYTEST_ARGS="-n 4 -m 'smoke and not deep' $(SMOKE_FILES)"; \
+		$(MAKE) py-test TEST_ENV=$$env PYTEST_ARGS="-m 'smoke and not deep' $(SMOKE_FILES)"; \
 	done
 
 # ---- packages for other languages and machines
@@ -89,5 +88,5 @@ install: $(WHEEL) $(if $(filter yes,$(STATIC)),$(STATIC_LIB)) ## package: instal
 DIST ?= $(foreach libc,gnu musl,$(shell uname -m)-unknown-linux-$(libc))
 
 dist: $(OPTIMISED) ## package: build wheels, and archives for other languages, in dist/release; they support older systems and musl
-	@$(UV_INSTALL) --python $(OPTIMISED_BIN)/python --require-hashes --requirements packaging/requirements.txt
+	@$(call pip_install,$(<D)) --require-hashes --requirement packaging/requirements.txt
 	packaging/dist.sh $(OPTIMISED_BIN)/python dist/raftify_ffi-*.whl dist/release $(DIST)
