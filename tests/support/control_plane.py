@@ -128,6 +128,8 @@ class ControlPlane(Kubernetes):
             container, command = self.create_pod(name, pod["spec"])
             is_broken = pod["spec"]["containers"][0]["image"].endswith(":broken")
             self.nodes[number] = container.start(["false"] if is_broken else command)
+            if is_broken:
+                assert self.nodes[number].wait() == 1
             self.uids[number] = pod["metadata"]["uid"]
             self.publish(number)
         if number in self.unnoticed:

@@ -67,7 +67,7 @@ class Process:
         name: str | None = None,
         is_server: bool = False,
     ) -> None:
-        self.name = name or " ".join(map(str, command))[:200]
+        self.name = name or " ".join(map(str, command)).replace("\n", " ")[:200]
         self.is_paused = False
         self.is_closed = False
         self._expected_codes: set[int] = set() if is_server else {0}

@@ -116,9 +116,9 @@ class Run:
 
     async def kill_node(self) -> None:
         node = self.rng.choice([await self.cluster.wait_for_leader(), *self.cluster.nodes])
-        await node.kill()
+        await node.kill(settle=False)
         await self.write_some()
-        await node.start()
+        await node.start(settle=False)
 
     async def partition(self) -> None:
         with self.cluster.partition([self.rng.choice([await self.cluster.wait_for_leader(), *self.cluster.nodes])]):
@@ -188,7 +188,7 @@ class Run:
             for node in self.cluster.nodes:
                 await node.stop()
                 await self.write()
-                await node.start()
+                await node.start(settle=False)
             await self.cluster.settle()
             await self.on_leader(lambda raft: raft.set_version(2))
             self.workload.upgraded_at = len(self.writes) + 1

@@ -159,6 +159,7 @@ def test_a_lost_machine_is_replaced_in_one_step_and_refused_when_it_comes_back(w
         )
         back = start(f"raftify_cli serve --id 3 --peers {peers}")
         back.wait_for_line("node 3 cannot serve: node 3 was removed from its cluster")
+        assert back.wait() == 1
 
 
 def test_a_learner_is_in_reserve_and_a_node_moves(workspace: Workspace, three: list[Process]) -> None:

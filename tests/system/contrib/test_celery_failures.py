@@ -56,6 +56,7 @@ def test_only_the_tasks_of_a_killed_worker_repeat(pool: str, tmp_path: Path, fai
         assert survivor.wait(TIMEOUT) == 0
 
 
+@pytest.mark.prints_traceback("WorkerLostError")
 def test_a_worker_survives_a_crashed_child_and_an_outage_and_shuts_down_gracefully(tmp_path: Path) -> None:
     with CeleryCluster(tmp_path, 1) as cluster, app_for(url := cluster.url()) as app:
         run = app.signature("run")
@@ -113,6 +114,7 @@ def test_a_publish_that_is_retried_after_an_unknown_outcome_is_enqueued_once(tmp
 
 
 @pytest.mark.deep
+@pytest.mark.prints_traceback("Connection to broker lost")
 def test_an_idle_worker_reports_an_outage_and_reconnects(tmp_path: Path) -> None:
     with CeleryCluster(tmp_path, 1) as cluster, app_for(cluster.url()) as app:
         worker = cluster.worker(cluster.url(timeout=1), "threads")

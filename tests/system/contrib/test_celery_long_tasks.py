@@ -69,6 +69,7 @@ def test_a_prefetched_task_that_another_worker_has_taken_does_not_start(tmp_path
 
 
 @DEEP
+@pytest.mark.prints_traceback("WorkerLostError")
 def test_a_task_that_kills_its_process_becomes_a_dead_letter_that_the_cli_revives(tmp_path: Path) -> None:
     with CeleryCluster(tmp_path, 1) as cluster, app_for(url := cluster.url()) as app:
         result = app.send_task("crash", ["poison"])
@@ -117,6 +118,7 @@ def test_distant_tasks_wait_in_the_cluster_and_stay_revoked_without_a_worker(tmp
 
 
 @DEEP
+@pytest.mark.prints_traceback("WorkerLostError")
 def test_in_library_format_2_tasks_wait_in_the_worker_and_are_redelivered_without_limit(tmp_path: Path) -> None:
     (old := tmp_path / "old").mkdir()
     with (

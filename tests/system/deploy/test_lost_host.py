@@ -39,6 +39,7 @@ urlpatterns = [path("<name>", order)]
 
 @pytest.mark.hangs_after(1200)
 @pytest.mark.deep
+@pytest.mark.prints_traceback("OperationalError")
 def test_the_other_hosts_do_not_notice(tmp_path):
     pytest.importorskip("django_tasks_db")
     shutil.copytree(ROOT / "examples/django", tmp_path, dirs_exist_ok=True)

@@ -22,6 +22,7 @@ def workspace(tmp_path):
     return made
 
 
+@pytest.mark.prints_traceback("DirectoryInUse")
 def test_the_services_hand_over_their_work_and_accept_a_new_node_and_a_web_server(workspace):
     with ExitStack() as stack:
         nodes = {one: stack.enter_context(workspace.start(f"python service.py {one}")) for one in (1, 2, 3)}
@@ -46,7 +47,9 @@ def test_the_services_hand_over_their_work_and_accept_a_new_node_and_a_web_serve
         )
         with urllib.request.urlopen(put), urllib.request.urlopen(url) as reply:
             assert json.load(reply) == value
-        stack.enter_context(workspace.start(serve)).wait_for_line("connect to it as a client")
+        with workspace.start(serve) as second:
+            second.wait_for_line("connect to it as a client")
+            assert second.wait() != 0
 
 
 def test_the_script(workspace):

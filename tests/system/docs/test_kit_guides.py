@@ -160,6 +160,7 @@ except Refused as error:
             assert program.wait(TIMEOUT) == 0
 
 
+@pytest.mark.prints_traceback("KeyboardInterrupt")
 def test_the_guide_to_queues_does_what_it_says(service: Service) -> None:
     guide = of("queues.md", "timers.md")
     assert guide.keys() == {"save", "in a program", "beside totals.py", "run beside the service"}

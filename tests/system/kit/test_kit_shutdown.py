@@ -127,6 +127,7 @@ async def test_a_job_is_done_also_if_its_worker_is_cancelled_while_it_says_so(
 
 
 @pytest.mark.parametrize(("end", "by"), [("with", signal.SIGINT), ("without", signal.SIGTERM)])
+@pytest.mark.prints_traceback("KeyboardInterrupt")
 async def test_a_program_with_threads_that_is_interrupted_when_the_leader_is_lost_keeps_nothing(
     raft_cluster: RaftClusters, tmp_path: Path, end: str, by: int, failure: Failure
 ) -> None:
@@ -142,16 +143,21 @@ async def test_a_program_with_threads_that_is_interrupted_when_the_leader_is_los
 
 #: Its threads wait for a job and for a lock that somebody else has.
 WAITING = """
-import sys, threading
-from raftify_ffi import kit
+import contextlib, sys, threading
+from raftify_ffi import Closed, kit
 from raftify_ffi.kit._common import releases
 
 releases._SHUTDOWN_WAIT_S = 60.0
 
 
+def until_closed(call):
+    with contextlib.suppress(Closed):
+        call()
+
+
 def wait(shared, daemon):
     for one in (shared.queue("mail").take, shared.lock("report", ttl="1h").__enter__):
-        threading.Thread(target=one, daemon=daemon).start()
+        threading.Thread(target=until_closed, args=[one], daemon=daemon).start()
     threading.Event().wait()
 
 
@@ -164,6 +170,7 @@ else:
 
 
 @pytest.mark.parametrize("end", ["with", "without"])
+@pytest.mark.prints_traceback("KeyboardInterrupt")
 async def test_threads_that_wait_leave_the_line_when_their_program_ends(
     raft_cluster: RaftClusters, tmp_path: Path, end: str
 ) -> None:
