@@ -82,8 +82,8 @@ lint: quick-lint docs rust-lint ## gate: run the linters, mypy, the docs build a
 
 test-rust: rust-build rust-unit rust-test sim ## gate: run the Rust tests, the simulator and the model checker
 
-test-cluster: $(SETUP) ## gate: run the Python tests with several nodes, and the slow model tests
-	$(BIN)/pytest -n $(CLUSTER_WORKERS) tests/cluster $(PYTEST_OPTIONS)
+test-cluster: $(OPTIMISED) ## gate: run the Python tests with several nodes, and the slow model tests, on the optimised wheel
+	$(OPTIMISED_BIN)/pytest -n $(CLUSTER_WORKERS) tests/cluster $(PYTEST_OPTIONS)
 
 test-system: $(OPTIMISED) symbols ## gate: test the optimised wheel with processes, frameworks, the guides and other Pythons
 	$(OPTIMISED_BIN)/pytest -n $(SYSTEM_WORKERS) tests/system $(PYTEST_OPTIONS)
