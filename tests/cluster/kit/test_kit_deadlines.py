@@ -76,7 +76,7 @@ async def test_a_deadline_limits_what_is_waited_for_and_not_what_goes_on(raft_cl
         assert await elected
         hourly = shared.within(TIMEOUT).limiter("hourly", rate=1 / 3600)
         assert await hourly.allows()
-        with pytest.raises(RaftTimeout, match=r"the rate limiter hourly .* exceeds the timeout of 60 s"):
+        with pytest.raises(RaftTimeout, match=rf"the rate limiter hourly .* exceeds the timeout of {TIMEOUT:g} s"):
             await hourly.wait()
         done = asyncio.Event()
 

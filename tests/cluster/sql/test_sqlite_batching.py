@@ -55,4 +55,4 @@ async def test_many_that_fail_are_not_sent_together_for_a_while() -> None:
     while cluster.sent[-1] == 1:
         await together(*(db.execute("DELETE FROM t", timeout=TIMEOUT) for _ in range(8)))
     # What is sent once more has the rest of its time.
-    assert max(cluster.timeouts) == 60 and min(cluster.timeouts) < 60
+    assert max(cluster.timeouts) == TIMEOUT and min(cluster.timeouts) < TIMEOUT

@@ -115,7 +115,7 @@ async def test_a_read_that_waited_for_the_start_has_what_is_left_of_its_deadline
     waited = time.monotonic() - begun
     store.let.set()
     await asyncio.gather(start, read)
-    assert left[0] <= 60 - waited
+    assert left[0] <= TIMEOUT - waited
     await raft.close()
 
 
