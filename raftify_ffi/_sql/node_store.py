@@ -78,6 +78,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         #: Exists while the file is statement-based, and no snapshot is being restored.
         self._switch_checks: SwitchChecks | None = None
         self._is_open = False
+        self._is_interrupted = False
         self.opened: OpenDatabase | None = None
         #: Exists while queries must wait, because the file is changing its mode, or is locked for its first data.
         self._readable: asyncio.Event | None = None
@@ -122,11 +123,17 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         await (self._open_pages() if has_pages else self._open_statements())
         await self._reindex_if_at_switch()
         self._is_open = True
+        self._is_interrupted = False
         self._on_opened(self)
         return self._database.applied_index
 
     async def _open_pages(self, convert: Callable[[native.Database], Awaitable[None]] | None = None) -> None:
-        self.opened = await PageDatabase.open(self._settings, self.watched, self.host, self._disk_plan.reserve, convert)
+        self.opened = await PageDatabase.open(
+            self._settings, self.watched, self.host, self._disk_plan.reserve, convert, self._is_running
+        )
+
+    def _is_running(self) -> bool:
+        return self._is_open and not self._is_interrupted
 
     async def _reindex_if_at_switch(self) -> None:
         if isinstance(opened := self.opened, PageDatabase) and is_at_switch(self._path, opened.applied_index):
@@ -223,6 +230,8 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
     async def _restore_as_pages(self, chunks: Iterable[bytes], database: native.Database) -> None:
         end_old_reads = self._earlier_queries[-1].end_old_reads
         disk = self._converting = DiskKeeper(PageFile(database), self._path, self.host, end_old_reads)
+        if self._is_interrupted:  # while the file was being opened
+            disk.stop()
         try:
             await disk.restore(chunks)
         finally:
@@ -324,6 +333,7 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
         return None if self.opened is None else self.opened.leader.discard()
 
     def interrupt(self) -> None:
+        self._is_interrupted = True
         if self.opened is not None:
             self.opened.interrupt()
         if self._converting is not None:

@@ -227,7 +227,7 @@ async def test_a_restore_from_statements_to_pages_waits_for_room(
             before = older.rows()
     async with opened(tmp_path / "data.db") as leader, reporting(disks[0]) as (db, rooms):
         await leader.run(CREATE, insert(size))
-        filler.fill_once(disks[0], free)
+        filler.keep_full(disks[0], free)
         waiting = asyncio.create_task(db.methods.restore_chunks(await copied(leader)))
         assert "free some" in await until_paused(rooms)
         if stops:

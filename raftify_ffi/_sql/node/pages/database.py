@@ -27,7 +27,7 @@ from ..open_database import OpenDatabase, StoreSettings
 from ..queries import Queries
 from ..watches import Watches
 from .barriers import Barriers
-from .disk import DiskKeeper
+from .disk import DiskKeeper, open_when_there_is_room
 from .file import PageFile
 from .leader import PageLeader
 from .library import Damaged, NeedsThread
@@ -77,13 +77,17 @@ class PageDatabase(OpenDatabase):
         host: Host,
         reserve_bytes: int,
         convert: Callable[[Database], Awaitable[None]] | None,
+        is_running: Callable[[], bool],
     ) -> PageDatabase:
-        """`convert` turns a statement-based file into pages."""
+        """`convert` turns a statement-based file into pages.
+
+        A running node waits if the disk is full. It has just closed the file to change its mode, and another process may
+        have taken the space of the write-ahead log's index.
+        """
         path, max_entry_bytes = settings.path, host.max_proposal_size
         fragment_bytes = min(_FRAGMENT_BYTES, max_entry_bytes // 2)
-        database = await open_in_thread(
-            partial(Database, path, settings.limits, fragment_bytes, max_entry_bytes, reserve_bytes)
-        )
+        open_file = partial(Database, path, settings.limits, fragment_bytes, max_entry_bytes, reserve_bytes)
+        database = await open_when_there_is_room(lambda: open_in_thread(open_file), path, host, is_running)
         with closing_on_error(database):
             if database.backup is not None:
                 host.warn(f"{path} was damaged, so the node rebuilds it; the old file is {database.backup}")

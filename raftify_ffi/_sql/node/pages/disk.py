@@ -6,7 +6,7 @@ import asyncio
 import glob
 import math
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -37,6 +37,30 @@ _MAX_WAIT_S: Final = 30.0
 _SETTLING_S: Final = 5.0
 #: How long before its deadline a write stops waiting, so that its caller gets the reason.
 _DEADLINE_MARGIN_S: Final = 1.0
+
+
+def _short_of_space(path: Path) -> str:
+    return f"the disk of {escape(str(path))} has too little free space or quota; free some, or enlarge the disk"
+
+
+async def open_when_there_is_room(
+    open_file: Callable[[], Awaitable[T]], path: Path, host: Host, should_wait: Callable[[], bool]
+) -> T:
+    """Pauses the node while `open_file` raises `DiskFull`, for as long as `should_wait` returns true."""
+    is_paused = False
+    try:
+        while True:
+            try:
+                return await open_file()
+            except DiskFull:
+                if not should_wait():
+                    raise
+            is_paused = True
+            host.set_disk_room(DiskRoom(0, 0, _short_of_space(path)))
+            await asyncio.sleep(_RETRY_DELAY_S)
+    finally:
+        if is_paused:
+            host.set_disk_room(None)
 
 
 class DiskKeeper:
@@ -126,9 +150,7 @@ class DiskKeeper:
         usage, room, alarm = self._file.database.disk_usage(), None, ""
         if self._is_stopping:
             return usage
-        reason = (
-            f"the disk of {escape(str(self._path))} has too little free space or quota; free some, or enlarge the disk"
-        )
+        reason = _short_of_space(self._path)
         if usage.is_wal_pinned:
             reason = alarm = (
                 f"another process keeps a read transaction open on {escape(str(self._path))}, so its write-ahead log "
