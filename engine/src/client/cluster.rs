@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::node::{dialling, patience, unreachable_node, Health, Node};
+use super::node::{dialling, unreachable_node, Health, Node, PATIENCE};
 use super::pacer::Pacer;
 use crate::address;
 use crate::error::{Error, ErrorCode, Result};
 use crate::request::Request;
 use crate::sys::locks::lock;
-use crate::transport::connect::{connect, DialTimeouts};
+use crate::transport::connect::connect;
 use crate::transport::host_names::HostNames;
 use crate::transport::rpc::client_connection::ClientConnection;
 use crate::transport::rpc::home_cluster::ClientLink;
@@ -88,7 +88,6 @@ pub(super) struct Cluster {
     pub(super) client: ClientLink,
     tls: Option<Arc<Tls>>,
     names: HostNames,
-    patience: DialTimeouts,
     /// The position in `addrs` of the node to ask while no leader is known.
     next: AtomicUsize,
     leader: Mutex<Option<String>>,
@@ -115,7 +114,6 @@ impl Cluster {
             client,
             tls,
             names: HostNames::default(),
-            patience: patience(),
             next: AtomicUsize::new(0),
             leader: Mutex::default(),
             nodes: Mutex::default(),
@@ -275,7 +273,7 @@ impl Cluster {
         }
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
         let (names, tls, client) = (self.names.clone(), self.tls.clone(), self.client.clone());
-        let made = tokio::spawn(node.connected(addr.to_owned(), names, self.patience, tls, number, client));
+        let made = tokio::spawn(node.connected(addr.to_owned(), names, tls, number, client));
         made.await.unwrap_or_else(|_| {
             Err(Error::not_done(ErrorCode::Closed, "the client was closed while it was connecting"))
         })
@@ -283,7 +281,7 @@ impl Cluster {
 
     /// Opens a dedicated connection to `addr`, for transfers that would delay other requests.
     pub(super) async fn connect_apart(&self, addr: &str) -> Result<SanitizedChannel> {
-        let connected = connect(addr, &self.names, self.patience, dialling(self.tls.as_ref()).await).await;
+        let connected = connect(addr, &self.names, PATIENCE, dialling(self.tls.as_ref()).await).await;
         connected.map_err(unreachable_node)
     }
 

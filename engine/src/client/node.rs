@@ -20,15 +20,6 @@ pub(super) const PATIENCE: DialTimeouts =
 /// How long to avoid a node that failed to reply. This gives the cluster time to replace a partitioned leader.
 const AVOIDED: Duration = Duration::from_secs(2);
 
-/// Returns the timeouts of a client's connections. The failover tests turn the keepalive off, because it would
-/// eventually end a request that waits for a silent node, and so hide the mistake.
-pub(super) fn patience() -> DialTimeouts {
-    match std::env::var_os("RAFTIFY_TEST_NO_KEEPALIVE") {
-        Some(_) => DialTimeouts { keepalive: Duration::from_secs(24 * 3600), ..PATIENCE },
-        None => PATIENCE,
-    }
-}
-
 /// Everything that the client has observed of one node.
 #[derive(Default)]
 pub(super) struct Health {
@@ -77,7 +68,6 @@ impl Node {
         self: Arc<Self>,
         addr: String,
         names: HostNames,
-        patience: DialTimeouts,
         tls: Option<Arc<Tls>>,
         number: u64,
         client: ClientLink,
@@ -90,8 +80,8 @@ impl Node {
         if let Some((_, why)) = lock(&self.health).failed.as_ref().filter(|(when, _)| *when >= begun) {
             return Err(unreachable_node(why.clone()));
         }
-        let made = match connect(&addr, &names, patience, dialling(tls.as_ref()).await).await {
-            Ok(made) => ClientConnection::open(made, &addr, patience.connect, client).await,
+        let made = match connect(&addr, &names, PATIENCE, dialling(tls.as_ref()).await).await {
+            Ok(made) => ClientConnection::open(made, &addr, PATIENCE.connect, client).await,
             Err(why) => Err(why),
         };
         match made {
