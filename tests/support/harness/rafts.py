@@ -62,15 +62,15 @@ def nodes_in_one_loop(
 async def elect(rafts: Sequence[Raft[Any]]) -> Raft[Any]:
     """Settles nodes that have just started, and returns the leader.
 
-    The first node with the longest log campaigns once all are connected. The election timeouts would take seconds, and
-    pick a random leader.
+    The first node of a new cluster campaigns once all are connected, because the election timeouts would take seconds.
+    Other nodes may have a reason to wait, such as the index jump of a recovered cluster (S23, rebuilt clusters).
     """
     statuses = await until(
         lambda: [raft.status for raft in rafts],
         lambda statuses: not any(unconnected(status, statuses) for status in statuses),
     )
-    if len(rafts) > 1 and all(status.leader_id is None for status in statuses):
-        first, sender, *_ = sorted(rafts, key=lambda raft: -raft.status.last_index)
+    if len(rafts) > 1 and all(status.term <= 1 for status in statuses):
+        first, sender, *_ = rafts
         message = Message(MessageType.MsgTimeoutNow, to=first.node_id, from_=sender.node_id, term=first.status.term)
         await first._send_message(message, TIMEOUT)
     return await wait_settled(rafts)
