@@ -121,7 +121,7 @@ async def test_the_command_outlasts_an_outage_of_s3_and_stops_cleanly(raft_clust
 
             await logged("uploaded a base backup")
             written = await write(cluster, "before")
-            server.kill(settle=False)
+            server.kill()
             written += await write(cluster, "during")
             assert "refused" in (await logged("uploading the log failed")).lower()
             await asyncio.to_thread(server.start)
