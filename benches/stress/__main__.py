@@ -1,6 +1,6 @@
 """`make bench-stress`: figures beside their goals.
 
-make bench-stress BENCH="[--full] [half_load] [failover] [catching_up] [starting] [idle] [many] [clients] [snapshots] [digests]"
+make bench-stress BENCH="[--full] [half_load] [failover] [restart] [catching_up] [starting] [idle] [many] [clients] [snapshots] [digests]"
 """
 
 from __future__ import annotations
@@ -14,12 +14,13 @@ from builds import require_optimised_build
 from cluster import OUT
 from turns import positive
 
-from . import catching_up, clients, digests, failover, half_load, idle, many, snapshots, starting
+from . import catching_up, clients, digests, failover, half_load, idle, many, restart, snapshots, starting
 from .report import Report
 
 SCENARIOS: dict[str, Callable[[Report, bool], None]] = {
     "half_load": half_load.run,
     "failover": failover.run,
+    "restart": restart.run,
     "catching_up": catching_up.run,
     "starting": starting.run,
     "idle": idle.run,
