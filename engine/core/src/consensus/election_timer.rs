@@ -5,10 +5,15 @@
 //! start's `peers` mention another node, that node gets time to connect first: it may know that this node's
 //! directory is an older copy.
 //!
+//! A new directory may also be the wiped one of a node that others have joined. They redial within a second, which
+//! stops the node before it acknowledges a write (S11, cluster bootstrap). So it waits too, unless its address is a
+//! loopback address, which no other machine can have joined.
+//!
 //! Raft draws election timeouts from the thread's random generator. We derive them from the core's seed
 //! instead, and draw a new one whenever raft restarts its timer.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::ops::Range;
 
 use raft::eraftpb::EntryType;
@@ -34,11 +39,17 @@ pub(crate) struct ElectionTimer {
 fn is_alone(log: &LogState, entries: &[Entry], given: &BTreeMap<NodeId, String>) -> bool {
     let (id, cluster) = (log.identity.node_id, &log.cluster.cluster);
     let known = cluster.members().iter().map(|member| &member.id).chain(given.keys());
-    log.identity.incarnation.is_some()
+    let is_local = cluster.member(id).is_some_and(|member| is_loopback(&member.addr));
+    (log.identity.incarnation.is_some() || is_local)
         && cluster.voters == [id]
         && cluster.voters_outgoing.is_empty()
         && known.into_iter().all(|known| *known == id)
         && entries.iter().all(|entry| entry.entry_type == EntryType::EntryNormal as i32)
+}
+
+fn is_loopback(addr: &str) -> bool {
+    let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
+    host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 impl ElectionTimer {
