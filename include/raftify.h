@@ -368,6 +368,9 @@
  * - leader_changed: term, leader_id (null if there is no leader)
  * - role_changed: term, role (see raftify_node_status)
  * - members_changed: index, voters, learners, addresses ({"1":"host:port"})
+ * - member_unreachable: node_id, addr, reason; this node has had no connection to that member for half a second,
+ *   or none in the first 10 seconds
+ * - member_reachable: node_id, addr; follows member_unreachable, unless the member is removed first
  * - snapshot_taken, snapshot_installed: index, size
  * - snapshot_failed: index, reason; the node keeps running and retries later
  * - snapshot_damaged: index, stands_in (the index of the older snapshot that replaces it), reason
@@ -470,6 +473,21 @@
  * in order with the other requests.
  */
 #define RAFTIFY_EVENT_DIGEST 9
+
+/**
+ * An outcome for raftify_node_report_task: the task has succeeded, or is no longer needed.
+ */
+#define RAFTIFY_TASK_SUCCEEDED 0
+
+/**
+ * The attempt has failed, and the next one may succeed. The third failure in a row is shown.
+ */
+#define RAFTIFY_TASK_FAILED 1
+
+/**
+ * The attempt has failed, and no other follows soon. This is shown immediately.
+ */
+#define RAFTIFY_TASK_STUCK 2
 
 /**
  * No deadline: the request completes when its outcome is decided, or when the node closes.
@@ -1206,6 +1224,7 @@ struct raftify_config *raftify_config_new(void);
  *   applied_index                 -          for a durable state machine: see below
  *   session                       false      for clients: see raftify_client_new_with
  *   leader_timeout                -          for clients: see raftify_client_new_with
+ *   connect_to                    -          for clients: see raftify_client_new_with
  *
  * "log_level": "off", "critical", "error", "warning", "info", "debug" or "trace".
  *
@@ -1514,6 +1533,9 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * reports "buffers" (max_buffer_bytes), its parts "calls", "pending", "uncommitted" and "replies", "log_cache" and
  * "cached_results". A command can count towards several parts. The rows of the setting "shares" follow.
  *
+ * "failing_tasks":[{"name", "failures", "reason"}] is present while background tasks, such as "snapshot", keep
+ * failing. "failures" counts the attempts since the last success. See also raftify_node_report_task.
+ *
  * "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
  * lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for
  * values above the last bound. "seconds" is the sum of all values.
@@ -1586,6 +1608,24 @@ raftify_status raftify_node_set(struct raftify_node *node,
                                 const char *value,
                                 size_t value_len,
                                 struct raftify_error **error);
+
+/**
+ * Reports how an attempt of one of the application's background tasks has ended. A task that keeps failing is among
+ * the status's "failing_tasks", and makes the cluster unhealthy, until it succeeds or the node stops.
+ *
+ * name: UTF-8, not empty, borrowed for the call. It becomes a metric's label, so use a few fixed names.
+ * outcome: one of the RAFTIFY_TASK_ constants.
+ * reason: why it failed, and what to do; UTF-8, borrowed for the call. The first 1000 characters are kept.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.6.0.
+ */
+raftify_status raftify_node_report_task(struct raftify_node *node,
+                                        const char *name,
+                                        size_t name_len,
+                                        int32_t outcome,
+                                        const char *reason,
+                                        size_t reason_len,
+                                        struct raftify_error **error);
 
 /**
  * Starts shutting down the node. Pending requests complete with RAFTIFY_ERR_CLOSED, unless their outcome
@@ -2201,6 +2241,8 @@ raftify_status raftify_client_new(struct raftify_runtime *runtime,
  * needed if the cluster uses TLS. "request_timeout" sets the timeout for RAFTIFY_TIMEOUT_DEFAULT.
  * Once no member has reported a leader for "leader_timeout" seconds, commands and reads fail within about
  * two seconds, whatever their own timeouts are.
+ * "connect_to" is a host:port that is dialled in place of the first of `addrs`, whose name the certificate must
+ * still have. With it, a node behind NAT can call itself at its "listen_addr".
  * "session" is described below. All other settings are ignored.
  *
  * With "session" set to "true", each command from raftify_client_propose is applied at most once,

@@ -88,6 +88,8 @@ pub unsafe extern "C" fn raftify_client_new(
 /// needed if the cluster uses TLS. "request_timeout" sets the timeout for RAFTIFY_TIMEOUT_DEFAULT.
 /// Once no member has reported a leader for "leader_timeout" seconds, commands and reads fail within about
 /// two seconds, whatever their own timeouts are.
+/// "connect_to" is a host:port that is dialled in place of the first of `addrs`, whose name the certificate must
+/// still have. With it, a node behind NAT can call itself at its "listen_addr".
 /// "session" is described below. All other settings are ignored.
 ///
 /// With "session" set to "true", each command from raftify_client_propose is applied at most once,
@@ -142,13 +144,23 @@ unsafe fn make(
         return Err(invalid("addrs is empty; pass at least one member as host:port"));
     }
     let options = match settings {
-        Some(Settings { config, session, leader_timeout, .. }) => {
+        Some(Settings { config, session, leader_timeout, connect_to, .. }) => {
             config.timeouts()?;
-            ClientOptions { tls: config.tls, default_timeout: config.request_timeout, leader_timeout, session }
+            ClientOptions {
+                tls: config.tls,
+                default_timeout: config.request_timeout,
+                leader_timeout,
+                session,
+                connect_to,
+            }
         }
-        None => {
-            ClientOptions { tls: TlsFiles::default(), default_timeout: DEFAULT, leader_timeout: None, session: false }
-        }
+        None => ClientOptions {
+            tls: TlsFiles::default(),
+            default_timeout: DEFAULT,
+            leader_timeout: None,
+            session: false,
+            connect_to: None,
+        },
     };
     let (runtime, queue, number) = (Arc::clone(&*runtime), Arc::clone(&*queue), next_number());
     let shutdown = Arc::new(Shutdown::new(Arc::clone(&queue), number, false));

@@ -24,6 +24,8 @@ pub(crate) struct Settings {
     pub(crate) session: bool,
     /// Likewise only for clients.
     pub(crate) leader_timeout: Option<std::time::Duration>,
+    /// Likewise only for clients.
+    pub(crate) connect_to: Option<String>,
 }
 
 /// Settings for nodes and clients. Every setting has a default. A node copies the settings when it
@@ -77,6 +79,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
         applied_index: None,
         session: false,
         leader_timeout: None,
+        connect_to: None,
     };
     hand_out(Mutex::new(settings))
 }
@@ -165,6 +168,7 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   applied_index                 -          for a durable state machine: see below
 ///   session                       false      for clients: see raftify_client_new_with
 ///   leader_timeout                -          for clients: see raftify_client_new_with
+///   connect_to                    -          for clients: see raftify_client_new_with
 ///
 /// "log_level": "off", "critical", "error", "warning", "info", "debug" or "trace".
 ///
@@ -287,6 +291,7 @@ pub unsafe extern "C" fn raftify_config_set(
                 "applied_index" => settings.applied_index = Some(applied_index(value)?),
                 "session" => settings.session = session(value)?,
                 "leader_timeout" => settings.leader_timeout = Some(raftify_engine::config::seconds(name, value)?),
+                "connect_to" => settings.connect_to = (!value.is_empty()).then(|| value.to_owned()),
                 _ => settings.config.set(name, value)?,
             }
             Ok(())

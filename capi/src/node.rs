@@ -10,6 +10,7 @@ use raftify_engine::core::PREPARE_FORMAT;
 use raftify_engine::machine_thread::MachineThread;
 use raftify_engine::node::{Node, NodeOptions};
 use raftify_engine::prepare::PrepareMode;
+use raftify_engine::tasks::TaskOutcome;
 use raftify_engine::{Error, ErrorCode, Result, Runtime};
 
 use crate::config::{copy, log_level, ConfigHandle};
@@ -245,6 +246,9 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// reports "buffers" (max_buffer_bytes), its parts "calls", "pending", "uncommitted" and "replies", "log_cache" and
 /// "cached_results". A command can count towards several parts. The rows of the setting "shares" follow.
 ///
+/// "failing_tasks":[{"name", "failures", "reason"}] is present while background tasks, such as "snapshot", keep
+/// failing. "failures" counts the attempts since the last success. See also raftify_node_report_task.
+///
 /// "durations" holds two histograms: log writes, including the sync, and commits on the leader. "bounds"
 /// lists the upper bounds of the buckets, in seconds. "counts" has one count per bucket, and one more for
 /// values above the last bound. "seconds" is the sum of all values.
@@ -351,6 +355,50 @@ pub unsafe extern "C" fn raftify_node_set(
     unsafe {
         call(node, error, |node| {
             node.node.change_setting(text(name, name_len, "name")?, text(value, value_len, "value")?)
+        })
+    }
+}
+
+/// An outcome for raftify_node_report_task: the task has succeeded, or is no longer needed.
+pub const RAFTIFY_TASK_SUCCEEDED: i32 = 0;
+/// The attempt has failed, and the next one may succeed. The third failure in a row is shown.
+pub const RAFTIFY_TASK_FAILED: i32 = 1;
+/// The attempt has failed, and no other follows soon. This is shown immediately.
+pub const RAFTIFY_TASK_STUCK: i32 = 2;
+
+/// Reports how an attempt of one of the application's background tasks has ended. A task that keeps failing is among
+/// the status's "failing_tasks", and makes the cluster unhealthy, until it succeeds or the node stops.
+///
+/// name: UTF-8, not empty, borrowed for the call. It becomes a metric's label, so use a few fixed names.
+/// outcome: one of the RAFTIFY_TASK_ constants.
+/// reason: why it failed, and what to do; UTF-8, borrowed for the call. The first 1000 characters are kept.
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.6.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_node_report_task(
+    node: *mut NodeHandle,
+    name: *const c_char,
+    name_len: usize,
+    outcome: i32,
+    reason: *const c_char,
+    reason_len: usize,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        call(node, error, |node| {
+            let name = text(name, name_len, "name")?;
+            if name.is_empty() {
+                return Err(invalid("name is empty; pass the name of the task"));
+            }
+            let reason = text(reason, reason_len, "reason")?;
+            let outcome = match outcome {
+                RAFTIFY_TASK_SUCCEEDED => TaskOutcome::Succeeded,
+                RAFTIFY_TASK_FAILED => TaskOutcome::Failed(reason.into()),
+                RAFTIFY_TASK_STUCK => TaskOutcome::Stuck(reason.into()),
+                _ => return Err(invalid(format!("outcome is {outcome}; pass one of the RAFTIFY_TASK_ constants"))),
+            };
+            node.node.report_task(name, outcome)
         })
     }
 }

@@ -43,6 +43,9 @@ pub const RAFTIFY_EVENT_RESTORE: i32 = 4;
 /// - leader_changed: term, leader_id (null if there is no leader)
 /// - role_changed: term, role (see raftify_node_status)
 /// - members_changed: index, voters, learners, addresses ({"1":"host:port"})
+/// - member_unreachable: node_id, addr, reason; this node has had no connection to that member for half a second,
+///   or none in the first 10 seconds
+/// - member_reachable: node_id, addr; follows member_unreachable, unless the member is removed first
 /// - snapshot_taken, snapshot_installed: index, size
 /// - snapshot_failed: index, reason; the node keeps running and retries later
 /// - snapshot_damaged: index, stands_in (the index of the older snapshot that replaces it), reason

@@ -121,7 +121,9 @@ fn the_header_lists_each_setting_with_its_default() {
     for (name, default) in listed {
         let mut config = defaults.clone();
         match (name, default) {
-            ("applied_index" | "leader_timeout", "-") | ("log_level", "info") | ("session", "false") => continue,
+            ("applied_index" | "leader_timeout" | "connect_to", "-") | ("log_level", "info") | ("session", "false") => {
+                continue
+            }
             (_, "-") => config.set(name, "").unwrap(),
             _ => config.set(name, default).unwrap(),
         }
@@ -137,6 +139,8 @@ fn the_header_lists_every_event_with_its_keys() {
         Event::LeaderChanged { term: 1, leader_id: None },
         Event::RoleChanged { term: 1, role: Role::Leader },
         Event::MembersChanged { index: 1, voters: vec![], learners: vec![], addresses: Default::default() },
+        Event::MemberUnreachable { node_id: 1, addr: String::new(), reason: String::new() },
+        Event::MemberReachable { node_id: 1, addr: String::new() },
         Event::SnapshotTaken { index: 1, size: 1 },
         Event::SnapshotInstalled { index: 1, size: 1 },
         Event::SnapshotFailed { index: 1, reason: String::new() },
@@ -161,6 +165,8 @@ fn the_header_lists_every_event_with_its_keys() {
             Event::LeaderChanged { .. }
             | Event::RoleChanged { .. }
             | Event::MembersChanged { .. }
+            | Event::MemberUnreachable { .. }
+            | Event::MemberReachable { .. }
             | Event::SnapshotTaken { .. }
             | Event::SnapshotInstalled { .. }
             | Event::SnapshotFailed { .. }
@@ -257,6 +263,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
             used: None,
             within: None,
         }],
+        failing_tasks: vec![Default::default()],
         other_code: [(2, String::new())].into(),
         verification: Some(VerificationStatus {
             running: Some(PassProgress { started_index: 1, slices: 1, progress: 0.5 }),

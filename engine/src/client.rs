@@ -77,6 +77,8 @@ pub struct ClientOptions {
     pub leader_timeout: Option<Duration>,
     /// Whether all commands go through a session, as those of [`Client::propose_once`] do.
     pub session: bool,
+    /// The address to dial in place of the first one, which still names that node in redirects and certificates.
+    pub connect_to: Option<String>,
 }
 
 /// A thread-safe handle to a client. The client shuts down on `close`, or when its last handle is dropped. Close it
@@ -107,8 +109,13 @@ impl Client {
         for addr in &addrs {
             address::dialable("addrs", addr, false)?;
         }
+        let mut names = HostNames::default();
+        if let (Some(first), Some(target)) = (addrs.first(), &options.connect_to) {
+            address::dialable("connect_to", target, false)?;
+            names.alias = Some((first.clone(), target.clone()));
+        }
         let (tell, answers) = mpsc::unbounded_channel();
-        let cluster = Cluster::new(addrs, Tls::of_client(&options.tls)?, ClientLink::new(tell));
+        let cluster = Cluster::new(addrs, names, Tls::of_client(&options.tls)?, ClientLink::new(tell));
         let context = RequestContext {
             cluster: Arc::new(cluster),
             default_timeout: options.default_timeout,

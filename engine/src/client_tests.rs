@@ -145,6 +145,7 @@ impl Asker {
 
 pub(super) fn options() -> ClientOptions {
     ClientOptions {
+        connect_to: None,
         tls: TlsFiles::default(),
         default_timeout: Duration::from_secs(20),
         leader_timeout: None,

@@ -17,6 +17,7 @@ pub mod node;
 pub mod offline;
 pub mod snapshots;
 pub mod sys;
+pub mod tasks;
 pub mod transport;
 
 pub use raftify_core as core;

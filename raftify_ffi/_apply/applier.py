@@ -49,6 +49,7 @@ from .._model.store_requests import (
     SnapshotRequest,
     term_of,
 )
+from .._model.task_reports import TaskReports
 from .._telemetry.histograms import Histogram
 from .._telemetry.tracing import ApplySpans
 from .digests import Digester
@@ -87,6 +88,7 @@ class Applier:
         on_progress: Callable[[], None] = lambda: None,
         durations: Histogram | None = None,
         spans: ApplySpans | None = None,
+        tasks: TaskReports | None = None,
     ) -> None:
         self._store = store
         self._stop_on_error = stop_on_error
@@ -123,6 +125,7 @@ class Applier:
         #: The applied index. It is reported to the library at the end of each batch.
         self.told_index = 0
         self._size_failed = False
+        self._tasks = tasks or TaskReports()
 
         if store.quota is not None and store.quota.judged_command_size:
             self._replies.set("prepare_command_size", str(store.quota.judged_command_size))
@@ -237,7 +240,11 @@ class Applier:
                 text = "state_size failed, so the state quota uses the last known size until it is fixed: %s"
                 self._log.error(text, text_of(error), exc_info=error)
             self._size_failed = True
+            self._tasks.failed(
+                "state_size", f"the state quota uses the last known size: {text_of(error)}. Fix state_size"
+            )
         else:
+            self._tasks.succeeded("state_size")
             self._replies.send_room(self._store.quota.room())
             if self._store.is_durable:
                 self._replies.send_snapshot_overhead(self._store.quota.snapshot_overhead())

@@ -57,6 +57,10 @@ class Caller(ABC):
         self.tls = tls
         self.abandoned = AbandonedBatches()
 
+    def local_addr(self, addr: str) -> str | None:
+        """If `addr` is this caller's own node, and it listens elsewhere, returns where this process reaches it."""
+        return None
+
     # ---- the transport -----------------------------------------------------------------------------------------------
 
     @property

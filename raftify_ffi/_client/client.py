@@ -43,6 +43,7 @@ from .._replicated.methods import Method, P, Query, R, S
 from .._replicated.query_calls import question_of
 from .._telemetry.tracing import trace_proposals
 from . import integrity
+from .caller import Caller
 from .client_caller import ClientCaller
 from .selections import ClientAt, Within
 
@@ -437,3 +438,12 @@ class RaftServiceClient:
 
     def __repr__(self) -> str:
         return f"<RaftServiceClient of {', '.join(self._caller.addrs)}{', closed' if self._caller.is_closed else ''}>"
+
+
+def client_for(caller: Caller, addr: str, *others: str) -> RaftServiceClient:
+    """Returns a new client for a caller's cluster. If `addr` is the caller's own node, the client connects to where
+    it listens, because a node behind NAT may not reach its public address.
+    """
+    client = RaftServiceClient(addr, *others, tls=caller.tls)
+    client._caller.connect_to = caller.local_addr(addr)
+    return client

@@ -31,6 +31,8 @@ class ClientCaller(RemoteCaller):
 
     #: Whether its requests count as calls (`call_marks.py`).
     marks_calls = True
+    #: The address to dial in place of the first one.
+    connect_to: str | None = None
 
     def __init__(self, url: ClusterUrl, session: bool) -> None:
         super().__init__(pinned(url.tls))
@@ -59,6 +61,8 @@ class ClientCaller(RemoteCaller):
                 settings |= self.tls.settings()
             if self.leader_timeout is not None:
                 settings["leader_timeout"] = self.leader_timeout
+            if self.connect_to is not None:
+                settings["connect_to"] = self.connect_to
             self._connection = Connection(",".join(self.addrs), settings)
             weakref.finalize(self, self._connection.free).atexit = False
         return self._connection

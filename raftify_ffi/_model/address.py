@@ -33,3 +33,10 @@ def checked_node_id(value: object, field: str = "node_id") -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not 0 < value < 2**64:
         raise InvalidConfig(f"{field}: {value!r} must be an integer from 1 to 2**64 - 1", field=field, value=value)
     return int(value)
+
+
+def local_address(listen_addr: str, raft_addr: str) -> str:
+    """Returns the address at which a node's own process reaches it."""
+    host, _, port = listen_addr.rpartition(":")
+    host = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)
+    return f"{host}:{int(port) or raft_addr.rpartition(':')[2]}"

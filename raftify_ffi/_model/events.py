@@ -69,6 +69,30 @@ class MembersChanged(Event):
 
 
 @dataclass(frozen=True)
+class MemberUnreachable(Event):
+    """This node has had no connection to a member for half a second, or none in the first 10 seconds.
+
+    Every node reports its own view, once for each outage. Other nodes may still reach the member. `Status.peers` has
+    the current state of each connection.
+    """
+
+    node_id: int
+    addr: str
+    reason: str
+
+
+@dataclass(frozen=True)
+class MemberReachable(Event):
+    """This node is connected to a member again after a `MemberUnreachable`. The member may still be catching up.
+
+    If the member is removed instead, there is only a `MembersChanged`.
+    """
+
+    node_id: int
+    addr: str
+
+
+@dataclass(frozen=True)
 class SnapshotTaken(Event):
     """This node took a snapshot of its store. `index` is the last entry that it contains."""
 
@@ -234,6 +258,8 @@ _CLASS_BY_NAME: Final[Mapping[str, type[Event]]] = {
     "leader_changed": LeaderChanged,
     "role_changed": RoleChanged,
     "members_changed": MembersChanged,
+    "member_unreachable": MemberUnreachable,
+    "member_reachable": MemberReachable,
     "snapshot_taken": SnapshotTaken,
     "snapshot_installed": SnapshotInstalled,
     "snapshot_failed": SnapshotNotTaken,

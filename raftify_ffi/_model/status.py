@@ -135,6 +135,18 @@ class ReplyStatus:
 
 
 @dataclass(frozen=True)
+class FailingTask:
+    """A background task of a node that keeps failing."""
+
+    #: The name of the task, such as `snapshot`.
+    name: str
+    #: The number of failures since its last success.
+    failures: int
+    #: Why it last failed, and what to do about it.
+    reason: str
+
+
+@dataclass(frozen=True)
 class Status:
     """A node's state at one point in time. `raftify_cli debug node` shows the same fields."""
 
@@ -196,6 +208,8 @@ class Status:
     store_alarm: str | None = None
     #: The random id that the cluster got when it was bootstrapped or restored. Nodes up to 0.4.0 do not report it.
     cluster: str | None = None
+    #: The background tasks that keep failing. They make the cluster unhealthy, although the node may serve requests.
+    failing_tasks: tuple[FailingTask, ...] = ()
 
     @property
     def is_leader(self) -> bool:
@@ -216,8 +230,9 @@ class Status:
         }
         facts["role"] = self.role.value
         facts["voters"], facts["learners"] = list(self.voters), list(self.learners)
-        if shares := facts.pop("shares"):
-            facts["shares"] = list(shares)
+        for name in ("shares", "failing_tasks"):
+            if rows := facts.pop(name):
+                facts[name] = list(rows)
         for peer in facts["peers"].values():
             if peer["release"] is None:
                 del peer["release"]

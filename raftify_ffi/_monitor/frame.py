@@ -47,6 +47,7 @@ def _notices(status: Status, overview: Overview | None, now: float) -> list[tupl
         "this node reports an error": status.error,
         "the members' states differ": verification and verification.differences,
         "a snapshot replaced a state that differed": verification and verification.replaced_states,
+        **{f"the background task {task.name} keeps failing": True for task in status.failing_tasks},
     }
     notices = [(f"{text}; for details, run raftify_cli status", True) for text, found in problems.items() if found]
     notices.append((status.store_alarm or status.store_notice or "", bool(status.store_alarm)))

@@ -149,6 +149,7 @@ class MonitoringPort(Server):
 
     async def _read_overview(self) -> Overview | None:
         begun = time.thread_time()
+        tasks = self._caller.node().tasks
         try:
             overview = await read_overview(self._state, READERS)
         except TimeoutError:
@@ -157,7 +158,9 @@ class MonitoringPort(Server):
             if not self._has_warned:
                 self._has_warned = True
                 NodeLog(self._raft.node_id).warning("cannot read the kit's metrics: %r", error)
+            tasks.failed("kit_metrics", f"it cannot read the kit's metrics, so their alerts cannot fire: {error!r}")
             return None
+        tasks.succeeded("kit_metrics")
         self._reusable = time.monotonic() + min(_MAX_REUSE_S, _REUSE_FACTOR * (time.thread_time() - begun)), overview
         return overview
 

@@ -10,6 +10,7 @@ from .._client.caller import Caller
 from .._errors import ApplyError, LeadershipLost, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
+from .._model.task_reports import TaskReports
 from .._replicated.calls import Path, beginning_of
 from .._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
 from .._replicated.machine import Machine
@@ -30,7 +31,7 @@ _MAX_REPORT_INTERVAL_S: Final = 10.0
 _RETRY_DELAY_S: Final = 1.0
 
 
-async def keep_time(raft: Member, caller: Caller, machine: Machine) -> None:
+async def keep_time(raft: Member, caller: Caller, machine: Machine, tasks: TaskReports) -> None:
     """Fires alarms while this node is the leader. Returns when the node has stopped."""
     if not any(machine.timed.values()):
         return
@@ -40,17 +41,18 @@ async def keep_time(raft: Member, caller: Caller, machine: Machine) -> None:
             async with raft.leadership() as term:
                 if term != begun_in:  # a retry after a failure continues the same term
                     begun, begun_in = time.monotonic(), term
-                await _lead(raft.node_id, caller, machine, term, begun)
+                await _lead(raft.node_id, caller, machine, tasks, term, begun)
         except LeadershipLost:
             continue
         except CANNOT_LEAD:
             return
         except RaftError as error:
             NodeLog(raft.node_id).debug("alarms are delayed: %s", error, extra={"term": begun_in})
+            tasks.failed("alarms", f"alarms, leases and timers are delayed: {error}", as_leader=True)
             await asyncio.sleep(_RETRY_DELAY_S)
 
 
-async def _lead(node_id: int, caller: Caller, machine: Machine, term: int, begun: float) -> None:
+async def _lead(node_id: int, caller: Caller, machine: Machine, tasks: TaskReports, term: int, begun: float) -> None:
     """Reports the time to each part when its next alarm is due. All times are in seconds since `begun`."""
     #: For each part, when this leader first noticed alarms that are not counting down yet.
     noticed: dict[tuple[str, ...], float] = {}
@@ -63,9 +65,10 @@ async def _lead(node_id: int, caller: Caller, machine: Machine, term: int, begun
             if when is not None and when <= now:
                 noticed.pop(names, None)
                 await _report_quotas(caller, machine, names)
-                await _pass_time(node_id, caller, machine, names, term, time.monotonic() - begun)
+                await _pass_time(node_id, caller, machine, tasks, names, term, time.monotonic() - begun)
             if when is not None:
                 looks.append(when)
+        tasks.succeeded("alarms")
         wait = max(_MIN_POLL_INTERVAL_S, min(looks) - (time.monotonic() - begun)) if looks else None
         try:
             await within_seconds(wait, machine.alarmed.wait())
@@ -81,15 +84,34 @@ async def _report_quotas(caller: Caller, machine: Machine, names: tuple[str, ...
 
 
 async def _pass_time(
-    node_id: int, caller: Caller, machine: Machine, names: tuple[str, ...], term: int, now: float
+    node_id: int, caller: Caller, machine: Machine, tasks: TaskReports, names: tuple[str, ...], term: int, now: float
 ) -> None:
     """Advances the clock of one part. The index is read in the same turn of the event loop as `now`."""
+    task = f"on_alarm:{'.'.join(names)}" if names else "on_alarm"
+    fires = _is_alarm_due(timed_at(machine.state, names), term, now)
     try:
         await caller.propose(internal_call(machine, names, Timed.pass_time, term, now, machine.index), DEFAULT)
     except ApplyError as error:
         # A call that was overtaken by a new version or library format was not applied, and is retried.
         if error.committed:
             NodeLog(node_id).error("an alarm handler failed, and will not be retried: %s", error, extra={"term": term})
+            tasks.failed(task, f"its alarms are lost: {error}. Fix the handler", as_leader=True)
+    else:
+        if fires:  # other reports only start the countdown of new alarms
+            tasks.succeeded(task)
+
+
+def _time_left(part: Timed) -> float | None:
+    """Returns the seconds from the last report until the part's next alarm, or None if none is counting down."""
+    own = part._own_alarms()
+    times = (part.alarms.next(), None if own is None else own.next())
+    return min((left for left in times if left is not None), default=None)
+
+
+def _is_alarm_due(part: Timed, term: int, now: float) -> bool:
+    left = _time_left(part)
+    reported_at = part.alarms.told if part.alarms.term == term else 0.0
+    return left is not None and reported_at + left <= now
 
 
 def internal_call(
@@ -111,9 +133,8 @@ def _when(
     """Returns when this part needs its next time report, or None if it has no alarms."""
     part = timed_at(machine.state, names)
     alarms, own = part.alarms, part._own_alarms()
-    left, when = alarms.next(), None
-    if own is not None and (own_left := own.next()) is not None:
-        left = own_left if left is None else min(left, own_left)
+    left = _time_left(part)
+    when = None
     if left is not None:
         # From format 2 on, remaining times are estimated from the last report, which may precede a long outage.
         if alarms.term != term and part.raft._format >= EARLY_TIME_REPORT_FORMAT:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn, TypeVar, cast
 from .._bridge.registry import reap_closed_loops
 from .._client.blocking import BlockingClient
 from .._client.caller import caller_of
-from .._client.client import RaftServiceClient
+from .._client.client import RaftServiceClient, client_for
 from .._client.client_threads import ClientThreads
 from .._errors import Closed, Forked, RaftError
 from .._ffi.durations import Duration
@@ -67,7 +67,7 @@ class _NodeThread(ClientThreads):
         )
 
     async def _as_client(self, work: Callable[[RaftServiceClient], Awaitable[T]], _: object) -> T:
-        async with RaftServiceClient(self._raft.addr, tls=caller_of(self._raft).tls) as client:
+        async with client_for(caller_of(self._raft), self._raft.addr) as client:
             return await work(client)
 
     def _is_inside_node(self) -> bool:

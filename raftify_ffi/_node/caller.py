@@ -21,6 +21,7 @@ from .._errors import Closed, FormatTooNew, InvalidArgument, RaftTimeout, Refuse
 from .._ffi.event_queue import Answer, query_arguments
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
+from .._model.address import local_address
 from .._model.config import Config
 from .._model.reentrancy import refuse_inside_store
 from .._model.status import SnapshotInfo, Status
@@ -58,6 +59,11 @@ class NodeCaller(Caller):
     def state(self) -> Any:
         """Returns the store, which becomes a different object when a new version is activated."""
         return self._store if self.machine is None else self.machine.state
+
+    def local_addr(self, addr: str) -> str | None:
+        if not self.config.listen_addr or self.running is None or addr != self.running.addr:
+            return None
+        return local_address(self.config.listen_addr, addr)
 
     # ---- the running node --------------------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ from .._errors import (
 )
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
+from .._model.task_reports import TaskReports
 from .._replicated.machine import Machine
 from .._util.cancel_scope import cancel_all
 from .caller import NodeCaller
@@ -22,20 +23,24 @@ from .leadership import CANNOT_LEAD, Member
 _RETRY_DELAY_S: Final = 0.1
 
 
-async def found(raft: Member, caller: NodeCaller, machine: Machine) -> None:
+async def found(raft: Member, caller: NodeCaller, machine: Machine, tasks: TaskReports) -> None:
     """Proposes the initial state if this node leads a cluster that has none. Returns when there is a state, when the
     application is too old for the cluster, or when the node has stopped.
     """
     if machine.has_begun:
         return
-    parts = [asyncio.ensure_future(machine.begun.wait()), asyncio.ensure_future(_write(raft, caller, machine))]
+    what = f"the proposal of the initial state on node {raft.node_id}"
+    writing = tasks.spawn("initial_state", what, _write(raft, caller, machine, tasks))
+    parts = [asyncio.ensure_future(machine.begun.wait()), writing]
     try:
         await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED)
     finally:
         await cancel_all(parts)
+    if machine.has_begun:
+        tasks.succeeded("initial_state")
 
 
-async def _write(raft: Member, caller: NodeCaller, machine: Machine) -> None:
+async def _write(raft: Member, caller: NodeCaller, machine: Machine, tasks: TaskReports) -> None:
     while not raft.is_finished():
         said = ""
         try:
@@ -76,6 +81,8 @@ async def _write(raft: Member, caller: NodeCaller, machine: Machine) -> None:
             )
         except RaftError as error:
             machine.obstacle = str(error)  # usually a missing majority, which is reported elsewhere
+        if said:
+            tasks.failed("initial_state", said, as_leader=True)
         if said and said != machine.obstacle:
             machine.obstacle = said
             NodeLog(raft.node_id).error(said)

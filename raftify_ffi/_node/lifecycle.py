@@ -18,10 +18,10 @@ import contextlib
 import json
 import time
 import warnings
-from collections.abc import Mapping
+from collections.abc import Coroutine, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -43,9 +43,8 @@ from .._ffi.library import lib
 from .._ffi.logs import LEVEL_POLL_INTERVAL_S, NodeLog, hand_over, level_name, loggers_of
 from .._ffi.pointer import Pointer
 from .._ffi.timeouts import milliseconds
-from .._model.background import spawn
 from .._model.config import DEFAULT_DRAIN_TIMEOUT_S, Config, hung_program_of
-from .._model.events import event_from_json
+from .._model.events import RoleChanged, event_from_json
 from .._model.native_config import checked
 from .._model.paths import expand_path, resolved
 from .._model.prepare import DiskRoom
@@ -54,6 +53,7 @@ from .._model.status import DiskStatus, Role, ShareStatus
 from .._model.store_interface import Host, Store
 from .._model.store_kind import SQL_STORE
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
+from .._model.task_reports import TaskReports
 from .._replicated.machine import Machine
 from .._replicated.state_id import repair_index_of
 from .._telemetry.tracing import ApplySpans
@@ -63,6 +63,7 @@ from .._util.monkey_patching import in_notebook, uses_gevent
 from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .changed_code import CodeWatch
 from .final_snapshot import take_final_snapshot
+from .readiness import watch_readiness
 from .rebuild import Rebuild
 from .requests import NodeCalls
 from .switch_check import check_until_switch
@@ -139,7 +140,8 @@ class RunningNode(NodeCalls):
         self._applier_task: asyncio.Task[None] | None = None
         self._applier_done = asyncio.Event()
         self._queries: Queries | None = None
-        self._switch_check: asyncio.Task[None] | None = None
+        #: The tasks that are cancelled when the node stops.
+        self._background: list[asyncio.Task[None]] = []
 
         # Shutdown.
         #: Whether the node was asked to stop.
@@ -182,6 +184,7 @@ class RunningNode(NodeCalls):
             await self._end(error if isinstance(error, RaftError) and not self._closing else None)
             raise
         self._pointer = pointer
+        self.tasks = TaskReports(pointer)
         if self._disk_room:
             self.change_setting("store_disk_room", self._disk_room)
         if self.code is not None:
@@ -353,6 +356,7 @@ class RunningNode(NodeCalls):
             on_progress=self._progress.set,
             durations=self.measures.apply,
             spans=self.spans,
+            tasks=self.tasks,
         )
         self.applier.has_started = False
         if self._store.queries_on_thread:
@@ -365,10 +369,15 @@ class RunningNode(NodeCalls):
         self.bridge.keep(self._applier_task)
         self._finisher = self.home.create_task(self._finish())
         self.bridge.keep(self._finisher)
+        self._run_in_background("readiness", "the readiness check", watch_readiness(self, self._machine))
         if self._store.switch_version and self.directory is not None:
             checks = check_until_switch(self._store, Path(self.directory), self.status_text, self.change_setting)
-            self._switch_check = spawn(f"the switch checks of node {self.node_id}", checks)
-            self.bridge.keep(self._switch_check)
+            self._run_in_background("switch_check", "the switch check", checks)
+
+    def _run_in_background(self, name: str, what: str, work: Coroutine[Any, Any, None]) -> None:
+        task = self.tasks.spawn(name, f"{what} of {self.name}", work)
+        self._background.append(task)
+        self.bridge.keep(task)
 
     def _repair_index(self) -> int:
         """Returns the `repair_index` of the state's id. May be called from any thread."""
@@ -459,7 +468,10 @@ class RunningNode(NodeCalls):
             assert self._queries is not None
             self._queries.cancel(token)
         elif kind == _EVENT_NOTICE:
-            self.events.publish(event_from_json(data))
+            event = event_from_json(data)
+            if isinstance(event, RoleChanged):
+                self.tasks.role_changed()
+            self.events.publish(event)
             self._progress.set()
         elif kind == _EVENT_SNAPSHOT:
             applier.put(SnapshotRequest(token, index))
@@ -608,8 +620,8 @@ class RunningNode(NodeCalls):
                 self._ready.cancel()  # `_start` raises its own error
             else:
                 self._ready.set_exception(error or self._closed_while_it_started())
-        if self._switch_check is not None:
-            self._switch_check.cancel()
+        for task in self._background:
+            task.cancel()
         try:
             await self._store.close()
         finally:

@@ -220,11 +220,12 @@ class Raft(RaftLegacy[S], RaftMaintenance[S], RaftMembership[S], RaftMonitoring[
                 raise
             raise RaftTimeout(f"node {self._node_id} did not start within {limit:g} s; it was closed") from None
         if self._machine is not None:
-            self._tending = asyncio.get_running_loop().create_task(tend(self, self._caller, node, self._machine))
+            work = tend(self, self._caller, node, self._machine)
+            self._tending = node.tasks.spawn("maintenance", f"the maintenance of {node.name}", work)
             node.bridge.keep(self._tending)
         if self.config.replace_lost_voters is not None:
             work = replace_lost_voters(node, self.members, self._caller.tls, self.config.replace_lost_voters)
-            self._replacing = asyncio.get_running_loop().create_task(work)
+            self._replacing = node.tasks.spawn("voter_replacement", f"the voter replacement of {node.name}", work)
             node.bridge.keep(self._replacing)
 
     async def wait(self, *, timeout: Duration | None = None) -> None:

@@ -101,10 +101,10 @@ class RaftMaintenance(RaftBase[S]):
         `timeout`, the call continues as long as it makes progress. It raises the same errors as
         `RaftServiceClient.backup`.
         """
-        from .._client.client import RaftServiceClient
+        from .._client.client import client_for
 
         refuse_inside_store("backup()")
         _, left = await self._caller.opened(timeout)
         others = [peer.addr for peer in self.status.peers.values() if peer.addr]
-        async with RaftServiceClient.connect(self.addr, *others, tls=self._caller.tls) as client:
+        async with client_for(self._caller, self.addr, *others) as client:
             return await client.backup(path, timeout=seconds(left, None))

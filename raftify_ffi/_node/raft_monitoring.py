@@ -69,7 +69,7 @@ class RaftMonitoring(RaftCommands[S]):
             applied: Wait until the store has applied every command up to this index.
             timeout: The deadline in seconds, or None for no limit.
             ready: Wait until the store has applied everything that was committed when the node started. Once true,
-                this stays true, so it suits a load balancer's probe.
+                this stays true, so it suits a load balancer's probe, even with `timeout=0`.
 
         Raises:
             NoLeader: No leader was found before the deadline.
@@ -90,7 +90,8 @@ class RaftMonitoring(RaftCommands[S]):
             try:
                 await self.read(timeout=remaining(limit, begun))
             except RaftTimeout as error:
-                raise _not_ready(node, limit, error) from error
+                if not node.caught_up:  # the node's own check began earlier, and may have ended meanwhile
+                    raise _not_ready(node, limit, error) from error
             node.caught_up = True
         while True:
             status = node.status()
@@ -120,6 +121,8 @@ def _not_ready(node: RunningNode, limit: float | None, error: RaftTimeout) -> Ra
     status = node.status()
     if status.applied_index < status.commit_index:
         next_step = "it is still catching up; use a longer timeout, or timeout=None to wait indefinitely"
+    elif status.leader_id is not None and not status.error:
+        next_step = f"the leader, node {status.leader_id}, has yet to confirm that the log is complete; try again"
     else:
         next_step = "no leader has confirmed that the log is complete; " + (
             status.error or "a majority of the voters must be running and able to reach each other"

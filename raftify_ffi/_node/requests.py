@@ -25,6 +25,7 @@ from .._ffi.pointer import Pointer
 from .._ffi.timeouts import Timeout, milliseconds, remaining, seconds
 from .._model.events import EventHub, EventStream
 from .._model.status import Role, Status
+from .._model.task_reports import TaskReports
 from .._telemetry.histograms import Durations, Measures
 from .._telemetry.metrics import Disk, metrics_of
 from .._util.latch import Latch
@@ -49,6 +50,7 @@ class NodeCalls:
         self.ended: Latch[RaftError | None] = Latch()
         self._pointer: Pointer | None = None
         self.measures = Measures()
+        self.tasks = TaskReports()
         self.directory: str | None = None
         self.applier: Applier | None = None
         #: The outboxes for proposals, one for each event loop that calls the node. In a forked

@@ -12,7 +12,6 @@ from typing import Final
 from .._errors import RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
-from .._model.background import spawn
 from .._replicated.formats import NEWEST_FORMAT
 from .._replicated.machine import Machine
 from .._util.cancel_scope import cancel_all
@@ -30,11 +29,14 @@ _RETRY_DELAY_S: Final = 1.0
 async def tend(raft: Member, caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
     """Runs the background work until the node stops."""
     machine.limits.on_quota_change = partial(_audit_quota, raft.node_id, node.status().last_index)
-    tasks = [spawn(f"the alarm clock of node {raft.node_id}", keep_time(raft, caller, machine))]
-    tasks.append(spawn(f"the size monitor of node {raft.node_id}", monitor_size(node, machine.size)))
-    tasks.append(spawn(f"the eviction of node {raft.node_id}", evict(raft, caller, machine)))
+    spawn = node.tasks.spawn
+    tasks = [
+        spawn("alarms", f"the alarm clock of {node.name}", keep_time(raft, caller, machine, node.tasks)),
+        spawn("size_monitor", f"the size monitor of {node.name}", monitor_size(node, machine.size)),
+        spawn("eviction", f"the eviction of {node.name}", evict(raft, caller, machine, node.tasks)),
+    ]
     if node.code is not None:
-        tasks.append(spawn(f"the code comparison of node {raft.node_id}", node.code.watch()))
+        tasks.append(spawn("code_comparison", f"the code comparison of {node.name}", node.code.watch()))
     try:
         await _tend_state(raft, caller, node, machine)
     finally:
@@ -49,7 +51,7 @@ def _audit_quota(node_id: int, replayed_until: int, prefix: str, quota: int | No
 
 
 async def _tend_state(raft: Member, caller: NodeCaller, node: RunningNode, machine: Machine) -> None:
-    await found(raft, caller, machine)
+    await found(raft, caller, machine, node.tasks)
     format = node.status().format
     if machine.has_begun and (format is None or format.active < NEWEST_FORMAT):
         # Not earlier: a new format would lock another application out of its own log.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -13,6 +12,7 @@ from .._errors import LeadershipLost, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.timeouts import DEFAULT
 from .._model.quota import WARNING_FRACTION, quota_warning
+from .._model.task_reports import TaskReports
 from .._replicated.machine import Machine
 from .._replicated.size.estimate import TIME_SHARE, StateSize
 from .alarm_clock import internal_call
@@ -56,13 +56,18 @@ async def monitor_size(node: RunningNode, size: StateSize) -> None:
         # While writes are rejected or throttled, finding out whether there is room again matters more than throughput.
         is_fast = is_full or size.is_guess or (is_idle and saved > _SLICE_S)
         if is_fast and not size.is_current:
-            with suppress(MemoryError):  # the last size stays
+            try:
                 saved = max(0.0, saved - size.advance(_SLICE_S))
+            except MemoryError:  # the last size stays
+                node.tasks.failed("size_monitor", "it lacks the memory to measure its state; raise its memory limit")
+            else:
+                node.tasks.succeeded("size_monitor")
         if now - read_at >= _QUOTA_INTERVAL_S:
             read_at = now
             size.refresh_limit()
         node.report_state_size()  # with the room, which depends on that limit
         if size.is_current:
+            node.tasks.succeeded("size_monitor")
             if read_at == now:  # otherwise an idle node could keep an outdated limit
                 size.changed.clear()
             is_fast = False
@@ -85,7 +90,7 @@ def _read_quota(node: RunningNode, size: StateSize) -> None:
 # The leader's commands that evict data before a quota rejects other writes (S28).
 
 
-async def evict(raft: Member, caller: Caller, machine: Machine) -> None:
+async def evict(raft: Member, caller: Caller, machine: Machine, tasks: TaskReports) -> None:
     """Runs until the node has stopped."""
     eviction = machine.limits.eviction
     while not raft.is_finished():
@@ -93,6 +98,7 @@ async def evict(raft: Member, caller: Caller, machine: Machine) -> None:
         try:
             async with raft.leadership():
                 await _run_round(caller, machine)
+            tasks.succeeded("eviction")
         except LeadershipLost:
             eviction.forget_sweeps()
             continue  # the engine has returned the waiting commands to their nodes
@@ -100,6 +106,7 @@ async def evict(raft: Member, caller: Caller, machine: Machine) -> None:
             return
         except RaftError as error:
             NodeLog(raft.node_id).debug("an eviction is delayed: %s", error)
+            tasks.failed("eviction", f"it cannot evict data to stay below a quota: {error}", as_leader=True)
             await asyncio.sleep(_RETRY_DELAY_S)
         await asyncio.sleep(0)  # a round may propose nothing, and the engine must learn the new size first
         eviction.wake()

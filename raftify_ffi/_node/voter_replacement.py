@@ -95,7 +95,9 @@ async def replace_lost_voters(node: RunningNode, members: MemberChanges, tls: Tl
         while not ended.done():
             await asyncio.wait([ended], timeout=lost.look_every)
             found = None if ended.done() else lost.look(node.status(), time.monotonic())
-            if found is not None and not await _replace(node, members, tls, found, limit):
+            if found is None or await _replace(node, members, tls, found, limit):
+                node.tasks.succeeded("voter_replacement")
+            else:
                 await asyncio.wait([ended], timeout=min(_RETRY_DELAY_S, limit))
     finally:
         ended.cancel()
@@ -108,18 +110,23 @@ async def _replace(
     status = node.status()
     extra = {"node_id": node.node_id, "term": status.term}
     voter, learner = (f"node {one} ({status.peers[one].addr})" for one in (found.voter, found.learner))
+    failure = None
     try:
         if witness := await _who_is_connected(tls, status, found):
-            raft_log.warning(
-                "%s will not be replaced: this leader has not heard from it for %g s, but node %d is connected to it; "
-                "check the network between them", voter, limit, witness, extra=extra,
-            )  # fmt: skip
-            return False
-        await members.promote(found.learner).remove(found.voter)
+            failure = (
+                f"{voter} will not be replaced: this leader has not heard from it for {limit:g} s, but node {witness} "
+                "is connected to it; check the network between them"
+            )
+        else:
+            await members.promote(found.learner).remove(found.voter)
     except Closed:
         return False
     except RaftError as error:
-        raft_log.warning("%s is lost, but could not be replaced by %s yet: %s", voter, learner, error, extra=extra)
+        failure = f"{voter} is lost, but could not be replaced by {learner} yet: {error}"
+
+    if failure is not None:
+        raft_log.warning("%s", failure, extra=extra)
+        node.tasks.failed("voter_replacement", failure, as_leader=True)
         return False
     raft_log.warning(
         "%s is now a voter, and replaces %s, which was removed after being unreachable for %g s (replace_lost_voters)",

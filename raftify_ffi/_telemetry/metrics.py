@@ -87,6 +87,10 @@ def metrics_of(
     page.gauge("has_error", text, bool(status.error))
     text = "Whether the store reports a problem, such as an SQL transaction that blocks other writers."
     page.gauge("has_store_alarm", text, bool(status.store_alarm))
+    text = "Number of background tasks that keep failing. The node's status has the reasons."
+    page.gauge("failing_tasks", text, len(status.failing_tasks))
+    counts = [("", label("task", task.name), task.failures) for task in status.failing_tasks]
+    page.add("task_failures", "gauge", "How often such a task has failed since its last success.", counts)
     page.gauge("term", "The node's current term.", status.term)
     page.gauge("voters", "Number of voters in the cluster.", len(status.voters))
     page.gauge("learners", "Number of learners in the cluster.", len(status.learners))

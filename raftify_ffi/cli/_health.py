@@ -62,8 +62,8 @@ def health(addrs: tuple[str, ...], timeout: float, output: str | None) -> None:
     current log within --timeout. The members' states must not be known to differ. Addresses that belong to no member
     are ignored. A state at 80% of its quota adds a warning, and one that has reached an enforced quota is unhealthy.
     A node's certificate adds a warning when it is due for renewal, and is unhealthy once it has expired. So is an SQL
-    transaction that has blocked other writers for longer than write_timeout, and a write-ahead log that another
-    process keeps above max_wal_bytes.
+    transaction that has blocked other writers for longer than write_timeout, a write-ahead log that another
+    process keeps above max_wal_bytes, and a background task that keeps failing, such as taking snapshots.
 
     The exit code is 0 if the cluster is healthy, 5 if it is not, and 3 if no node answers.
     """

@@ -307,7 +307,7 @@ class View:
             counted += f", {len(sound)} healthy"
         if (spare := len(sound) - majority) >= 0:
             counted += f", tolerates {spare} {'failure' if spare == 1 else 'failures'}"
-        wrong += self._alarms()
+        wrong += self._alarms() + self._failing_tasks()
         if self.is_full():
             wrong.append(self.quota_warning())
         expired, expiring = self.certificates()
@@ -330,11 +330,22 @@ class View:
         """Returns whether the cluster is healthy, and the sentence that says why."""
         healthy, summary, reasons = self.verdict()
         # An alarm may be the cause of the first reason, as a pinned write-ahead log is for a full disk.
-        shown = dict.fromkeys([*reasons[:1], *self._alarms()[:1]])
+        shown = dict.fromkeys([*reasons[:1], *self._alarms()[:1], *self.members_only()._failing_tasks()])
         return healthy, "; ".join([summary, *shown, *self.hints()])
 
     def _alarms(self) -> list[str]:
         return [status["store_alarm"] for status in self.statuses if status.get("store_alarm")]
+
+    def _failing_tasks(self) -> list[str]:
+        """Describes each background task that keeps failing, with the reason of the first node on which it does."""
+        reasons: dict[str, dict[int, str]] = {}
+        for status in self.statuses:
+            for task in status.get("failing_tasks", ()):
+                reasons.setdefault(task["name"], {})[status["node_id"]] = task["reason"]
+        return [
+            f"the background task {name} keeps failing on {_differences.nodes(sorted(nodes))}: {nodes[min(nodes)]}"
+            for name, nodes in reasons.items()
+        ]
 
     def _lacks_majority(self) -> bool:
         """Returns whether a cluster exists, and too few of its voters run with their data to elect a leader."""

@@ -122,7 +122,7 @@ def test_every_error_is_listed_everywhere_with_the_engines_code() -> None:
 
 def test_every_event_of_the_library_is_decoded_with_all_its_keys() -> None:
     """A key or type that does not match would silently turn the event into an `UnknownEvent`."""
-    samples = dict.fromkeys(["reason", "label", "backup", "path"], "text")
+    samples = dict.fromkeys(["addr", "reason", "label", "backup", "path"], "text")
     samples |= {"role": "leader", "voters": [1], "learners": [], "addresses": {"1": "a:1"}, "groups": [[1, 2], [3]]}
     listed = section("capi/src/record.rs", "The events and their keys are:", "Newer libraries may add events")
     classes = set()

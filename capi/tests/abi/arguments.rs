@@ -38,6 +38,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_queue_wait(null_mut(), 0);
         raftify_node_status(n, &mut text, &mut size, e);
         raftify_node_set_log_level(n, a, 1, e);
+        raftify_node_report_task(n, a, 1, RAFTIFY_TASK_FAILED, a, 1, e);
         raftify_node_set(n, a, 1, a, 1, e);
         raftify_propose(n, 1, d, 1, -2, e);
         raftify_propose_many(n, &proposal, 1, -2, e);

@@ -290,6 +290,8 @@ fn wrong_arguments_on_a_live_node_are_refused_without_a_completion() {
         "reason is NULL" raftify_machine_failed(1, 1, null(), 1);
         "out is NULL" raftify_node_status(null_mut(), &mut size);
         "level is not valid UTF-8" raftify_node_set_log_level(bad, 1);
+        "name is empty" raftify_node_report_task(bad, 0, RAFTIFY_TASK_FAILED, bad, 0);
+        "outcome is 3" raftify_node_report_task(c"task".as_ptr(), 4, 3, bad, 0);
         "name is not valid UTF-8" raftify_node_set(bad, 1, bad, 1);
     }
     // These answers belong to no open request.

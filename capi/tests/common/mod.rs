@@ -151,6 +151,7 @@ pub struct Rig {
     pub addr: String,
     pub state: Vec<Vec<u8>>,
     pub records: VecDeque<Seen>,
+    pub notices: VecDeque<serde_json::Value>,
 }
 
 impl Rig {
@@ -180,6 +181,7 @@ impl Rig {
             addr,
             state: Vec::new(),
             records: VecDeque::new(),
+            notices: VecDeque::new(),
         }
     }
 
@@ -192,19 +194,25 @@ impl Rig {
 
     /// Starts the node without waiting until the state machine's state is restored.
     pub fn open(&mut self, machine: *const Machine) {
+        self.open_member(1, std::slice::from_ref(&self.addr.clone()), machine);
+    }
+
+    /// Like `open`, for one of the initial members at `addrs`, whose ids count from 1.
+    pub fn open_member(&mut self, id: u64, addrs: &[String], machine: *const Machine) {
         let mut error = null_mut();
         let (addr, addr_len) = text(&self.addr);
-        let peer = Peer { id: 1, addr, addr_len };
+        let peers: Vec<Peer> =
+            (1..).zip(addrs).map(|(id, addr)| Peer { id, addr: text(addr).0, addr_len: addr.len() }).collect();
         let status = unsafe {
             raftify_node_start(
                 self.runtime,
                 self.queue,
                 self.config,
-                1,
+                id,
                 addr,
                 addr_len,
-                &peer,
-                1,
+                peers.as_ptr(),
+                peers.len(),
                 1,
                 machine,
                 &mut self.node,
@@ -227,7 +235,8 @@ impl Rig {
                 RAFTIFY_EVENT_APPLY => self.apply(&record),
                 RAFTIFY_EVENT_SNAPSHOT if !self.leaves => self.snapshot(&record),
                 RAFTIFY_EVENT_RESTORE if !self.leaves => self.restore(&record),
-                RAFTIFY_EVENT_NOTICE | RAFTIFY_EVENT_LOG => {}
+                RAFTIFY_EVENT_NOTICE => self.notices.push_back(serde_json::from_slice(&record.data).unwrap()),
+                RAFTIFY_EVENT_LOG => {}
                 _ => self.records.push_back(record),
             }
         }

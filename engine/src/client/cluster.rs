@@ -101,7 +101,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(addrs: Vec<String>, tls: Option<Arc<Tls>>, client: ClientLink) -> Self {
+    pub(super) fn new(addrs: Vec<String>, names: HostNames, tls: Option<Arc<Tls>>, client: ClientLink) -> Self {
         Cluster {
             addrs,
             learnt: Mutex::default(),
@@ -113,7 +113,7 @@ impl Cluster {
             log_stream: Mutex::default(),
             client,
             tls,
-            names: HostNames::default(),
+            names,
             next: AtomicUsize::new(0),
             leader: Mutex::default(),
             nodes: Mutex::default(),

@@ -31,6 +31,11 @@ pub(crate) trait Store: Send {
 
     /// Writes the clean-shutdown marker.
     fn mark_clean(&mut self) -> Result<()>;
+
+    /// See [`LogWriter::undeleted_bytes`].
+    fn undeleted_bytes(&self) -> u64 {
+        0
+    }
 }
 
 pub(crate) struct FailStop<S: Store> {
@@ -52,6 +57,10 @@ impl<S: Store> FailStop<S> {
 }
 
 impl<S: Store> LogWriter for FailStop<S> {
+    fn undeleted_bytes(&self) -> u64 {
+        self.store.undeleted_bytes()
+    }
+
     fn write(&mut self, writes: &[LogWrite]) -> Result<()> {
         if let Some(error) = &self.poison {
             return Err(error.clone());

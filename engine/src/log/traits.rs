@@ -14,6 +14,11 @@ pub trait LogWriter: Send {
     /// exception is `DiskFull` with `committed` set to `No`, which is detected before anything is written. In that
     /// case the batch can be retried, and writes without entries, such as compactions, still succeed.
     fn write(&mut self, writes: &[LogWrite]) -> Result<(), Error>;
+
+    /// The size of the compacted files that could not be deleted. They remain until the log is opened again.
+    fn undeleted_bytes(&self) -> u64 {
+        0
+    }
 }
 
 /// The reading half of a log. Only the reader thread owns it. It sees everything that has been

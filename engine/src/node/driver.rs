@@ -10,6 +10,7 @@ mod pause;
 mod peers;
 mod program;
 mod storage;
+mod tasks;
 #[cfg(test)]
 mod tests;
 
@@ -29,7 +30,7 @@ use super::inbox::{last, Input};
 use super::open::{peers_notice, Opened};
 use super::options::{LogRecord, NodeOptions, Sink};
 use super::shared::NodeShared;
-use super::threads::{self, Threads, Work};
+use super::threads::{self, FileUpdate, Threads, Work};
 use crate::budget::{Account, Charge};
 use crate::cluster::{NodeId, Uid};
 use crate::core::{Actions, BeforeClose, Core, CoreOptions, Micros};
@@ -113,6 +114,7 @@ struct Driver {
     program: Program,
     pause: Pause,
     outages: Outages,
+    tasks: tasks::Tasks,
     /// The state of the disk that was last logged.
     disk_state: DiskState,
     backups: backups::Backups,
@@ -267,6 +269,7 @@ impl Driver {
             program: Program::default(),
             pause: Pause::default(),
             outages: Outages::default(),
+            tasks: Default::default(),
             disk_state: DiskState::Ok,
             backups: Default::default(),
             draining: None,
@@ -525,6 +528,9 @@ impl Driver {
             let _ = self.threads.log.send(write);
         }
         self.post(actions.messages);
+        for event in &actions.events {
+            self.tasks.observe(event);
+        }
         if self.held_back.is_none() {
             // The status must already show whatever the application learns next, including from its state machine.
             self.status_due |= !actions.events.is_empty();
@@ -550,21 +556,21 @@ impl Driver {
         }
         if let Some(keep) = actions.prune {
             let first_index = if actions.prunes_fallback { u64::MAX } else { self.core.first_index() };
-            let _ = self.threads.work.send(Work::Prune { keep, first_index });
+            let _ = self.threads.work.send(Work::Update(FileUpdate::Prune { keep, first_index }));
         }
         if actions.measure_disk {
             let _ = self.threads.work.send(Work::Measure(self.directory.clone()));
         }
         if let Some(notes) = actions.digest_notes {
-            let _ = self.threads.work.send(Work::Note(notes));
+            let _ = self.threads.work.send(Work::Update(FileUpdate::Note(notes)));
         }
         if actions.suspicion_ended {
-            let _ = self.threads.work.send(Work::ClearSuspect(self.directory.join(LOG_DIR)));
+            let _ = self.threads.work.send(Work::Update(FileUpdate::ClearSuspect(self.directory.join(LOG_DIR))));
         }
         for backup in actions.acknowledged {
             self.status_due = true;
             self.publish();
-            let _ = self.threads.work.send(Work::Acknowledge(backup));
+            let _ = self.threads.work.send(Work::Update(FileUpdate::Acknowledge(backup)));
         }
         if let Some(peers) = actions.peers {
             self.transport.set_peers(&peers);
@@ -589,6 +595,9 @@ impl Driver {
     }
 
     fn ask_machine(&mut self, request: MachineRequest) {
+        if matches!(&request, MachineRequest::Digest { cursor, .. } if cursor.is_empty()) {
+            self.tasks.digest_pass_began();
+        }
         let request = match request {
             MachineRequest::Restore { id, index, term, size, .. } => {
                 let meta = self.core.snapshot_to_restore(id);
@@ -634,7 +643,7 @@ impl Driver {
         let notes = self.core.digest_notes();
         let Driver { transport, threads, shared, sink, .. } = self;
         let Threads { log, work, ended } = threads;
-        let _ = notes.map(|notes| work.send(Work::Note(notes)));
+        let _ = notes.map(|notes| work.send(Work::Update(FileUpdate::Note(notes))));
         drop((log, work));
         let mut stopped: StillRunning = Box::pin(async move {
             for thread in ended.into_iter().chain(removed) {
@@ -653,6 +662,7 @@ impl Driver {
             }
             status.leader_id = None;
             status.uptime = None;
+            status.failing_tasks.clear();
             for peer in status.peers.values_mut() {
                 (peer.connected, peer.match_index, peer.lag) = (false, None, None);
             }

@@ -20,6 +20,7 @@ use crate::entry::Entry;
 use crate::error::{Error, ErrorCode, Result};
 use crate::machine::{MachineAnswer, Outcome};
 use crate::request::{Completion, Request, Ticket, Timeout, Token};
+use crate::tasks::TaskOutcome;
 
 /// An input to the driver from its own process.
 pub(crate) enum Input {
@@ -75,6 +76,8 @@ pub(crate) enum Input {
     },
     /// Changes a setting of the running node. The name and value have been validated.
     Setting(String, String),
+    /// The outcome of an attempt of the background task with this name.
+    Task(String, TaskOutcome),
     Written(u64),
     Fetched {
         id: u64,

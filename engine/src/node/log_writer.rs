@@ -14,6 +14,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::durations::Histograms;
 use super::inbox::Input;
 use crate::log::{awaits_room, LogWrite, LogWriter};
+use crate::tasks::TaskOutcome;
 
 /// The maximum number of bytes merged into one transaction, so that it fits in memory.
 const BATCH_BYTES: usize = 64 << 20;
@@ -44,6 +45,7 @@ pub(super) fn write_log(
     durations: &Histograms,
     tell: &UnboundedSender<Input>,
 ) {
+    let mut undeleted = 0;
     while let Ok(first) = queue.recv() {
         let mut waiting: Vec<LogWrite> = std::iter::once(first).chain(queue.try_iter()).collect();
         let mut batch = take_batch(&mut waiting);
@@ -67,6 +69,14 @@ pub(super) fn write_log(
                     return drop(tell.send(Input::DiskFailed(error)));
                 }
             }
+        }
+        if log.undeleted_bytes() > undeleted {
+            undeleted = log.undeleted_bytes();
+            let text = format!(
+                "it could not delete {undeleted} bytes of old log segments; check the permissions of its directory, \
+                 and restart the node"
+            );
+            let _ = tell.send(Input::Task("log_cleanup".into(), TaskOutcome::Failed(text)));
         }
     }
 }

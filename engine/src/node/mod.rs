@@ -44,6 +44,7 @@ use crate::request::{Request, Ticket, Timeout, Token, FIRST_INTERNAL_TOKEN, MAX_
 use crate::status::Status;
 use crate::sys::locks::lock;
 use crate::sys::runtime::Runtime;
+use crate::tasks::TaskOutcome;
 pub use durations::{Durations, HistogramCounts};
 use inbox::{Bounds, Inbox, Input};
 use open::Opened;
@@ -270,6 +271,12 @@ impl Node {
         self.check_process()?;
         self.0.config.clone().change(name, value)?;
         self.0.inbox.send(Input::Setting(name.into(), value.into()))
+    }
+
+    /// Reports the outcome of one of the application's background tasks, for the status.
+    pub fn report_task(&self, name: &str, outcome: TaskOutcome) -> Result<()> {
+        self.check_process()?;
+        self.0.inbox.send(Input::Task(name.into(), outcome))
     }
 
     /// Returns this node's log write and commit latencies.

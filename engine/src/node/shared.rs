@@ -60,6 +60,7 @@ impl NodeShared {
             certificate_renewal_due: None,
             replies: None,
             shares: Vec::new(),
+            failing_tasks: Vec::new(),
         };
         NodeShared {
             status: Mutex::new(status),

@@ -243,16 +243,14 @@ impl SnapshotFiles {
         self.dir.path(meta)
     }
 
-    pub fn prune(&self, keep: &SnapshotMeta, first_index: u64) {
-        // If a file cannot be removed now, the next snapshot retries it.
-        if let Ok(removed) = self.dir.prune(keep, first_index) {
-            // If the disk is nearly full, the space is freed immediately, because restoring the kept snapshot may need
-            // it.
-            let free = self.dir.path(keep).parent().and_then(disk_space).map_or(u64::MAX, |(free, _)| free);
-            if free / 2 > keep.size {
-                removed.give_back_aside();
-            }
+    pub fn prune(&self, keep: &SnapshotMeta, first_index: u64) -> Result<()> {
+        let removed = self.dir.prune(keep, first_index)?;
+        // If the disk is nearly full, the space is freed immediately, because restoring the kept snapshot may need it.
+        let free = self.dir.path(keep).parent().and_then(disk_space).map_or(u64::MAX, |(free, _)| free);
+        if free / 2 > keep.size {
+            removed.give_back_aside();
         }
+        Ok(())
     }
 
     /// Verifies a snapshot on a separate thread, and calls `damaged` if it is corrupt. The thread sleeps most of

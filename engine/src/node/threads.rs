@@ -1,6 +1,7 @@
 //! The two threads that a node runs besides the runtime's: the log thread, and a worker that reads entries,
 //! removes old snapshot files and measures the disk.
 
+use std::collections::BTreeMap;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{channel, Receiver, Sender};
@@ -23,24 +24,40 @@ use crate::log::{LogReader, LogWrite, SnapshotMeta};
 use crate::snapshots::{replaced, SnapshotDir};
 use crate::sys::space::disk_space;
 use crate::sys::threads;
+use crate::tasks::TaskOutcome;
 
 /// A task for the worker thread.
 pub(super) enum Work {
     Fetch(Fetch),
     Chunk(Box<ChunkJob>),
-    /// Removes the snapshots before `keep`; the log begins at `first_index`.
-    Prune {
-        keep: Arc<SnapshotMeta>,
-        first_index: u64,
-    },
     /// Measures the disk of this node's directory.
     Measure(PathBuf),
-    /// Replaces the notes on the outcomes of commands.
+    Update(FileUpdate),
+}
+
+/// A change to the node's files that nothing waits for. If it fails, it is repeated with each measurement of the disk,
+/// until it succeeds or a newer one of its kind replaces it.
+pub(super) enum FileUpdate {
+    /// Removes the snapshots before `keep`; the log begins at `first_index`.
+    Prune { keep: Arc<SnapshotMeta>, first_index: u64 },
+    /// Replaces the notes on the outcomes of commands. The older notes are incomplete, but still correct.
     Note(Vec<u8>),
     /// Clears the record of an earlier divergence from this log directory.
     ClearSuspect(PathBuf),
     /// Records that this catch-up backup is acknowledged.
     Acknowledge(PathBuf),
+}
+
+impl FileUpdate {
+    /// Returns the name of its task, and the result.
+    fn run(&self, files: &SnapshotFiles, outcomes: &Page) -> (&'static str, Result<()>) {
+        match self {
+            FileUpdate::Prune { keep, first_index } => ("snapshot_cleanup", files.prune(keep, *first_index)),
+            FileUpdate::Note(notes) => ("outcome_notes", outcomes.write(notes, false)),
+            FileUpdate::ClearSuspect(log_dir) => ("divergence_record", clear_suspect(log_dir)),
+            FileUpdate::Acknowledge(backup) => ("acknowledgement", replaced::acknowledge(backup)),
+        }
+    }
 }
 
 /// The driver's handles to both threads. When this is dropped, the threads finish their queued work and exit.
@@ -92,7 +109,21 @@ fn do_work(
     outcomes: &Page,
     tell: &UnboundedSender<Input>,
 ) {
-    threads::lower_priority();
+    let attempt = |update: FileUpdate, failed: &mut BTreeMap<&str, FileUpdate>| {
+        let (task, result) = update.run(files, outcomes);
+        let outcome = match result {
+            Ok(()) => {
+                failed.remove(task);
+                TaskOutcome::Succeeded
+            }
+            Err(error) => {
+                failed.insert(task, update);
+                TaskOutcome::Failed(error.message)
+            }
+        };
+        let _ = tell.send(Input::Task(task.into(), outcome));
+    };
+    let mut failed = BTreeMap::new();
     for work in queue {
         match work {
             Work::Fetch(fetch) => {
@@ -105,15 +136,13 @@ fn do_work(
                 }
             }
             Work::Chunk(job) => job.run(&*reader),
-            // Files that could not be removed only cost space. The next snapshot tries again.
-            Work::Prune { keep, first_index } => files.prune(&keep, first_index),
-            Work::Measure(directory) => drop(tell.send(Input::DiskMeasured(measure(&directory)))),
-            // On failure the older notes remain. They are incomplete but still correct.
-            Work::Note(notes) => drop(outcomes.write(&notes, false)),
-            // On failure, the next start waits again until the command's outcome has been compared.
-            Work::ClearSuspect(log_dir) => drop(clear_suspect(&log_dir)),
-            // On failure, the next start reports the backup again.
-            Work::Acknowledge(backup) => drop(replaced::acknowledge(&backup)),
+            Work::Measure(directory) => {
+                for update in std::mem::take(&mut failed).into_values() {
+                    attempt(update, &mut failed);
+                }
+                let _ = tell.send(Input::DiskMeasured(measure(&directory)));
+            }
+            Work::Update(update) => attempt(update, &mut failed),
         }
     }
 }

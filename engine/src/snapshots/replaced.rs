@@ -40,8 +40,12 @@ pub(super) fn mark(backup: &Path) -> Result<()> {
 /// Durably removes the marker of a backup.
 pub(crate) fn acknowledge(backup: &Path) -> Result<()> {
     let marker = backup.with_extension(MARKER);
-    std::fs::remove_file(&marker).map_err(|e| Error::io(&marker, "remove the file", &e))?;
-    sync_parent(&marker)
+    match std::fs::remove_file(&marker) {
+        Ok(()) => sync_parent(&marker),
+        // An operator has removed it with the backup.
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(e) => Err(Error::io(&marker, "remove the file", &e)),
+    }
 }
 
 #[cfg(test)]

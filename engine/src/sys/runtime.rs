@@ -28,13 +28,7 @@ impl Runtime {
     pub fn new() -> Result<Self> {
         let failed =
             |e: std::io::Error| Error::not_done(ErrorCode::Internal, format!("cannot start the network thread: {e}"));
-        // tokio's additional threads only read and write snapshots and resolve host names, so they run at low
-        // priority.
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .on_thread_start(threads::lower_priority)
-            .build()
-            .map_err(failed)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let handle = runtime.handle().clone();
         let ((stop, mut stopped), (running, ended)) = (watch::channel(false), channel());
         let thread = threads::spawn("raftify-net", move || {

@@ -4,6 +4,9 @@
 //! terminates the process through a signal's default action. For example, writing to a disconnected peer raises
 //! `SIGPIPE` in the writing thread, which kills a C program by default. With the signal blocked, the write returns
 //! an ordinary error instead.
+//!
+//! All threads keep the priority of the process. Commands can wait for any of them: for a repair's transfer, for the
+//! entries or the snapshot that a majority needs, or for a host name.
 
 use std::io;
 use std::thread::{Builder, JoinHandle};
@@ -22,14 +25,6 @@ const NOT_BLOCKED: [Signal; 8] = [
     Signal::SIGSYS,
     Signal::SIGTRAP,
 ];
-
-/// Permanently lowers this thread's priority. Use it for bulk work that no quorum waits for, so that threads
-/// serving requests come first when CPU time is scarce. The thread still gets a tenth of a normal thread's share.
-/// Does nothing outside Linux, where it would affect the entire process.
-pub(crate) fn lower_priority() {
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::nice(10);
-}
 
 /// A guard that blocks all signals except [`NOT_BLOCKED`] on this thread until it is dropped.
 struct BlockedSignals(Option<SigSet>);
@@ -67,19 +62,6 @@ pub(crate) fn spawn<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn who_steps_back_does_so_alone() {
-        let nice = || rustix::process::getpriority_process(None).unwrap();
-        let before = nice();
-        let behind = spawn("behind", move || {
-            lower_priority();
-            nice()
-        });
-        assert_eq!(behind.unwrap().join().unwrap(), (before + 10).min(19));
-        assert_eq!(nice(), before);
-    }
 
     #[test]
     fn signals_are_left_to_the_programs_own_threads() {

@@ -101,7 +101,8 @@ pub async fn connect(
     tls: Option<DialConfig>,
 ) -> Result<SanitizedChannel, Unreachable> {
     let failed = |why: &str| Unreachable::from(format!("{addr}: {why}"));
-    let (host, port) = addr.rsplit_once(':').unwrap_or((addr, ""));
+    let target = names.target(addr);
+    let (host, port) = target.rsplit_once(':').unwrap_or((target, ""));
     let port = port.parse().map_err(|_| failed("the address has no valid port; write it as host:port"))?;
     let found = names.look_up(host, patience.connect).await.map_err(|why| failed(&why))?;
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))

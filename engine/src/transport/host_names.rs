@@ -38,15 +38,24 @@ struct Name {
 
 /// The host names that one node or one client dials, with the addresses that were found.
 #[derive(Clone, Default)]
-pub struct HostNames(Arc<Mutex<HashMap<String, Name>>>);
+pub struct HostNames {
+    cache: Arc<Mutex<HashMap<String, Name>>>,
+    /// An address, and the one to dial in its place.
+    pub alias: Option<(String, String)>,
+}
 
 impl std::fmt::Debug for HostNames {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(lock(&self.0).keys()).finish()
+        f.debug_list().entries(lock(&self.cache).keys()).finish()
     }
 }
 
 impl HostNames {
+    /// Returns the address to dial for the node at `addr`.
+    pub fn target<'a>(&'a self, addr: &'a str) -> &'a str {
+        self.alias.as_ref().filter(|(name, _)| name == addr).map_or(addr, |(_, target)| target)
+    }
+
     /// The addresses of `host`, with port 0. `patience` bounds the wait, not the look-up.
     pub async fn look_up(&self, host: &str, patience: Duration) -> Result<Vec<SocketAddr>, String> {
         let host = host.trim_matches(['[', ']']);
@@ -63,7 +72,8 @@ impl HostNames {
             Err(_) => Err(format!("no response from the name servers within {patience:?}; the lookup continues")),
         };
         outcome.or_else(|why| {
-            let before = lock(&self.0).get(host).and_then(|name| name.found.as_ref().map(|(_, found)| found.clone()));
+            let before =
+                lock(&self.cache).get(host).and_then(|name| name.found.as_ref().map(|(_, found)| found.clone()));
             before.ok_or(why)
         })
     }
@@ -76,11 +86,11 @@ impl HostNames {
         patience: Duration,
     ) -> Result<TcpStream, Unreachable> {
         found.iter_mut().for_each(|addr| addr.set_port(port));
-        let before = lock(&self.0).get(host).and_then(|name| name.reached.get(&port).copied());
+        let before = lock(&self.cache).get(host).and_then(|name| name.reached.get(&port).copied());
         let mut last = before;
         let result = dial_any(found, &mut last, patience, open_tcp).await;
         // An attempt that has learned nothing must not overwrite what a concurrent one has.
-        if let (Some(last), Some(name)) = (last.filter(|_| last != before), lock(&self.0).get_mut(host)) {
+        if let (Some(last), Some(name)) = (last.filter(|_| last != before), lock(&self.cache).get_mut(host)) {
             name.reached.insert(port, last);
         }
         result
@@ -90,12 +100,12 @@ impl HostNames {
     #[cfg(test)]
     pub fn preset(&self, host: &str, addrs: &[IpAddr]) {
         let found = addrs.iter().map(|ip| SocketAddr::new(*ip, 0)).collect();
-        lock(&self.0).entry(host.into()).or_default().found = Some((Instant::now() + FRESH * 100, found));
+        lock(&self.cache).entry(host.into()).or_default().found = Some((Instant::now() + FRESH * 100, found));
     }
 
     /// Returns a fresh cached result, or else the lookup in progress, starting one if necessary.
     fn ask(&self, host: &str) -> Result<Vec<SocketAddr>, watch::Receiver<Outcome>> {
-        let mut names = lock(&self.0);
+        let mut names = lock(&self.cache);
         if names.len() >= MANY {
             // The names come from the network, so an unbounded cache would let the cluster exhaust this node's
             // memory.
@@ -117,7 +127,7 @@ impl HostNames {
                 Ok(found) => Ok(found.collect::<Vec<_>>()),
                 Err(e) => Err(e.to_string()),
             };
-            if let (Ok(found), Some(name)) = (&outcome, lock(&names.0).get_mut(&host)) {
+            if let (Ok(found), Some(name)) = (&outcome, lock(&names.cache).get_mut(&host)) {
                 name.found = Some((Instant::now(), found.clone()));
             }
             tell.send_replace(Some(outcome));
@@ -147,7 +157,7 @@ mod tests {
     async fn a_look_up_outlives_the_patience_of_who_asked_and_stands_in_while_name_servers_are_silent() {
         let names = HostNames::default();
         let (tell, answer) = watch::channel(None);
-        lock(&names.0).insert("node-1".into(), Name { under_way: Some(answer), ..Name::default() });
+        lock(&names.cache).insert("node-1".into(), Name { under_way: Some(answer), ..Name::default() });
         let patience = Duration::from_millis(20);
         let gave_up = names.look_up("node-1", patience).await.unwrap_err();
         assert!(gave_up.contains("lookup continues"), "{gave_up}");
@@ -157,7 +167,7 @@ mod tests {
         let (_silent, answer) = watch::channel(None);
         let long_ago = Instant::now().checked_sub(FRESH * 2).unwrap();
         let found = Some((long_ago, vec![addr("10.0.0.1")]));
-        lock(&names.0).insert("node-1".into(), Name { found, under_way: Some(answer), ..Name::default() });
+        lock(&names.cache).insert("node-1".into(), Name { found, under_way: Some(answer), ..Name::default() });
         assert_eq!(names.look_up("node-1", patience).await, Ok(vec![addr("10.0.0.1")]));
     }
 }

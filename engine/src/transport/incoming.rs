@@ -11,6 +11,7 @@ use crate::budget::FrameCharge;
 use crate::cluster::NodeId;
 use crate::error::{Error, Result};
 use crate::request::{Request, Timeout};
+use crate::tasks::TaskOutcome;
 use crate::wire::{Hello, Item, SnapshotHeader, Welcome};
 
 /// Counts a received frame against its lane's limit and the node's budget, until it is dropped. Holding permits applies
@@ -98,6 +99,11 @@ pub enum Incoming {
     Log {
         level: slog::Level,
         message: String,
+    },
+    /// The outcome of an attempt of one of the transport's background tasks.
+    Task {
+        name: &'static str,
+        outcome: TaskOutcome,
     },
     /// The items of a received frame. Frames that are in the driver's channel already are still
     /// delivered after a [`Transport::hang_up`].

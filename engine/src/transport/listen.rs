@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::{timeout, Instant};
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Server;
@@ -21,9 +21,12 @@ use super::socket::Socket;
 use super::tcp::Tcp;
 use super::tls::reason::{handshake, Side};
 use crate::sys::descriptors::Inherited;
+use crate::tasks::TaskOutcome;
 
 /// The maximum number of concurrent streams per connection. Each unary `Call` uses one.
 const STREAMS: u32 = 4096;
+/// A listener that has failed works again once it has had no error for this long.
+const RECOVERED_AFTER: Duration = Duration::from_secs(1);
 
 /// Accepts and serves connections. All incoming connections of the library are accepted here. Returns the server's
 /// tasks, which end when the node stops.
@@ -68,14 +71,22 @@ async fn accept(
     let mut stop = shared.stop.clone();
     // This is dropped before the listener, because the listener was created first.
     let _inherited = Inherited::note(&listener);
+    let mut failed_at: Option<Instant> = None;
     loop {
+        if failed_at.take_if(|at| at.elapsed() >= RECOVERED_AFTER).is_some() {
+            shared.report_task("accept", TaskOutcome::Succeeded);
+        }
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
+            () = tokio::time::sleep(RECOVERED_AFTER), if failed_at.is_some() => continue,
             _ = stop.wait_for(|stop| *stop) => return,
         };
         let (tcp, from) = match accepted {
             Ok(accepted) => accepted,
-            Err(_) => {
+            Err(error) => {
+                let text = format!("it cannot accept connections: {error}. Check its limit on open files (ulimit -n)");
+                shared.report_task("accept", TaskOutcome::Failed(text));
+                failed_at = Some(Instant::now());
                 // Usually the process is out of file descriptors. The connection stays in the backlog, so retrying
                 // immediately would only waste CPU time.
                 tokio::time::sleep(Duration::from_millis(50)).await;

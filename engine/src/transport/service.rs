@@ -50,6 +50,7 @@ use crate::cluster::{NodeId, Uid};
 use crate::error::{ErrorCode, Result};
 use crate::request::Reply;
 use crate::sys::locks::lock;
+use crate::tasks::TaskOutcome;
 use crate::wire::{Hello, StreamKind, Verdict};
 
 /// The timeout for receiving a complete call.
@@ -133,6 +134,10 @@ impl TransportShared {
         }
     }
 
+    pub(super) fn report_task(&self, name: &'static str, outcome: TaskOutcome) {
+        let _ = self.incoming.send(Incoming::Task { name, outcome });
+    }
+
     pub(super) fn report_expiry(&self) {
         let chain = self.config.tls.as_ref().map(|tls| tls.expiries()).unwrap_or_default();
         let expires = chain.iter().map(|one| one.expires).min();
@@ -144,9 +149,13 @@ impl TransportShared {
         match news {
             Some(Ok(message)) => {
                 self.report_expiry();
+                self.report_task("certificate_reload", TaskOutcome::Succeeded);
                 self.say(slog::Level::Info, message);
             }
-            Some(Err(message)) => self.say(slog::Level::Error, message),
+            Some(Err(message)) => {
+                self.report_task("certificate_reload", TaskOutcome::Stuck(message.clone()));
+                self.say(slog::Level::Error, message);
+            }
             None => {}
         }
     }

@@ -25,7 +25,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from ..._client.caller import Caller, caller_of
-from ..._client.client import RaftServiceClient
+from ..._client.client import client_for
 from ..._errors import RaftError, RaftTimeout, Refused, ResultLost, plain_copy
 from ..._ffi.timeouts import DEFAULT, remaining
 from ..._model.background import CLOSED, spawn
@@ -113,7 +113,7 @@ async def _cancel_on_leader(caller: Caller, id: bytes) -> None:
     await _send_cancel(caller, id)  # the leader's own address may be unreachable from here
     status = await caller.status()
     peer = status.peers.get(status.leader_id or 0)
-    async with RaftServiceClient.connect(status.addr if peer is None else peer.addr, tls=caller.tls) as leader:
+    async with client_for(caller, status.addr if peer is None else peer.addr) as leader:
         await _send_cancel(caller_of(leader), id)
 
 

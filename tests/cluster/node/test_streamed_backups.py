@@ -70,7 +70,7 @@ async def test_every_backup_has_one_state_with_all_earlier_writes(raft_cluster, 
             await client.backup(path)
             backups.append((path, least))
 
-    # A write may have to wait for a whole repair, whose transfer runs at a low priority.
+    # A write may have to wait for a whole repair.
     url = "raftify://{1}?node={2}&node={3}&timeout={0}".format(TIMEOUT, *cluster.addrs.values())
     async with RaftServiceClient.connect(url) as client:
         for step, fault in enumerate(rng.sample(["none", "snapshot", "cancel", "kill", "repair", "transfer"], 6)):

@@ -20,6 +20,7 @@ from raftify_ffi import LeadershipLost, QuotaExceeded, Refused
 from raftify_ffi._model.call_format import split_headroom
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
+from raftify_ffi._model.task_reports import TaskReports
 from raftify_ffi._node.alarm_clock import keep_time
 from raftify_ffi._node.size_monitor import evict
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
@@ -84,8 +85,8 @@ class Node(Process):
         self.machine.repair_index = lambda: cluster.repair_index
         self.elected = asyncio.Event()
         self.leading: list[CancelScope] = []
-        self.spawn(keep_time(self, SimulatedCaller(self.link), self.machine))
-        self.spawn(evict(self, SimulatedCaller(self.link), self.machine))
+        self.spawn(keep_time(self, SimulatedCaller(self.link), self.machine, TaskReports()))
+        self.spawn(evict(self, SimulatedCaller(self.link), self.machine, TaskReports()))
 
     def is_finished(self) -> bool:
         return self.cluster.is_finished

@@ -57,7 +57,7 @@ use crate::types::budget::Budget;
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::config::Config;
 use crate::types::error::{Error, ErrorCode};
-use crate::types::status::Role;
+use crate::types::status::{FailingTask, Role};
 use crate::verification::Checks;
 
 /// Routes inputs to the features, and orders their steps. Each feature owns its state, and gets the other parts that it
@@ -102,6 +102,8 @@ pub struct Core {
     pub certificate_expires: Option<u64>,
     /// Set by the driver, and only shown in the status.
     pub certificate_renewal_due: Option<u64>,
+    /// The background tasks that keep failing, for the status.
+    pub failing_tasks: Vec<FailingTask>,
     /// Set by the driver. The core reports to it what it holds, and shows it in the status.
     pub budget: Option<Budget>,
     /// Set by the driver while it passes on a frame that the budget had no room for.

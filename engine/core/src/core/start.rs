@@ -240,6 +240,7 @@ impl Core {
             own_address,
             certificate_expires: None,
             certificate_renewal_due: None,
+            failing_tasks: Vec::new(),
             budget: None,
             is_over_budget: false,
             archived_index: None,

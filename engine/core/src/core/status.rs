@@ -162,6 +162,7 @@ impl Core {
                 .chain(self.disk.shares(&self.local))
                 .chain(self.local.config.shares.iter().cloned())
                 .collect(),
+            failing_tasks: self.failing_tasks.clone(),
         }
     }
 

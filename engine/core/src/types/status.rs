@@ -120,6 +120,19 @@ pub struct Status {
     /// older node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shares: Vec<ShareStatus>,
+    /// The background tasks that keep failing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing_tasks: Vec<FailingTask>,
+}
+
+/// A background task that keeps failing.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct FailingTask {
+    pub name: String,
+    /// The number of failures since its last success.
+    pub failures: u64,
+    /// Why it last failed, and what to do about it.
+    pub reason: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -208,6 +221,17 @@ pub enum Event {
         voters: Vec<NodeId>,
         learners: Vec<NodeId>,
         addresses: BTreeMap<NodeId, String>,
+    },
+    /// This node has lost its connection to a member, or has had none since it started.
+    MemberUnreachable {
+        node_id: NodeId,
+        addr: String,
+        reason: String,
+    },
+    /// This node is connected to a member that it has reported as unreachable.
+    MemberReachable {
+        node_id: NodeId,
+        addr: String,
     },
     SnapshotTaken {
         index: u64,

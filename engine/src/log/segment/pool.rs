@@ -95,6 +95,8 @@ pub(crate) struct Pool {
     held: u64,
     /// Bytes of the segments that are being deleted.
     leaving: u64,
+    /// The bytes of the segments that could not be deleted.
+    pub(super) undeleted: u64,
     limit: u64,
     quota: Option<u64>,
 }
@@ -115,6 +117,7 @@ impl Pool {
             needed: 0,
             held,
             leaving: 0,
+            undeleted: 0,
             limit,
             quota,
         }
@@ -400,6 +403,7 @@ impl Pool {
     fn deleted(&mut self, gone: u64, left: u64) {
         self.leaving = self.leaving.saturating_sub(gone.saturating_add(left));
         self.held = self.held.saturating_add(left);
+        self.undeleted = self.undeleted.saturating_add(left);
     }
 }
 

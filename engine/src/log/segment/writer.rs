@@ -119,6 +119,10 @@ impl SegmentWriter {
 }
 
 impl Store for SegmentWriter {
+    fn undeleted_bytes(&self) -> u64 {
+        self.pool.undeleted
+    }
+
     fn commit(&mut self, writes: &[LogWrite]) -> Result<(), Failure> {
         let mut pending = self.state.clone();
         let steps: Result<Vec<Vec<Step>>, String> = writes.iter().map(|write| pending.take(write)).collect();

@@ -48,8 +48,10 @@ impl Driver {
             }
             Input::JoinFailed { token, error } => self.core.abandon(token, error),
             Input::Answer(answer) => {
-                if let MachineAnswer::Restored { id } = &answer {
-                    self.shared.files.restored(*id);
+                match &answer {
+                    MachineAnswer::Restored { id } => self.shared.files.restored(*id),
+                    MachineAnswer::Digested { digest, .. } => self.tasks.digested(digest),
+                    _ => {}
                 }
                 self.core.machine_answer(answer);
             }
@@ -81,6 +83,7 @@ impl Driver {
                 }
             }
             Input::Setting(name, value) => self.change_setting(&name, &value),
+            Input::Task(name, outcome) => self.tasks.report(&name, outcome),
             Input::Written(number) => {
                 self.core.written(number);
                 self.answer_greetings();

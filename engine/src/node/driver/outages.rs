@@ -1,5 +1,5 @@
-//! Log messages about other members: which have disconnected or reconnected, whether a majority is reachable, and
-//! which voters have been unavailable long enough to need an operator's attention.
+//! Log messages and events about other members: which have disconnected or reconnected, whether a majority is
+//! reachable, and which voters have been unavailable long enough to need an operator's attention.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,12 +8,12 @@ use slog::Level;
 
 use super::Driver;
 use crate::cluster::NodeId;
-use crate::status::{PeerStatus, Role, Status};
+use crate::status::{Event, PeerStatus, Role, Status};
 use crate::sys::locks::lock;
 
 /// Shorter disconnects are not logged, because connections are also closed to repeat the handshake.
 const BLINK: Duration = Duration::from_millis(500);
-/// The grace period after startup before a missing majority is logged.
+/// The grace period after startup before a missing majority or member is reported.
 const START: Duration = Duration::from_secs(10);
 /// Bounds on the interval for logging a missing majority again. The interval is the length of the outage so far.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(600));
@@ -30,7 +30,7 @@ struct Link {
     last: Duration,
     /// Whether it was connected since this node started.
     known: bool,
-    /// Whether the disconnect has been logged.
+    /// Whether it has been reported as unreachable.
     gone: bool,
     /// The downtime at which the next warning is logged.
     long: Duration,
@@ -54,6 +54,8 @@ pub(super) struct Outages {
     /// Whether a majority was reached since this node started.
     served: bool,
     lost: Option<Lost>,
+    /// The events that the driver has yet to emit.
+    events: Vec<Event>,
 }
 
 impl Outages {
@@ -66,6 +68,9 @@ impl Outages {
             let link = self.links.entry(*id).or_insert_with(|| Link { last: self.now, long: LONG, ..Link::default() });
             if peer.connected {
                 if link.gone {
+                    self.events.push(Event::MemberReachable { node_id: *id, addr: peer.addr.clone() });
+                }
+                if link.gone && link.known {
                     // Use the same level as the disconnect message, so that a log shows both or neither.
                     said.push((Level::Warning, format!("node {id} ({}) has reconnected", peer.addr)));
                 } else if !link.known {
@@ -75,12 +80,14 @@ impl Outages {
                 continue;
             }
             let away = self.now.saturating_sub(link.last);
-            if link.known && !link.gone && away >= BLINK {
+            let patience = if link.known { BLINK } else { START };
+            if !link.gone && away >= patience {
                 link.gone = true;
-                said.push((
-                    Level::Warning,
-                    format!("node {id} ({}) is unreachable: {}", peer.addr, reason(status, *id, peer)),
-                ));
+                let reason = if link.known { reason(status, *id, peer) } else { "it has not connected yet".into() };
+                if link.known {
+                    said.push((Level::Warning, format!("node {id} ({}) is unreachable: {reason}", peer.addr)));
+                }
+                self.events.push(Event::MemberUnreachable { node_id: *id, addr: peer.addr.clone(), reason });
             }
             // Only the leader logs this: other nodes would repeat it, and the remedy needs a leader.
             if status.role == Role::Leader && status.voters.contains(id) && away >= link.long {
@@ -156,7 +163,7 @@ fn absent(status: &Status, id: NodeId, peer: &PeerStatus, away: Duration) -> Str
 }
 
 impl Driver {
-    /// Logs changes in the other members' connectivity. A closing node skips this, because the whole cluster may be
+    /// Reports changes in the other members' connectivity. A closing node skips this, because the whole cluster may be
     /// shutting down.
     pub(super) fn watch_members(&mut self) {
         if self.retiring.is_some() {
@@ -166,6 +173,9 @@ impl Driver {
         let said = self.outages.look(&lock(&self.shared.status), tick);
         for (level, text) in said {
             self.log(level, "raft", || text);
+        }
+        for event in std::mem::take(&mut self.outages.events) {
+            self.emit(event);
         }
     }
 }
@@ -220,6 +230,7 @@ mod tests {
             certificate_renewal_due: None,
             replies: None,
             shares: vec![],
+            failing_tasks: vec![],
         }
     }
 
@@ -252,6 +263,25 @@ mod tests {
         let mut hung = status(Role::Leader, 3, &[2]);
         hung.peers.get_mut(&3).unwrap().last_seen = Some(7.2);
         assert_eq!(texts(lines(&mut outages, 9, &hung)), ["node 3 (n:3) is unreachable: no response for 7 s"]);
+    }
+
+    #[test]
+    fn each_outage_of_a_member_has_one_pair_of_events() {
+        let mut outages = Outages::default();
+        let mut events = |ticks, connected: &[NodeId]| {
+            for _ in 0..ticks {
+                outages.look(&status(Role::Follower, 3, connected), Duration::from_millis(100));
+            }
+            std::mem::take(&mut outages.events)
+        };
+        let unreachable = |why: &str| [Event::MemberUnreachable { node_id: 3, addr: "n:3".into(), reason: why.into() }];
+        let reachable = [Event::MemberReachable { node_id: 3, addr: "n:3".into() }];
+        assert_eq!(events(90, &[2]), [], "it may start a little later");
+        assert_eq!(events(900, &[2]), unreachable("it has not connected yet"));
+        assert_eq!(events(90, &[2, 3]), reachable);
+        assert_eq!([events(2, &[2]), events(2, &[2, 3])].concat(), [], "a repeated handshake is no outage");
+        assert_eq!(events(900, &[2]), unreachable("connection closed"));
+        assert_eq!(events(90, &[2, 3]), reachable);
     }
 
     #[test]

@@ -205,6 +205,8 @@ impl Driver {
             (self.status_due, self.announced_cluster) = (false, cluster);
             self.status_at = now;
             *status = self.core.status();
+            status.failing_tasks = self.tasks.failing(&status);
+            self.core.failing_tasks.clone_from(&status.failing_tasks);
             self.transport.set_members(self.members_for_clients(&status));
         } else {
             status.term = at.term;

@@ -120,6 +120,7 @@ impl Driver {
                 self.core.connection_refused(peer);
             }
             Incoming::Log { level, message } => self.log(level, "transport", || message),
+            Incoming::Task { name, outcome } => self.tasks.report(name, outcome),
             Incoming::NotSent { to, items, .. } => self.not_sent(to, items),
             Incoming::SnapshotHeader { from, header, answer } => {
                 let _ = answer.send(self.core.accepts_transfer(
@@ -145,6 +146,7 @@ impl Driver {
                     });
                 }
                 self.core.snapshot_sent(to, result.is_ok());
+                self.tasks.transfer_ended(to, index, result.err());
             }
             Incoming::Backup(request) => self.backups.add(&mut self.core, request),
             Incoming::ReadLog(request) => {
@@ -270,6 +272,7 @@ impl Driver {
             Err(error) => {
                 self.log(slog::Level::Error, "storage", || error.message.clone());
                 self.feedback.push(Feedback::SnapshotNotSent(send.to));
+                self.tasks.transfer_ended(send.to, meta.index, Some(error.message));
             }
         }
     }

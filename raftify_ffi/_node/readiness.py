@@ -1,0 +1,32 @@
+"""Finds out when a node has caught up after its start, so that a probe need not wait for that itself."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from .._errors import RaftError, Removed
+from .._ffi.library import lib
+from .._model.background import CLOSED
+from .._replicated.machine import Machine
+from .requests import NodeCalls
+
+_RETRY_DELAY_S: Final = 0.5
+
+
+async def watch_readiness(node: NodeCalls, machine: Machine | None) -> None:
+    """Sets `node.caught_up` once a linearizable read has succeeded, and the store has its initial state."""
+    while not node.caught_up:
+        if node.status().leader_id is None:
+            await node.progressed(_RETRY_DELAY_S)
+            continue
+        try:
+            await node.request(lib.raftify_read, timeout=None, default=node.request_timeout)
+        except (*CLOSED, Removed):
+            return
+        except RaftError:  # the status has the reason, such as a full disk
+            await asyncio.sleep(_RETRY_DELAY_S)
+            continue
+        if machine is not None:
+            await machine.begun.wait()
+        node.caught_up = True
