@@ -1893,7 +1893,7 @@ raftify_status raftify_leave(struct raftify_node *node,
 /**
  * Transfers leadership to another member. COMPLETION: `data` is JSON such as {"leader_id":2}.
  *
- * to: the id of the next leader, or 0 for the most up-to-date member.
+ * to: the id of the next leader, or 0 for the up-to-date voter with the highest priority.
  * token, timeout_ms, error: as for raftify_propose.
  * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
  *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
@@ -1929,6 +1929,24 @@ raftify_status raftify_snapshot(struct raftify_node *node,
                                 uint64_t token,
                                 int64_t timeout_ms,
                                 struct raftify_error **error);
+
+/**
+ * Begins a graceful stop, after which the next start replays no command. The node rejects new calls, transfers
+ * leadership, and stops storing commands once the cluster can do without it. This cannot be undone. Keep
+ * applying until the COMPLETION, then call raftify_snapshot, and close the node when that has completed.
+ *
+ * COMPLETION: every command in the node's log is committed and applied. Otherwise the status is
+ * RAFTIFY_ERR_NO_LEADER or RAFTIFY_ERR_TIMEOUT, and the next start replays the rest.
+ *
+ * token, error: as for raftify_propose.
+ * timeout_ms: the node waits for other members for at most half of it. The default is "conf_change_request_timeout".
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.6.0.
+ */
+raftify_status raftify_prepare_stop(struct raftify_node *node,
+                                    uint64_t token,
+                                    int64_t timeout_ms,
+                                    struct raftify_error **error);
 
 /**
  * Delivers a Raft message to the node as if it had arrived over the network. This function exists for
@@ -2420,7 +2438,7 @@ raftify_status raftify_client_change_members(struct raftify_client *client,
 /**
  * Like raftify_transfer_leader, but sends the request to the cluster's leader.
  *
- * to: the id of the next leader, or 0 for the most up-to-date member.
+ * to: the id of the next leader, or 0 for the up-to-date voter with the highest priority.
  * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
  *   30 s.
  * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,

@@ -388,7 +388,7 @@ pub unsafe extern "C" fn raftify_client_change_members(
 
 /// Like raftify_transfer_leader, but sends the request to the cluster's leader.
 ///
-/// to: the id of the next leader, or 0 for the most up-to-date member.
+/// to: the id of the next leader, or 0 for the up-to-date voter with the highest priority.
 /// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
 ///   30 s.
 /// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,

@@ -81,7 +81,7 @@ pub(crate) unsafe fn changes(changes: *const MemberChange, count: usize) -> Resu
     list.iter().map(change).collect()
 }
 
-/// Converts the id of the next leader. 0 lets the cluster choose the most up-to-date member.
+/// Converts the id of the next leader. 0 lets the cluster choose the up-to-date voter with the highest priority.
 pub(crate) fn transferee(to: u64) -> Option<u64> {
     (to != 0).then_some(to)
 }
@@ -467,7 +467,7 @@ pub unsafe extern "C" fn raftify_leave(
 
 /// Transfers leadership to another member. COMPLETION: `data` is JSON such as {"leader_id":2}.
 ///
-/// to: the id of the next leader, or 0 for the most up-to-date member.
+/// to: the id of the next leader, or 0 for the up-to-date voter with the highest priority.
 /// token, timeout_ms, error: as for raftify_propose.
 /// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
 ///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.1.0.
@@ -515,6 +515,28 @@ pub unsafe extern "C" fn raftify_snapshot(
 ) -> raftify_status {
     // SAFETY: every pointer is NULL or as the preface of the header demands.
     unsafe { submit(node, token, timeout_ms, error, || Ok(Request::Snapshot)) }
+}
+
+/// Begins a graceful stop, after which the next start replays no command. The node rejects new calls, transfers
+/// leadership, and stops storing commands once the cluster can do without it. This cannot be undone. Keep
+/// applying until the COMPLETION, then call raftify_snapshot, and close the node when that has completed.
+///
+/// COMPLETION: every command in the node's log is committed and applied. Otherwise the status is
+/// RAFTIFY_ERR_NO_LEADER or RAFTIFY_ERR_TIMEOUT, and the next start replays the rest.
+///
+/// token, error: as for raftify_propose.
+/// timeout_ms: the node waits for other members for at most half of it. The default is "conf_change_request_timeout".
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.6.0.
+#[no_mangle]
+pub unsafe extern "C" fn raftify_prepare_stop(
+    node: *mut NodeHandle,
+    token: u64,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { call(node, error, |node| node.node().prepare_stop(self::token(token)?, timeout(timeout_ms)?)) }
 }
 
 /// Delivers a Raft message to the node as if it had arrived over the network. This function exists for

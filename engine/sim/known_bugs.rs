@@ -34,7 +34,7 @@ impl Fault {
 
 /// The number of seeds within which each fault must be found. It is several times the number that
 /// was needed when this was last measured, from several bases.
-const BOUNDS: [(Fault, u64); 59] = [
+const BOUNDS: [(Fault, u64); 61] = [
     (Fault::Core(Bug::AcknowledgesBeforeSync), 50),
     (Fault::Core(Bug::ForgetsItsVote), 50),
     (Fault::Core(Bug::VotesPassTheDisk), 50),
@@ -89,6 +89,8 @@ const BOUNDS: [(Fault, u64); 59] = [
     (Fault::Core(Bug::TakesResetsForDeaths), 500),
     (Fault::Core(Bug::ForcesVotesAfterRefusal), 500),
     (Fault::Core(Bug::WaitsAfterReset), 2000),
+    (Fault::Core(Bug::StoresCommandsAfterSealing), 300),
+    (Fault::Core(Bug::LogsWhileClusterStops), 500),
     (Fault::Shell(Sabotage::OpenDoesNotSync), 2500),
     (Fault::Shell(Sabotage::WrittenTooEarly), 50),
     (Fault::Shell(Sabotage::WipedKeepsItsName), 1000),

@@ -21,6 +21,7 @@ mod fragments;
 #[cfg(feature = "known-bugs")]
 mod known_bugs;
 mod resets;
+mod restarts;
 mod rules;
 mod short_disks;
 mod sim;

@@ -45,7 +45,6 @@ from .._model.store_requests import (
     DigestRequest,
     PrepareRequest,
     Request,
-    RestoreRequest,
     SnapshotRequest,
     term_of,
 )
@@ -109,8 +108,6 @@ class Applier:
         #: Set while the task waits for a request; its result wakes the task.
         self._wake: asyncio.Future[None] | None = None
         self._stopping = False
-        #: Whether commands are only applied if a snapshot waits for them.
-        self._held = False
         #: Called if the task is cancelled between two requests. If it returns True, the task continues.
         self.outlives_cancellation: Callable[[], bool] = lambda: False
 
@@ -166,7 +163,7 @@ class Applier:
         try:
             self.report_state_size()
             while not self._stopping:
-                if self._requests and not (self._held and self._must_wait()):
+                if self._requests:
                     if self.scheduler.reading and not isinstance(self._requests[0], SnapshotRequest):
                         await self.scheduler.unread()
                         if self._stopping:
@@ -427,20 +424,6 @@ class Applier:
         return self._stopping or self.fault is not None
 
     # ---- shutdown ----------------------------------------------------------------------------------------------------
-
-    def hold(self) -> None:
-        """Applies no further batch, except those that precede a snapshot or a restore."""
-        self._held = True
-
-    def _must_wait(self) -> bool:
-        """Whether the next request is a batch that no snapshot or restore waits for."""
-        kinds = [type(one) for one in self._requests]
-        return kinds[0] is ApplyRequest and SnapshotRequest not in kinds and RestoreRequest not in kinds
-
-    @property
-    def is_applying(self) -> bool:
-        """Whether a request is being served."""
-        return self._wake is None
 
     def begin_nothing_more(self) -> None:
         """Prevents any entry after the current one from being applied, for a node whose home loop is stalled.

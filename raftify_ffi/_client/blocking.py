@@ -196,7 +196,7 @@ class BlockingClient:
         return self._run("query()", lambda client: client.query(data, timeout=timeout))
 
     def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
-        """Transfers leadership to `node_id`, or by default to the voter with the most up-to-date log.
+        """Transfers leadership to `node_id`, or by default to the up-to-date voter with the highest priority.
 
         See `RaftServiceClient.transfer_leader` for details.
         """

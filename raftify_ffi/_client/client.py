@@ -278,7 +278,7 @@ class RaftServiceClient:
         await self._change_members(changes, timeout if timeout is DEFAULT else remaining(seconds(timeout, None), begun))
 
     async def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
-        """Transfers leadership to `node_id`, or by default to the voter with the most up-to-date log.
+        """Transfers leadership to `node_id`, or by default to the up-to-date voter with the highest priority.
 
         Returns when the transfer is complete.
 

@@ -63,7 +63,7 @@ class RaftConfig:
     read_only_option: ReadOnlyOption | None = ReadOnlyOption.SAFE
     skip_bcast_commit: bool = False
     batch_append: bool = False
-    #: Among voters with equal logs, one with a higher priority is preferred as the leader.
+    #: Among the voters that have caught up, the one with the highest priority becomes the leader.
     priority: int | None = None
     #: The maximum size of uncommitted proposals, in bytes. Further proposals raise `Overloaded`.
     max_uncommitted_size: Size | None = None

@@ -41,8 +41,6 @@ class _Run(msgspec.Struct):
 
 class _History(msgspec.Struct):
     runs: list[_Run] = []
-    #: The last index that other code than that of the last run may have applied.
-    changed_at: int = 0
     #: Whether earlier runs are those of an archived cluster. The node then restores a snapshot of its own replay.
     is_restored: bool = False
 
@@ -104,11 +102,10 @@ class CodeWatch:
         with suppress(OSError, msgspec.MsgspecError):
             self._saved = self._file.read_bytes()
             self._history = msgspec.json.decode(self._saved, type=_History)
-        history = self._history
-        changed_at = history.changed_at
-        if history.runs and self._differs(history.runs[-1].code):
-            # If the index is unknown, the engine uses the end of the log.
-            changed_at = history.runs[-1].until or 1 << 62
+        # Any start may bring new code, because the fingerprint cannot see every change (S41, graceful stop). If the
+        # index is unknown, the engine uses the end of the log.
+        until = self._history.runs[-1].until if self._history.runs else None
+        changed_at = 1 << 62 if until is None else until
         return {"code": msgspec.json.encode(self._announced).decode(), "code_changed_at": changed_at}
 
     def begin(self, node: NodeCalls, held_index: int, snapshot_index: int) -> None:
@@ -118,9 +115,7 @@ class CodeWatch:
         self._node, history = node, self._history
         for run in history.runs:
             run.until = held_index if run.until is None else min(run.until, held_index)
-        if history.runs and self._differs(history.runs[-1].code):
-            history.changed_at = history.runs[-1].until or 0
-        elif history.runs:
+        if history.runs and not self._differs(history.runs[-1].code):
             last = history.runs.pop()
             self._applied_before = last.until or 0
             if last.code != self._code:  # such as by a new command, or by losing its source

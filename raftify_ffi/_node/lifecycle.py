@@ -155,6 +155,7 @@ class RunningNode(NodeCalls):
         self._engine_stopped: Latch[RaftError | None] = Latch()
         #: The task that takes the final snapshot.
         self._stopper: asyncio.Task[None] | None = None
+        self._snapshot_covers_log = False
         #: Whether the directory was released without the home loop. The home loop completes the shutdown if it ever
         #: runs again.
         self._released = False
@@ -525,7 +526,7 @@ class RunningNode(NodeCalls):
     async def _final_snapshot(self, machine: Machine, limit: float) -> None:
         # Without a snapshot, the previous code can still rebuild the state that was acknowledged.
         if not (self._closing or (self.code is not None and self.code.has_rewritten_history)):
-            await take_final_snapshot(self, machine, limit)
+            self._snapshot_covers_log = await take_final_snapshot(self, machine, limit)
 
     def begin_close(self, timeout_ms: int) -> None:
         """Asks the engine to stop the node. The CLOSED record that follows completes the shutdown. Thread-safe."""
@@ -565,10 +566,11 @@ class RunningNode(NodeCalls):
             if self._stopper is not None:
                 self._stopper.cancel()
                 await asyncio.wait([self._stopper])
-            last = self.status()
-            if self.code is not None and self._machine is not None and not last.peers and not self._released:
-                # In a larger cluster, other members may have applied the rest of this node's log.
-                self.code.end(self._machine.index)
+            # Otherwise other members may have applied the rest of this node's log.
+            knows_last_command = self._snapshot_covers_log or not self.status().peers
+            if self.code is not None and self._machine is not None and knows_last_command and not self._released:
+                # The machine's index omits the entries that it could not decode.
+                self.code.end(max(self._machine.index, applier.told_index))
             await in_thread(lambda: pointer.retire(lib.raftify_node_free))
         except asyncio.CancelledError:
             # The event loop is shutting down, so do the rest without awaiting.

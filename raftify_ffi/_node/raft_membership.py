@@ -50,8 +50,8 @@ class RaftMembership(RaftBase[S]):
         return Leadership(self._caller.begun, seconds(timeout, None))
 
     async def transfer_leader(self, node_id: int | None = None, *, timeout: Timeout = DEFAULT) -> None:
-        """Transfers leadership to `node_id`, or by default to the voter with the most up-to-date log. Returns when the
-        transfer is complete.
+        """Transfers leadership to `node_id`, or by default to the up-to-date voter with the highest priority. Returns
+        when the transfer is complete.
         """
         refuse_inside_store("transfer_leader()")
         to = 0 if node_id is None else checked_node_id(node_id)

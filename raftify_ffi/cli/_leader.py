@@ -69,7 +69,7 @@ def leader_show(addr: str, timeout: float, output: str | None) -> None:
 def leader_transfer(addr: str, node_id: int | None, timeout: float, output: str) -> None:
     """Transfer leadership to the voter NODE_ID.
 
-    Without NODE_ID, the voter with the most up-to-date log is chosen.
+    Without NODE_ID, the up-to-date voter with the highest priority is chosen.
     """
     now = _cluster.change(addr, timeout, lambda client: _cluster.transfer_leader(client, node_id, timeout))
     _render.say(

@@ -13,7 +13,7 @@ LAYERS = [
     ["actions", "known_bugs"],
     ["compatibility", "consensus", "log_time"],
     ["apply", "peers"],
-    ["disk", "divergence", "library_format", "membership", "repair", "replication"],
+    ["disk", "divergence", "graceful_stop", "library_format", "membership", "ranking", "repair", "replication"],
     ["requests", "verification"],
     ["machine_versions", "snapshot"],
     ["failover", "prepare", "switch"],

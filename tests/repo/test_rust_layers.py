@@ -34,7 +34,7 @@ LAYERS = {
         ["replies"],
         ["applying"],
         ["process"],
-        ["losses"],
+        ["losses", "stopping"],
         ["faults"],
         ["perform"],
         ["generate"],

@@ -56,6 +56,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_leave(n, 1, -2, e);
         raftify_transfer_leader(n, 1, 2, -2, e);
         raftify_step_down(n, 1, -2, e);
+        raftify_prepare_stop(n, 1, -2, e);
         raftify_set_machine_version(n, 1, 2, -2, e);
         raftify_verify(n, 1, -2, e);
         raftify_repair(n, 1, 2, -2, e);

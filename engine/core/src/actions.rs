@@ -13,6 +13,7 @@ use crate::types::cluster::NodeId;
 use crate::types::disk::DiskReport;
 use crate::types::log_state::{LogWrite, SnapshotMeta};
 use crate::types::machine::{MachineQuery, MachineRequest};
+use crate::types::member_report::MemberReport;
 use crate::types::request::Completion;
 use crate::types::status::Event;
 use crate::types::verification::{RepairNotice, TransferPurpose};
@@ -33,6 +34,7 @@ pub enum PeerMessage {
     SliceDigest(Bytes),
     RepairNotice(RepairNotice),
     DiskReport(DiskReport),
+    MemberReport(MemberReport),
 }
 
 #[derive(Debug)]

@@ -19,7 +19,6 @@ use raft::INVALID_ID;
 use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
-use crate::machine_versions::Program;
 use crate::peers::table::PeerTable;
 use crate::replication::pending_writes::PendingWrites;
 use crate::types::cluster::NodeId;
@@ -59,12 +58,12 @@ impl Schedule {
 }
 
 /// Returns how many voters campaign before this one: the connected ones with lower ids. A node that could not
-/// serve requests comes after all others (S22, versions).
-fn rank_after(local: &Local, peers: &PeerTable, program: &Program, leader: NodeId) -> u64 {
+/// serve requests comes after all others (S42, choice of leader).
+fn rank_after(local: &Local, peers: &PeerTable, campaigns_last: bool, leader: NodeId) -> u64 {
     let voters = &local.cluster.voters;
 
     let before = voters.iter().filter(|id| **id < local.id && **id != leader && peers.is_connected(**id)).count();
-    before.saturating_add(if program.is_held_back() { voters.len() } else { 0 }) as u64
+    before.saturating_add(if campaigns_last { voters.len() } else { 0 }) as u64
 }
 
 impl Failover {
@@ -84,12 +83,12 @@ impl Failover {
         local: &Local,
         consensus: &mut Consensus,
         peers: &PeerTable,
-        program: &Program,
+        campaigns_last: bool,
     ) {
         let (leader, now, tick) = (consensus.leader_id(), local.now, micros(local.config.tick_interval));
         consensus.forget_leader();
         let mut schedule = Schedule {
-            rank: rank_after(local, peers, program, leader),
+            rank: rank_after(local, peers, campaigns_last, leader),
             round: tick,
             next_campaign: now,
             end: now.saturating_add(micros(local.config.election_timeout())),

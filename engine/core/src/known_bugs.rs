@@ -139,11 +139,15 @@ pub enum Bug {
     /// What was lost with a stream is not repeated on the next one, so requests wait for a timeout (S15, three
     /// outcomes).
     WaitsAfterReset,
+    /// A stopping node keeps storing commands, which its final snapshot lacks (S41, graceful stop).
+    StoresCommandsAfterSealing,
+    /// A leader logs commands although no majority stays to commit them (S41, graceful stop).
+    LogsWhileClusterStops,
 }
 
 #[cfg(feature = "known-bugs")]
 impl Bug {
-    pub const ALL: [Bug; 54] = [
+    pub const ALL: [Bug; 56] = [
         Bug::AcknowledgesBeforeSync,
         Bug::ForgetsItsVote,
         Bug::VotesPassTheDisk,
@@ -198,6 +202,8 @@ impl Bug {
         Bug::TakesResetsForDeaths,
         Bug::ForcesVotesAfterRefusal,
         Bug::WaitsAfterReset,
+        Bug::StoresCommandsAfterSealing,
+        Bug::LogsWhileClusterStops,
     ];
 }
 

@@ -34,6 +34,7 @@ mod divergence;
 mod failover;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod graceful_stop;
 #[cfg(feature = "known-bugs")]
 pub mod known_bugs;
 #[cfg(not(feature = "known-bugs"))]
@@ -47,6 +48,7 @@ mod membership;
 mod own_entries;
 mod peers;
 mod prepare;
+mod ranking;
 mod repair;
 mod replication;
 mod requests;

@@ -294,7 +294,7 @@ fn s22_a_leader_that_cannot_serve_hands_over_to_a_member_that_can() {
         greet(&mut core, 2, second);
         greet(&mut core, 3, third);
         for peer in [2, 3] {
-            core.consensus.raft().mut_prs().get_mut(peer).unwrap().recent_active = true;
+            core.connected(peer, true);
         }
         core.tick();
         assert_eq!(core.consensus.transferee(), successor, "{second} {third}");

@@ -145,6 +145,12 @@ pub enum Act {
         node: u64,
         down: u64,
     },
+    /// The node begins a graceful stop after `after`. It is up again `down` after the end of that stop.
+    Stop {
+        node: u64,
+        after: u64,
+        down: u64,
+    },
     /// The process ends and is started again after `down`. The power fails `between` after the
     /// process ended, and the node is down for `down` again.
     CrashTwice {
@@ -354,6 +360,7 @@ impl Act {
             Act::Crash { down: long, .. }
             | Act::MoveAll { down: long }
             | Act::Close { down: long, .. }
+            | Act::Stop { down: long, .. }
             | Act::Deploy { down: long, .. }
             | Act::Release { down: long, .. }
             | Act::SpoilSnapshot { down: long, .. }

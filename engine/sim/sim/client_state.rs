@@ -27,6 +27,8 @@ pub enum Op {
     Version,
     /// Gives this node another address.
     Move(u64, String),
+    /// A step of a graceful stop. Its result is always kept.
+    Stop,
     Other,
 }
 

@@ -47,6 +47,11 @@ impl Draws {
         self.of(2, from, to)
     }
 
+    /// Returns the stream for the members' reports on that link.
+    pub fn reports(&mut self, from: u64, to: u64) -> &mut Rng {
+        self.of(9, from, to)
+    }
+
     pub fn disk(&mut self, node: u64) -> &mut Rng {
         self.of(3, node, 0)
     }

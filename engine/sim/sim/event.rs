@@ -13,6 +13,14 @@ use super::act::Act;
 use super::client_state::Retry;
 use super::units::Place;
 
+/// How far a graceful stop is, with the token of the request that it waits for.
+#[derive(Clone, Copy)]
+pub enum StopPhase {
+    Signalled,
+    Preparing(u64),
+    Snapshotting(u64),
+}
+
 pub enum Event {
     Tick(Place),
     Poll(Place),
@@ -97,6 +105,11 @@ pub enum Event {
         to: u64,
         body: PeerMessage,
     },
+    Stopping {
+        at: Place,
+        phase: StopPhase,
+        down: u64,
+    },
     Restart(u64),
     Move(u64, String),
     /// A command that was certainly not done is proposed again.
@@ -133,6 +146,7 @@ impl Event {
             Event::SnapshotFile { at, .. }
             | Event::Fetched { at, .. }
             | Event::Measured { at, .. }
+            | Event::Stopping { at, .. }
             | Event::Dial { at, .. }
             | Event::Welcome { at, .. }
             | Event::DialFailed { at, .. }

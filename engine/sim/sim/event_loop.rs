@@ -74,6 +74,7 @@ impl World {
                 self.snapshot_arrives(send, from, to, stream, meta, file, *message, purpose);
             }
             Event::SnapshotSent { at, peer, send, delivered } => self.snapshot_sent(at, peer, send, delivered),
+            Event::Stopping { at, phase, down } => self.continue_stop(at, phase, down),
             Event::Restart(id) => self.start(id),
             Event::Move(id, addr) => self.relocate(id, addr),
             Event::Late { from, to, body } => self.late(from, to, body),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::act::Act;
-use super::event::Event;
+use super::event::{Event, StopPhase};
 use super::links::Narrow;
 use super::machine::SWITCH_VERSION;
 use super::units::{MILLI, SECOND};
@@ -17,6 +17,11 @@ impl World {
         match act.clone() {
             Act::Crash { node, power, down } => self.crash(node, power, down),
             Act::Close { node, down } => self.close(node, down),
+            Act::Stop { node, after, down } => {
+                if let Some(at) = self.place(node) {
+                    self.after(after, Event::Stopping { at, phase: StopPhase::Signalled, down });
+                }
+            }
             Act::Deploy { node, versions, down } => self.deploy(node, versions, down),
             Act::Release { node, format, down } => self.install_release(node, format, down),
             Act::CrashTwice { node, between, down } => {
@@ -82,24 +87,6 @@ impl World {
                 (host.addr, host.given) = (addr.clone(), moved.clone());
             }
         }
-    }
-
-    /// Closes a node in order, as a program does. Every client that waits at this node gets an
-    /// answer.
-    pub fn close(&mut self, id: u64, down: u64) {
-        let Some(at) = self.place(id) else { return };
-        // The core first takes in what has arrived, because a closed core writes nothing any more.
-        self.poll(at);
-        let Some(life) = self.life(at) else { return };
-        life.core.close();
-        self.poll(at);
-        assert!(
-            !self.clients.wait_at(at),
-            "VIOLATION: requests without an end after close: {:?}",
-            self.pending_at(&[id])
-        );
-        self.kill(id, false);
-        self.after(down, Event::Restart(id));
     }
 
     /// Ends all faults, and starts every node that can run.

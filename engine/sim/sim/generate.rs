@@ -189,6 +189,13 @@ impl World {
                 Act::Reset { node, peers, long: if rng.chance(0.5) { 0 } else { long } }
             }
             Kind::Close => Act::Close { node: one, down: long },
+            Kind::Stop => Act::Stop { node: pick(rng, &[one, leading]), after: 0, down: long },
+            Kind::FullStop => {
+                let spread = pick(rng, &[1, 5 * MILLI, 200 * MILLI]);
+                let stop =
+                    |node| Act::Stop { node, after: rng.range(0, spread), down: spread + long + rng.range(0, lasting) };
+                return alive.into_iter().map(stop).collect();
+            }
             Kind::PowerLoss => Act::Crash { node: any, power: true, down: long },
             Kind::KillThenPower => {
                 let (between, down) = (rng.range(0, 60 * MILLI), rng.range(0, 40 * MILLI));

@@ -37,6 +37,7 @@ pub mod script;
 mod session_order;
 pub mod sessions;
 pub mod shrink;
+pub mod stopping;
 pub mod tolerance;
 pub mod units;
 pub mod world;

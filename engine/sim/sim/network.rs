@@ -210,6 +210,10 @@ impl World {
         let Some(life) = self.life(at) else { return };
         let Some(stream) = life.streams.get(&to).filter(|s| s.open) else { return self.not_sent(at, to, &body) };
         let (number, place) = (stream.number, (to, stream.to_life));
+        if matches!(body, PeerMessage::MemberReport(_)) {
+            let last_arrival = stream.arrival[0];
+            return self.send_report(at.0, place, number, last_arrival, body);
+        }
         self.check_put_back(at.0, to, &body);
         if self.is_cut(at.0, to) || (self.profile.loss > 0.0 && self.draws.link(at.0, to).chance(self.profile.loss)) {
             return;
@@ -221,6 +225,7 @@ impl World {
             | PeerMessage::DigestReport(_)
             | PeerMessage::DigestAnswer(_)
             | PeerMessage::DiskReport(_)
+            | PeerMessage::MemberReport(_)
             | PeerMessage::RepairNotice(_) => 0,
         };
         let waits = if lane == 1 { self.squeeze(at, to, &body) } else { Some(0) };
@@ -250,6 +255,21 @@ impl World {
         }
     }
 
+    /// Sends a member's report, which can be lost or repeated much later. It delays no other message and has its own
+    /// random stream, so the kept scripts do not depend on how often members report (S20, separate random streams).
+    fn send_report(&mut self, from: u64, to: Place, stream: u64, last_arrival: u64, body: PeerMessage) {
+        let rng = self.draws.reports(from, to.0);
+        let is_lost = rng.chance(self.profile.loss);
+        let repeats = rng.chance(self.profile.duplicates.max(self.profile.late));
+        let repeats_after = rng.range(0, 8000 * MILLI);
+        if repeats {
+            self.after(repeats_after, Event::Late { from, to: to.0, body: copy(&body) });
+        }
+        if !is_lost && !self.is_cut(from, to.0) {
+            self.schedule(last_arrival.max(self.now + self.profile.delay.0), Event::Deliver { from, to, stream, body });
+        }
+    }
+
     /// Tells the core that this message certainly never left.
     fn not_sent(&mut self, at: Place, to: u64, body: &PeerMessage) {
         let Some(life) = self.life(at) else { return };
@@ -261,6 +281,7 @@ impl World {
             | PeerMessage::DigestAnswer(_)
             | PeerMessage::SliceDigest(_)
             | PeerMessage::DiskReport(_)
+            | PeerMessage::MemberReport(_)
             | PeerMessage::RepairNotice(_) => {}
         }
         self.wake(at);
@@ -321,6 +342,13 @@ impl World {
             PeerMessage::SliceDigest(digest) => life.core.receive_slice_digest(from, &digest),
             PeerMessage::RepairNotice(notice) => life.core.receive_repair_notice(from, notice),
             PeerMessage::DiskReport(report) => life.core.disk.receive_report(from, report),
+            PeerMessage::MemberReport(report) => {
+                life.core.receive_report(from, report);
+                // Only a stop acts on a report before the next tick.
+                if !report.is_stopping && !life.core.is_stopping() {
+                    return;
+                }
+            }
         }
         self.wake(to);
     }
@@ -543,5 +571,6 @@ fn copy(body: &PeerMessage) -> PeerMessage {
         PeerMessage::SliceDigest(digest) => PeerMessage::SliceDigest(digest.clone()),
         PeerMessage::RepairNotice(notice) => PeerMessage::RepairNotice(*notice),
         PeerMessage::DiskReport(report) => PeerMessage::DiskReport(*report),
+        PeerMessage::MemberReport(report) => PeerMessage::MemberReport(*report),
     }
 }

@@ -77,6 +77,8 @@ pub struct Oracle {
     /// The newest repair that each node has had in its snapshot, and whether the switch's copy was seen confirmed.
     pub copies: HashMap<u64, u64>,
     pub is_copy_confirmed: bool,
+    /// The commands below this index were applied by code that has since been replaced (S41, graceful stop).
+    new_code_index: u64,
     command_at: HashMap<u64, u64>,
     /// Commands whose callers were told that they are certainly not done.
     never: HashSet<u64>,
@@ -116,6 +118,10 @@ pub fn entry_hash(entry: &Entry) -> u64 {
 }
 
 impl Oracle {
+    pub fn change_code(&mut self) {
+        self.new_code_index = self.applied.iter().rposition(Option::is_some).map_or(0, |index| index as u64 + 1);
+    }
+
     /// Notes entries that a node writes, or starts with. They are its log from now on, synced or
     /// not.
     pub fn wrote(&mut self, node: u64, shadow: &mut Shadow, entries: &[Entry]) {
@@ -237,6 +243,7 @@ impl Oracle {
         position: u64,
         version: (u32, u32),
     ) {
+        assert!(index >= self.new_code_index, "VIOLATION: node {node} applies {index} again with new code (S41)");
         let known = *slot(&mut self.versions, index).get_or_insert(version);
         assert_eq!(
             known, version,

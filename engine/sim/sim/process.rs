@@ -81,6 +81,8 @@ impl World {
         config.versions = host.known();
         config.switch_version = if host.program.contains(&SWITCH_VERSION) { SWITCH_VERSION } else { 0 };
         config.format = host.format;
+        config.priority = self.profile.priorities.get(id as usize - 1).copied().unwrap_or(0);
+        config.code_changed_at = if self.profile.planned { u64::MAX } else { 0 };
         let requested = self.oracle.requested_formats.entry(id).or_default();
         *requested = match config.requested_format {
             0 => host.format,

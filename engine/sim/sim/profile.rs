@@ -77,10 +77,14 @@ pub enum Kind {
     KillLeader,
     /// Connections are reset, and perhaps refused for a while, although no process has died.
     Reset,
+    /// One node stops gracefully.
+    Stop,
+    /// All nodes stop gracefully, in any order.
+    FullStop,
 }
 
 impl Kind {
-    /// The faults of any run. [`Profile::draw_resets`] adds the others.
+    /// The faults of any run. [`Profile::draw_resets`] and [`Profile::draw_restarts`] add the others.
     pub const ALL: [Kind; 29] = [
         Kind::Kill,
         Kind::Close,
@@ -193,6 +197,12 @@ pub struct Profile {
     /// Whether a needless election is a violation (see [`super::failover`]).
     #[serde(default)]
     pub steady: bool,
+    /// Whether all stops are graceful, so that each must succeed, and the code may change (S41, graceful stop).
+    #[serde(default)]
+    pub planned: bool,
+    /// The priorities of the first nodes. The others have 0.
+    #[serde(default)]
+    pub priorities: Vec<i64>,
     /// The size of each disk in bytes, if it is limited (S38, disk space).
     #[serde(default)]
     pub disk_size: Option<u64>,
@@ -265,6 +275,8 @@ impl Profile {
             digests: false,
             resets: 0.0,
             steady: false,
+            planned: false,
+            priorities: Vec::new(),
             disk_size: None,
             sabotage: None,
             client_every: 5 * MILLI,
@@ -406,7 +418,44 @@ impl Profile {
             profile.padding = pick(rng, &[100, 3000, 3000]);
             profile.mix.push((Kind::Full, pick(rng, &[4, 10, 30])));
         }
+        if !profile.steady {
+            profile.draw_restarts(rng);
+        }
         profile
+    }
+
+    /// Draws the graceful stops, priorities and long logs for S41 to S43. In a few runs, nothing else goes wrong.
+    fn draw_restarts(&mut self, rng: &mut raftify_core::Rng) {
+        if rng.chance(0.06) {
+            let mut planned = Profile::quiet(self.nodes);
+            // A stopping node waits one election timeout for a leader, and redials take up to 120 ms.
+            planned.config.election_tick = 30;
+            planned.config.snapshot_entries = self.config.snapshot_entries;
+            *self = Profile {
+                learners: self.learners,
+                turmoil: self.turmoil,
+                machine: self.machine,
+                snapshot_file: self.snapshot_file,
+                padding: self.padding,
+                client_every: self.client_every,
+                shares: [self.shares[0], 0, 0, self.shares[3]],
+                sessions: self.sessions,
+                once: self.once,
+                resets: 1.0,
+                planned: true,
+                fault_every: pick(rng, &[200, 600, 1500]) * MILLI,
+                mix: vec![(Kind::Stop, 3), (Kind::FullStop, 1), (Kind::SlowMachine, 1)],
+                ..planned
+            };
+        } else if rng.chance(0.2) {
+            self.mix.extend([(Kind::Stop, pick(rng, &[2, 10])), (Kind::FullStop, 1)]);
+        }
+        if rng.chance(0.2) {
+            self.priorities = (0..self.nodes).map(|_| pick(rng, &[-1, 0, 0, 5])).collect();
+        }
+        if rng.chance(0.15) {
+            self.config.trailing_entries = Config::default().trailing_entries;
+        }
     }
 
     pub fn use_small_disks(&mut self, size: u64) {

@@ -62,6 +62,7 @@ impl World {
             self.count("cancelled");
             return;
         }
+        let keeps_result = self.clients.keep || matches!(pending.op, Op::Stop);
         match pending.op {
             Op::Propose(asked) if self.ended_unlogged(asked, &result) => {}
             Op::Propose(asked) if asked.customer != 0 => self.ended_in_session(asked, Some(&result)),
@@ -130,7 +131,7 @@ impl World {
             Op::Version if result.is_ok() => self.count("versions set"),
             _ => {}
         }
-        if self.clients.keep {
+        if keeps_result {
             self.clients.results.insert(token, result);
         }
     }

@@ -186,7 +186,7 @@ impl World {
         let follow = |id: &u64| {
             self.hosts.get(id).and_then(|h| h.life.as_ref()).is_some_and(|l| {
                 let p = l.core.positions();
-                p.term == leader.term() && p.leader == leader.id()
+                p.term == leader.term() && p.leader == leader.id() && !l.core.is_stopping()
             })
         };
         let members: Vec<u64> = members.into_iter().filter(stays).collect();

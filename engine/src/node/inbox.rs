@@ -49,6 +49,10 @@ pub(crate) enum Input {
         ticket: Ticket,
         timeout: Timeout,
     },
+    PrepareStop {
+        token: Token,
+        timeout: Timeout,
+    },
     JoinFailed {
         token: Token,
         error: Error,
@@ -100,7 +104,9 @@ impl Input {
     /// Adds the tokens that this input has to complete to `waiting`.
     pub(crate) fn tokens(&self, waiting: &mut Vec<Token>) {
         match self {
-            Input::Request { token, .. } | Input::Join { token, .. } => waiting.push(*token),
+            Input::Request { token, .. } | Input::Join { token, .. } | Input::PrepareStop { token, .. } => {
+                waiting.push(*token)
+            }
             Input::Proposals { proposals, .. } | Input::ProposalsOnce { proposals, .. } => {
                 waiting.extend(proposals.iter().map(|(token, _)| *token));
             }

@@ -198,6 +198,12 @@ impl Node {
         self.submit_input(Input::Join { token, ticket, timeout }, 1, 0)
     }
 
+    /// Begins a graceful stop. Completes once a snapshot would cover every command in the log (S41, graceful stop).
+    pub fn prepare_stop(&self, token: Token, timeout: Timeout) -> Result<()> {
+        Self::check_tokens([token])?;
+        self.submit_input(Input::PrepareStop { token, timeout }, 1, 0)
+    }
+
     /// Passes on the state machine's answer to one of the node's requests.
     pub fn answer(&self, answer: MachineAnswer) -> Result<()> {
         self.check_process()?;

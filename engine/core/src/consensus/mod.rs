@@ -139,6 +139,12 @@ impl Consensus {
         self.progress(id).map_or(0, |progress| progress.matched)
     }
 
+    /// Whether the voters for which `counts` holds are a majority. During a joint change, that takes both memberships.
+    pub fn is_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        let members = self.raw.raft.prs();
+        members.has_quorum(&members.iter().map(|(id, _)| *id).filter(|id| counts(*id)).collect())
+    }
+
     pub fn has_pending_conf(&self) -> bool {
         self.raw.raft.has_pending_conf()
     }
@@ -423,6 +429,35 @@ impl Consensus {
         {
             self.report_snapshot(peer, SnapshotStatus::Failure);
         }
+    }
+
+    /// If this response makes the leader resume replication to a peer, returns where the peer's log probably ends.
+    pub fn resumes_after(&self, response: &Message) -> Option<u64> {
+        let progress = self.progress(response.from).filter(|_| self.is_leader() && response.term == self.term())?;
+        match (MessageType::from_i32(response.msg_type)?, progress.state) {
+            (_, ProgressState::Snapshot) => None,
+            (MessageType::MsgAppendResponse, _) if response.reject => Some(response.reject_hint.max(progress.matched)),
+            (MessageType::MsgHeartbeatResponse, ProgressState::Probe) => Some(progress.next_idx.saturating_sub(1)),
+            _ => None,
+        }
+    }
+
+    /// Makes raft send a peer no entries, but a snapshot of at least this index. Raft asks for one if there is none.
+    /// `None` withdraws the request.
+    pub fn request_snapshot_for(&mut self, peer: NodeId, index: Option<u64>) {
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(peer) {
+            progress.pending_request_snapshot = index.unwrap_or(raft::INVALID_INDEX);
+        }
+    }
+
+    /// Whether raft has yet to send the snapshot of [`Self::request_snapshot_for`].
+    pub fn waits_for_snapshot(&self, peer: NodeId) -> bool {
+        self.is_leader() && self.progress(peer).is_some_and(|it| it.pending_request_snapshot != raft::INVALID_INDEX)
+    }
+
+    /// Sends a member what it lacks, without waiting for its next response.
+    pub fn replicate_to(&mut self, peer: NodeId) {
+        self.raw.raft.send_append(peer);
     }
 
     pub fn entries_fetched(&mut self, context: GetEntriesContext) {

@@ -7,6 +7,7 @@ use super::Core;
 use crate::disk::admission::{room_for, Admission};
 use crate::membership::change::Change;
 use crate::requests::forward::check_forwarded_size;
+use crate::requests::leader_transfer::Cause;
 use crate::requests::operation::Operation;
 use crate::types::budget::limit_for;
 use crate::types::cluster::NodeId;
@@ -136,7 +137,7 @@ impl Core {
             }
             (Some(EntryKind::TransferLeader), _) => self
                 .transfers
-                .transfer_leadership(&self.local, &mut self.consensus, &self.peers, number_of(data))
+                .transfer_leadership(&self.local, &mut self.consensus, &self.peers, number_of(data), Cause::Request)
                 .map(|_| Proposed::Already),
             _ => Err(invalid("the leader does not support this kind of proposal; upgrade it".into())),
         }

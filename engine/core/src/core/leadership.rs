@@ -5,11 +5,12 @@ use super::Core;
 use crate::requests::leader_transfer::BeforeClose;
 use crate::snapshot::index_jump::pending_jump;
 use crate::types::cluster::NodeId;
+use crate::types::disk::DiskState;
 use crate::types::status::Event;
 
 impl Core {
     /// Whether raft's clock, and so the election timer, is running. It always runs on a leader and never on a
-    /// removed node. Any other node first waits for five things:
+    /// removed or sealed node. Any other node first waits for five things:
     /// - a responsive disk (S4, hung disk);
     /// - a majority of initial members with fresh directories (S11, cluster bootstrap);
     /// - its entire log to be durable, because a voter that wins immediately must not lead with entries that
@@ -21,6 +22,7 @@ impl Core {
             return true;
         }
         self.local.removed.is_none()
+            && !self.is_sealed()
             && !self.writes.hung()
             && self.consensus.is_log_durable()
             && self.peers.may_take_part(&self.local, &self.consensus)
@@ -41,6 +43,14 @@ impl Core {
             && self.writes.durable_term() == self.consensus.term()
     }
 
+    /// Whether this node lets the others campaign first, because it could not serve requests soon (S42, choice of leader).
+    pub(super) fn campaigns_last(&self) -> bool {
+        self.program.is_held_back()
+            || self.disk.state() >= DiskState::Short
+            || self.is_stopping()
+            || self.transfers.ranking.is_behind(self.applied())
+    }
+
     pub(super) fn note_role(&mut self) {
         self.follow_leadership();
         let role = role(&self.local, &self.consensus, &self.peers);
@@ -50,6 +60,8 @@ impl Core {
             self.last_leader = leader;
             self.requests.leader_changed(&self.local, &self.consensus, lost);
             self.transfers.settle(&self.local, &mut self.consensus, &self.peers, &mut self.requests);
+            self.transfers.ranking.leader_changed(&self.consensus, &self.peers);
+            self.are_reports_due = true;
             self.reads.restart(&self.requests);
             if lost.1 != leader.1 || leader.1 != 0 {
                 self.out
@@ -71,7 +83,8 @@ impl Core {
         // Without `check_quorum` the other voters have no lease, so they would follow a single mistaken node.
         if peer == self.consensus.leader_id() && self.local.config.check_quorum {
             self.note_role();
-            self.failover.drop_lease(&self.local, &mut self.consensus, &self.peers, &self.program);
+            let campaigns_last = self.campaigns_last();
+            self.failover.drop_lease(&self.local, &mut self.consensus, &self.peers, campaigns_last);
         }
         self.note_role();
         self.requests.expect_no_reply_from(peer);

@@ -24,7 +24,8 @@ impl Core {
             if low > self.applicable() || self.prepare.is_partly_committed(self.local.core_applied) {
                 break;
             }
-            delays = self.requests.is_empty() && self.pipeline.delay.continues(&self.local, &self.consensus, low);
+            let is_awaited = !self.requests.is_empty() || self.is_stopping();
+            delays = !is_awaited && self.pipeline.delay.continues(&self.local, &self.consensus, low);
             if delays {
                 break;
             }

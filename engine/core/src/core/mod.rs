@@ -5,6 +5,7 @@ mod cluster;
 mod committed;
 mod divergence;
 mod forward;
+mod graceful_stop;
 mod handshake;
 mod leadership;
 mod machine;
@@ -14,6 +15,7 @@ mod ready;
 mod receive;
 #[cfg(test)]
 mod receive_tests;
+mod reports;
 mod requests;
 pub(crate) mod settings;
 mod snapshot_transfer;
@@ -32,6 +34,7 @@ use crate::consensus::Consensus;
 use crate::disk::Disk;
 use crate::divergence::compare::Divergence;
 use crate::failover::Failover;
+use crate::graceful_stop::GracefulStop;
 use crate::library_format::FormatProposal;
 use crate::local::Local;
 use crate::log_time::LogTime;
@@ -72,6 +75,7 @@ pub struct Core {
     pub(crate) last_leader: (u64, NodeId),
 
     pub(crate) failover: Failover,
+    pub(crate) stop: Option<GracefulStop>,
     pub(crate) writes: PendingWrites,
     pub(crate) fetches: Fetches,
     pub(crate) commit_coalescer: CommitCoalescer,
@@ -94,6 +98,8 @@ pub struct Core {
     pub(crate) snapshots: Snapshots,
 
     pub(crate) peers: PeerTable,
+    /// Whether the next poll sends this node's reports.
+    pub(crate) are_reports_due: bool,
     pub(crate) roll_calls: RollCalls,
     pub(crate) older_copies: OlderCopies,
     pub(crate) own_address: OwnAddress,
@@ -106,6 +112,8 @@ pub struct Core {
     pub failing_tasks: Vec<FailingTask>,
     /// Set by the driver. The core reports to it what it holds, and shows it in the status.
     pub budget: Option<Budget>,
+    /// Set by the driver while the application accepts no work.
+    pub is_program_hung: bool,
     /// Set by the driver while it passes on a frame that the budget had no room for.
     pub is_over_budget: bool,
     /// Set by the driver while clients follow the log: the index up to which all of them have read it. Compaction spares

@@ -4,10 +4,12 @@ use raft::eraftpb::EntryType;
 
 use super::Core;
 use crate::disk::admission::{room_for, Admission};
+use crate::graceful_stop::is_cluster_stopping;
 use crate::log_cache::entry_bytes;
 use crate::membership::change::Change;
 use crate::membership::propose::{plan_change, ChangePlan};
 use crate::own_entries::{OwnEntries, Planned};
+use crate::requests::leader_transfer::Cause;
 use crate::requests::operation::Operation;
 use crate::requests::pending::RequestState;
 use crate::types::entry::Entry;
@@ -33,10 +35,14 @@ impl Core {
     }
 
     /// Whether this node is a leader that currently accepts proposals. The bootstrap entry must exist,
-    /// because it determines the version in which commands are applied (S22, versions).
+    /// because it determines the version in which commands are applied (S22, versions). This node and a majority must
+    /// stay to commit them (S41, graceful stop).
     pub(super) fn takes_proposals(&self) -> bool {
         let has_begun = !self.local.cluster.incarnation.is_empty() || self.peers.has_founding_entry();
-        has_begun && self.can_append()
+        has_begun
+            && self.can_append()
+            && !self.is_stopping()
+            && !is_cluster_stopping(&self.local, &self.consensus, &self.peers)
     }
 
     /// Whether this node is a leader that can append entries now. Its disk must not be hung (S4, hung disk),
@@ -164,7 +170,7 @@ impl Core {
             Operation::Admin(command) => self.propose_admin(*command, origin),
             Operation::Transfer(to) => {
                 let Core { local, consensus, peers, transfers, .. } = self;
-                return match transfers.transfer_leadership(local, consensus, peers, *to) {
+                return match transfers.transfer_leadership(local, consensus, peers, *to, Cause::Request) {
                     Ok(target) => {
                         transfers.await_transfer(local, consensus, &mut self.requests, request, target, false)
                     }
@@ -219,8 +225,15 @@ impl Core {
         let planned = match plan_change(&self.local, &self.consensus, &self.peers, change)? {
             ChangePlan::Planned(planned) => planned,
             ChangePlan::TransferFirst(leaving) => {
-                let successor = self.transfers.successor(&self.local, &self.consensus, &self.peers, &leaving)?;
-                self.transfers.transfer_leadership(&self.local, &mut self.consensus, &self.peers, successor)?;
+                let successor =
+                    self.transfers.ranking.successor(&self.local, &self.consensus, &self.peers, &leaving)?;
+                self.transfers.transfer_leadership(
+                    &self.local,
+                    &mut self.consensus,
+                    &self.peers,
+                    successor,
+                    Cause::Ranking,
+                )?;
                 Planned::Later
             }
         };

@@ -118,6 +118,9 @@ impl Core {
             // Raft neither sets nor reads this field of a heartbeat.
             message.index = self.prepare.open_transaction_index(&self.consensus);
         }
+        if message.msg_type == MessageType::MsgTimeoutNow as i32 {
+            self.transfers.mark_cause(&mut message);
+        }
         if message.msg_type == MessageType::MsgSnapshot as i32 {
             self.snapshots.send_snapshot(&self.local, &mut self.consensus, &self.peers, &mut self.out, message);
         } else if message.msg_type == MessageType::MsgAppend as i32

@@ -28,7 +28,8 @@ impl Core {
             // will soon retry, with the right node if the leader has changed (S16, reads).
             return;
         }
-        if kind == MessageType::MsgTimeoutNow as i32 && (!self.consensus.is_log_durable() || self.writes.hung()) {
+        let can_take_over = self.consensus.is_log_durable() && !self.writes.hung() && !self.is_stopping();
+        if kind == MessageType::MsgTimeoutNow as i32 && !can_take_over {
             return;
         }
         if let Err(reason) = self.consensus.with_position(|at| validate::check(&received, from, at)) {
@@ -72,6 +73,10 @@ impl Core {
             self.consensus.follow_sender(&received.head);
             return self.reject(MessageType::MsgAppendResponse, from, received.head.term, received.head.index);
         }
+        if let Some(stop) = self.stop.as_ref().filter(|_| kind == MessageType::MsgAppend as i32) {
+            // Even if no entry is left, the message still brings the commit index.
+            received.entries.truncate(stop.admit(&self.consensus, &received.entries));
+        }
         if kind == MessageType::MsgAppend as i32 && !received.entries.is_empty() {
             let admitted = self.snapshots.admit(&self.local, &self.consensus, &self.pipeline, &received.entries);
             received.entries.truncate(admitted);
@@ -79,9 +84,10 @@ impl Core {
             return self.consensus.step_append(received);
         }
         let mut message = Message::from(received);
-        if message.log_term > self.consensus.last_term() || message.context == raft::CAMPAIGN_TRANSFER {
-            // Raft applies priorities even if the candidate's log is newer, or if this node has transferred
-            // leadership to it. That could leave the cluster without a leader, so give such a candidate the
+        let has_newer_log = message.log_term > self.consensus.last_term();
+        if candidate && (has_newer_log || message.context == raft::CAMPAIGN_TRANSFER || self.campaigns_last()) {
+            // Raft applies priorities even if the candidate's log is newer, if leadership was transferred to it, or if
+            // this node should not lead. That could leave the cluster without a leader, so give such a candidate the
             // highest priority.
             message.priority = i64::MAX;
         }
@@ -99,6 +105,13 @@ impl Core {
         }
         if kind == MessageType::MsgRequestPreVote as i32 {
             return self.failover.step_pre_vote(&self.local, &mut self.consensus, message);
+        }
+        if kind == MessageType::MsgTimeoutNow as i32 {
+            self.transfers.note_cause(&message);
+        }
+        if let Some(last_index) = self.consensus.resumes_after(&message) {
+            let Core { local, consensus, peers, pipeline, snapshots, .. } = self;
+            snapshots.cheaper_catch_up.choose(local, consensus, peers, pipeline, from, last_index);
         }
         self.consensus.step(message);
     }
@@ -122,6 +135,8 @@ impl Core {
     /// missed (`requests::resend`).
     pub fn connected(&mut self, peer: NodeId, connected: bool) {
         self.peers.set_connected(peer, connected);
+        self.snapshots.cheaper_catch_up.stream_changed(peer);
+        self.are_reports_due = true;
         let repeats = !known_bugs::on(Bug::WaitsAfterReset);
         if !connected {
             if repeats {

@@ -36,11 +36,12 @@ impl Core {
             return;
         }
         let is_machine_waiting = self.pipeline.queued() == self.applicable() && !self.program.is_held_back();
-        let Core { local, consensus, pipeline, snapshots, repairs, requests, out, .. } = self;
+        let Core { local, consensus, pipeline, snapshots, repairs, requests, writes, out, .. } = self;
         if !snapshots.snapshot_for_repair(local, consensus, pipeline, repairs, out, is_machine_waiting)
             && pipeline.suspect.is_none()
         {
             if self.backup_wanted.is_none() || snapshots.is_urgent(local, consensus) {
+                snapshots.compact_on_request(local, consensus, pipeline, writes);
                 snapshots.snapshot_if_due(local, consensus, pipeline, requests, out);
             }
             if let Some(index) = self.backup_wanted {

@@ -210,6 +210,7 @@ impl Core {
         };
         let mut core = Core {
             announced_checks: AnnouncedChecks::of(&local),
+            snapshots: Snapshots::new(&local, &consensus),
             local,
             consensus,
             rng: Rng::new(options.seed),
@@ -217,6 +218,7 @@ impl Core {
             last_role: Role::Waiting,
             last_leader: (0, 0),
             failover: Default::default(),
+            stop: None,
             writes: PendingWrites::new(term, hard_state, log.cluster.index),
             fetches: Default::default(),
             commit_coalescer: Default::default(),
@@ -233,8 +235,8 @@ impl Core {
             checks: Checks::new(commit_index),
             repairs: Default::default(),
             switch: Default::default(),
-            snapshots: Snapshots::new(now, log.bytes),
             peers: PeerTable::new(founding),
+            are_reports_due: false,
             roll_calls,
             older_copies,
             own_address,
@@ -242,6 +244,7 @@ impl Core {
             certificate_renewal_due: None,
             failing_tasks: Vec::new(),
             budget: None,
+            is_program_hung: false,
             is_over_budget: false,
             archived_index: None,
             backup_wanted: None,

@@ -6,6 +6,7 @@ use super::status::role;
 use super::Core;
 use crate::clock::{micros, Micros};
 use crate::compatibility::check_peer_format;
+use crate::graceful_stop::stopping_error;
 use crate::machine_versions::check_joiner;
 use crate::membership::change::Change;
 use crate::requests::operation::Operation;
@@ -27,9 +28,11 @@ impl Core {
         }
         let needs_newest_state = match &request {
             Request::Query(query) => !query.stale,
-            other => matches!(other, Request::ProposeInSession(..) | Request::OpenSession | Request::Read),
+            Request::ProposeInSession(..) | Request::OpenSession | Request::Read => true,
+            Request::Status | Request::Snapshot | Request::AcknowledgeReplacedStates | Request::Message(_) => false,
+            _ => self.is_stopping(),
         };
-        if let Some(error) = self.disk.not_serving(&self.local, &self.consensus).filter(|_| needs_newest_state) {
+        if let Some(error) = self.not_following().filter(|_| needs_newest_state) {
             return self.requests.answer(token, Err(error));
         }
         match request {
@@ -101,6 +104,7 @@ impl Core {
             Request::StepDown => {
                 let result = if self.consensus.is_leader() {
                     self.consensus.step_down();
+                    self.transfers.ranking.has_stepped_down = true;
                     Ok(Reply::Done)
                 } else {
                     let text = format!("node {}: only the leader can step down", self.local.id);
@@ -136,6 +140,14 @@ impl Core {
         }
     }
 
+    /// Returns why this node will not get the newest entries, so that calls must go to another member.
+    fn not_following(&self) -> Option<Error> {
+        match self.is_stopping() {
+            true => Some(stopping_error(&self.local)),
+            false => self.disk.not_serving(&self.local, &self.consensus),
+        }
+    }
+
     /// Submits commands. Each gets its own completion later.
     pub fn propose(&mut self, proposals: Vec<(Token, Bytes)>, timeout: Option<Micros>) {
         self.take_commands(proposals, timeout, Operation::Command);
@@ -154,7 +166,7 @@ impl Core {
         operation: impl Fn(Bytes) -> Operation,
     ) {
         let not_serving = self.local.not_serving().or_else(|| self.program.held_back(&self.local));
-        let not_serving = not_serving.or_else(|| self.disk.not_serving(&self.local, &self.consensus));
+        let not_serving = not_serving.or_else(|| self.not_following());
         for (token, data) in proposals {
             if let Some(error) = &not_serving {
                 self.requests.answer(token, Err(error.clone()));

@@ -29,6 +29,7 @@ impl Core {
         let deadlines = [
             self.requests.next_deadline(),
             self.prepare.next_deadline(),
+            self.stop.as_ref().and_then(|stop| stop.next_deadline(&self.local)),
             self.commit_coalescer.next_due(),
             self.consensus.log().quota().throttled_until(),
             self.pipeline.delay.next_due(),
@@ -48,9 +49,7 @@ impl Core {
             self.consensus.become_follower();
         }
         if self.may_tick() {
-            // A node that could not serve requests waits longer, so that others win (S22, versions; S38, disk space).
-            let waits_longer = self.program.is_held_back() || self.disk.state() >= DiskState::Short;
-            self.consensus.tick(&self.local.config, waits_longer, &mut self.rng);
+            self.consensus.tick(&self.local.config, self.campaigns_last(), &mut self.rng);
         }
         self.disk.mark_stale();
         // The running command's temporary files may be what makes the leader short, and would do so on the next one too.
@@ -58,6 +57,9 @@ impl Core {
         if let Some(unfit) = self.disk.unfit_successors().filter(|_| !is_working) {
             self.transfers.hand_over(&self.local, &mut self.consensus, &self.peers, unfit);
         }
+        let applied_index = self.applied();
+        self.transfers.tick(&self.local, &mut self.consensus, &self.peers, applied_index);
+        self.are_reports_due = true;
         self.tick_requests();
         self.queries.tick(&self.local, &mut self.requests, &mut self.out);
         for (node, answer) in self.prepare.keepalives(&self.local) {
@@ -100,6 +102,11 @@ impl Core {
                 self.failover.campaign(self.local.now, &mut self.consensus);
             }
             self.note_role();
+            // Reports precede raft's messages, because a leader reads them when it handles a response.
+            if std::mem::take(&mut self.are_reports_due) {
+                self.send_reports();
+            }
+            self.snapshots.cheaper_catch_up.end_waits(&self.local, &mut self.consensus);
             self.set_up_cluster();
             if let Some((data, origin)) = self.repairs.take_drained_repair(&self.local, &self.consensus) {
                 self.append_request(EntryKind::Repair, data, origin);
@@ -132,6 +139,10 @@ impl Core {
                 self.flush_proposals();
             }
             self.run_prepare_step();
+            self.advance_stop();
+            if self.has_urgent_reports() {
+                self.send_reports();
+            }
             self.consider_snapshot();
             self.writes.write_extra(&self.local, &self.consensus, &mut self.out);
             self.fetches.fetch_wanted(&mut self.consensus, &mut self.pipeline, &mut self.out);

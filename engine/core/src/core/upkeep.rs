@@ -7,7 +7,6 @@ use super::Core;
 use crate::compatibility::needs_switch;
 use crate::machine_versions::voters_without_version;
 use crate::membership::change::Change;
-use crate::membership::propose::has_caught_up;
 use crate::switch::Step;
 use crate::types::cluster::Member;
 use crate::types::entry_kind::{AdminCommand, EntryKind};
@@ -30,8 +29,11 @@ impl Core {
         if !self.takes_proposals() || self.consensus.has_pending_conf() || self.local.cluster.is_joint() {
             return;
         }
-        let waiting =
-            |m: &&Member| m.promote && self.local.cluster.is_learner(m.id) && has_caught_up(&self.consensus, m.id);
+        let waiting = |m: &&Member| {
+            m.promote
+                && self.local.cluster.is_learner(m.id)
+                && self.peers.has_caught_up(&self.local, &self.consensus, m.id)
+        };
         let ready = self.local.cluster.members().iter().find(waiting);
         if let Some(id) = ready.map(|m| m.id) {
             // This fails only if the promotion has just become unnecessary. The next tick checks again.

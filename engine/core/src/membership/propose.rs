@@ -39,7 +39,7 @@ pub(crate) fn plan_change(
     // timeout. It hands over leadership, and the next leader removes it.
     let leaving: Vec<NodeId> =
         change.goals().filter(|(_, goal)| matches!(goal, Goal::Gone | Goal::Learner)).map(|(id, _)| id).collect();
-    let change = &postponed(local, consensus, change);
+    let change = &postponed(local, consensus, peers, change);
     let Some(planned) = plan(change, &local.cluster)? else { return Ok(ChangePlan::Planned(Planned::Already)) };
     if leaving.contains(&local.id) {
         // The successor must not be leaving too, or the two would pass leadership back and forth forever
@@ -70,8 +70,7 @@ fn leaves_a_majority(local: &Local, consensus: &Consensus, peers: &PeerTable, pl
             fewer |= voted;
         }
     }
-    let progress = |id: NodeId| consensus.progress(id).is_some_and(|progress| progress.recent_active);
-    let up = |id: NodeId| id == local.id || progress(id) || peers.is_connected(id);
+    let up = |id: NodeId| id == local.id || peers.is_available(local, consensus, id);
     let down: Vec<NodeId> = voters.iter().copied().filter(|id| !up(*id)).collect();
     if !fewer || down.len().saturating_mul(2) < voters.len() {
         return Ok(true);
@@ -93,19 +92,13 @@ fn leaves_a_majority(local: &Local, consensus: &Consensus, peers: &PeerTable, pl
 /// Returns the change with promotions of lagging learners deferred: they are marked, and promoted once
 /// they catch up. A learner without the log does not vote (S11, cluster bootstrap), so as a voter it could block
 /// elections.
-fn postponed(local: &Local, consensus: &Consensus, change: &Change) -> Change {
+fn postponed(local: &Local, consensus: &Consensus, peers: &PeerTable, change: &Change) -> Change {
     let mut change = change.clone();
     for step in change.steps.iter_mut().filter(|s| s.kind() == StepKind::Promote) {
-        let waits = local.cluster.is_learner(step.id) && !has_caught_up(consensus, step.id);
+        let waits = local.cluster.is_learner(step.id) && !peers.has_caught_up(local, consensus, step.id);
         if let Some(member) = local.cluster.member(step.id).filter(|_| waits) {
             *step = Step::new(StepKind::AddVoter, step.id, &member.addr);
         }
     }
     change
-}
-
-pub(crate) fn has_caught_up(consensus: &Consensus, id: NodeId) -> bool {
-    let last = consensus.last_index();
-    let progress = consensus.progress(id);
-    progress.is_some_and(|p| p.recent_active && p.matched > 0 && last.saturating_sub(p.matched) <= 1000)
 }

@@ -6,6 +6,7 @@ pub(crate) mod handshake;
 pub(crate) mod handshake_tests;
 pub(super) mod languages;
 pub(super) mod older_copies;
+mod reports;
 pub(super) mod rivals;
 #[cfg(test)]
 mod rivals_tests;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost::Message as _;
 
+use super::reports::Reports;
 use crate::actions::Actions;
 use crate::clock::Micros;
 use crate::compatibility::AnnouncedFormats;
@@ -129,6 +130,7 @@ pub(crate) struct PeerTable {
     pub(super) unknown: VecDeque<NodeId>,
     /// The members whose committed entries conflict with ours (S21, older copies).
     pub(super) parted: BTreeSet<NodeId>,
+    pub(super) reports: Reports,
 }
 
 impl PeerTable {
@@ -186,6 +188,7 @@ impl PeerTable {
     }
 
     pub fn set_connected(&mut self, id: NodeId, connected: bool) {
+        self.reports.stream_changed(id);
         if let Some(info) = self.infos.get_mut(&id) {
             info.connected = connected;
         }

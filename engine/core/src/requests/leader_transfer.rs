@@ -10,8 +10,6 @@
 //! Before a planned transfer or a stop, the leader drains: it admits no new work to the prepare step, and waits for the
 //! open transaction (S36, transactions).
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft::eraftpb::{Message, MessageType};
@@ -22,21 +20,29 @@ use crate::clock::{micros, Micros};
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::peers::table::PeerTable;
+use crate::ranking::Ranking;
 use crate::types::cluster::NodeId;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::prepare::PrepareMode;
 use crate::types::request::Reply;
 
-/// For how many election timeouts the target of a transfer ranks behind the other voters. If this node leads again so
-/// soon, the target has either not taken over or could not serve.
-const RECENT_TARGET_TIMEOUTS: u32 = 10;
-/// The number of entries that a voter may lack and still be expected to catch up during a transfer.
-const MAX_LAG_ENTRIES: u64 = 1000;
+/// The context of the message that tells a target to take over, if the cause is [`Cause::Ranking`]. Raft ignores it.
+/// Older releases set none, so all of their transfers stand.
+const BY_RANKING: &[u8] = b"ranking";
+
+/// Why leadership is transferred (S42, choice of leader).
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// An operator or the application has asked for it. The target stays the leader despite a lower priority.
+    #[default]
+    Request,
+    Ranking,
+}
 
 /// A leader transfer that a leader has begun.
 pub(crate) struct Transfer {
     request: u64,
-    /// The node to take over; 0 means the voter that is most up to date.
+    /// The node to take over; 0 means the best successor.
     target: NodeId,
     from: NodeId,
     until: Micros,
@@ -69,8 +75,10 @@ pub(crate) struct Transfers {
     is_closing: bool,
     /// The number of leader transfers that have begun here.
     begun: u64,
-    /// When this node last began a transfer to each voter.
-    attempts: BTreeMap<NodeId, Micros>,
+    last_begun_at: Option<Micros>,
+    /// The cause of the last one.
+    cause: Cause,
+    pub ranking: Ranking,
 }
 
 /// Returns how long a leader may drain. Only a state machine that judges every command can have transactions.
@@ -86,7 +94,7 @@ fn tells(message: &Message, target: NodeId) -> bool {
 }
 
 impl Transfers {
-    /// Starts a leader transfer to node `to`, or to the voter that is most up to date if `to` is 0.
+    /// Starts a leader transfer to node `to`, or to the best successor if `to` is 0.
     /// Returns the target's id.
     pub(crate) fn transfer_leadership(
         &mut self,
@@ -94,21 +102,29 @@ impl Transfers {
         consensus: &mut Consensus,
         peers: &PeerTable,
         to: NodeId,
+        cause: Cause,
     ) -> Result<NodeId> {
         let refuse = |message: String| Err(Error::not_done(ErrorCode::Membership, message).lasting());
         let target = match (to, self.drain) {
             (0, Some(drain)) => drain.target,
-            (0, None) => self.successor(local, consensus, peers, &[])?,
+            (0, None) => self.ranking.successor(local, consensus, peers, &[])?,
             _ => to,
         };
         if !local.cluster.is_voter(target) {
             return refuse(format!("node {target} is not a voter; leadership can only be transferred to a voter"));
         }
-        if target != local.id {
+        if peers.is_stopping(target) && peers.is_connected(target) {
+            return refuse(format!("node {target} is stopping; transfer leadership to another voter"));
+        }
+        if target == local.id {
+            self.ranking.requested_term = consensus.term();
+        } else {
+            self.cause = cause;
             // A transfer to the same node continues.
             if self.target(consensus) != Some(target) {
                 self.begun = self.begun.saturating_add(1);
-                self.attempts.insert(target, local.now);
+                self.last_begun_at = Some(local.now);
+                self.ranking.transfer_began(local, target);
             }
             let until = local.now.saturating_add(micros(drain_time(local)));
             self.drain = Some(Drain { target, until: self.drain.map_or(until, |drain| drain.until) });
@@ -135,35 +151,41 @@ impl Transfers {
         }
     }
 
-    /// Returns the voter that is most likely to take over, other than those in `excluded`.
-    pub(crate) fn successor(
-        &self,
-        local: &Local,
-        consensus: &Consensus,
-        peers: &PeerTable,
-        excluded: &[NodeId],
-    ) -> Result<NodeId> {
-        let refuse = |message: &str| Error::not_done(ErrorCode::Membership, message);
-        let timeout = local.config.election_timeout();
-        let is_within = |span, at: Micros| local.now.saturating_sub(at) <= micros(span);
-        let rank = |id: &NodeId| {
-            let (progress, info) = (consensus.progress(*id)?, peers.info(*id));
-            // Raft clears `recent_active` at each quorum check, so a healthy voter lacks it until its next response.
-            let responds = progress.recent_active || info.is_some_and(|it| it.connected && is_within(timeout, it.at));
-            let is_connected = info.is_none_or(|it| it.connected);
-            let is_close = consensus.last_index().saturating_sub(progress.matched) <= MAX_LAG_ENTRIES;
-            let attempt = self.attempts.get(id);
-            let tried_at = attempt.filter(|at| is_within(timeout.saturating_mul(RECENT_TARGET_TIMEOUTS), **at));
-            Some((responds, is_connected, is_close, Reverse(tried_at), progress.matched, *id))
-        };
-        let candidates = local.cluster.voters.iter().filter(|id| **id != local.id && !excluded.contains(id));
-        match candidates.filter_map(rank).max() {
-            Some((true, .., id)) => Ok(id),
-            Some(_) => Err(refuse("no other voter has responded recently, so this node stays the leader")),
-            None => {
-                Err(refuse("there is no other voter to transfer leadership to; add or promote one first").lasting())
+    /// Ends a transfer to a voter that will not take over, so that proposals need not wait for its timeout.
+    pub(crate) fn abort_transfer_to(&mut self, consensus: &mut Consensus, voter: NodeId) {
+        if self.target(consensus) == Some(voter) {
+            self.drain = None;
+            consensus.abort_transfer();
+        }
+    }
+
+    pub(crate) fn mark_cause(&self, take_over: &mut Message) {
+        if self.cause == Cause::Ranking {
+            take_over.context = BY_RANKING.to_vec();
+        }
+    }
+
+    pub(crate) fn note_cause(&mut self, take_over: &Message) {
+        if take_over.context != BY_RANKING {
+            self.ranking.requested_term = self.ranking.requested_term.max(take_over.term.saturating_add(1));
+        }
+    }
+
+    /// Updates the ranking, and begins a transfer if another voter should lead.
+    pub(crate) fn tick(&mut self, local: &Local, consensus: &mut Consensus, peers: &PeerTable, applied_index: u64) {
+        self.ranking.tick(local, consensus, peers, applied_index);
+        if self.drain.is_none() && self.may_transfer_unasked(local, consensus) {
+            if let Some(voter) = self.ranking.choose_replacement(local, consensus, peers, applied_index) {
+                // This fails only for a target that is not an available voter.
+                let _ = self.transfer_leadership(local, consensus, peers, voter, Cause::Ranking);
             }
         }
+    }
+
+    fn may_transfer_unasked(&self, local: &Local, consensus: &Consensus) -> bool {
+        // A transfer blocks proposals for up to an election timeout, so accept them for as long before the next one.
+        let is_due = self.last_begun_at.is_none_or(|at| local.now.saturating_sub(at) >= local.grace());
+        consensus.is_leader() && consensus.transferee().is_none() && is_due
     }
 
     pub(crate) fn hand_over(
@@ -173,14 +195,11 @@ impl Transfers {
         peers: &PeerTable,
         excluded: &[NodeId],
     ) -> Option<NodeId> {
-        // A transfer blocks proposals for up to an election timeout, so accept them for as long before the next one.
-        let latest = self.attempts.values().max();
-        let is_due = latest.is_none_or(|at| local.now.saturating_sub(*at) >= local.grace());
-        if !consensus.is_leader() || consensus.transferee().is_some() || !is_due {
+        if !self.may_transfer_unasked(local, consensus) {
             return None;
         }
-        let successor = self.successor(local, consensus, peers, excluded).ok()?;
-        let target = self.transfer_leadership(local, consensus, peers, successor).ok()?;
+        let successor = self.ranking.successor(local, consensus, peers, excluded).ok()?;
+        let target = self.transfer_leadership(local, consensus, peers, successor, Cause::Ranking).ok()?;
         self.finish_drain(local, consensus, false);
         Some(target)
     }
@@ -198,7 +217,9 @@ impl Transfers {
             BeforeClose::Nothing
         } else if is_busy && self.is_closing {
             BeforeClose::Drain
-        } else if consensus.transferee().is_some() || self.transfer_leadership(local, consensus, peers, 0).is_ok() {
+        } else if consensus.transferee().is_some()
+            || self.transfer_leadership(local, consensus, peers, 0, Cause::Ranking).is_ok()
+        {
             self.finish_drain(local, consensus, false);
             BeforeClose::Transfer
         } else {

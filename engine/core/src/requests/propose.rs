@@ -1,7 +1,7 @@
 //! This node's proposals: their limits, the batch that a leader appends, and whether their entries are committed.
 //! A node that does not lead forwards them instead (`forward`).
 
-use super::operation::ProposalPayload;
+use super::operation::{Operation, ProposalPayload};
 use super::pending::RequestState;
 use super::Requests;
 use crate::apply::pipeline::ApplyPipeline;
@@ -63,6 +63,15 @@ impl Requests {
             ));
         }
         Ok(())
+    }
+
+    /// Whether a leader has a command of this node, whose result comes from applying its entry here.
+    pub(crate) fn awaits_entries(&self) -> bool {
+        self.pending.iter().any(|(_, pending)| {
+            let is_command =
+                matches!(pending.operation, Operation::Command(_) | Operation::InSession(..) | Operation::Once(_));
+            is_command && pending.state != RequestState::Unsent
+        })
     }
 
     pub(crate) fn has_unsent(&self) -> bool {

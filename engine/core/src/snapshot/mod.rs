@@ -2,6 +2,7 @@
 //! compacted afterwards (S6 snapshot before log, S13 members at their index, S19 snapshot pace).
 
 pub(crate) mod catch_up;
+mod cheaper_catch_up;
 mod disk;
 pub(crate) mod index_jump;
 pub(crate) mod repair;
@@ -26,12 +27,14 @@ use crate::local::Local;
 use crate::replication::pending_writes::PendingWrites;
 use crate::requests::Requests;
 use crate::types::cluster::{ClusterState, NodeId};
+use crate::types::config::DEFAULT_TRAILING_ENTRIES;
 use crate::types::error::{Error, ErrorCode};
 use crate::types::log_state::SnapshotMeta;
 use crate::types::machine::{MachineRequest, Outcome};
 use crate::types::request::{Reply, SnapshotInfo};
 use crate::types::status::Event;
 use catch_up::CatchUpBackups;
+use cheaper_catch_up::CheaperCatchUp;
 use disk::takes_snapshots;
 use index_jump::pending_jump;
 use repair::BackupFor;
@@ -40,6 +43,9 @@ use stagger::{ByteStagger, SnapshotStagger};
 
 /// The approximate overhead of a log entry, in bytes.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
+
+/// How many trailing entries a requested snapshot keeps, unless `trailing_entries` is set.
+const REQUESTED_TRAILING_ENTRIES: u64 = 10_000;
 
 /// The backoff after a failed snapshot doubles between these bounds.
 const MIN_BACKOFF_US: Micros = 1_000_000;
@@ -131,6 +137,9 @@ pub(crate) struct Snapshots {
     /// The snapshot that was received for a repair and is being recorded, as (index, client session table).
     repairing: Option<(u64, Sessions)>,
     pub catch_up: CatchUpBackups,
+    pub cheaper_catch_up: CheaperCatchUp,
+    /// Whether a requested snapshot is the one of a graceful stop, which is not meant to free space.
+    is_stopping: bool,
     /// The snapshot that the log references, set while older snapshot files await deletion. They are deleted
     /// once no restore needs them.
     pub prune: Option<Arc<SnapshotMeta>>,
@@ -180,8 +189,16 @@ fn position(local: &Local, id: NodeId) -> u64 {
 }
 
 impl Snapshots {
-    pub fn new(now: Micros, log_bytes: u64) -> Self {
-        Snapshots { bytes_since: log_bytes, taken_at: now, ..Snapshots::default() }
+    pub fn new(local: &Local, consensus: &Consensus) -> Self {
+        // The trailing entries do not count, and those after `core_applied` are added when the core applies them.
+        let (log, snapshot_index) = (consensus.log(), consensus.snapshot_index());
+        let bytes = log.bytes_after(snapshot_index).saturating_sub(log.bytes_after(local.core_applied));
+        let overhead = local.core_applied.saturating_sub(snapshot_index).saturating_mul(ENTRY_OVERHEAD_BYTES);
+        Snapshots { bytes_since: bytes.saturating_sub(overhead), taken_at: local.now, ..Snapshots::default() }
+    }
+
+    pub fn keep_log_for_restart(&mut self) {
+        self.is_stopping = true;
     }
 
     pub fn ask(&mut self, request: u64) {
@@ -379,25 +396,57 @@ impl Snapshots {
         asked: Vec<u64>,
     ) {
         self.bytes_since = self.bytes_since.saturating_sub(self.bytes_at_making);
-        let (trailing, archived) = match std::mem::take(&mut self.out_of_room) {
-            true => (0, None),
-            false => (local.config.trailing_entries, self.archived_index),
-        };
-        let bytes = trailing_bytes(local).min(self.disk.trailing_bytes.unwrap_or(u64::MAX));
-        let by_bytes = consensus.log().index_before_bytes(bytes);
-        let mut compact_to = meta.index.saturating_sub(trailing).max(by_bytes).min(meta.index);
-        if let Some(oldest) = self.sending.values().chain(&archived).min() {
-            // The log after a snapshot that is being sent is kept, up to a limit (S19 snapshot pace). So is the log
-            // that an archiver has yet to read.
-            compact_to = compact_to.min((*oldest).max(by_bytes));
-        }
-        let compact_to = compact_to.max(meta.cluster.obsolete_index()).max(consensus.log().first().saturating_sub(1));
+        let compact_to = self.compaction_index(local, consensus, &meta, !asked.is_empty());
+        self.out_of_room = false;
         self.naming = asked;
         self.naming_index = meta.index;
         if known_bugs::on(Bug::PrunesBeforeTheLogNamesIt) {
             self.prune = Some(Arc::clone(&meta));
         }
         writes.name_snapshot(meta, compact_to);
+    }
+
+    /// Returns the last entry that the log drops for this snapshot.
+    fn compaction_index(&self, local: &Local, consensus: &Consensus, meta: &SnapshotMeta, is_requested: bool) -> u64 {
+        let log = consensus.log();
+        let by_entries = match local.config.trailing_entries {
+            _ if self.out_of_room => meta.index,
+            DEFAULT_TRAILING_ENTRIES if is_requested && !self.is_stopping => {
+                // A log that is smaller than the snapshot is still the cheaper way to catch up (S43, cheaper catch-up).
+                meta.index.saturating_sub(REQUESTED_TRAILING_ENTRIES).min(log.index_before_bytes(meta.size))
+            }
+            trailing => meta.index.saturating_sub(trailing),
+        };
+        let by_bytes = log.index_before_bytes(trailing_bytes(local).min(self.disk.trailing_bytes.unwrap_or(u64::MAX)));
+        let mut compact_to = by_entries.max(by_bytes).min(meta.index);
+
+        let archived = self.archived_index.filter(|_| !self.out_of_room);
+        if let Some(oldest) = self.sending.values().chain(&archived).min() {
+            // The log after a snapshot that is being sent is kept, up to a limit (S19 snapshot pace). So is the log
+            // that an archiver has yet to read.
+            compact_to = compact_to.min((*oldest).max(by_bytes));
+        }
+        compact_to.max(meta.cluster.obsolete_index()).max(log.first().saturating_sub(1))
+    }
+
+    /// Compacts the log for a request that the stored snapshot will answer, because nothing was applied since.
+    pub(crate) fn compact_on_request(
+        &mut self,
+        local: &Local,
+        consensus: &mut Consensus,
+        pipeline: &ApplyPipeline,
+        writes: &mut PendingWrites,
+    ) {
+        if self.asked.is_empty() || self.installing.is_some() || pipeline.restoring() {
+            return;
+        }
+        let Some(meta) = consensus.snapshot().filter(|meta| meta.index == pipeline.snapshot_index()) else { return };
+        let compact_to = self.compaction_index(local, consensus, &meta, true).min(pipeline.applied());
+        if compact_to >= consensus.log().first() {
+            consensus.log_mut().compact(compact_to);
+            writes.compact(compact_to);
+            self.prune = Some(meta);
+        }
     }
 
     /// Ends the wait for the write that records a snapshot, and returns the requests that waited.

@@ -71,6 +71,8 @@ impl Snapshots {
         message: Message,
     ) {
         let to = message.to;
+        // Raft would keep the request if the peer's acknowledgement arrives before the result of the transfer.
+        consensus.request_snapshot_for(to, None);
         if self.sending.contains_key(&to) || self.retries.is_pausing(to) {
             // A snapshot from this node's earlier term as leader is still in flight, or waiting for a retry.
             // Raft is told how that ends, and continues from there (S19 snapshot pace).

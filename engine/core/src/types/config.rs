@@ -15,6 +15,9 @@ use super::status::ShareStatus;
 /// The default of `max_proposal_size`: payloads of up to 16 MiB are accepted.
 pub const DEFAULT_MAX_PROPOSAL_SIZE: u64 = 16 << 20;
 
+/// The default of `trailing_entries`, which leaves only the limit on their size.
+pub(crate) const DEFAULT_TRAILING_ENTRIES: u64 = 1_000_000_000;
+
 /// The default of `max_cached_result_bytes`.
 pub(crate) const DEFAULT_MAX_CACHED_RESULT_BYTES: u64 = 16 << 20;
 
@@ -196,7 +199,7 @@ settings! {
     /// The number of entries kept before the newest snapshot, for lagging followers. Their size is limited to
     /// `snapshot_bytes` or 64 MiB, whichever is larger. If they reach back to the previous snapshot, its file
     /// is kept too, as a fallback in case the newest one is corrupt (S6, snapshot before log).
-    trailing_entries: u64 = 1_000_000_000, number;
+    trailing_entries: u64 = DEFAULT_TRAILING_ENTRIES, number;
     /// The bytes of applied entries that stay in memory. A follower that lags further gets its entries from disk.
     log_cache_size: u64 = 64 << 20, number;
     log_engine: LogEngine = LogEngine::default(), log_engine;

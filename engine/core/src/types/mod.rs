@@ -20,6 +20,7 @@ pub mod key_text;
 pub mod log_state;
 pub mod machine;
 pub mod machine_version;
+pub mod member_report;
 pub mod prepare;
 pub mod protobuf_fields;
 pub mod raft_message;

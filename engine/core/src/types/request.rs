@@ -126,7 +126,7 @@ pub enum Request {
     AcknowledgeReplacedStates,
     /// Permanently removes this node from the cluster.
     Leave,
-    /// Transfers leadership to this node, or with `None` to the most up-to-date one.
+    /// Transfers leadership to this node, or with `None` to the best successor (S42, choice of leader).
     TransferLeader(Option<NodeId>),
     /// Gives up leadership without naming a successor.
     StepDown,

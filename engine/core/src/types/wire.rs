@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::types::cluster::Member;
 use crate::types::disk::DiskReport;
 use crate::types::machine_version::MachineVersion;
+use crate::types::member_report::MemberReport;
 use crate::types::request::{Attempt, InSession};
 use crate::types::roll_call::History;
 use crate::types::verification::{RepairNotice, TransferPurpose};
@@ -168,7 +169,7 @@ pub struct Frame {
 /// A message within a frame. Exactly one of its fields is set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Item {
-    #[prost(oneof = "ItemBody", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "ItemBody", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub body: Option<ItemBody>,
 }
 
@@ -192,6 +193,8 @@ pub enum ItemBody {
     RepairNotice(RepairNotice),
     #[prost(message, tag = "8")]
     DiskReport(DiskReport),
+    #[prost(message, tag = "9")]
+    MemberReport(MemberReport),
 }
 
 /// Proposals that a follower sends to its leader (S15, three outcomes). Only the leader of exactly this term

@@ -46,6 +46,10 @@ impl Driver {
                 self.shared.door.taken(1, 0);
                 self.join(token, &ticket, timeout);
             }
+            Input::PrepareStop { token, timeout } => {
+                self.shared.door.taken(1, 0);
+                self.core.prepare_stop(token, self.timeout(timeout, self.options.config.conf_change_request_timeout));
+            }
             Input::JoinFailed { token, error } => self.core.abandon(token, error),
             Input::Answer(answer) => {
                 match &answer {

@@ -56,6 +56,7 @@ pub(super) fn by_lane(messages: Vec<Outbound>) -> BTreeMap<(NodeId, Lane), Vec<O
             PeerMessage::DigestAnswer(answer) => (Lane::Control, ItemBody::DigestAnswer(answer).into()),
             PeerMessage::SliceDigest(digest) => (Lane::Bulk, ItemBody::SliceDigest(digest).into()),
             PeerMessage::RepairNotice(notice) => (Lane::Control, ItemBody::RepairNotice(notice).into()),
+            PeerMessage::MemberReport(report) => (Lane::Control, ItemBody::MemberReport(report).into()),
             PeerMessage::DiskReport(report) => (Lane::Control, ItemBody::DiskReport(report).into()),
         };
         lanes.entry((to, lane)).or_default().push(item);
@@ -220,6 +221,7 @@ impl Driver {
             Some(ItemBody::SliceDigest(digest)) => self.core.receive_slice_digest(from, &digest),
             Some(ItemBody::RepairNotice(notice)) => self.core.receive_repair_notice(from, notice),
             Some(ItemBody::DiskReport(report)) => self.core.disk.receive_report(from, report),
+            Some(ItemBody::MemberReport(report)) => self.core.receive_report(from, report),
             // This item is of a kind that only newer versions know. It is ignored.
             None => {}
         }

@@ -27,7 +27,8 @@ impl Driver {
     pub(super) fn watch_program(&mut self) {
         let ticks = self.program.tick(self.sink.untaken());
         let config = &self.options.config;
-        if ticks < config.hung_program_ticks() {
+        self.core.is_program_hung = ticks >= config.hung_program_ticks();
+        if !self.core.is_program_hung {
             return;
         }
         let seconds = config.tick_interval.as_secs_f64() * ticks as f64;

@@ -101,6 +101,7 @@ impl From<ItemBody> for Outgoing {
             | ItemBody::DigestReport(_)
             | ItemBody::DigestAnswer(_)
             | ItemBody::DiskReport(_)
+            | ItemBody::MemberReport(_)
             | ItemBody::SliceDigest(_)
             | ItemBody::RepairNotice(_) => OutgoingKind::Other,
         };

@@ -1,0 +1,44 @@
+//! Runs this node's graceful stop (S41, graceful stop).
+
+use super::Core;
+use crate::clock::Micros;
+use crate::graceful_stop::{has_uncommitted_commands, majority_stays, stopping_error, GracefulStop};
+use crate::types::request::{Reply, Token};
+
+impl Core {
+    /// Whether a graceful stop has begun. It cannot be undone.
+    pub fn is_stopping(&self) -> bool {
+        self.stop.is_some()
+    }
+
+    pub(super) fn is_sealed(&self) -> bool {
+        self.stop.as_ref().is_some_and(GracefulStop::is_sealed)
+    }
+
+    /// Begins a graceful stop. Once the request has succeeded, a snapshot covers every command in this node's log.
+    pub fn prepare_stop(&mut self, token: Token, timeout: Option<Micros>) {
+        if let Some(error) = self.local.not_serving().or(self.is_stopping().then(|| stopping_error(&self.local))) {
+            return self.requests.answer(token, Err(error));
+        }
+        // The commands that were submitted earlier in this turn still get their chance.
+        self.send_own_commands();
+        self.flush_proposals();
+        self.stop = Some(GracefulStop::begin(&self.local, token, timeout));
+        self.snapshots.keep_log_for_restart();
+    }
+
+    pub(super) fn advance_stop(&mut self) {
+        let (applied_index, applicable_index) = (self.applied(), self.applicable());
+        let Core { stop: Some(stop), local, consensus, peers, transfers, requests, .. } = self else { return };
+
+        let hands_over = consensus.is_leader() && majority_stays(local, consensus, peers, false);
+        if hands_over && !has_uncommitted_commands(local, consensus) {
+            transfers.before_close(local, consensus, peers, false);
+        }
+
+        if let Some((token, result)) = stop.advance(local, consensus, peers, applied_index, applicable_index) {
+            requests.end_calls_from(0, &stopping_error(local));
+            requests.answer(token, result.map(|()| Reply::Done));
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Builds this node's [`MemberReport`] from the state of the features, and receives those of the other members.
+
+use super::Core;
+use crate::compatibility::needs_switch;
+use crate::graceful_stop::releases_members;
+use crate::repair::pending_repair;
+use crate::types::cluster::NodeId;
+use crate::types::disk::DiskState;
+use crate::types::member_report::MemberReport;
+
+impl Core {
+    pub fn receive_report(&mut self, from: NodeId, report: MemberReport) {
+        if self.local.failed.is_none() && self.peers.listens_to(&self.local, &self.consensus, from) {
+            self.peers.receive_report(&self.local, from, report);
+            if self.peers.is_stopping(from) {
+                self.transfers.abort_transfer_to(&mut self.consensus, from);
+            }
+        }
+    }
+
+    /// Whether a stop is waiting for reports, so that they should not wait for the next tick.
+    pub(super) fn has_urgent_reports(&self) -> bool {
+        let is_waiting = |id| self.peers.is_stopping(id) && self.peers.is_connected(id);
+        self.is_stopping() || (self.is_leader() && self.local.cluster.member_ids().any(is_waiting))
+    }
+
+    pub(super) fn send_reports(&mut self) {
+        let report = MemberReport {
+            start: self.local.start,
+            applied_index: self.applied(),
+            priority: self.local.config.priority,
+            can_serve: self.can_serve(),
+            has_stepped_down: self.transfers.ranking.has_stepped_down,
+            needs_entries: self.archived_index.is_some() || self.requests.awaits_entries(),
+            is_stopping: self.is_stopping(),
+            ..MemberReport::default()
+        };
+
+        let Core { local, consensus, peers, out, .. } = self;
+        let releases_voters = consensus.is_leader() && releases_members(local, consensus, peers, !report.is_stopping);
+        for id in local.cluster.member_ids() {
+            let releases = releases_voters || (consensus.is_leader() && local.cluster.is_learner(id));
+            let released = peers.report(id).filter(|theirs| theirs.is_stopping && releases);
+            let released_start = released.map_or(0, |theirs| theirs.start);
+            peers.send_report(local, consensus, out, id, MemberReport { released_start, ..report });
+        }
+    }
+
+    fn can_serve(&self) -> bool {
+        !self.is_program_hung
+            && !self.program.is_held_back()
+            && !needs_switch(&self.local)
+            && !self.writes.hung()
+            && self.disk.state() < DiskState::Short
+            && self.pipeline.suspect.is_none()
+            && pending_repair(&self.local, &self.consensus).is_none()
+    }
+}

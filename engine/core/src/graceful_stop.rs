@@ -1,0 +1,185 @@
+//! Brings a node to the point where a snapshot covers every command in its log (S41, graceful stop).
+//!
+//! ```text
+//!  running ──► stopping ──(the leader releases it)──► sealed ──(its commands are committed and applied)──► prepared
+//!              rejects calls,                         stores no
+//!              still stores entries                   further command
+//! ```
+//!
+//! A leader logs commands only while a majority of the voters is not stopping, and releases a voter only if the logged
+//! commands can be committed without it. So no command stays uncommitted, in whichever order the nodes stop.
+
+use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::known_bugs::{self, Bug};
+use crate::local::Local;
+use crate::peers::table::PeerTable;
+use crate::types::cluster::NodeId;
+use crate::types::entry::Entry;
+use crate::types::entry_context::Context;
+use crate::types::entry_kind::EntryKind;
+use crate::types::error::{Error, ErrorCode, Result};
+use crate::types::request::Token;
+
+pub(crate) struct GracefulStop {
+    /// The request that has begun the stop, until it is answered.
+    token: Option<Token>,
+    /// When the node stops waiting for other members. The rest of the time is for applying, and for the snapshot.
+    cluster_deadline: Micros,
+    deadline: Micros,
+    /// When the node last had a leader, or began to stop.
+    had_leader_at: Micros,
+    sealed_at: Option<Micros>,
+}
+
+/// Whether the result of this entry depends on the application's code.
+fn is_command(entry: &Entry) -> bool {
+    Context::of(entry).is_some_and(|context| context.kind.is_of_machine() || context.kind == EntryKind::SetVersion)
+}
+
+/// Whether the log may have a command that this node does not know to be committed.
+pub(crate) fn has_uncommitted_commands(local: &Local, consensus: &Consensus) -> bool {
+    let mut found = consensus.log().last() != consensus.last_index();
+    consensus.log().for_each(local.core_applied.saturating_add(1), u64::MAX, |entry| {
+        found |= is_command(entry);
+        !found
+    });
+    found
+}
+
+fn is_majority_connected(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool {
+    consensus.is_majority(|id| id == local.id || peers.is_connected(id))
+}
+
+/// Whether a majority of the voters is connected and stays. `self_stays` says whether this node does.
+pub(crate) fn majority_stays(local: &Local, consensus: &Consensus, peers: &PeerTable, self_stays: bool) -> bool {
+    consensus
+        .is_majority(|id| if id == local.id { self_stays } else { peers.is_connected(id) && !peers.is_stopping(id) })
+}
+
+/// Whether graceful stops have taken this leader's majority, or are about to.
+pub(crate) fn is_cluster_stopping(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool {
+    local.cluster.voters.iter().any(|id| peers.is_stopping(*id))
+        && !majority_stays(local, consensus, peers, true)
+        && !known_bugs::on(Bug::LogsWhileClusterStops)
+}
+
+/// Whether this leader can do without the members that are stopping.
+pub(crate) fn releases_members(local: &Local, consensus: &Consensus, peers: &PeerTable, self_stays: bool) -> bool {
+    if majority_stays(local, consensus, peers, self_stays) {
+        // Commands would pause while a voter of the remaining majority is still receiving the log.
+        let is_ready = |id| if id == local.id { self_stays } else { peers.has_caught_up(local, consensus, id) };
+        consensus.is_majority(is_ready) && !consensus.has_pending_conf()
+    } else {
+        !has_uncommitted_commands(local, consensus) || !is_majority_connected(local, consensus, peers)
+    }
+}
+
+/// Whether a connected member was sent entries, and has not confirmed that it knows them to be committed.
+fn owes_commit_index(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool {
+    let is_owed = |id: NodeId| {
+        consensus.progress(id).is_some_and(|it| it.committed_index < it.matched.min(consensus.commit_index()))
+    };
+    consensus.is_leader() && local.cluster.member_ids().any(|id| peers.is_connected(id) && is_owed(id))
+}
+
+/// The error for the calls on a stopping node. Clients retry them on another member.
+pub(crate) fn stopping_error(local: &Local) -> Error {
+    Error::not_done(ErrorCode::Closed, format!("node {} is stopping; use another member", local.id))
+}
+
+impl GracefulStop {
+    pub fn begin(local: &Local, token: Token, timeout: Option<Micros>) -> Self {
+        let timeout = timeout.unwrap_or(Micros::MAX);
+        GracefulStop {
+            token: Some(token),
+            cluster_deadline: local.now.saturating_add(timeout / 2),
+            deadline: local.now.saturating_add(timeout),
+            had_leader_at: local.now,
+            sealed_at: None,
+        }
+    }
+
+    pub fn is_sealed(&self) -> bool {
+        self.sealed_at.is_some()
+    }
+
+    pub fn take_token(&mut self) -> Option<Token> {
+        self.token.take()
+    }
+
+    pub fn next_deadline(&self, local: &Local) -> Option<Micros> {
+        self.token.and([self.cluster_deadline, self.deadline].into_iter().find(|at| *at > local.now))
+    }
+
+    /// Returns how many of these received entries the log may take. A sealed log still takes those of the cluster
+    /// itself, because a new leader commits nothing without its first entry.
+    pub fn admit(&self, consensus: &Consensus, entries: &[Entry]) -> usize {
+        if !self.is_sealed() || known_bugs::on(Bug::StoresCommandsAfterSealing) {
+            return entries.len();
+        }
+        let is_new_command = |entry: &Entry| is_command(entry) && consensus.term_at(entry.index) != Some(entry.term);
+        entries.iter().position(is_new_command).unwrap_or(entries.len())
+    }
+
+    /// Takes the next steps, and returns the answer to the request once it is known. The state machine has reached
+    /// `applied_index`, and can go up to `applicable_index`.
+    pub fn advance(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        peers: &PeerTable,
+        applied_index: u64,
+        applicable_index: u64,
+    ) -> Option<(Token, Result<()>)> {
+        self.token?;
+        let may_wait = self.may_wait_for_cluster(local, consensus, peers);
+        if !self.is_sealed() && may_wait && !is_released(local, consensus, peers) {
+            return None;
+        }
+        let sealed_at = *self.sealed_at.get_or_insert(local.now);
+
+        let is_committed = !has_uncommitted_commands(local, consensus);
+        let informs_members = owes_commit_index(local, consensus, peers)
+            && local.is_recent(sealed_at)
+            && local.now < self.cluster_deadline;
+        let is_applying = applied_index < applicable_index && local.now < self.deadline;
+        if (may_wait && !is_committed) || informs_members || is_applying {
+            return None;
+        }
+
+        let (committed, last) = (local.core_applied, consensus.last_index());
+        let result = if applied_index < committed {
+            let text = format!("it has applied the log only up to index {applied_index} of {committed}");
+            Err(Error::not_done(ErrorCode::Timeout, text))
+        } else if !is_committed {
+            let text = format!("no majority has confirmed its log after index {committed}, which ends at {last}");
+            Err(Error::not_done(ErrorCode::NoLeader, text))
+        } else {
+            Ok(())
+        };
+        Some((self.token.take()?, result))
+    }
+
+    /// Whether there is time left, and this node has a leader or can expect one.
+    fn may_wait_for_cluster(&mut self, local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool {
+        let leader = peers.info(consensus.leader_id()).filter(|leader| leader.connected);
+        let heard_at = if consensus.is_leader() { local.now } else { leader.map_or(0, |leader| leader.at) };
+        self.had_leader_at = self.had_leader_at.max(heard_at);
+
+        let is_connected = leader.is_some() || is_majority_connected(local, consensus, peers);
+        let has_time = local.is_recent(self.had_leader_at) && local.now < self.cluster_deadline;
+        is_connected && has_time && local.removed.is_none()
+    }
+}
+
+/// Whether the cluster no longer needs this node to store commands.
+fn is_released(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool {
+    if consensus.is_leader() {
+        // If the cluster continues, the successor releases this node.
+        return !majority_stays(local, consensus, peers, false) && !has_uncommitted_commands(local, consensus);
+    }
+    // A leader without reports runs an older release, and releases nobody.
+    let leader = consensus.leader_id();
+    leader != 0 && peers.report(leader).is_none_or(|report| report.released_start == local.start)
+}

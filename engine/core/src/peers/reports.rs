@@ -1,0 +1,88 @@
+//! The exchange of [`MemberReport`]s, and whether a member can be counted on.
+
+use std::collections::BTreeMap;
+
+use super::table::PeerTable;
+use crate::actions::{Actions, PeerMessage};
+use crate::clock::Micros;
+use crate::consensus::Consensus;
+use crate::local::Local;
+use crate::types::cluster::NodeId;
+use crate::types::member_report::MemberReport;
+
+/// The number of entries that a member's log may lack while it counts as caught up.
+const MAX_MISSING_ENTRIES: u64 = 1000;
+
+#[derive(Default)]
+pub(super) struct Reports {
+    received: BTreeMap<NodeId, MemberReport>,
+    /// The last report on the current stream to each member, without its sequence number, and when it was sent.
+    sent: BTreeMap<NodeId, (MemberReport, Micros)>,
+    sequence: u64,
+}
+
+impl Reports {
+    pub fn stream_changed(&mut self, peer: NodeId) {
+        self.sent.remove(&peer);
+    }
+}
+
+impl PeerTable {
+    /// Returns a member's latest report, unless the member has restarted since. A member that is down keeps it.
+    pub(crate) fn report(&self, id: NodeId) -> Option<&MemberReport> {
+        let start = self.info(id)?.listener?;
+        self.reports.received.get(&id).filter(|report| report.start == start)
+    }
+
+    pub(crate) fn receive_report(&mut self, local: &Local, from: NodeId, report: MemberReport) {
+        let is_outdated = |known: &MemberReport| known.start == report.start && known.sequence >= report.sequence;
+        let is_of_other_start = self.is_connected(from) && self.report(from).is_some_and(|it| it.start != report.start);
+        if !is_of_other_start && !self.reports.received.get(&from).is_some_and(is_outdated) {
+            self.reports.received.insert(from, report);
+        }
+        self.reports.received.retain(|id, _| local.cluster.member(*id).is_some());
+    }
+
+    /// Sends a report if it has news for this member. It is also repeated once per election timeout, because messages
+    /// can be lost.
+    pub(crate) fn send_report(
+        &mut self,
+        local: &Local,
+        consensus: &Consensus,
+        out: &mut Actions,
+        to: NodeId,
+        report: MemberReport,
+    ) {
+        // The other fields change all the time, and only a leader reads them.
+        let is_news = |last: &MemberReport| match to == consensus.leader_id() {
+            true => *last != report,
+            false => (last.is_stopping, last.released_start) != (report.is_stopping, report.released_start),
+        };
+        let is_due = self.reports.sent.get(&to).is_none_or(|(last, at)| is_news(last) || !local.is_recent(*at));
+        if is_due && self.is_connected(to) && self.listens_to(local, consensus, to) {
+            self.reports.sent.insert(to, (report, local.now));
+            self.reports.sequence = self.reports.sequence.saturating_add(1);
+            out.send(to, PeerMessage::MemberReport(MemberReport { sequence: self.reports.sequence, ..report }));
+        }
+    }
+
+    /// Whether a member has begun a graceful stop, and has not restarted since.
+    pub(crate) fn is_stopping(&self, id: NodeId) -> bool {
+        self.report(id).is_some_and(|report| report.is_stopping)
+    }
+
+    /// Whether a member is connected to this leader, has responded recently, and is not stopping.
+    pub(crate) fn is_available(&self, local: &Local, consensus: &Consensus, id: NodeId) -> bool {
+        // Raft's flag outlasts a closed connection. It is also cleared at each quorum check, until the next response.
+        let is_active = consensus.progress(id).is_some_and(|progress| progress.recent_active);
+        let responds = self.info(id).map_or(is_active, |it| it.connected && (is_active || local.is_recent(it.at)));
+        responds && !self.is_stopping(id)
+    }
+
+    /// Whether a member is available, and has stored nearly all of this leader's log.
+    pub(crate) fn has_caught_up(&self, local: &Local, consensus: &Consensus, id: NodeId) -> bool {
+        let stored = consensus.match_index(id);
+        let is_close = stored > 0 && consensus.last_index().saturating_sub(stored) <= MAX_MISSING_ENTRIES;
+        is_close && self.is_available(local, consensus, id)
+    }
+}
