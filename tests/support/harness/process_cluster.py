@@ -224,6 +224,10 @@ class ProcessCluster:
         """Removes a member from the cluster, and then kills its process."""
         with self.connect() as client:
             client.members.remove(node.id, timeout=TIMEOUT)
+        self.forget(node, settle=settle)
+
+    def forget(self, node: ProcessNode, *, settle: bool = True) -> None:
+        """Stops counting a node that is no longer a member, and kills its process."""
         self._removed.append(node)
         node.kill(settle=settle)
 
