@@ -43,6 +43,14 @@ impl Core {
             && self.writes.durable_term() == self.consensus.term()
     }
 
+    /// Whether this node campaigns when it is told to take over. The reasons are those of [`Self::may_tick`].
+    pub(super) fn may_take_over(&self) -> bool {
+        self.consensus.is_log_durable()
+            && !self.writes.hung()
+            && !self.is_stopping()
+            && pending_jump(&self.local, &self.consensus).is_none()
+    }
+
     /// Whether this node lets the others campaign first, because it could not serve requests soon (S42, choice of leader).
     pub(super) fn campaigns_last(&self) -> bool {
         self.program.is_held_back()

@@ -28,8 +28,7 @@ impl Core {
             // will soon retry, with the right node if the leader has changed (S16, reads).
             return;
         }
-        let can_take_over = self.consensus.is_log_durable() && !self.writes.hung() && !self.is_stopping();
-        if kind == MessageType::MsgTimeoutNow as i32 && !can_take_over {
+        if kind == MessageType::MsgTimeoutNow as i32 && !self.may_take_over() {
             return;
         }
         if let Err(reason) = self.consensus.with_position(|at| validate::check(&received, from, at)) {

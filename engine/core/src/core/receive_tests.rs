@@ -35,6 +35,17 @@ fn a_priority_decides_between_equal_logs_and_never_leaves_a_majority_without_a_l
     }
 }
 
+#[test]
+fn s23_a_recovered_node_does_not_take_over_before_its_index_jump() {
+    for (resume_index, term) in [(0, 3), (1000, 2)] {
+        let mut cluster = ClusterState::founding(&founders());
+        cluster.resume_index = resume_index;
+        let mut core = Core::new(options(log(None, (9, cluster), 9))).unwrap();
+        core.receive(2, message(MessageType::MsgTimeoutNow, 2, 2));
+        assert_eq!(core.term(), term);
+    }
+}
+
 /// The state machine hangs, and the leader goes on.
 #[test]
 fn memory_holds_no_more_of_the_log_because_the_machine_is_slow() {
