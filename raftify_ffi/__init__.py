@@ -172,7 +172,7 @@ if TYPE_CHECKING:
     from ._node.raft import Raft, wait_for_termination
     from ._replicated.codec.additions import Since
     from ._replicated.codec.json_type import Json
-    from ._replicated.methods import Command, Query, command, query
+    from ._replicated.methods import Command, Query, command, on_activation, query
     from ._replicated.replicated import Replicated
     from ._replicated.table.typed import Table
     from ._replicated.timed import Timed
@@ -272,7 +272,7 @@ _EXPORTS: Final = {
     "_node.raft": ("Raft", "wait_for_termination"),
     "_replicated.codec.additions": ("Since",),
     "_replicated.codec.json_type": ("Json",),
-    "_replicated.methods": ("Command", "Query", "command", "query"),
+    "_replicated.methods": ("Command", "Query", "command", "on_activation", "query"),
     "_replicated.replicated": ("Replicated",),
     "_replicated.table.typed": ("Table",),
     "_replicated.timed": ("Timed",),
@@ -415,6 +415,7 @@ __all__ = [
     "cli_main",
     "command",
     "connect_blocking",
+    "on_activation",
     "query",
     "run",
     "set_confchange_context_deserializer",

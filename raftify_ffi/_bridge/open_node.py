@@ -9,15 +9,14 @@ from pathlib import Path
 from typing import Any
 
 from .._capacity.plan import NodePlan
-from .._errors import StorageError
 from .._ffi.library import call, ffi, lib, peer_table
-from .._ffi.offline import inspect
 from .._model.config import Config
 from .._model.native_config import NativeConfig
 from .._model.peers import learners_of
 from .._model.prepare import PREPARE_FORMAT
 from .._model.store_interface import Store
 from .stored_kind import check_directory
+from .stored_version import version_settings
 
 
 def language() -> str:
@@ -84,16 +83,12 @@ class Opening:
             "language": language(),
             "store_kind": store.kind,
             "format": store.format,
-            "activate_format": store.activates_format,
             "prepare": prepare if store.format >= PREPARE_FORMAT else "never",
             "reserved_prefix": store.reserved_prefix.hex(),
         }
         settings.setdefault("max_buffer_bytes", plan.buffers_for(settings))
         if store.quota is not None and store.quota.in_memory and "state_quota" not in settings:
             settings["state_quota"], settings["enforce_state_quota"] = plan.state_quota, False
-        if store.supported_versions:
-            versions = (f"{number}:{hash}" if hash else str(number) for number, hash in store.supported_versions)
-            settings["versions"], settings["activate_versions"] = ",".join(versions), store.activates_versions
         if store.switch_version:
             settings["switch_version"] = store.switch_version
             settings["switch_checked_index"] = 0
@@ -102,8 +97,7 @@ class Opening:
             settings["initial_learners"] = ",".join(map(str, learners))
         check_directory(self._directory, store.kind)
         settings.setdefault("disk_reserve", self._plan.disk(self._directory).reserve)
-        if (requested := format_to_request(store, str(self._directory))) < store.format:
-            settings["requested_format"] = requested
+        settings |= version_settings(store, str(self._directory))
         config = NativeConfig(settings)
         addr = self._addr.encode()
         out = ffi.new("raftify_node **")
@@ -133,26 +127,3 @@ class Opening:
     def is_over(self) -> bool:
         """Returns whether the call was abandoned and has returned."""
         return self._abandoned and self._back.is_set()
-
-
-# Chooses the library format that a node requests. A cluster cannot roll back past its format, so it is the oldest one
-# that the store needs.
-
-
-def format_to_request(store: Store, directory: str) -> int:
-    """Returns the format for the store's commands, and for the versions that are not active yet. Blocks on disk I/O."""
-    requested = store.requested_format or store.format
-    if not store.activation_formats or (active := _stored_version(store, directory)) is None:
-        return requested
-    return max([requested, *(format for version, format in store.activation_formats.items() if version > active)])
-
-
-def _stored_version(store: Store, directory: str) -> int | None:
-    """Returns the version that was active when the node last ran. None if it is new, or the store lacks that version."""
-    try:
-        stored = inspect(directory, limit=0).get("version_hash")
-    except (OSError, StorageError):
-        return None  # the directory is new, or the node reports what is wrong with it
-    if stored is not None and int(stored, 16) == 0:
-        return 1  # a cluster records no hash until its version changes
-    return next((version for version, hash in store.supported_versions if hash == stored), None)

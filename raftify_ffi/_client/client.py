@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from types import TracebackType
-from typing import Any, Literal, overload
+from typing import Any, Final, Literal, overload
 
 from .._bridge.proposals import outcomes_of
 from .._errors import InvalidArgument
@@ -43,9 +43,13 @@ from .._replicated.methods import Method, P, Query, R, S
 from .._replicated.query_calls import question_of
 from .._telemetry.tracing import trace_proposals
 from . import integrity
+from .activation import check_activation
 from .caller import Caller
 from .client_caller import ClientCaller
 from .selections import ClientAt, Within
+
+#: The engine's default deadline for a change of the cluster is at least this long.
+_CHANGE_TIMEOUT_S: Final = 30.0
 
 
 class RaftServiceClient:
@@ -177,7 +181,11 @@ class RaftServiceClient:
 
     async def set_version(self, version: int, *, timeout: Timeout = DEFAULT) -> None:
         """Activates the next version of the cluster's store, like `Raft.set_version`."""
+        refuse_inside_store("set_version()")
         number = checked("version", "count", version)
+        timeout = await check_activation(
+            self._caller, number, timeout, max(self._caller.default_timeout, _CHANGE_TIMEOUT_S)
+        )
         await self._caller.request(
             "set_version()", lib.raftify_client_set_machine_version, number, milliseconds(timeout)
         )

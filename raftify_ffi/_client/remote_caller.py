@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 from msgspec import msgpack
@@ -84,7 +85,10 @@ class RemoteCaller(Caller):
         newest = interface_of(owner)
         known = versions_of(owner).get(self.versions.get(newest.name, newest.version), newest)
         # The cluster may have been upgraded since it last replied. If not, it reports which version is active.
-        return self._keep(root_route(method, known if method.name in known.commands else newest)), timeout
+        if method.name in known.commands:
+            with suppress(Refused):  # its result has another type there
+                return self._keep(root_route(method, known)), timeout
+        return self._keep(root_route(method, newest)), timeout
 
     def _route_after_invalid_arguments(self, route: Route, error: InvalidArgument, learned: set[str]) -> Route:
         if route.interface is None:

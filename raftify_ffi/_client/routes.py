@@ -13,6 +13,7 @@ from .._replicated.methods import Method
 from .._replicated.part_paths import Recent
 from .._replicated.replicated import Interface
 from .._replicated.signature import Signature
+from .._replicated.versions.results import result_reader
 
 #: The routes of recent commands, by method, or by method and encoded path. Clients that 0.2.0 pickled name this class.
 Routes = Recent
@@ -54,15 +55,16 @@ def guessed_route(
     """Returns a route for a client, which cannot be sure of the active version. Each call names the oldest version
     that can express it, from `version` on."""
     declared, suffix = signature.declared, suffix_of(path)
-    if not declared.additions:
+    result = result_reader(method, declared, version)
+    if not (declared.additions or declared.added_values):
         prefix = call_prefix(cls, version, method.name, path)
-        return Route(method, path, interface, prefix, declared.write, suffix, declared.result)
+        return Route(method, path, interface, prefix, declared.write, suffix, result)
 
     def write(arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         oldest, written = declared.write_oldest(arguments, named, version)
         return call_prefix(cls, oldest, method.name, path) + written
 
-    return Route(method, path, interface, b"", write, suffix, declared.result)
+    return Route(method, path, interface, b"", write, suffix, result)
 
 
 def root_route(method: Method[Any, Any, Any], interface: Interface) -> Route:

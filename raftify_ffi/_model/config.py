@@ -47,7 +47,13 @@ _CHANGEABLE: Final = (
     "verify_interval",
 )
 #: The settings that are implemented in Python, and unknown to the engine.
-_PYTHON_ONLY_SETTINGS: Final = ("on_apply_error", "replace_lost_voters", "shutdown_snapshot_timeout")
+_PYTHON_ONLY_SETTINGS: Final = (
+    "on_apply_error",
+    "replace_lost_voters",
+    "shutdown_snapshot_timeout",
+    "changed_code",
+    "accept_code",
+)
 #: The keys that exist only in the table `[serve]`, and the keys of its `sql_setting`.
 _SERVE_OPTIONS: Final = ("sql", "sql_setting", "on_connect", "extension", "http", "log_level", "log_format")
 SQL_DURATIONS: Final = ("write_timeout", "idle_timeout")
@@ -66,6 +72,7 @@ _DEFAULT_ELECTION_TICKS: Final = 10
 DEFAULT_DRAIN_TIMEOUT_S: Final = 5.0
 
 APPLY_ERROR_POLICIES: Final = ("reply", "stop")
+_CHANGED_CODE_POLICIES: Final = ("report", "refuse")
 
 
 class Config:
@@ -132,6 +139,10 @@ class Config:
             learner in its place. Use the same value on every node.
         shutdown_snapshot_timeout: How long a graceful stop may take for the snapshot of a `Replicated` store. 0 skips
             the snapshot.
+        changed_code: With `"refuse"`, the node does not start if a command of its `Replicated` class has changed
+            without `changed=`. With `"report"`, it starts, and reports the changes that may alter its state.
+        accept_code: The hash from such an error or report. It allows one pair of releases, for a refactoring or a
+            deployment with downtime.
         accept_older_copy: Lets the node take part even though its directory is an older copy. Use it for a single
             start, when there is no majority without such members.
 
@@ -188,6 +199,8 @@ class Config:
         max_reply_bytes: Size | None = None,
         max_buffer_bytes: Size | None = None,
         disk_reserve: Size | None = None,
+        changed_code: str = "report",
+        accept_code: str | None = None,
     ) -> None:
         if raft_config is not None and not isinstance(raft_config, RaftConfig):
             raise invalid("raft_config", raft_config, "must be a RaftConfig")
@@ -230,6 +243,8 @@ class Config:
         self.replace_lost_voters: float | None = _or_default("replace_lost_voters", replace_lost_voters)
         self.shutdown_snapshot_timeout: float = _or_default("shutdown_snapshot_timeout", shutdown_snapshot_timeout)
         self.on_apply_error: str = _or_default("on_apply_error", on_apply_error)
+        self.changed_code: str = _or_default("changed_code", changed_code)
+        self.accept_code = accept_code
         self.verify_results = verify_results
         self.verify_interval: float = _or_default("verify_interval", verify_interval)
         self.accept_older_copy = accept_older_copy
@@ -250,6 +265,12 @@ class Config:
         """Validates the current settings, and raises `InvalidConfig` if one is invalid."""
         if self.on_apply_error not in APPLY_ERROR_POLICIES:
             raise invalid("on_apply_error", self.on_apply_error, f"must be one of {', '.join(APPLY_ERROR_POLICIES)}")
+        if self.changed_code not in _CHANGED_CODE_POLICIES:
+            raise invalid("changed_code", self.changed_code, f"must be one of {', '.join(_CHANGED_CODE_POLICIES)}")
+        if self.accept_code is not None and not re.fullmatch(
+            "([0-9a-f]{12})?", checked("accept_code", "text", self.accept_code)
+        ):
+            raise invalid("accept_code", self.accept_code, "must be the hash of 12 characters from the node's error")
         for name in _DURATIONS:
             if (value := _or_default(name, getattr(self, name))) is not None:
                 setattr(self, name, checked(name, "seconds", value))

@@ -174,6 +174,10 @@ class Store(ABC):
     kind: str = BYTE_STORE
     #: The versions that the store can apply, oldest first, each with a hash of its definition or an empty string.
     supported_versions: tuple[tuple[int, str], ...] = ()
+    #: Every hash that a cluster may have recorded for each of these versions.
+    possible_hashes: Mapping[int, frozenset[str]] = MappingProxyType({})
+    #: The versions that must not be activated, each with the reason.
+    obstacles: Mapping[int, str] = MappingProxyType({})
     #: Whether the next version is activated as soon as every member supports it.
     activates_versions = False
     #: The last of those versions, if it needs the same bytes on every node (S35, switch). Otherwise 0.
@@ -184,6 +188,8 @@ class Store(ABC):
     requested_format: int | None = None
     #: The format that the activation of a version needs. A node requests it only until that version is active.
     activation_formats: Mapping[int, int] = MappingProxyType({})
+    #: The format that a node requests instead if it cannot tell which version is active.
+    joining_format = 1
     #: Whether the node may raise the format of an existing cluster from the start. If not, the store turns on the
     #: setting `activate_format` once it has recognised the log as its own.
     activates_format = True

@@ -41,7 +41,8 @@ def check_cluster_kind(request: bytes, refusal: Refused) -> None:
 def unreadable_result(error: Exception) -> RaftError:
     """Returns the error for a command whose result cannot be decoded. A byte-level store accepts any command."""
     return RaftError(
-        f"the cluster applied the command, but its result is not what this call returns ({error}); check that the "
+        f"the cluster applied the command, but its result is not what this call returns ({error}); upgrade this "
+        "client if the cluster runs a newer version, or else check that the "
         "address belongs to the right cluster, and that its nodes run the store that this client expects",
         committed=True,
     )

@@ -12,12 +12,14 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, TypeVar
 
+import msgspec
+
 from .._apply.query_threads import SLOW_QUERY_ADVICE, Work
 from .._bridge.proposals import Outbox
 from .._client.call_marks import LATEST
 from .._client.caller import Caller
 from .._client.routes import Route, Routes, suffix_of
-from .._errors import Closed, FormatTooNew, InvalidArgument, RaftTimeout, Refused, plain_copy
+from .._errors import Closed, FormatTooNew, InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
 from .._ffi.event_queue import Answer, query_arguments
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
@@ -35,6 +37,7 @@ from .._replicated.part_paths import PartMethod
 from .._replicated.queries import answer_local_query
 from .._replicated.signature import Signature
 from .._replicated.versions.history import refused
+from .._replicated.versions.results import result_reader
 from .lifecycle import RunningNode
 from .read import Read
 from .wait_reason import awaited
@@ -199,7 +202,8 @@ class NodeCaller(Caller):
             of_part, prefix = path.method_on(machine, method)
             signature = of_part.signature
         assert prefix is not None
-        return self._keep(Route(method, path, interface, prefix, signature.write, suffix_of(path), signature.result))
+        result = result_reader(method, signature, interface.version)
+        return self._keep(Route(method, path, interface, prefix, signature.write, suffix_of(path), result))
 
     def _route_after_invalid_arguments(self, route: Route, error: InvalidArgument, learned: set[str]) -> Route:
         machine = self._class_machine()
@@ -239,7 +243,11 @@ class NodeCaller(Caller):
             ask = partial(answer_local_query, machine, interface, signature, data)
             # There is no answer if another version has become active meanwhile.
             if (answer := await self._run_query(ask, (signature.where, data), timeout)) is not None:
-                return signature.result(answer)  # type: ignore[no-any-return]
+                active = signature.signature if isinstance(signature, PartMethod) else signature
+                try:
+                    return result_reader(method, active, interface.version)(answer)  # type: ignore[no-any-return]
+                except msgspec.DecodeError as error:
+                    raise RaftError(f"the result does not match {method!r} ({error}); call {active.where}") from None
 
     async def _run_query(self, ask: Work, key: tuple[str, bytes], timeout: Timeout) -> bytes | None:
         """Runs a query on this member, once all previously acknowledged writes are applied. `key` holds the query's

@@ -1,7 +1,8 @@
 """Reports log entries that are replayed by changed code, and members that run different code (S29, changed code).
 
 The file `code.json` in the node's directory records which code has applied which part of the log. It is only a safeguard:
-if it is missing or damaged, the node starts and reports nothing about its replay.
+if it is missing or damaged, the node starts and reports nothing about its replay. With `changed_code="refuse"`, it then
+compares its code with the leader's before it applies anything.
 """
 
 from __future__ import annotations
@@ -10,22 +11,33 @@ import asyncio
 import json
 import logging
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from .._errors import RaftError
+from .._apply.faults import LocalFault
+from .._bridge.stored_version import stored_version
+from .._errors import RaftError, WrongDirectory
 from .._ffi.logs import NodeLog
+from .._model.config import Config
+from .._replicated.formats import CARRY_OVER_FORMAT
 from .._replicated.machine import Machine
-from .._replicated.versions.fingerprint import Fingerprint, fingerprint_of
+from .._replicated.replicated import Interface
+from .._replicated.versions.code_hashes import DEFAULT_PREFIX, Fingerprint, hook_name, shown_name
+from .._replicated.versions.fingerprint import fingerprint_of
+from .._replicated.versions.preflight import needs_carry_over
+from .._replicated.versions.releases import Release, release_of
 from .._util.escape import escape
+from .._util.threads import in_thread
+from .release_gate import Deployments, ReleaseGate
 from .requests import NodeCalls
 
 _FILE_NAME: Final = "code.json"
 _POLL_INTERVAL_S: Final = 0.25
+_LEADER_POLL_INTERVAL_S: Final = 0.01
 #: The engine's limit on a fingerprint, which is enough for about 250 commands.
 _MAX_ANNOUNCED_BYTES: Final = 16 << 10
 _MAX_NAMED_COMMANDS: Final = 5
@@ -43,6 +55,16 @@ class _History(msgspec.Struct):
     runs: list[_Run] = []
     #: Whether earlier runs are those of an archived cluster. The node then restores a snapshot of its own replay.
     is_restored: bool = False
+    deployments: Deployments = msgspec.field(default_factory=Deployments)
+
+
+class _Replay(NamedTuple):
+    """The first entry of a changed command that was replayed."""
+
+    at: int
+    is_expected: bool
+    #: The code that applied it before.
+    code: Fingerprint
 
 
 def record_archived_code(directory: str, runs: Iterable[tuple[str, int]]) -> None:
@@ -67,13 +89,21 @@ def _write(path: Path, data: bytes) -> None:
 class CodeWatch:
     """Compares one node's code with the code that ran here before, and with that of the other members."""
 
-    def __init__(self, node_id: int, machine: Machine, directory: Path) -> None:
+    #: Exists after `check_release`, if the application has commands of its own.
+    _gate: ReleaseGate
+
+    def __init__(
+        self, node_id: int, machine: Machine, directory: Path, config: Config, stop: Callable[[Exception], None]
+    ) -> None:
+        self._config = config
+        self._stop = stop
+        #: Whether the node has no earlier release to compare with, and has yet to compare with the leader's.
+        self.needs_cluster = False
         self._node_id, self._machine, self._file = node_id, machine, directory / _FILE_NAME
         self._history, self._saved = _History(), b""
         #: The last index that this code may have applied before this start.
         self._applied_before = 0
-        #: For each changed command that was replayed: its first index, and whether the change is expected.
-        self._replayed: dict[str, tuple[int, bool]] = {}
+        self._replayed: dict[str, _Replay] = {}
         self._changes: dict[tuple[int, int], dict[str, bool]] = {}
         self._reported = {"code_error": "", "code_notice": ""}
         self._logged: set[str] = set()
@@ -83,15 +113,19 @@ class CodeWatch:
         except Exception as error:  # it inspects arbitrary objects, and must not keep the node from starting
             self._code = Fingerprint("", [])
             self._log(logging.WARNING, f"cannot inspect the commands, so changes to them will go unnoticed: {error!r}")
-        self._announced = self._code.within(_MAX_ANNOUNCED_BYTES)
+        self._announced = msgspec.structs.replace(self._code, accepted=config.accept_code or "").within(
+            _MAX_ANNOUNCED_BYTES
+        )
 
     @property
     def has_rewritten_history(self) -> bool:
-        return not all(expected for _, expected in self._replayed.values())
+        return not all(one.is_expected for one in self._replayed.values())
 
     def _differs(self, other: Fingerprint) -> bool:
         versions = self._machine.declared
-        return other != self._code and any(self._code.changes(other, version) for version in versions)
+        return other != self._code and any(
+            self._code.changes(other, version) or self._code.activation_changes(other, version) for version in versions
+        )
 
     # ---- the record on disk ------------------------------------------------------------------------------------------
 
@@ -126,6 +160,21 @@ class CodeWatch:
         history.runs.append(_Run(self._code))
         self._save()
 
+    async def check_release(self) -> None:
+        """Raises `WrongDirectory` if this release must not follow the last one. Called after `settings`."""
+        if not self._code.classes:
+            return
+        record = self._history.deployments
+        if record.last is None and self._history.runs and not record.is_kept:
+            record.last = Release(self._history.runs[-1].code)
+        record.is_kept = True
+
+        self._gate = ReleaseGate(release_of(self._machine.declared, self._code), self._config, record)
+        self._machine.code_checks = self
+        if self._gate.refuses:
+            self.needs_cluster = record.last is None
+            self._gate.check_directory(await in_thread(lambda: stored_version(self._machine, str(self._file.parent))))
+
     def end(self, last_index: int) -> None:
         """Records the last index that this code has applied. Otherwise the whole log counts."""
         if self._node is not None:
@@ -133,13 +182,82 @@ class CodeWatch:
             self._save()
 
     def _save(self) -> None:
-        if (data := msgspec.json.encode(self._history)) == self._saved:
+        if self.needs_cluster or (data := msgspec.json.encode(self._history)) == self._saved:
             return
         self._saved = data
         try:
             _write(self._file, data)
         except OSError as error:
             self._log(logging.WARNING, f"cannot write {self._file}, so a change of the code may go unnoticed: {error}")
+
+    # ---- the machine's checks ----------------------------------------------------------------------------------------
+
+    async def check_cluster(self, version: int) -> None:
+        """Waits until this code has been compared with the leader's. The node's next entry has this version."""
+        while self.needs_cluster and not self._compare_with_leader(version):
+            assert self._node is not None and self._node.applier is not None
+            if self._node.applier.has_ended:
+                raise LocalFault("the node was stopped before it could compare its code with the leader's")
+            await asyncio.sleep(_LEADER_POLL_INTERVAL_S)
+
+    def _compare_with_leader(self, version: int) -> bool:
+        """Returns False if the leader's code is not known yet."""
+        status = self._status()
+        leader = status.get("leader_id")
+        if leader != self._node_id and not status.get("peers", {}).get(str(leader), {}).get("connected"):
+            return False
+
+        if (theirs := _others_in(status).get(str(leader))) is not None:
+            active = max(version, (status.get("versions") or {}).get("in_force", 1))
+            self._gate.check(
+                Release(theirs), active, range(version + 1, active + 1), f"the one on node {leader}", may_be_older=True
+            )
+        self.needs_cluster = False
+        self._save()
+        return True
+
+    def check_state(self, interface: Interface, head: dict[str, Any]) -> None:
+        self._gate.check_row_defaults(interface, head)
+        self._gate.record_state(interface.version)
+        self._save()
+
+    def check_activation(self, version: int, index: int) -> None:
+        if (run := next((run for run in self._history.runs if index <= (run.until or 0)), None)) is not None:
+            for name in self._code.activation_changes(run.code, version):
+                self._note_replay(name, _Replay(index, self._gate.is_accepted(run.code), run.code))
+
+    def record_activation(self, version: int, index: int, *, has_failed: bool) -> None:
+        self._gate.record_activation(version, index, has_failed=has_failed)
+        self._save()
+        if self._gate.refuses:
+            self._machine.snapshot_is_due.set()  # so that later releases are free to change what the activation ran
+
+    def obstacle_to(self, version: int) -> str:
+        status = self._status()
+        for node_id, theirs in _others_in(status).items():
+            names = self._code.activation_changes(theirs, version)
+            if self._gate.refuses:
+                names += [name for name, is_expected in self._code.changes(theirs, version).items() if not is_expected]
+            else:
+                names = [name for name in names if name.endswith(hook_name(version))]
+            if names and not self._gate.is_accepted(theirs):
+                return (
+                    f"the code of {_listed(names)} differs between nodes {self._node_id} and {node_id}; run the same "
+                    "release on every member"
+                )
+
+        supported = (status.get("format") or {}).get("supported", {})
+        older = [node_id for node_id, format in supported.items() if format < CARRY_OVER_FORMAT]
+        if older and needs_carry_over(self._machine.declared[version - 1], self._machine.declared[version]):
+            return f"node {older[0]} cannot carry over the fields that this migration keeps; upgrade raftify_ffi there"
+        return ""
+
+    def _status(self) -> dict[str, Any]:
+        """Returns the engine's status, which is empty once the node has stopped."""
+        assert self._node is not None
+        with suppress(RaftError):
+            return dict(json.loads(self._node.status_text()))
+        return {}
 
     # ---- reports -----------------------------------------------------------------------------------------------------
 
@@ -154,21 +272,37 @@ class CodeWatch:
         if (number, version) not in self._changes:
             self._changes[number, version] = self._code.changes(run.code, version)
         for changed, expected in self._changes[number, version].items():
-            is_affected = changed == name or changed.startswith("the default of")
-            if is_affected and changed not in self._replayed:
-                self._replayed[changed] = index, expected
-                self._report()
+            if changed == name or changed.startswith(DEFAULT_PREFIX):
+                self._note_replay(changed, _Replay(index, expected or self._gate.is_compatible(run.code), run.code))
+
+    def _note_replay(self, name: str, replay: _Replay) -> None:
+        known = self._replayed.get(name)
+        if known is not None and (replay.is_expected or not known.is_expected):
+            return
+        if self._gate.refuses and not replay.is_expected:
+            raise WrongDirectory(
+                f"the code of {_listed([name])} has changed since it applied the entry at index {replay.at}, and "
+                'changed_code is "refuse"; start the release that applied it, and stop it gracefully. If the code behaves '
+                f'as before, set accept_code="{self._code.pair_hash(replay.code)}" instead'
+            )
+        self._replayed[name] = replay
+        self._report()
 
     async def watch(self) -> None:
         """Keeps the reports up to date until it is cancelled."""
         while self._node is not None:
+            if self.needs_cluster and self._machine.has_begun:  # it has a snapshot, and no command has followed yet
+                try:
+                    self._compare_with_leader(self._machine.interface.version)
+                except WrongDirectory as error:
+                    return self._stop(error)
             self._report()
             await asyncio.sleep(_POLL_INTERVAL_S)
 
     def _report(self) -> None:
         assert self._node is not None
         with suppress(RaftError):  # the node has stopped
-            others = json.loads(self._node.status_text()).get("other_code", {})
+            others = _others_in(json.loads(self._node.status_text()))
             for setting, expected in (("code_error", False), ("code_notice", True)):
                 texts = [text for text in (self._replay_text(expected), self._members_text(others, expected)) if text]
                 if (text := ". ".join(texts)) != self._reported[setting]:
@@ -178,44 +312,65 @@ class CodeWatch:
                     self._node.change_setting(setting, text)
 
     def _replay_text(self, expected: bool) -> str:
-        found = {name: index for name, (index, is_expected) in self._replayed.items() if is_expected == expected}
+        found = {name: one for name, one in self._replayed.items() if one.is_expected == expected}
         if not found:
             return ""
+        first = min(found.values(), key=lambda one: one.at)
         text = (
             f"the code of {_listed(list(found))} has changed, and no snapshot covers the entries that the previous code "
-            f"applied, so the new code replays them from index {min(found.values())}"
+            f"applied, so the new code replays them from index {first.at}"
         )
         if expected:
-            return f"{text}; this is safe if the change only concerns what the new version adds"
+            return f"{text}; this is safe if the commands behave as before in the active version"
+
+        accept = f'restart the node once with accept_code="{self._code.pair_hash(first.code)}"'
+        if self._gate.has_rolled_back():
+            return (
+                f"{text}. This node was rolled back, so its state may differ from what the withdrawn release "
+                f"acknowledged. To keep this state, {accept}, and compare the members with `raftify_cli verify`"
+            )
         undo = "restore the archive again, " * self._history.is_restored + "start the previous code"
         return (
             f"{text}. The state may differ from what was acknowledged. To undo this, {undo} and stop it gracefully before "
-            "you deploy. To keep the new state, take a snapshot and restart the node"
+            f"you deploy. If the commands behave as before, or to keep the new state, {accept}"
         )
 
-    def _members_text(self, others: dict[str, str], expected: bool) -> str:
+    def _changes_of(self, theirs: Fingerprint) -> dict[str, bool]:
+        """Returns what differs from a member's code, each with whether that is expected."""
         version = self._machine.interface.version
+        # Both will run the next version too, as soon as it is activated.
+        changes = dict.fromkeys(self._code.activation_changes(theirs, version + 1), False)
+        for mine in (self._announced, self._code):
+            changes |= mine.changes(theirs, version + 1) | mine.changes(theirs, version)
+
+        if self._gate.is_accepted(theirs):
+            return dict.fromkeys(changes, True)
+        if self._gate.refuses and not self._machine.activates_versions:  # `obstacle_to` delays the next version
+            unmarked = {
+                name
+                for mine in (self._announced, self._code)
+                for name in mine.unmarked(theirs, version, may_be_older=True)
+            }
+            return {name: is_expected or name not in unmarked for name, is_expected in changes.items()}
+        return changes
+
+    def _members_text(self, others: dict[str, Fingerprint], expected: bool) -> str:
         nodes, names = [], set()
-        for node_id, text in others.items():
-            with suppress(msgspec.MsgspecError):  # it is from an application in another language
-                theirs = msgspec.json.decode(text, type=Fingerprint)
-                # Both will run the next version too, as soon as it is activated.
-                changes: dict[str, bool] = {}
-                for mine in (self._announced, self._code):
-                    changes |= mine.changes(theirs, version + 1) | mine.changes(theirs, version)
-                if found := {name for name, is_expected in changes.items() if is_expected == expected}:
-                    nodes.append(node_id)
-                    names |= found
+        for node_id, theirs in others.items():
+            if found := {name for name, is_expected in self._changes_of(theirs).items() if is_expected == expected}:
+                nodes.append(node_id)
+                names |= found
         if not nodes:
             return ""
         text = (
             f"the code of {_listed(sorted(names))} differs from that on node{'s' * (len(nodes) > 1)} {', '.join(nodes)}"
         )
         if expected:
-            return f"{text}; this is expected during an upgrade, if the change only concerns what the new version adds"
+            return f"{text}; this is expected during an upgrade, if the commands behave as before in the active version"
         return (
             f"{text}, so the states can diverge. Run the same code on all members. To change a command in a running "
-            "cluster, declare a new version and use `@command(changed=…)`"
+            "cluster, declare a new version and use `@command(changed=…)`. If it behaves as before, deploy it with "
+            f'accept_code="{self._code.pair_hash(others[nodes[0]])}"'
         )
 
     def _log(self, level: int, text: str) -> None:
@@ -224,6 +379,17 @@ class CodeWatch:
             NodeLog(self._node_id).log(level, text)
 
 
+def _others_in(status: dict[str, Any]) -> dict[str, Fingerprint]:
+    """Returns the fingerprints of the connected members that differ from this node's, by id."""
+    others = {}
+    for node_id, text in status.get("other_code", {}).items():
+        with suppress(msgspec.MsgspecError):  # it is from an application in another language
+            others[node_id] = msgspec.json.decode(text, type=Fingerprint)
+    return others
+
+
 def _listed(names: list[str]) -> str:
     more = len(names) - _MAX_NAMED_COMMANDS
-    return escape(", ".join(name[:100] for name in names[:_MAX_NAMED_COMMANDS])) + (f" and {more} more" * (more > 0))
+    return escape(", ".join(shown_name(name)[:100] for name in names[:_MAX_NAMED_COMMANDS])) + (
+        f" and {more} more" * (more > 0)
+    )

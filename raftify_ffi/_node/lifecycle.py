@@ -212,8 +212,9 @@ class RunningNode(NodeCalls):
         if self._store.is_durable:
             settings["applied_index"] = await self._applied_index(directory)
         if self._machine is not None:
-            self.code = CodeWatch(self.node_id, self._machine, directory)
+            self.code = CodeWatch(self.node_id, self._machine, directory, self._config, self._store_failed)
             settings |= self.code.settings()
+            await self.code.check_release()
         if self._closing:
             raise self._closed_while_it_started()
         opening = Opening(
@@ -589,7 +590,9 @@ class RunningNode(NodeCalls):
         is_unread = self._machine is not None and not self._machine.has_begun
         if error is not None and is_unread and isinstance(applier.fault, WrongDirectory):
             # The message includes that of the fault.
-            error.args = (f"{error}. During development, you can delete {self.directory} to start without its data",)
+            advice = f"you can delete {self.directory} and the directories of all other nodes, to start without data"
+            if self._config.changed_code != "refuse":
+                error.args = (f"{error}. During development, {advice}",)
         elif error is not None:
             error.__cause__ = applier.fault
         last = self._keep_last_status(error)

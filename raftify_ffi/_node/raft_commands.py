@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from .._bridge.proposals import outcomes_of
+from .._client.activation import check_activation
 from .._client.selections import NodeAt, Within
 from .._ffi.library import lib
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
@@ -106,13 +107,17 @@ class RaftCommands(RaftBase[S]):
         Raises:
             MembershipError: A member is unavailable or does not support the version. The message names it. Nothing
                 was changed.
-            ApplyError: The class's `upgrade` raised. The class keeps running the previous version.
+            ApplyError: The class's `upgrade` or an `on_activation` method raised, and the class keeps running the
+                previous version. If `committed` is False, a check failed beforehand, and you can still roll back.
         """
         refuse_inside_store("set_version()")
         number = checked("version", "count", version)
         if needed := self._node_store.activation_formats.get(number):
             limit = seconds(timeout, self._change_timeout)
             timeout = await wait_for_format(cast("Raft[Any]", self), number, needed, limit)
+        if self._caller.machine is not None:
+            _, timeout = await self._caller.opened(timeout, self._change_timeout)
+            timeout = await check_activation(self._caller, number, timeout, self._change_timeout)
         await self._caller.request(
             lib.raftify_set_machine_version, number, timeout=timeout, default=self._change_timeout
         )

@@ -9,7 +9,8 @@
 - `codec/values.py`: encoding and decoding. `codec/validation.py`: validation of untrusted calls.
 - `codec/stored.py`: decoding that preserves stored values. `codec/compare.py`: detecting values changed by decoding.
 - `codec/zones.py`: time zones in snapshots.
-- `codec/additions.py`: `Since`. `codec/json_type.py`: `Json`.
+- `codec/additions.py`: `Since`. `codec/added_values.py`: added enum members and `Literal` values.
+- `codec/widening.py`: conversion to wider types. `codec/json_type.py`: `Json`.
 - `methods.py`: the decorators. `context.py`: the context of a command, `self.raft`.
 - `machine.py`: the store. It uses `snapshot/`, `digest/`, `size/` and `versions/`.
 - `dispatch.py`: finding the command of a log entry. `queries.py`: answering queries.

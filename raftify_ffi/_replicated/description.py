@@ -57,6 +57,10 @@ class Description(msgspec.Struct, omit_defaults=True):
     methods: list[MethodDescription]
     #: The names of its base classes.
     bases: list[str] = []
+    #: The methods that this node's code has in later versions, each with the first such version.
+    later_methods: dict[str, int] = {}
+    #: Why the next version must not be activated.
+    obstacle: str = ""
 
 
 def base_names(cls: type[Any]) -> list[str]:

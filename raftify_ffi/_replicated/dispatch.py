@@ -15,7 +15,7 @@ from .part_paths import PartMethod, Recent, ResolvedPath
 from .replicated import Interface
 from .signature import Signature, wrong_call
 from .snapshot.chunks import ROW
-from .versions.fingerprint import command_name
+from .versions.code_hashes import command_name
 from .versions.history import Versions
 
 #: The first bytes of the entries that are more than a plain call.

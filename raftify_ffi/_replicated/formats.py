@@ -39,7 +39,7 @@ CLASS_FORMAT: Final = 2
 #: The newest format that changed `SqliteStore`.
 SQL_FORMAT: Final = 3
 #: The newest format that this release supports.
-NEWEST_FORMAT: Final = 5
+NEWEST_FORMAT: Final = 6
 #: The format of a field that no library format has.
 NO_FORMAT: Final = 1 << 32
 #: Precedes a call that a node makes on its own behalf. Nodes reject it from clients. MessagePack never uses C1.
@@ -67,6 +67,9 @@ EMPTY_PART_FORMAT: Final = 2
 SPLIT_VALUE_FORMAT: Final = 2
 #: A call that creates a part in a dict of parts uses the defaults in its class body. Only such classes request this.
 CLASS_DEFAULT_FORMAT: Final = 5
+#: A `before=` version gets the old fields whose types are equal or wider, and a failed `upgrade` changes nothing. Only
+#: classes with such a migration request this.
+CARRY_OVER_FORMAT: Final = 6
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

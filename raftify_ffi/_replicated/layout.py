@@ -17,6 +17,7 @@ import msgspec
 
 from .._legacy.format_1_messages import message_in
 from .._util.introspect import signature
+from .codec.added_values import find_value
 from .codec.annotations import Kind, kind_at, look
 from .codec.shapes import Shape
 from .codec.validation import check_shape
@@ -61,6 +62,12 @@ class Layout:
     tables: dict[str, TableType]
     #: The immutable values that the class body gives its fields.
     initial: dict[str, Any]
+    #: The versions that `changed=` names, by the command's name in the log.
+    changes: dict[str, tuple[int, ...]]
+    #: The methods that are marked with `on_activation`, by version, in the order of their definition.
+    hooks: dict[int, list[Callable[[Any], None]]]
+    #: Whether `on_alarm` is among `commands` only because `@command(changed=…)` marks a change to it.
+    marks_alarm_handler: bool
     #: The names of an object's attributes, in every version.
     attributes: frozenset[str] = field(init=False)
 
@@ -156,6 +163,9 @@ class Part:
     def at(self, version: int) -> Part:
         older = copy.copy(self)
         older.layout = self.layout.at(version)
+        if self.key is not None:
+            older.key = kind_at(self.key, version)
+            older.text = f"dict[{older.key.text}, {self.kind}]"
         return older
 
     def within(self, whole: str, above: str) -> Part:
@@ -169,6 +179,8 @@ class Part:
         """Decodes a key. Raises `ValueError` if it is not a valid key for this field."""
         assert self._key is not None and self.key is not None
         try:
+            if found := find_value(data, self.key.hidden_values):
+                raise ValueError(found[1])
             key = self._key(data)
             if self.key.loose:
                 check_shape(data, key, _encode(key))
@@ -318,7 +330,8 @@ class Field:
         for part in reversed(self.above):
             if part.key is not None:
                 annotation = types.GenericAlias(dict, (part.key.annotation, annotation))
-        return look(annotation, kind.version) if kind.hidden else look_at(self.name, annotation)
+        versions = [one.version for one in (kind, *(part.key for part in self.above)) if one and one.version]
+        return look(annotation, versions[0]) if versions else look_at(self.name, annotation)
 
 
 def rows(whole: str, layout: Layout, format: int, above: tuple[Part, ...] = ()) -> Iterator[Field | Part]:

@@ -17,11 +17,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 
-from .._apply.faults import has_memory
+from .._apply.faults import LocalFault, has_memory, is_of_this_node
 from .._capacity.admission import WorkShare
 from .._capacity.limits import Limits
 from .._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
@@ -40,6 +40,7 @@ from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, share
 from .digest.passes import DIGEST_VERSION, ClassDigests
 from .dispatch import Dispatcher
 from .formats import (
+    CARRY_OVER_FORMAT,
     CLASS_DEFAULT_FORMAT,
     CLASS_FORMAT,
     EXTRA_TYPES_UPGRADE_FORMAT,
@@ -57,13 +58,15 @@ from .signature import Signature, wrong_call
 from .size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
 from .size.verdicts import frees_space, judge
 from .snapshot.chunks import ROW
-from .snapshot.rows import Reading, head_of, snapshot_of, whole
+from .snapshot.rows import Pacer, Reading, head_of, snapshot_of, whole
 from .timed import timed_parts
-from .versions.activation import activate
+from .versions.activation import activate, saved_state
 from .versions.class_checks import enums_of, warnings_of
-from .versions.fingerprint import command_name
+from .versions.hashes import possible_hashes
 from .versions.history import Versions
 from .versions.inactive_fields import Drafts, guard_fields
+from .versions.preflight import may_use_carry_over, needs_carry_over, obstacles
+from .versions.row_defaults import row_defaults, use_row_defaults
 from .versions.upgrades import check_marks
 from .watch_index import Watched
 
@@ -71,6 +74,26 @@ from .watch_index import Watched
 _MAX_COPY_BYTES: Final = 4096
 #: The maximum number of versions that a node can announce.
 _MAX_VERSIONS: Final = 64
+
+
+class CodeChecks(Protocol):
+    """Compares the application's code with other code that has applied the log (`_node/changed_code.py`). The methods
+    that check raise `WrongDirectory` to stop the node.
+    """
+
+    #: Whether `check_cluster` must pass before the next entry is applied.
+    needs_cluster: bool
+
+    async def check_cluster(self, version: int) -> None: ...
+
+    def check_state(self, interface: Interface, head: dict[str, Any]) -> None: ...
+
+    def check_activation(self, version: int, index: int) -> None: ...
+
+    def record_activation(self, version: int, index: int, *, has_failed: bool) -> None: ...
+
+    def obstacle_to(self, version: int) -> str:
+        """Returns why the members are not ready for a version, or `""`. May be called from any thread."""
 
 
 class Machine(Store, Digests, Quota, ShareOwner):
@@ -122,9 +145,15 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.kind = f"{CLASS_PREFIX}{self.interface.name}"
         hashes = tuple((number, one.digest[:8].hex()) for number, one in self.interfaces.items())
         self.supported_versions = hashes[-_MAX_VERSIONS:]
+        self.possible_hashes = {number: possible_hashes(one) for number, one in self.declared.items()}
+        self.obstacles = activation_obstacles(type(state))
+        #: The node sets this.
+        self.code_checks: CodeChecks | None = None
         self.activates_versions = type(state).__raftify__.activate == "auto"
         self.format, self.requested_format = NEWEST_FORMAT, requested_format(type(state))
         self.activation_formats = activation_formats(type(state))
+        if CARRY_OVER_FORMAT in self.activation_formats.values():
+            self.joining_format = CARRY_OVER_FORMAT
         self.digests = self.quota = self
         self.watched = Watched(self, self._moment)
         #: Returns the `repair_index` of the state's id (`state_id.py`). The node sets it.
@@ -148,7 +177,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.obstacle = ""
         #: Set when a snapshot must replace the entry at which an upgrade failed. Otherwise a node with fixed code would
         #: succeed there on replay, and diverge from the others. Also set when a snapshot is needed to record the names
-        #: of the enums.
+        #: of the enums, or the defaults of tables' rows.
         self.snapshot_is_due = asyncio.Event()
         #: Whether the state has fields that the active version lacks.
         self._has_inactive = False
@@ -215,10 +244,15 @@ class Machine(Store, Digests, Quota, ShareOwner):
         return self._enter_batch(Batch.of((entry, applied)))(entry)
 
     def begin_batch(self, batch: Batch) -> Apply | Awaitable[Apply]:
-        return self._enter_batch_after_copy(batch) if self.size.is_copying else self._enter_batch(batch)
+        if self.size.is_copying or (self.code_checks is not None and self.code_checks.needs_cluster):
+            return self._enter_batch_later(batch)
+        return self._enter_batch(batch)
 
-    async def _enter_batch_after_copy(self, batch: Batch) -> Apply:
-        await self.size.finish_copy()
+    async def _enter_batch_later(self, batch: Batch) -> Apply:
+        if self.code_checks is not None:
+            await self.code_checks.check_cluster(batch.version)
+        if self.size.is_copying:
+            await self.size.finish_copy()
         return self._enter_batch(batch)
 
     def _enter_batch(self, batch: Batch) -> Callable[[bytes], bytes]:
@@ -335,6 +369,13 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
     # ---- versions ----------------------------------------------------------------------------------------------------
 
+    def obstacle_to_next_version(self) -> str:
+        """Returns why the next version must not be proposed, or `""`. May be called from any thread."""
+        version = self.interface.version + 1
+        if not self.has_begun or version not in self.declared:
+            return ""
+        return self.obstacles.get(version) or (self.code_checks.obstacle_to(version) if self.code_checks else "")
+
     async def upgrade(self, version: int, index: int, format: int = 1) -> None:
         """Upgrades to the version that is active from this index on. On failure, every node raises the same exception
         and the state is unchanged.
@@ -343,19 +384,52 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._raise_format(format)
         try:
             while self.has_begun and self.interface.version < version:
-                await self._upgrade_to(self.interfaces[self.interface.version + 1])
+                await self._checked_upgrade_to(self.interfaces[self.interface.version + 1], index)
         except Exception:
             self.snapshot_is_due.set()
             raise
 
+    async def _checked_upgrade_to(self, new: Interface, index: int) -> None:
+        if self.code_checks is None:
+            return await self._upgrade_to(new)
+        await self.code_checks.check_cluster(self.interface.version)
+        self.code_checks.check_activation(new.version, index)
+        try:
+            await self._upgrade_to(new)
+        except Exception as error:
+            if not is_of_this_node(error):
+                self.code_checks.record_activation(new.version, index, has_failed=True)
+            raise
+        self.code_checks.record_activation(new.version, index, has_failed=False)
+
     async def _upgrade_to(self, new: Interface) -> None:
-        old, old_state, index = self.interface, self.state, self._moment.index
-        state = await activate(old, new, old_state, self.versions, self._moment, self._object)
+        old = self.interface
+        old_state = self.state
+        recorded = self.versions.row_defaults
+        saved = await saved_state(old, new, old_state, self.versions, self._moment)
+        try:
+            state = await activate(old, new, old_state, self.versions, self._moment, self._object)
+        except Exception as error:
+            if saved and not is_of_this_node(error):
+                await self._undo_activation(saved)
+            raise
+
+        use_row_defaults(new, state, self.versions.row_defaults)
         self._enter(new, state)
-        if index <= self._replays_until:
-            self._on_replay(command_name(new.name, "upgrade()" if state is not old_state else ""), index)
-        if enums_of(new) != enums_of(old):
+        if new.has_hooks or enums_of(new) != enums_of(old) or self.versions.row_defaults != recorded:
             self.snapshot_is_due.set()
+
+    async def _undo_activation(self, saved: list[bytes]) -> None:
+        reading = Reading(self.declared, self._moment)
+        pacer = Pacer()
+        try:
+            for chunk in saved:
+                for _ in reading.take(chunk):
+                    await pacer.rest()
+            self._remove_undeclared()
+            self._replace_state(reading)
+        except Exception as error:
+            raise LocalFault(f"cannot restore the state from before the failed activation: {error!r}") from error
 
     def _object(self, interface: Interface) -> Any:
         """Returns an object for the state of that version."""
@@ -436,25 +510,39 @@ class Machine(Store, Digests, Quota, ShareOwner):
             if not reading.is_empty:
                 self._install(reading)
 
-    def _install(self, reading: Reading) -> None:
-        """Replaces the state with the one that has been read."""
+    def _replace_state(self, reading: Reading) -> None:
         head, interface = reading.head, reading.interface
         versions = Versions(interface.version, head or {})
         state = self._object(interface)
         reading.into(state)  # raises if the state is incomplete
         assert head is not None
+
+        recorded = versions.row_defaults
+        versions.row_defaults = row_defaults(interface, interface, recorded)
+        use_row_defaults(interface, state, versions.row_defaults)
+        is_unrecorded = head["index"] and versions.row_defaults.keys() != recorded.keys()
+        if is_unrecorded or (versions.enums is None and enums_of(interface)):
+            self.snapshot_is_due.set()
+
+        self.declared = {number: one.with_alarm_commands(head["commands"]) for number, one in self.declared.items()}
         self.versions = versions
         self._moment.index, self._moment.now = head["index"], head["time"] / 1e6
         self.has_begun = True
         self._enter(interface, state)
+        self.size.reset(reading.size)
+
+    def _install(self, reading: Reading) -> None:
+        """Replaces the state with a snapshot or an initial state that has been read."""
+        if self.code_checks is not None and reading.head is not None:
+            self.code_checks.check_state(reading.interface, reading.head)
+        self._replace_state(reading)
         self.first = b""
         self._on_replay(None, 0)
-        if versions.enums is None and enums_of(interface):
-            self.snapshot_is_due.set()
+        if obstacle := self.obstacles.get(self.interface.version + 1):
+            self.warn_once(obstacle, f"version {self.interface.version + 1} cannot be activated: {obstacle}")
         for problem in self.problems:
             self.warn_once(problem, f"{problem}. A new cluster would be rejected for this")
         self.begun.set(None)
-        self.size.reset(reading.size)
 
 
 def machine_of(store: object) -> Machine | None:
@@ -472,17 +560,27 @@ def requested_format(cls: type[Any]) -> int:
     # Release 0.2.0 rejects every such version, so the log may have activated it without effect.
     if any(map(warnings_of, versions[1:])):
         marked.add(EXTRA_TYPES_UPGRADE_FORMAT)
+    if any(needs_carry_over(old, new) for old, new in pairwise(versions)):
+        marked.add(CARRY_OVER_FORMAT)
     return max({CLASS_FORMAT, *marked} - {NO_FORMAT})
 
 
 def activation_formats(cls: type[Any]) -> dict[int, int]:
     """Maps each version whose activation may need a newer library format to that format."""
     versions = [interface for _, interface in sorted(versions_of(cls).items())]
-    return {
-        new.version: EXTRA_TYPES_UPGRADE_FORMAT
-        for old, new in pairwise(versions)
-        if warnings_of(new) or _may_build_zones(old, new)
-    }
+    formats = {}
+    for old, new in pairwise(versions):
+        if may_use_carry_over(old, new):
+            formats[new.version] = CARRY_OVER_FORMAT
+        elif warnings_of(new) or _may_build_zones(old, new):
+            formats[new.version] = EXTRA_TYPES_UPGRADE_FORMAT
+    return formats
+
+
+def activation_obstacles(cls: type[Any]) -> dict[int, str]:
+    """Maps each version that must not be activated to the reason."""
+    versions = [interface for _, interface in sorted(versions_of(cls).items())]
+    return {new.version: text for old, new in pairwise(versions) if (text := next(obstacles(old, new), ""))}
 
 
 def _may_build_zones(old: Interface, new: Interface) -> bool:

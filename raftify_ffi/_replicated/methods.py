@@ -7,7 +7,7 @@ from __future__ import annotations
 import copy
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, NamedTuple, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, overload
 
 if TYPE_CHECKING:
     from .signature import Signature
@@ -17,6 +17,10 @@ S_contra = TypeVar("S_contra", contravariant=True)
 P = ParamSpec("P")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
+Hook = TypeVar("Hook", bound=Callable[[Any], None])
+
+#: The attribute in which `on_activation` leaves its versions on a function.
+ACTIVATION_VERSION: Final = "__raftify_activation__"
 
 
 class Cost(NamedTuple):
@@ -53,7 +57,8 @@ class Method(Generic[S_contra, P, R_co]):
         self._given = name
         #: The version of the class that added the method, or None if the class has always had it.
         self.since: int | None = None
-        #: The version from which the method behaves differently, if it has declared one.
+        #: The versions from which the method has declared that it behaves differently, and the newest of them.
+        self._changes: tuple[int, ...] = ()
         self.changed: int | None = None
         #: The class that defines the method.
         self.home: type[Any] | None = None
@@ -139,7 +144,7 @@ def command(
     *,
     name: str | None = None,
     since: int | None = None,
-    changed: int | None = None,
+    changed: int | tuple[int, ...] | None = None,
     frees_space: bool | Callable[..., object] = False,
 ) -> Callable[[Callable[Concatenate[S, P], R]], Command[S, P, R]]: ...
 def command(
@@ -148,7 +153,7 @@ def command(
     *,
     name: str | None = None,
     since: int | None = None,
-    changed: int | None = None,
+    changed: int | tuple[int, ...] | None = None,
     frees_space: bool | Callable[..., object] = False,
 ) -> Any:
     """Marks a method that changes the state. It is written to the log and runs on every node, so it must be
@@ -158,7 +163,8 @@ def command(
         name: The command's name in the log. Set it to the old name when you rename the method.
         since: The version of the class that added the command: `@command(since=2)` in a class with `version=2`.
         changed: The version from which the command behaves differently. The body must keep the old behaviour unless
-            `self.raft.version >= changed`.
+            `self.raft.version >= changed`. After several changes, list them all: `changed=(2, 4)`. On `on_alarm`, this
+            only marks the change, and does not make it a command.
         frees_space: Accepts the command even when the state has reached its quota. Set it on commands that delete
             data. To decide for each call, pass a function with the method's parameters; it must not change the state.
     """
@@ -166,13 +172,17 @@ def command(
     if name is not None and (not isinstance(name, str) or not name or "." in name):
         raise TypeError(f"@command(name={name!r}): name must be a non-empty string without dots")
     _check_version("@command", "since", since)
-    _check_version("@command", "changed", changed)
+    changes = changed if isinstance(changed, tuple) else () if changed is None else (changed,)
+    for version in changes:
+        _check_version("@command", "changed", version)
     if not (isinstance(frees_space, bool) or callable(frees_space)) or inspect.iscoroutinefunction(frees_space):
         raise TypeError(f"@command(frees_space={frees_space!r}): frees_space must be True, False or a regular function")
 
     def mark(function: Any) -> Any:
         method: Any = Command(function, name, since)
-        method.changed, method.frees_space = changed, frees_space
+        method._changes = tuple(sorted(changes))
+        method.changed = max(changes, default=None)
+        method.frees_space = frees_space
         return method
 
     return mark if function is None else mark(function)
@@ -197,6 +207,39 @@ def query(function: Any = None, /, *, since: int | None = None) -> Any:
         return method
 
     return mark if function is None else mark(function)
+
+
+def on_activation(version: int) -> Callable[[Hook], Hook]:
+    """Marks a method that fills in or converts existing data when a version of the class is activated.
+
+    It runs once on every node, at the log entry of the activation, so it must be deterministic. It can use everything
+    that the version adds. In a part, it runs for each object, before the methods of the enclosing class. If it raises,
+    the state and the version stay as they were. It does not run in a cluster that starts with this version or a later
+    one.
+
+    Example:
+        ```python
+        class Accounts(Replicated, version=2):
+            balances: dict[str, int]
+            total: Annotated[int, Since(2)] = 0
+
+            @on_activation(2)
+            def add_up(self) -> None:
+                self.total = sum(self.balances.values())
+        ```
+    """
+    if type(version) is not int or version < 2:
+        raise TypeError("@on_activation needs a version of at least 2, as in `@on_activation(2)`")
+
+    def mark(function: Hook) -> Hook:
+        suspends = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+        is_plain = inspect.isfunction(function) and not any(check(function) for check in suspends)
+        if not is_plain or len(inspect.signature(function).parameters) != 1:
+            raise TypeError(f"@on_activation({version}) must be applied to a regular method that takes only self")
+        setattr(function, ACTIVATION_VERSION, (*getattr(function, ACTIVATION_VERSION, ()), version))
+        return function
+
+    return mark
 
 
 def _check_version(decorator: str, keyword: str, version: int | None) -> None:

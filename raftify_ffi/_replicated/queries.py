@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -14,7 +15,7 @@ from .._capacity.object_sizes import query_memory
 from .._errors import ApplyError, Refused, apply_error
 from .._model.call_format import EncodedCall, read_call
 from .context import RUNNING
-from .description import base_names, description_of, description_of_part, queries_of, query_at
+from .description import Description, base_names, description_of, description_of_part, queries_of, query_at
 from .dispatch import resolve
 from .methods import Query
 from .part_paths import PartMethod
@@ -87,9 +88,7 @@ def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None
     if asked.cls == LIBRARY:
         if asked.name != "interface":
             raise wrong_call(f"the library has no query {asked.name!r}; available queries: interface")
-        if bytes(asked.path):
-            return _encode(description_of_part(interface, resolve(machine.interface, asked.path).part))
-        return _encode(description_of(interface))
+        return _encode(_description(machine, bytes(asked.path)))
     if path := bytes(asked.path):
         key = "query", path, asked.name, asked.cls, asked.version
         if (method := machine.part_methods.get(key)) is None:
@@ -98,6 +97,21 @@ def answer_query(machine: Machine, data: bytes, ended: Callable[[], None] | None
     if asked.cls != interface.name and asked.cls not in base_names(interface.cls):
         raise wrong_call(f"the state machine of this cluster is {interface.name}, but the query is for {asked.cls}")
     return _run_query(machine, _signature(machine, asked), asked.arguments, ended)
+
+
+def _description(machine: Machine, path: bytes) -> Description:
+    def describe(interface: Interface) -> Description:
+        return description_of_part(interface, resolve(interface, path).part) if path else description_of(interface)
+
+    description = describe(machine.interface)
+    description.obstacle = machine.obstacle_to_next_version()
+    active = {method.name for method in description.methods}
+    for version in range(description.version + 1, max(machine.interfaces) + 1):
+        with suppress(Refused):  # that version lacks the part
+            for method in describe(machine.interfaces[version]).methods:
+                if method.name not in active:
+                    description.later_methods.setdefault(method.name, version)
+    return description
 
 
 def _of_part(machine: Machine, asked: EncodedCall) -> PartMethod:
@@ -134,7 +148,11 @@ def _signature(machine: Machine, asked: EncodedCall) -> Signature:
         return mine
     if mine is not None and its is not None and its.declared is mine.declared and asked.version < in_force:
         return mine  # it has only gained optional arguments and fields
-    if mine is not None and meant is None and asked.version < in_force:
+    if (
+        mine is not None
+        and meant is None
+        and machine.versions.queries_since.get(asked.name, 0) <= asked.version < in_force
+    ):
         return mine  # an old version that this node no longer has; the types are still checked
     if mine is None and asked.version == in_force and not isinstance(getattr(interface.cls, asked.name, None), Query):
         have = ", ".join(queries_of(interface)) or "none"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -14,6 +15,7 @@ from .calls import Path, beginning_of
 from .methods import Command, Query
 from .replicated import interface_of, signature_of, versions_of
 from .signature import Signature
+from .versions.results import check_no_defaults, result_reader
 
 
 def question_of(
@@ -50,6 +52,7 @@ class Called:
     ) -> None:
         signature_of(method)  # raises for a method outside of a class
         assert method.owner is not None
+        self._method = method
         self._name = method.__name__
         self._since = method.since or 1
         self._arguments = arguments
@@ -59,7 +62,21 @@ class Called:
         self._versions = versions
         #: The last known active version.
         self._version = versions.get(self._newest.name, self._newest.version)
+        if not self._can_read(self._version):
+            self._version = self._newest.version
         self.write()  # raises for invalid arguments before anything is sent
+
+    def _can_read(self, version: int) -> bool:
+        """Returns whether the result in that version can be trusted. Records that are encoded by position do not show
+        what a later version has changed.
+        """
+        if version <= self._newest.version:
+            return True
+        classes = [cls for _, cls in signature_of(self._method).result_kind.classes]
+        return not any(
+            issubclass(cls, tuple) or (issubclass(cls, msgspec.Struct) and cls.__struct_config__.array_like)
+            for cls in classes
+        )
 
     def _signature(self) -> Signature:
         """Returns the signature in that version. If this process does not know the version, the query is assumed to be
@@ -75,12 +92,14 @@ class Called:
         return self._newest.beginning(self._name, version) + written
 
     def read(self, answer: bytes) -> Any:
-        return _read(self._signature(), answer)
+        signature = self._signature()
+        decode = result_reader(self._method, signature, self._version)
+        return _read(signature, decode, answer, is_outdated=self._version > self._newest.version)
 
     def asks_again(self, error: Refused) -> bool:
         if error.code == "raftify.version" and isinstance(error.data, dict):
             in_force = error.data.get("version")
-            if type(in_force) is int and in_force != self._version:
+            if type(in_force) is int and in_force != self._version and self._can_read(in_force):
                 self._versions[self._newest.name] = self._version = in_force
                 return True
         return error.code == "raftify.no_state"
@@ -102,7 +121,7 @@ class OfPart:
         return self._data
 
     def read(self, answer: bytes) -> Any:
-        return _read(self._signature, answer)
+        return _read(self._signature, self._signature.result, answer, is_outdated=False)
 
     def asks_again(self, error: Refused) -> bool:
         return error.code == "raftify.no_state"
@@ -118,9 +137,11 @@ def late_query(error: RaftTimeout, method: Query[Any, Any, Any]) -> RaftTimeout:
     return RaftTimeout(f"{signature_of(method).where}: {error}{advice}", retryable=error.retryable)
 
 
-def _read(signature: Signature, answer: bytes) -> Any:
+def _read(signature: Signature, decode: Callable[[bytes], Any], answer: bytes, *, is_outdated: bool) -> Any:
     try:
-        return signature.result(answer)
+        if signature.result_kind.loose:
+            check_no_defaults(signature, answer, is_outdated=is_outdated)
+        return decode(answer)
     except (ValueError, msgspec.MsgspecError) as error:
         raise RaftError(
             f"{signature.where}: the result does not match the type {signature.result_kind.text} that this application "

@@ -9,7 +9,7 @@ import functools
 import inspect
 import types
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
@@ -25,7 +25,7 @@ from .codec.hints import enclosing_names, field_hints, method_hints
 from .context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone
 from .formats import NEWEST_FORMAT, ORDERED_TABLE_FORMAT, Added, Derived, Removed
 from .layout import Field, Layout, Marked, Part, needs_no_arguments, rows
-from .methods import Command, Method
+from .methods import ACTIVATION_VERSION, Command, Method
 from .restored import is_lost
 from .signature import Signature, look_at
 from .table.byte_table import TableBacked
@@ -37,6 +37,7 @@ T = TypeVar("T")
 
 #: The class name used by the library's own calls. No user class may have this name in the log.
 LIBRARY: Final = "raftify"
+ALARM_HANDLER: Final = "on_alarm"
 
 
 class Interface:
@@ -47,9 +48,20 @@ class Interface:
 
     An interface without a `format` is the caller's view: it has the commands of all library formats. A node uses
     `in_format`.
+
+    Up to release 0.5.0, `@command(changed=…)` made `on_alarm` a command. `alarm_commands` names those that a state lists.
     """
 
-    def __init__(self, cls: type[Any], name: str, version: int, layout: Layout, format: int | None = None) -> None:
+    def __init__(
+        self,
+        cls: type[Any],
+        name: str,
+        version: int,
+        layout: Layout,
+        format: int | None = None,
+        alarm_commands: frozenset[str] = frozenset(),
+    ) -> None:
+        self.alarm_commands = alarm_commands
         self.cls = cls
         self.name = name
         self.version = version
@@ -69,13 +81,42 @@ class Interface:
             for part in self.parts.values()
             for name, signature in part.layout.commands_in(version, format).items()
         }
+        layouts = {"": layout} | {f"{part.name}.": part.layout for part in self.parts.values()}
+        #: The names that the marked alarm handlers would have as commands.
+        self.alarm_handlers = frozenset(at + ALARM_HANDLER for at, one in layouts.items() if one.marks_alarm_handler)
+        if format is not None:
+            for handler in self.alarm_handlers - alarm_commands:
+                self.commands.pop(handler, None)
+                self.part_commands.pop(handler, None)
         self._in_format: dict[int, Interface] = {} if format is None else {format: self}
 
     def in_format(self, format: int) -> Interface:
         """Returns this version with the fields and commands of one library format."""
         if format not in self._in_format:
-            self._in_format[format] = Interface(self.cls, self.name, self.version, self.layout, format)
+            self._in_format[format] = Interface(
+                self.cls, self.name, self.version, self.layout, format, self.alarm_commands
+            )
         return self._in_format[format]
+
+    def with_alarm_commands(self, names: Iterable[str]) -> Interface:
+        """Returns this version for a state that lists these commands."""
+        listed = self.alarm_handlers.intersection(names)
+        if listed == self.alarm_commands:
+            return self
+        return Interface(self.cls, self.name, self.version, self.layout, None, listed)
+
+    def owners(self) -> Iterator[tuple[tuple[Part, ...], type[Any], Layout]]:
+        """Yields the path, class and layout of each part, inner ones first, and finally those of the class itself."""
+        for name in sorted(self.parts, key=lambda name: (-name.count("."), name)):
+            steps = name.split(".")
+            path = tuple(self.parts[".".join(steps[:end])] for end in range(1, len(steps) + 1))
+            yield path, path[-1].cls, path[-1].layout
+        yield (), self.cls, self.layout
+
+    @property
+    def has_hooks(self) -> bool:
+        """Whether methods run at the activation of this version."""
+        return any(self.version in layout.hooks for _, _, layout in self.owners())
 
     @property
     def digest(self) -> bytes:
@@ -117,6 +158,8 @@ class Declared(NamedTuple):
     #: class has been inspected.
     layouts: list[Layout]
     versions: dict[int, Interface]
+    #: The versions that the class covers although no marker names them, because a `changed=` has been raised since.
+    gaps: set[int]
 
 
 #: The classes whose fields this thread is inspecting. Threads may inspect a class at the same time, and then all use the
@@ -158,8 +201,12 @@ def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any])
         given = {} if method.home is None else types_given(cls).get(method.home, {})
         hints = method_hints(method.function, method.home or cls, cls.__raftify__.names)
         hints = {name: filled(one, given) for name, one in hints.items()}
+        if attribute == ALARM_HANDLER and _marks_alarm_handler(cls):  # a marker must not require annotations
+            hints = dict.fromkeys(inspect.signature(method.function).parameters, str) | {"return": type(None)} | hints
         frees_space = isinstance(method, Command) and method.frees_space
-        signature = Signature.declare(f"{cls.__name__}.{attribute}", method.function, hints, frees_space)
+        signature = Signature.declare(
+            f"{cls.__name__}.{attribute}", cls.__raftify__.name, method.function, hints, frees_space
+        )
         method.signature = method.signature or signature  # another thread may have finished first
     return method.signature
 
@@ -201,6 +248,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 raise TypeError(f"{where}: a library format can remove the fields of a part, but not the part")
             parts[field] = part
             marks |= part.layout.marks
+            marks |= {} if part.key is None else dict.fromkeys(part.key.marks, f"a key of {where}")
         else:
             if (
                 isinstance(origin := typing.get_origin(annotation) or annotation, type)
@@ -211,7 +259,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 if field in added:
                     added[field] = added[field]._replace(default=tables[field].new)
             fields[field] = look_at(where, annotation)
-            marks |= {one.version: f"{one.name} in {where}" for one in fields[field].additions}
+            marks |= {version: f"{name} in {where}" for version, name in fields[field].marks.items()}
         if new is not None:
             marks[new.version] = where
             default: Callable[[], Any]
@@ -225,24 +273,50 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     commands: dict[str, Signature] = {}
     since: dict[str, int] = {}
     formats: dict[str, range] = {}
+    changes: dict[str, tuple[int, ...]] = {}
     for attribute, method in _methods_of(cls).items():
         where = f"{cls.__name__}.{attribute}"
         if attribute in hints:
             raise TypeError(f"{where} is both a field and a {method.what}; rename one of them")
         signature = _signature_in(cls, attribute, method)
-        declared = (method.changed, None if isinstance(method, Command) else method.since)
+        declared = (*method._changes, None if isinstance(method, Command) else method.since)
         marks |= {mark: where for mark in (*signature.marks, *declared) if mark is not None}
         if isinstance(method, Command):
             if method.name in commands:
                 raise TypeError(f"{where}: another command already uses the name {method.name!r} in the log")
             commands[method.name] = signature
+            changes[method.name] = method._changes
             if method.since is not None:
                 since[method.name] = method.since
             if method.formats is not None:
                 formats[method.name] = method.formats
     special = {*marked, *added, *removed, *tables}
     initial = _class_defaults(cls, [name for name in fields if name not in special])
-    return Layout(fields, parts, commands, since, added, formats, marked, marks, removed, derived, tables, initial)
+    hooks = _hooks_of(cls)
+    marks |= {version: f"{cls.__name__}.{functions[0].__name__}" for version, functions in hooks.items()}
+    return Layout(
+        fields, parts, commands, since, added, formats, marked, marks, removed, derived, tables, initial, changes, hooks,
+        _marks_alarm_handler(cls),
+    )  # fmt: skip
+
+
+def _hooks_of(cls: type[Any]) -> dict[int, list[Callable[[Any], None]]]:
+    attributes = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
+    hooks: dict[int, list[Callable[[Any], None]]] = {}
+    for value in attributes.values():
+        function = value.function if isinstance(value, Method) else value
+        if isinstance(function, types.FunctionType):
+            for version in getattr(function, ACTIVATION_VERSION, ()):
+                hooks.setdefault(version, []).append(function)
+    return hooks
+
+
+def _marks_alarm_handler(cls: type[Any]) -> bool:
+    handler = inspect.getattr_static(cls, ALARM_HANDLER, None)
+    is_timed = any(ALARM_HANDLER in vars(base) and base.__module__.startswith("raftify_ffi.") for base in cls.__mro__)
+    if not (is_timed and isinstance(handler, Command)):
+        return False
+    return bool(handler._changes) and handler.since is None and handler._given is None
 
 
 def _class_defaults(cls: type[Any], names: list[str]) -> dict[str, Any]:
@@ -331,9 +405,16 @@ def _look_at(cls: type[Any], declared: Declared) -> dict[int, Interface]:
     """Returns the interfaces of all versions that the class covers, oldest first."""
     name, version, before = declared.name, declared.version, declared.before
     layout = _layout_of(cls)
-    marks = {mark for one in rows(name, layout, 1) if isinstance(one, Part) for mark in one.layout.since.values()}
+    parts = [one.layout for one in rows(name, layout, 1) if isinstance(one, Part)]
+    since = set(layout.since.values())
+    marks = {mark for part in parts for mark in part.since.values()} | set(layout.marks)
     older = {} if before is None else dict(versions_of(before))
-    lowest = lowest_version(cls, version, max(older, default=0), set(layout.since.values()), marks | set(layout.marks))
+
+    # Raising a `changed=` may remove the only marker of a version.
+    changes = [marked[0] for one in (layout, *parts) for marked in one.changes.values() if marked]
+    first = max(older) + 2 if older else min(marks | since, default=version)
+    declared.gaps.update(set(range(first, max(changes, default=0))) - marks - since)
+    lowest = lowest_version(cls, version, max(older, default=0), since, marks | declared.gaps)
     if before is not None and lowest != max(older) + 1:
         raise TypeError(_wrong_before(cls, version, before))
     for number in range(lowest, version + 1):
@@ -370,7 +451,8 @@ class Replicated:
       Mark what the version adds with `Since(2)` or `since=2`.
     - `before=AccountsV1`: for other changes, the class of the previous version.
       It runs all commands up to the activation of the new
-      version, also when the log is replayed. `upgrade(old)` then creates the new state.
+      version, also when the log is replayed. Fields whose types are equal or wider are then carried over, and
+      `upgrade(old)` sets the others.
     - `activate="auto"`: activates the new version as soon as every member reports that it supports it.
 
     Example:
@@ -423,7 +505,7 @@ class Replicated:
             else:
                 setattr(cls, attribute, method.of(cls))
         # Types defined in the enclosing function are only visible there.
-        cls.__raftify__ = Declared(name, version, before, activate, enclosing_names(), [], {})
+        cls.__raftify__ = Declared(name, version, before, activate, enclosing_names(), [], {}, set())
         # Applications get their errors now. The library's own classes have none, and are inspected on first use.
         if cls.__module__.startswith("raftify_ffi.") or open_parameters(cls):
             return

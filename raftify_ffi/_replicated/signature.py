@@ -16,6 +16,7 @@ from msgspec import msgpack
 from .._errors import InvalidArgument, Refused
 from .._ffi.logs import raft_log
 from .arguments import ArgumentCodec
+from .codec.added_values import AddedValue, find_value
 from .codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
 from .codec.annotations import Kind, kind_at, look
 from .codec.values import Codec, answering
@@ -42,6 +43,8 @@ class Signature:
     """An immutable signature. `declare` builds that of the newest version, and `at` derives the others from it."""
 
     where: str
+    #: The name in the log of the class that has the method.
+    class_name: str
     function: Callable[..., Any]
     #: Whether the command is accepted above the state quota, or a function that decides it for each call.
     frees_space: bool | Callable[..., object]
@@ -53,6 +56,8 @@ class Signature:
     result: Callable[[Any], Any]
     #: The arguments, and the record fields within them, that are marked with `Since`, oldest first.
     additions: tuple[Addition, ...]
+    #: The enum members and `Literal` values in the arguments that are marked, newest first.
+    added_values: tuple[AddedValue, ...]
     #: The versions that added something to the arguments or the result.
     marks: frozenset[int]
     _arguments: ArgumentCodec
@@ -68,6 +73,7 @@ class Signature:
     def declare(
         cls,
         where: str,
+        class_name: str,
         function: Callable[..., Any],
         hints: Mapping[str, Any],
         frees_space: bool | Callable[..., object],
@@ -91,8 +97,12 @@ class Signature:
                 factory = None if one.default is one.empty else functools.partial(copy.copy, one.default)
                 inner = kinds[one.name].additions
                 additions += added(f"{where}({one.name})", one.name, marker.version, annotation, factory, inner)
+        values = [
+            one._replace(path=(("key", name), *one.path)) for name, kind in kinds.items() for one in kind.added_values
+        ]
         return cls(
             where=where,
+            class_name=class_name,
             function=function,
             frees_space=frees_space,
             parameters=MappingProxyType({one.name: one for one in parameters}),
@@ -100,7 +110,8 @@ class Signature:
             result_kind=result,
             result=Codec(result).read_result,
             additions=tuple(sorted(additions, key=lambda one: one.version)),
-            marks=frozenset(one.version for one in (*additions, *result.additions)),
+            added_values=tuple(sorted(values, key=lambda one: -one.version)),
+            marks=frozenset([*result.marks, *(one.version for one in additions), *(one.version for one in values)]),
             _arguments=ArgumentCodec(signature, kinds),
             _answer=answering(result),
             _may_return_none=type(None) in result.exact,
@@ -156,12 +167,25 @@ class Signature:
     def write_oldest(self, arguments: tuple[Any, ...], named: dict[str, Any], version: int) -> tuple[int, bytes]:
         """Encodes a call in the oldest version, from `version` on, that can express it. Returns that version too."""
         data = self.declared.write(arguments, named)
-        while hidden := [one for one in self.additions if one.version > version]:
-            try:
-                return version, strip(data, hidden, only_defaults=True)
-            except NotDefault as error:
-                version = error.addition.version
-        return version, data
+        while True:
+            older = self._in_version(data, version)
+            if isinstance(older, bytes):
+                return version, older
+            version = older.version
+
+    def _in_version(self, data: bytes, version: int) -> bytes | Addition | AddedValue:
+        """Returns the arguments as a version encodes them, or else a later addition that they use."""
+        if not self.marks:
+            return data
+        try:
+            data = strip(data, [one for one in self.additions if one.version > version], only_defaults=True)
+        except NotDefault as error:
+            return error.addition
+        found = self._later_value(data, version)
+        return data if found is None else found[0]
+
+    def _later_value(self, data: Any, version: int) -> tuple[AddedValue, str] | None:
+        return find_value(data, [one for one in self.added_values if one.version > version])
 
     # ---- calls -------------------------------------------------------------------------------------------------------
 
@@ -180,17 +204,16 @@ class Signature:
             raise InvalidArgument(f"{self._shown}: {error}{hint}") from None
 
     def _write_older(self, arguments: tuple[Any, ...], named: dict[str, Any], active: int) -> bytes:
-        data = self.declared.write(arguments, named)
-        try:
-            return strip(data, [one for one in self.additions if one.version > active], only_defaults=True)
-        except NotDefault as error:
-            raise Refused(
-                f"{self.where}: {error.addition.name} was added in version {error.addition.version}, but version "
-                f"{active} is active; leave it at its default, or run `raftify_cli version set ADDR {active + 1}` once "
-                "every member has the new code",
-                code="raftify.version",
-                data={"version": active},
-            ).of_the_library() from None
+        older = self._in_version(self.declared.write(arguments, named), active)
+        if isinstance(older, bytes):
+            return older
+        advice = "leave it at its default" if isinstance(older, Addition) else "pass another value"
+        raise Refused(
+            f"{self.where}: {older.name} was added in version {older.version}, but version {active} is active; "
+            f"{advice}, or run `raftify_cli version set ADDR {active + 1}` once every member has the new code",
+            code="raftify.version",
+            data={"version": active},
+        ).of_the_library()
 
     def values(self, data: msgspec.Raw) -> tuple[Any, ...]:
         """Decodes the arguments of a call. Raises `ValueError` if the codec accepts several encodings of them."""
@@ -209,6 +232,8 @@ class Signature:
         before the result is encoded.
         """
         try:
+            if self._version is not None and (found := self._later_value(data, self._version)):
+                raise ValueError(found[1])
             if self._defaults:
                 data = fill(data, self._defaults, self._version)
             arguments = self._arguments.read(data, state)

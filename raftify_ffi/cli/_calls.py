@@ -247,6 +247,12 @@ def _method_of(description: Description, name: str) -> MethodDescription:
     for method in description.methods:
         if method.name == name:
             return method
+    if name in description.later_methods:
+        raise InvalidUsage(
+            f"{description.cls}.{name} needs version {description.later_methods[name]}, but version "
+            f"{description.version} is active; once every member runs the new application, run: "
+            f"raftify_cli version set ADDR {description.version + 1}"
+        )
     known = "; ".join(sorted(map(str, description.methods))) or "none; use --at to call the methods of its parts"
     raise InvalidUsage(f"{description.cls} has no method {name!r}; available methods: {known}")
 

@@ -75,7 +75,10 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
         nodes = ", ".join(map(str, waiting))
         console.print(f"the previous version is still needed, until these nodes take a new snapshot: {nodes}")
     elif since:
-        console.print("older versions are no longer needed, and can be removed")
+        console.print(
+            "older versions are no longer needed, and can be removed. To restore a backup or an archive from before "
+            f"index {since}, keep a release that has them"
+        )
     console.print(_render.styled(describe_format(newest)))
 
 

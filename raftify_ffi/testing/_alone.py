@@ -45,7 +45,7 @@ class Alone:
 
     def shown(self, answer: bytes) -> str:
         """Formats the result of a command."""
-        return repr(answer if self.machine is None else msgpack.decode(answer))
+        return repr(answer if self.machine is None or not answer else msgpack.decode(answer))
 
     def ask(self, query: str, arguments: bytes, path: bytes = b"") -> None:
         """Runs a query on a `Replicated` object, or on its part at `path`."""
@@ -113,6 +113,9 @@ class Alone:
     async def upgrade(self) -> str:
         """Activates the newest version, as a cluster running only this code would. Returns the reason if that fails."""
         assert self.machine is not None
+        for version, obstacle in self.machine.obstacles.items():
+            if version > self.machine.interface.version:
+                return obstacle
         try:
             format = max(self.format, self._requested_format, *self.machine.activation_formats.values())
             await self.machine.upgrade(max(self.machine.interfaces), self.machine.state.raft.index + 1, format)

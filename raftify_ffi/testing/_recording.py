@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import mmap
 import struct
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -98,11 +99,13 @@ def _sessions_size(data: mmap.mmap) -> int:
 
 
 @contextmanager
-def recorded(directory: Path) -> Iterator[Recording]:
-    """Reads the directory of a node, or a `log_dir` that holds exactly one."""
+def recorded(directory: Path, *, as_at_start: bool = False) -> Iterator[Recording]:
+    """Reads the directory of a node, or a `log_dir` that holds exactly one. It includes as much of the log as possible,
+    or with `as_at_start` only what the node would replay.
+    """
     for _ in range(_MAX_ATTEMPTS):
         with ExitStack() as stack:
-            recording = _read(stack, directory)
+            recording = _read(stack, directory, as_at_start)
             if recording is not None:
                 yield recording
                 return
@@ -112,10 +115,10 @@ def recorded(directory: Path) -> Iterator[Recording]:
     )
 
 
-def _read(stack: ExitStack, directory: Path) -> Recording | None:
+def _read(stack: ExitStack, directory: Path, as_at_start: bool) -> Recording | None:
     """Reads the directory. Returns None if the node deleted something before it could be read."""
     report = inspect(directory, 0, 1)
-    path = _snapshot_of(directory, report)
+    path = _snapshot_of(directory, report, as_at_start)
     if path is None and report["first_index"] > 2:
         return None
     index = state_size = 0
@@ -136,7 +139,11 @@ def _read(stack: ExitStack, directory: Path) -> Recording | None:
     count = _copy(directory, max(index + 1, 2), commands, SessionTable(table), version, changes, formats)
     if count is None:
         return None
-    return Recording(index, snapshot, state_size, commands.fileno(), count, version, changes, formats)
+    recording = Recording(index, snapshot, state_size, commands.fileno(), count, version, changes, formats)
+    if path is None:  # a cluster may start with any version
+        first = next((applied.index for _, applied in recording.entries()), sys.maxsize)
+        recording.version = max((number for at, number in changes if at < first), default=version)
+    return recording
 
 
 def _newest_in_header(data: mmap.mmap, field: int) -> int:
@@ -146,12 +153,14 @@ def _newest_in_header(data: mmap.mmap, field: int) -> int:
     return max(numbers, default=1)
 
 
-def _snapshot_of(directory: Path, report: dict[str, Any]) -> Path | None:
-    """Returns the oldest snapshot that the log continues from, or None if the log is complete."""
+def _snapshot_of(directory: Path, report: dict[str, Any], newest: bool) -> Path | None:
+    """Returns the oldest or newest snapshot that the log continues from, or None if the log is complete."""
     node = directory if (directory / "log").is_dir() else directory / f"node-{report['identity']['node_id']}"
     files = sorted((node / "snapshots").glob("*.snapshot"))
     first = report["first_index"]
     fitting = [path for path in files if int(path.name.split("-")[0]) + 1 >= first]
+    if newest and fitting:
+        return fitting[-1]
     if first <= 2 and not (fitting and int(fitting[0].name.split("-")[0]) + 1 == first):
         return None
     return fitting[0] if fitting else None

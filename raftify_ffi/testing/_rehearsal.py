@@ -15,6 +15,9 @@ from typing import Final
 
 from .._errors import InvalidArgument
 from .._replicated.display import shown
+from .._replicated.versions.releases import Comparison
+from .._replicated.versions.schema import Change
+from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process
 from ._recording import Recording, recorded
 from ._replay_log import Replayed, ReplayLog
@@ -76,11 +79,53 @@ def program(spec: str) -> Setup:
     return Setup([str(root), *(part for part in found if part != os.getcwd())], module, str(file), name)
 
 
+@dataclass(frozen=True)
+class Review:
+    """The differences between two releases of a class."""
+
+    marked: list[Change]
+    problems: list[Change]
+    #: The value of `accept_code` that would remove all problems, if there is one.
+    accept_code: str | None
+
+
+def described(*specs: str) -> list[Described]:
+    with ExitStack() as stack:
+        processes = [stack.enter_context(Process(program(spec), ENVIRONMENTS[0])) for spec in specs]
+        for process in processes:
+            process.ask(Describe())
+        return [process.answer(Described) for process in processes]
+
+
+def review(store: str, against: str, accept_code: str | None = None, active: int = 0) -> Review | None:
+    """Compares two releases without data, or returns None unless both are classes. `active` defaults to the newest
+    version that both have.
+    """
+    new, old = described(store, against)
+    if new.release is None or old.release is None:
+        return None
+    if not active:
+        newest = max(new.release.schemas)
+        active = newest if newest in old.release.schemas else max(old.release.schemas)
+
+    comparison = Comparison(old.release, new.release, active)
+    is_accepted = accept_code == comparison.hash
+    marked = list(comparison.marked())
+    if is_accepted:
+        marked += [Change(f"{one.text}, which is accepted") for one in comparison.of_code]
+    obstacles = [Change(*text.split("; ", 1)) for version, text in new.obstacles.items() if version > active]
+    problems = comparison.problems(is_accepted=is_accepted) + obstacles
+    can_accept = problems and not (comparison.of_schema or obstacles)
+    return Review(marked, problems, comparison.hash if can_accept else None)
+
+
 def rehearse(directory: Path, store: str, against: str | None = None) -> Rehearsal:
     """Replays the log in `directory`. `store` and `against` name state machines, as described in `program`."""
     new, old = program(store), None if against is None else program(against)
     with ExitStack() as stack:
         recording = stack.enter_context(recorded(directory))
+        if recording.changes and not _can_replay(recording, described(*filter(None, (store, against)))):
+            recording = stack.enter_context(recorded(directory, as_at_start=True))
         files = [file for file in (recording.snapshot, recording.commands) if file >= 0]
         first = stack.enter_context(Process(new, ENVIRONMENTS[0], files))
         pairs = [(first, stack.enter_context(Process(new, ENVIRONMENTS[1], files)), "in one process", "in another")]
@@ -89,6 +134,14 @@ def rehearse(directory: Path, store: str, against: str | None = None) -> Rehears
                 (first, stack.enter_context(Process(old, ENVIRONMENTS[0], files)), f"in {store}", f"in {against}")
             )
         return _compare(recording, pairs)
+
+
+def _can_replay(recording: Recording, releases: list[Described]) -> bool:
+    """A release may drop a version, or change its activation, once only the entries before a snapshot have it."""
+    if any(recording.version not in one.versions for one in releases):
+        return False
+    codes = [one.release.code for one in releases if one.release is not None]
+    return len(codes) < 2 or not any(codes[0].activation_changes(codes[1], version) for _, version in recording.changes)
 
 
 def _compare(recording: Recording, pairs: list[tuple[Process, Process, str, str]]) -> Rehearsal:

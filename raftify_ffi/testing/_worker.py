@@ -79,11 +79,14 @@ def _load(setup: Setup) -> Callable[[], Any]:
 
 
 def _run(factory: Callable[[], Any], data: bytes) -> msgspec.Struct:
+    from ._describe import Describe, describe
     from ._replay import replay
     from ._replay_log import ReplayLog, replay_log
     from ._script import Request
 
-    request = msgpack.decode(data, type=Request | ReplayLog)
+    request = msgpack.decode(data, type=Request | ReplayLog | Describe)
+    if isinstance(request, Describe):
+        return asyncio.run(describe(factory))
     if isinstance(request, Request):
         return asyncio.run(replay(factory, request))
     return asyncio.run(replay_log(factory, request))

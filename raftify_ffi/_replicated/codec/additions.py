@@ -8,11 +8,12 @@ that run the older code must produce the same results and read the same snapshot
 from __future__ import annotations
 
 import dataclasses
+import enum
 import functools
 import typing
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import inspect as seen
@@ -27,6 +28,12 @@ _read_array: Final = msgpack.Decoder(list[msgspec.Raw]).decode
 #: These may wrap the type of a TypedDict's key. They come from `typing` or from `typing_extensions`.
 _KEY_QUALIFIERS: Final = (".NotRequired", ".Required", ".ReadOnly")
 _RECORD_KINDS: Final = (seen.DataclassType, seen.StructType, seen.NamedTupleType, seen.TypedDictType)
+
+#: The attribute of an enum, and the key in a `Literal`'s metadata, that map its added values to their versions.
+ADDED_MEMBERS: Final = "__raftify_since__"
+VALUE_MARKER: Final = "raftify_since"
+
+E = TypeVar("E", bound=enum.Enum)
 
 #: The steps that lead into an encoded value: `("key", name)` and `("index", number)` select one entry of a map or an
 #: array, and `("values", 0)` and `("items", 0)` select all. `("tag", (key or index, tag))` only passes a tagged Struct.
@@ -58,6 +65,32 @@ class Since:
         if type(self.version) is not int or self.version < 2:
             raise TypeError(f"Since({self.version!r}): the version must be an integer of at least 2")
 
+    def members(self, *names: str) -> Callable[[type[E]], type[E]]:
+        """Marks members of an enum as added: `@Since(2).members("CANCELLED")` above its class. Until the version is
+        active, a call that passes one is refused.
+        """
+
+        def mark(cls: type[E]) -> type[E]:
+            members = getattr(cls, "__members__", {})
+            if not names or not all(name in members for name in names):
+                raise TypeError(
+                    f"@Since({self.version}).members({', '.join(map(repr, names))}) must name members of the enum "
+                    f"below it; {cls.__name__} has: {', '.join(members) or 'none'}"
+                )
+            added = {members[name].value: self.version for name in names}
+            setattr(cls, ADDED_MEMBERS, vars(cls).get(ADDED_MEMBERS, {}) | added)
+            return cls
+
+        if not all(isinstance(name, str) for name in names):
+            raise TypeError(f'Since({self.version}).members takes names, as in `.members("CANCELLED")`')
+        return mark
+
+    def values(self, *values: str | int) -> object:
+        """Marks values of a `Literal` as added: `Annotated[Literal["cash", "card"], Since(2).values("card")]`. Until the
+        version is active, a call that passes one is refused.
+        """
+        return msgspec.Meta(extra={VALUE_MARKER: dict.fromkeys(values, self.version)})
+
 
 class Default(msgspec.Struct, frozen=True, array_like=True):
     """The encoded value that an added key gets in each map at `path`. A state's head stores these."""
@@ -69,6 +102,11 @@ class Default(msgspec.Struct, frozen=True, array_like=True):
     data: bytes
     #: The field's position, if its record is encoded as an array.
     index: int | None = None
+
+    @property
+    def place(self) -> bytes:
+        """Identifies the field. It is the same for a default that was read from a head, whose tuples may be lists."""
+        return _encode((self.path, self.name))
 
 
 class Addition(NamedTuple):
@@ -193,7 +231,7 @@ def unknown_items_in(kind: Any) -> Iterator[Addition]:
     def of_record(record: Any) -> Iterator[Addition]:
         if isinstance(record, seen.NamedTupleType):
             yield Addition(Default(0, (), "", b"", len(record.fields)), None, b"")
-        for field, step in _steps_to_fields(record):
+        for field, step in steps_to_fields(record):
             yield from (one.below(step) for one in _within(field.type, of_record))
 
     return _within(kind, of_record)
@@ -223,7 +261,7 @@ def _within(kind: Any, of_record: Callable[[Any], Iterator[Addition]]) -> Iterat
         yield from of_record(kind)
 
 
-def _steps_to_fields(record: Any) -> Iterator[tuple[seen.Field, tuple[str, Any]]]:
+def steps_to_fields(record: Any) -> Iterator[tuple[seen.Field, tuple[str, Any]]]:
     is_array = isinstance(record, seen.NamedTupleType) or getattr(record, "array_like", False)
     for index, field in enumerate(record.fields, start=int(getattr(record, "tag", None) is not None)):
         yield field, ("index", index) if is_array else ("key", field.encode_name)
@@ -232,7 +270,7 @@ def _steps_to_fields(record: Any) -> Iterator[tuple[seen.Field, tuple[str, Any]]
 def _of_record(record: Any) -> Iterator[Addition]:
     cls: Any = typing.get_origin(record.cls) or record.cls
     marked, newest = marked_fields(cls), 0
-    for field, step in _steps_to_fields(record):
+    for field, step in steps_to_fields(record):
         where, inner = f"{cls.__name__}.{field.name}", additions_in(field.type)
         annotation, version = marked.get(field.name, (None, 0))
         if step[0] == "index" and version < newest:

@@ -17,6 +17,7 @@ from msgspec import Meta
 from msgspec import inspect as seen
 
 from ..table.byte_table import TableBacked
+from .added_values import AddedValue, added_values_in, marked_values
 from .additions import Addition, additions_in, marked_fields, reject_misplaced
 from .generics import open_parameters
 from .json_type import JsonType
@@ -93,6 +94,16 @@ class Kind(NamedTuple):
     #: The fields of records in it that are marked with `Since`, and the subset that this version lacks.
     additions: tuple[Addition, ...] = ()
     hidden: tuple[Addition, ...] = ()
+    #: The same for enum members and `Literal` values.
+    added_values: tuple[AddedValue, ...] = ()
+    hidden_values: tuple[AddedValue, ...] = ()
+    #: The text and the class of each record and enum in it, for messages.
+    classes: tuple[tuple[str, Any], ...] = ()
+
+    @property
+    def marks(self) -> dict[int, str]:
+        """The versions that have added something to the type, each with the name of one such thing."""
+        return {one.version: one.name for one in self.added_values} | {one.version: one.name for one in self.additions}
 
 
 _RECORD_KINDS: Final = (seen.StructType, seen.DataclassType, seen.NamedTupleType)
@@ -110,10 +121,15 @@ class _Look:
         ) = False
         self.enums: dict[str, dict[str, str]] = {}
         self.warnings: list[str] = []
+        self.has_added_values = False
+        self.classes: list[tuple[str, Any]] = []
         #: The classes whose fields are currently being inspected.
         self._within: list[Any] = []
 
     def text(self, kind: seen.Type, path: str = "") -> str:
+        marked = marked_values(kind) or marked_values(bare(kind))
+        self.has_added_values |= bool(marked)
+        hidden = [value for value, version in marked.items() if self._version is not None and version > self._version]
         kind = bare(kind)
         if (name := _SCALAR_NAMES.get(type(kind))) is not None:
             self.ints |= isinstance(kind, seen.IntType)
@@ -143,14 +159,19 @@ class _Look:
             key, value = self._hashable(kind.key_type, f"{path}[key]"), self.text(kind.value_type, f"{path}[value]")
             return f"dict[{key}, {value}]{_limits(kind)}"
         if isinstance(kind, seen.UnionType):
-            return " | ".join(sorted(self.text(one, path + _member_path(one)) for one in kind.types))
+            return " | ".join(sorted(filter(None, (self.text(one, path + _member_path(one)) for one in kind.types))))
         if isinstance(kind, seen.EnumType) and not issubclass(kind.cls, enum.Flag):
-            self.enums[path] = {name: json.dumps(one.value) for name, one in kind.cls.__members__.items()}
-            return _values(one.value for one in kind.cls)
+            members = {name: one.value for name, one in kind.cls.__members__.items() if one.value not in hidden}
+            self.enums[path] = {name: json.dumps(value) for name, value in members.items()}
+            text = _values(one.value for one in kind.cls if one.value not in hidden)
+            self.classes.append((text, kind.cls))
+            return text
         if isinstance(kind, seen.LiteralType):
-            return _values(kind.values)
+            return _values(value for value in kind.values if value not in hidden)
         if isinstance(kind, (seen.StructType, seen.DataclassType, seen.TypedDictType, seen.NamedTupleType)):
-            return self._class(kind, path)
+            text = self._class(kind, path)
+            self.classes.append((text, typing.get_origin(kind.cls) or kind.cls))
+            return text
         if isinstance(kind, seen.AnyType):
             raise TypeError(
                 "Any is not supported, nor is a list or dict without item types; write list[int], for example. "
@@ -323,9 +344,11 @@ def look(annotation: Any, version: int | None = None) -> Kind:
     """Inspects an annotation. Raises `TypeError` for an unsupported type."""
     reject_misplaced(annotation)
     _reject_crashing_unions(annotation, [])
-    kind = bare(seen.type_info(annotation))
+    info = seen.type_info(annotation)
+    kind = bare(info)
     found = _Look(version)
-    text = found.text(kind)
+    text = found.text(info)
+    values = tuple(added_values_in(info)) if found.has_added_values else ()
     additions = tuple(sorted(additions_in(kind), key=lambda one: one.version)) if found.has_additions else ()
     parts = kind.types if isinstance(kind, seen.UnionType) else (kind,)
     plain = all(type(part) in _LOSSLESS_TYPES and not _limits(part) for part in parts)
@@ -357,12 +380,15 @@ def look(annotation: Any, version: int | None = None) -> Kind:
         version=version,
         additions=additions,
         hidden=tuple(one for one in additions if version is not None and one.version > version),
+        added_values=values,
+        hidden_values=tuple(one for one in values if version is not None and one.version > version),
+        classes=tuple(found.classes),
     )
 
 
 def kind_at(kind: Kind, version: int) -> Kind:
-    """Returns the type as a class version sees it: without the fields that were added later."""
-    return look(kind.annotation, version) if any(one.version > version for one in kind.additions) else kind
+    """Returns the type as a class version sees it: without the fields and values that were added later."""
+    return look(kind.annotation, version) if max(kind.marks, default=0) > version else kind
 
 
 def _is_plain(field: seen.Field) -> bool:

@@ -146,6 +146,8 @@ _UNSET: Final[Any] = msgspec.UNSET
 
 def _annotation_of(info: Any) -> Any:
     """Converts the result of `type_info`, in which generics and forward references are resolved, to an annotation."""
+    if isinstance(info, seen.Metadata) and info.extra:
+        return Annotated[_annotation_of(info.type), msgspec.Meta(extra=info.extra)]
     info = bare(info)
     if isinstance(info, seen.UnionType):
         return Union[tuple(map(_annotation_of, info.types))]  # noqa: UP007  (the members are only known at run time)

@@ -19,6 +19,7 @@ from ..._util.canonical import SETS, encode, ordered
 from ..context import RESERVED_ATTRIBUTE, RUNNING
 from ..formats import EXACT_VALUE_FORMAT
 from ..table.byte_table import TableBacked
+from .added_values import find_value
 from .additions import fill, strip, unknown_items_in
 from .annotations import Kind
 from .compare import identical, loss
@@ -101,6 +102,12 @@ class Codec:
             with suppress(OverflowError):
                 return _encode(value)
         return _encode(ordered(value, digits=True, offsets=True))
+
+    def reject_hidden_values(self, data: bytes) -> None:
+        """Raises `ValueError` if the data has a value that this class version lacks, and its older code cannot read."""
+        if found := find_value(data, self._kind.hidden_values):
+            value, _ = found
+            raise ValueError(f"{value.name} was stored before version {value.version} was activated")
 
     def encode_zones(self, value: Any) -> bytes | None:
         """Like `encode`, but also preserves time zones, which only `restore` can decode. None if there are none."""

@@ -32,9 +32,11 @@ class ReadBack:
         changes: dict[str, str],
         *,
         keeps_zones: bool = True,
+        allows_later_values: bool = False,
     ) -> None:
         self.interface = interface
         self.keeps_zones = keeps_zones
+        self._allows_later_values = allows_later_values
         self._mode = mode
         #: A description of the first tolerated change in each field.
         self._changes = changes
@@ -51,6 +53,8 @@ class ReadBack:
             if not check:
                 return zoned or codec.encode(value)
             data, restored = codec.round_trip(value, keep_ints=True)
+            if not self._allows_later_values:
+                codec.reject_hidden_values(data)
             if zoned is not None:
                 data, restored = zoned, codec.restore(zoned)
             elif self._mode == "initial":

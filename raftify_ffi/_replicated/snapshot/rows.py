@@ -25,7 +25,7 @@ from ..replicated import Interface, in_format, versions_of
 from ..versions.class_checks import Enums, enums_of, renumbered
 from ..versions.hashes import read_description, written_description
 from ..versions.history import Versions
-from ..versions.upgrades import cure
+from ..versions.schema import Change, Schema, listed, schema_changes, schema_of
 from .chunks import ROW, Job, capture, chunks_of, row
 from .loader import Filling
 from .read_back import ReadBack
@@ -227,26 +227,31 @@ class Reading:
             if version < min(self._interfaces):
                 raise WrongDirectory(
                     f"the cluster's state has version {version} of {name}, but the oldest version that this {kind} "
-                    f"supports is {min(self._interfaces)}; keep the class for version {version} and pass it as "
-                    "`before=`, until `raftify_cli version show` reports that it can be removed"
+                    f"supports is {min(self._interfaces)}; keep the class for version "
+                    f"{version} as `before=`, or the markers of the later versions, "
+                    "until `raftify_cli version show` reports that they can be removed. An older "
+                    "backup needs a release that still has them"
                 )
-            self.interface = self._interfaces[version]
+            self.interface = self._interfaces[version].with_alarm_commands(theirs["commands"])
         self.interface = self.interface.in_format(theirs["format"])
         mine, theirs = self.interface.described(), read_description(theirs, self.interface)
-        if found := _difference(mine, theirs):
-            advice = cure(kind, mine, theirs, self.interface.version + 1)
-            raise WrongDirectory(
-                f"the cluster's state does not match this {kind}: {found}; use another log_dir, or run the "
-                f"application that wrote the state{advice}"
-            )
         recorded = msgspec.convert(theirs.get("enums", {}), type=Enums)
-        if change := next(renumbered(recorded, enums_of(self.interface)), ""):
-            raise WrongDirectory(
-                f"the cluster's state does not match this {kind}: {change}, so stored values would change their "
-                "meaning; give each member its original value explicitly, because auto() depends on the order of the "
-                "members"
-            )
+        if any(mine[key] != theirs[key] for key in mine) or any(renumbered(recorded, enums_of(self.interface))):
+            raise self._mismatch(theirs)
         return theirs
+
+    def _mismatch(self, head: dict[str, Any]) -> WrongDirectory:
+        kind = self.interface.cls.__name__
+        version = self.interface.version + 1
+        try:
+            changes = schema_changes(msgspec.convert(head, type=Schema), schema_of(self.interface), version)
+        except (ValueError, RecursionError, msgspec.MsgspecError):
+            changes = [Change("its header is invalid")]
+        return WrongDirectory(
+            f"the cluster's state does not match this {kind}: {listed(changes)}. Run the application that wrote the state, "
+            f"or declare the changes in `class {kind}(…, version={version})`, start every node, and call "
+            f"`raft.set_version({version})`"
+        )
 
     @property
     def is_empty(self) -> bool:
@@ -258,19 +263,3 @@ class Reading:
         if self._data or not self._ended or not self._filling.is_whole(self.interface):
             raise ValueError(f"the state of {self.interface.name} is incomplete")
         state.__dict__.update(self._filling.attributes)
-
-
-def _difference(mine: dict[str, Any], theirs: dict[str, Any]) -> str:
-    for what in ("class", "version"):
-        if mine[what] != theirs.get(what):
-            return f"the {what} is {theirs.get(what)!r} in the cluster, but {mine[what]!r} here"
-    for what, one in (("fields", "field"), ("commands", "command")):
-        for name in sorted({*mine[what], *theirs.get(what, {})}):
-            here, there = mine[what].get(name), theirs.get(what, {}).get(name)
-            if there is None:
-                return f"the {one} {name} is {here} here, but does not exist in the cluster"
-            if here is None:
-                return f"the {one} {name} is {there} in the cluster, but does not exist here"
-            if here != there:
-                return f"the {one} {name} is {there} in the cluster, but {here} here"
-    return ""

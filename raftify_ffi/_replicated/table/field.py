@@ -10,7 +10,8 @@ from typing import Any, ClassVar, Final, TypeVar
 import msgspec
 
 from ..._capacity.ledger import Account
-from ..codec.additions import strip
+from ..codec.added_values import find_value
+from ..codec.additions import Default, fill, strip
 from ..codec.annotations import kind_at, look
 from ..codec.values import Codec, answering
 from ..context import RUNNING
@@ -46,14 +47,33 @@ class TableType:
         self._encode = answering(self._value)
         #: Values that were stored in an older class version lack the fields that were added since.
         self.decode = Codec(kind_at(self._value, 0)).read_result
+        self._decode = self.decode
+        #: The defaults of those fields in the code, and the other ones that a state has recorded for them, if any.
+        self.row_defaults = [one.default for one in self._value.additions]
+        self._recorded: list[Default] = []
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return TableType, (self.where, self._annotation)
+        return _table_type, (self.where, self._annotation, self._recorded)
+
+    def with_row_defaults(self, recorded: list[Default]) -> TableType:
+        """Returns the type of a table whose older rows have these defaults (`versions/row_defaults.py`)."""
+        own = {one.place: one.data for one in self.row_defaults}
+        if all(own.get(one.place) == one.data for one in recorded):
+            return self
+        other = object.__new__(TableType)
+        vars(other).update(vars(self))
+        other._recorded = recorded
+        other.decode = lambda data: self._decode(fill(data, recorded))
+        return other
 
     def encode(self, value: Any) -> bytes:
         """Returns the same bytes on every node, or raises `TypeError` on every node."""
         try:
             data = self._encode(value)
+            if self._value.added_values and RUNNING.drafts is not None:
+                hidden = [one for one in self._value.added_values if one.version > RUNNING.drafts.version]
+                if found := find_value(data, hidden):
+                    raise ValueError(f"{found[0].name} cannot be stored until version {found[0].version} is active")
         except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             raise TypeError(f"a value of {self.where} must be a valid {self._value.text}: {error}") from None
         if self._value.additions and (drafts := RUNNING.drafts) is not None:
@@ -81,7 +101,7 @@ class TableType:
             return value
         if isinstance(value, TableBackedMapping) and value.declared and self.reads_values_of(value.declared):
             table = copy.copy(value)
-            table.declared = self
+            table.declared = self.with_row_defaults(value.declared._recorded)
             return table
         table = self.convert(self.cls())
         table.update(value.items())
@@ -102,6 +122,10 @@ class TableType:
             raise TypeError(f"{self.where} is declared but has no value; run a command that sets it")
         table = self.convert(value)
         return pieces(table.steps() if is_packed else table.dict_steps())
+
+
+def _table_type(where: str, annotation: Any, recorded: list[Default]) -> TableType:
+    return TableType(where, annotation).with_row_defaults(recorded)
 
 
 class TableBackedMapping(TableBacked, MutableMapping[K, V]):

@@ -22,9 +22,39 @@ _EXACT_COMMANDS: Final = "exact_commands"
 
 
 def hash_of(interface: Interface) -> bytes:
+    return _hash(interface, _commands_in_0_2_0(interface))
+
+
+def _hash(interface: Interface, commands: dict[str, str]) -> bytes:
     description = interface.described()
-    description["commands"] |= _commands_in_0_2_0(interface)
+    description["commands"] |= commands
     return hashlib.sha256(msgpack.encode(description)).digest()[:16]
+
+
+def possible_hashes(interface: Interface) -> frozenset[str]:
+    """Returns each hash, as it is announced, with which a release of the application may have activated this version.
+
+    The shorter descriptions apply only while the class has an unbroken series of markers back to the addition. So the
+    hash depends on markers that later releases move or remove.
+    """
+    found = set()
+    for one in {interface.in_format(1), interface.with_alarm_commands(interface.alarm_handlers).in_format(1)}:
+        commands = one.commands | one.part_commands
+        added = {name: _added_to_result(signature, one.version) for name, signature in commands.items()}
+        found.add(hash_of(one))
+        for lowest in {0, *added.values()}:
+            shorter = {name: commands[name].at(version - 1).text for name, version in added.items() if version > lowest}
+            found.add(_hash(one, shorter))
+    return frozenset(one[:8].hex() for one in found)
+
+
+def _added_to_result(signature: Signature, version: int) -> int:
+    """Returns the newest version up to this one that added a field to the command, if only to its result. Otherwise 0."""
+    to_arguments, to_result = (
+        max((one.version for one in additions if one.version <= version), default=0)
+        for additions in (signature.additions, signature.result_kind.additions)
+    )
+    return to_result if to_result > to_arguments else 0
 
 
 def written_description(interface: Interface) -> dict[str, Any]:
@@ -48,12 +78,13 @@ def read_description(head: dict[str, Any], interface: Interface) -> dict[str, An
 
 def _commands_in_0_2_0(interface: Interface) -> dict[str, str]:
     """Returns the commands that 0.2.0 describes differently while this is the newest version of the class."""
-    versions = interface.cls.__raftify__.versions
+    declared = interface.cls.__raftify__
     found: dict[str, str] = {}
     for name, signature in (interface.commands | interface.part_commands).items():
-        newest = max((mark for mark in signature.marks if mark <= interface.version), default=0)
-        before = versions.get(newest - 1)
-        if before is not None and all(one.version != newest for one in signature.additions):
+        newest = _added_to_result(signature, interface.version)
+        before = declared.versions.get(newest - 1)
+        # Up to release 0.5.0, a class did not cover the versions before a gap.
+        if before is not None and before.version >= max(declared.gaps, default=0):
             for one in _signatures(before):
                 if one.declared is signature.declared:
                     found[name] = one.text

@@ -12,6 +12,7 @@ import msgspec
 
 from ..._errors import Refused
 from ..codec.additions import Default
+from ..description import queries_of
 from ..replicated import Interface
 from ..signature import Signature
 from .class_checks import Enums, enums_of_command, renumbered
@@ -24,6 +25,8 @@ class _Facts(msgspec.Struct):
     strict: bool = False
     enums: Enums | None = None
     defaults: dict[str, list[Default]] = {}
+    row_defaults: dict[str, list[Default]] = {}
+    queries_since: dict[str, int] = {}
 
 
 def refused(text: str, in_force: int) -> Refused:
@@ -49,6 +52,10 @@ class Versions:
         #: What the calls of older versions lack, by command. It is part of the state, so that every node completes
         #: these calls alike, even if the markers have been removed from its code.
         self.defaults = facts.defaults
+        #: What the older rows of each table lack (`row_defaults.py`).
+        self.row_defaults = facts.row_defaults
+        #: The version whose migration last changed each query's result. It outlasts the old class.
+        self.queries_since = facts.queries_since
 
     @classmethod
     def first(cls, interfaces: dict[int, Interface]) -> Versions:
@@ -65,6 +72,7 @@ class Versions:
     def head(self) -> dict[str, Any]:
         """Returns the keys to store in a state's head, omitting empty ones."""
         facts = {"since": dict(sorted(self.since.items())), "strict": self.strict, "defaults": self.defaults}
+        facts |= {"row_defaults": self.row_defaults, "queries_since": dict(sorted(self.queries_since.items()))}
         return {key: value for key, value in facts.items() if value}
 
     def check_call(self, interface: Interface, command: str, version: int) -> None:
@@ -104,4 +112,8 @@ class Versions:
                 kept = self.defaults.get(command, [])
                 defaults[command] = kept + [one.default for one in added if one.version == new.version]
         self.defaults = {command: found for command, found in defaults.items() if found}
+        if old.cls is not new.cls:
+            for name, query in queries_of(new).items():
+                if queries_of(old).get(name, query).result_kind.text != query.result_kind.text:
+                    self.queries_since[name] = new.version
         self.in_force, self.strict = new.version, strict

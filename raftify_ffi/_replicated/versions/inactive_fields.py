@@ -66,7 +66,8 @@ def guard_fields(interface: Interface) -> bool:
     found = inactive_fields(interface)
     for field in found:
         _guard(*field)
-    return bool(found) or any(field.table and field.own.hidden for field in interface.fields.values())
+    tables = [field.own for field in interface.fields.values() if field.table]
+    return bool(found) or any(kind.hidden or kind.hidden_values for kind in tables)
 
 
 def _guard(cls: type[Any], name: str, version: int, default: Callable[[], Any]) -> None:

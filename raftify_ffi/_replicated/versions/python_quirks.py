@@ -1,4 +1,4 @@
-"""The ways in which Python versions present the same source differently to `fingerprint.py`.
+"""The ways in which Python versions present the same source differently to `code_walk.py`.
 
 Release 0.2.0 hashed what its interpreter showed. Its nodes announce and have stored those hashes, so a node computes the
 hash for each of these variants, whichever Python it runs.

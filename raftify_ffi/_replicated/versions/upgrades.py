@@ -4,9 +4,10 @@ defined.
 
 from __future__ import annotations
 
-import re
 import types
 from typing import TYPE_CHECKING, Any
+
+from .carry_over import CarryOver
 
 if TYPE_CHECKING:
     from ..replicated import Interface
@@ -57,13 +58,18 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
     if has_upgrade(cls):
         return
     had = old.described()["fields"]
+    missing = carry_over_of(old, new).missing
     for name, text in new.described()["fields"].items():
-        if had.get(name) != text:
+        if name.partition(".")[0] in missing and had.get(name) != text:
             was_there = f"{had[name]} in" if name in had else "does not exist in"
             raise TypeError(
                 f"{cls.__name__}.{name} is {text}, but {was_there} {before.__name__}; define "
-                f"`def upgrade(self, old: {before.__name__}) -> None:`, and set every field of the new state in it"
+                f"`def upgrade(self, old: {before.__name__}) -> None:`, and set `self.{name.partition('.')[0]}` in it"
             )
+
+
+def carry_over_of(old: Interface, new: Interface) -> CarryOver:
+    return CarryOver(old.layout, new.layout, new.cls, has_upgrade=has_upgrade(new.cls))
 
 
 def has_upgrade(cls: type[Any]) -> bool:
@@ -82,31 +88,3 @@ def check_marks(newest: Interface) -> None:
             f"{marks[version]} is marked with version {version}, but {kind} has version {newest.version}; write "
             f"`class {kind}(…, version={version})`"
         )
-
-
-def cure(kind: str, mine: dict[str, Any], theirs: dict[str, Any], version: int) -> str:
-    """Returns advice on how to declare the difference between two descriptions, in case it was intentional."""
-    if mine["class"] != theirs["class"]:
-        return f". If you renamed the class, keep its name in the log: `class {kind}(Replicated, name={theirs['class']!r})`"
-    fields, commands = theirs.get("fields", {}), theirs.get("commands", {})
-    statement = f"class {kind}(Replicated, version={version}"
-    then = f"; then start every node, and call `raft.set_version({version})`"
-    new = sorted(mine["commands"].keys() - commands.keys())
-    if mine["fields"] == fields and commands.items() <= mine["commands"].items():
-        return f". To add commands, write `{statement})`, and `@command(since={version})` above {', '.join(new)}{then}"
-    other = f"keep the old class in the application, and write `{statement}, before=…)` for the new one"
-    pairs = [(text, mine[what].get(name, "")) for what in ("fields", "commands") for name, text in theirs[what].items()]
-    if not all(_only_grew(old, now) for old, now in pairs):
-        return f". To remove, rename or retype a field, argument or command, {other}{then}"
-    return (
-        f". To add a field or an optional argument, write `{statement})`, and declare it as "
-        f"`name: Annotated[type, Since({version})] = default`"
-        f"{f', with `@command(since={version})` above new commands' if new else ''}. For other changes, {other}{then}"
-    )
-
-
-def _only_grew(old: str, new: str) -> bool:
-    """Returns whether the text of a type or signature is the old one, or that with more named entries."""
-    words = iter(re.findall(r"\w+:?", new))
-    kept = all(word in words for word in re.findall(r"\w+:?", old))
-    return old == new or (kept and new.count(":") > old.count(":"))

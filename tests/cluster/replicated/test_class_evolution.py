@@ -86,7 +86,7 @@ async def test_an_undeclared_edit_is_rejected_with_the_fix(tmp_path: Path) -> No
     addr, config = free_addrs(1)[0], quick_config(tmp_path)
     async with Raft.build(1, addr, Old(), config) as raft:
         await raft.call(Old.write, OldNote("a"))
-    for cls, fix in ((Unmarked, r"version=2.*Annotated\[type, Since\(2\)\]"), (Retyped, "retype.*before=")):
+    for cls, fix in ((Unmarked, r"copies: Annotated\[int, Since\(2\)\].*version=2"), (Retyped, "is now str.*before=")):
         with pytest.raises(RaftError, match=fix):
             async with Raft.build(1, addr, cls(), config) as raft:
                 await raft.call(cls.last)

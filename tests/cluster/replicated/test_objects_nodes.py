@@ -286,14 +286,10 @@ async def test_a_class_with_other_commands_stops_and_names_the_difference(tmp_pa
         @command
         def close(self, who: str) -> None: ...
 
-    to_write = r".*keep the old class.*\(Replicated, version=2, before=…\)`"
     stopped: list[tuple[Replicated, str]] = [
-        (
-            Changed(),
-            rf"the command deposit is \(amount: int, who: str\) -> int in the cluster, but \(amount: float, who: str\) -> int{to_write}",
-        ),
-        (More(), f"the field owner is str here, but does not exist in the cluster{to_write}"),
-        (Longer(), r"the command close.*\(Replicated, version=2\)`, and `@command\(since=2\)` above close"),
+        (Changed(), r"`Accounts.deposit\(amount\)` was int, and is now float; keep the old class.*version=2, before=…"),
+        (More(), r"`Accounts.owner` was added; write `owner: Annotated\[str, Since\(2\)\] = …`"),
+        (Longer(), r"the command `Accounts.close` was added; write `@command\(since=2\)`.*version=2"),
     ]
     for snapshot in (False, True):
         for store, said in stopped:

@@ -177,7 +177,7 @@ async def test_parts_go_over_to_the_classes_of_the_new_version(tmp_path: Path) -
             self.tickets, self.first = {}, Ticket()
 
         def upgrade(self, old: HallV1) -> None:
-            self.tickets, self.first = old.tickets, Ticket()  # type: ignore[assignment]
+            self.tickets, self.first = dict(old.tickets), Ticket()  # type: ignore[arg-type]
 
     class Sold(Replicated):
         owner: str

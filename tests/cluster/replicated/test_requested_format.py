@@ -25,7 +25,13 @@ from raftify_ffi._replicated.machine import requested_format
 from raftify_ffi.kit import SharedState
 
 #: Behaviours that are not worth the ability to roll back, so that only some classes get them.
-OPTIONAL = ("CLASS_DEFAULT_FORMAT", "EXTRA_TYPES_UPGRADE_FORMAT", "HEADROOM_FORMAT", "STRICT_DURATION_FORMAT")
+OPTIONAL = (
+    "CARRY_OVER_FORMAT",
+    "CLASS_DEFAULT_FORMAT",
+    "EXTRA_TYPES_UPGRADE_FORMAT",
+    "HEADROOM_FORMAT",
+    "STRICT_DURATION_FORMAT",
+)
 PACKAGE = Path(raftify_ffi.__file__).parent
 
 

@@ -115,7 +115,7 @@ async def test_a_clock_is_found_without_the_old_program(bank: Path) -> None:
 async def test_a_class_that_changed_under_its_version_is_told_what_to_write(bank: Path) -> None:
     told, complaint = await rehearsed(bank, BANK.replace("dict[str, int]", "dict[str, float]"))
     assert told["difference"]["index"] == 0
-    assert "a node would stop" in complaint and "class Accounts(Replicated, version=2, before=…)" in complaint
+    assert "a node would stop" in complaint and "class Accounts(…, version=2, before=…)" in complaint
 
 
 @pytest.mark.parametrize(

@@ -86,5 +86,5 @@ async def test_a_snapshot_has_both_descriptions(library: Any) -> None:
     assert head_of(snapshot)["commands"] == {"lend": "(who: str) -> {who: str}"}
     Machine(library(WITHOUT_MARKER)()).restore(snapshot)
     Machine(cls()).restore(snapshot.replace(b"exact_commands", b"something_else"))
-    with pytest.raises(WrongDirectory, match=r"the command lend is .*renewals: int"):
+    with pytest.raises(WrongDirectory, match=r"`Loan\.renewals` was removed"):
         Machine(library({"renewals": "extensions"})()).restore(snapshot)

@@ -1,0 +1,207 @@
+"""Converts values to a type that is equal or wider, also if it consists of copies of the original classes."""
+
+from __future__ import annotations
+
+import dataclasses
+import operator
+import typing
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+from msgspec import inspect as seen
+
+from .additions import marked_fields
+from .annotations import bare, constraints, rebuilt
+from .stored import construct
+
+Convert = Callable[[Any], Any]
+
+#: For each kind of limit: whether the new one allows at least as much as the old one. All others must be equal.
+_IS_LOOSER: Final = {
+    **dict.fromkeys(("gt", "ge", "min_length"), operator.le),
+    **dict.fromkeys(("lt", "le", "max_length"), operator.ge),
+}
+#: The default factories that certainly return the same value on every node.
+CONSTANT_FACTORIES: Final = (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
+_CHOICES: Final = (seen.EnumType, seen.LiteralType)
+
+
+def unchanged(value: Any) -> Any:
+    return value
+
+
+def widening(old: Any, new: Any) -> Convert | None:
+    """Returns the conversion between two annotations, or None unless the new one can hold every value of the old one.
+
+    A record may lose fields, or gain fields with defaults. Both together look like a renamed field, so they are rejected.
+    """
+    return unchanged if old == new else _widening(seen.type_info(old), seen.type_info(new))
+
+
+def _members(kind: seen.Type) -> list[Any]:
+    kind = bare(kind)
+    if isinstance(kind, seen.UnionType):
+        return [member for one in kind.types for member in _members(one)]
+    return [kind]
+
+
+def _widening(old: seen.Type, new: seen.Type) -> Convert | None:
+    targets = _members(new)
+    by_class: dict[type, Convert] = {}
+    for member in _members(old):
+        closest_first = sorted(targets, key=lambda target: type(target) is not type(member))
+        convert = next(filter(None, (_of_member(member, target) for target in closest_first)), None)
+        if convert is None:
+            return None
+        by_class |= dict.fromkeys(_classes_of(member), convert)
+
+    conversions = set(by_class.values())
+    if len(conversions) == 1:
+        return conversions.pop()
+    return lambda value: by_class.get(type(value), unchanged)(value)
+
+
+def _classes_of(kind: Any) -> list[Any]:
+    """Returns the classes that the values of a type have. The type must not be a union."""
+    if isinstance(kind, seen.LiteralType):
+        return [type(value) for value in kind.values]
+    if isinstance(kind, seen.TypedDictType):
+        return [dict]
+    annotation = rebuilt(kind, lambda _: object)
+    return [type(None) if annotation is None else typing.get_origin(annotation) or annotation]
+
+
+def _of_member(old: Any, new: Any) -> Convert | None:
+    if old == new:
+        return unchanged
+    old_limits = constraints(old)
+    for name, limit in constraints(new).items():
+        if name not in old_limits or not _IS_LOOSER.get(name, operator.eq)(limit, old_limits[name]):
+            return None
+
+    if isinstance(old, _CHOICES):
+        return _of_choices(old, new)
+    if hasattr(old, "fields") and hasattr(new, "fields"):
+        return _of_record(old, new)
+    if isinstance(old, seen.IntType) and isinstance(new, seen.FloatType):
+        return _exact_float
+    if type(old) is not type(new):
+        return None
+    if isinstance(old, seen.CollectionType):
+        return _of_collection(old, new)
+    if isinstance(old, seen.DictType):
+        return _of_dict(old, new)
+    if isinstance(old, seen.TupleType):
+        return _of_tuple(old, new)
+    return unchanged
+
+
+def _exact_float(number: int) -> float:
+    if float(number) != number:
+        raise ValueError(f"a float cannot hold {number} exactly")
+    return float(number)
+
+
+def _choices_of(kind: Any) -> dict[Any, Any]:
+    """Returns the members of an enum, or the values of a `Literal`, by their stored values."""
+    if isinstance(kind, seen.EnumType):
+        return {member.value: member for member in kind.cls}
+    return {value: value for value in kind.values}
+
+
+def _of_choices(old: Any, new: Any) -> Convert | None:
+    before = _choices_of(old)
+    if isinstance(new, _CHOICES):
+        after = _choices_of(new)
+    else:
+        after = {value: value for value in before if type(value) in _classes_of(new)}
+    if not before.keys() <= after.keys():
+        return None
+
+    if isinstance(old, seen.EnumType) and isinstance(new, seen.EnumType):
+        members = new.cls.__members__
+        if any(members.get(name, one).value != one.value for name, one in old.cls.__members__.items()):
+            return None  # the stored values have changed their meaning
+    return {choice: after[value] for value, choice in before.items()}.__getitem__
+
+
+def _of_collection(old: Any, new: Any) -> Convert | None:
+    item = _widening(old.item_type, new.item_type)
+    if item is None or item is unchanged:
+        return item
+    (cls,) = _classes_of(new)
+    return lambda items: _of_same_length(items, cls(map(item, items)))
+
+
+def _of_dict(old: Any, new: Any) -> Convert | None:
+    key = _widening(old.key_type, new.key_type)
+    value = _widening(old.value_type, new.value_type)
+    if key is None or value is None:
+        return None
+    if key is unchanged and value is unchanged:
+        return unchanged
+    return lambda items: _of_same_length(items, {key(name): value(item) for name, item in items.items()})
+
+
+def _of_same_length(old: Any, new: Any) -> Any:
+    if len(old) != len(new):
+        raise ValueError("different keys or set members would become equal")
+    return new
+
+
+def _of_tuple(old: Any, new: Any) -> Convert | None:
+    items = list(filter(None, map(_widening, old.item_types, new.item_types)))
+    if not len(items) == len(old.item_types) == len(new.item_types):
+        return None
+    return lambda values: tuple(convert(value) for convert, value in zip(items, values, strict=True))
+
+
+def _of_record(old: Any, new: Any) -> Convert | None:
+    if getattr(old, "tag", None) != getattr(new, "tag", None):
+        return None
+    cls = typing.get_origin(new.cls) or new.cls
+    marked = marked_fields(cls)
+    is_from_dict = isinstance(old, seen.TypedDictType)
+    sources = {field.encode_name: field for field in old.fields}
+    loses_fields = bool(sources.keys() - {field.encode_name for field in new.fields})
+
+    kept: dict[str, tuple[str, Convert]] = {}
+    for field in new.fields:
+        source = sources.get(field.encode_name)
+        if source is not None:
+            if (convert := _widening(source.type, field.type)) is None:
+                return None
+            kept[field.name] = source.name, convert
+        elif loses_fields and field.name not in marked:
+            return None
+        needs_default = source is None or (is_from_dict and not source.required)
+        is_constant = field.name in marked or field.default_factory in (msgspec.NODEFAULT, *CONSTANT_FACTORIES)
+        if needs_default and (field.required or not is_constant):
+            return None
+
+    def convert_record(record: Any) -> Any:
+        if type(record) is cls and cls is not typing.get_origin(old.cls):
+            return record  # `upgrade` has converted it
+        values = record if is_from_dict else {source: getattr(record, source) for source, _ in kept.values()}
+        return _built(cls, {name: to(values[source]) for name, (source, to) in kept.items() if source in values})
+
+    return convert_record
+
+
+def _built(cls: Any, fields: dict[str, Any]) -> Any:
+    """Creates a record as a restore does: what `__post_init__` assigns to these fields is undone."""
+    assign: Callable[[Any, str, Any], None]
+    if issubclass(cls, msgspec.Struct):
+        record = cls(**fields)
+        assign = msgspec.structs.force_setattr
+    elif issubclass(cls, (tuple, dict)):
+        return cls(**fields)
+    else:
+        record = construct(cls, {field.name: msgspec.UNSET for field in dataclasses.fields(cls)} | fields)
+        assign = object.__setattr__
+
+    if hasattr(cls, "__post_init__"):
+        for name, value in fields.items():
+            assign(record, name, value)
+    return record

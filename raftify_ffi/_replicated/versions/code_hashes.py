@@ -1,0 +1,191 @@
+"""The hashes of a release's commands, and their comparison (S29, changed code). `fingerprint.py` computes them.
+
+Members exchange fingerprints, and nodes and archives store them. So fields can only be appended, and the way in which an
+existing hash is computed must never change: an upgrade of this library would look like a change of the application.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from .python_quirks import ALL_QUIRKS
+
+#: How the name of a default begins, and how that of a migration ends.
+DEFAULT_PREFIX: Final = "the default of "
+UPGRADE: Final = "upgrade()"
+_HOOK: Final = "on_activation("
+#: Marks a hash in `Body.by_version` that is of bytecode.
+BYTECODE_PREFIX: Final = "~"
+
+
+class Body(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """The hashes of one command."""
+
+    #: Empty if some of the source is unavailable.
+    source: str
+    bytecode: str
+    #: The newest class version whose additions the command uses, or that it declares with `changed=`.
+    uses: int = 0
+    #: The value of `source` for each of `ALL_QUIRKS`. Empty if they are all the same, and in release 0.2.0.
+    variants: tuple[str, ...] = ()
+    #: The versions that `changed=` names. Releases up to 0.5.0 lack this and the following fields.
+    changed: tuple[int, ...] = ()
+    #: More precise hashes, which replace those above. Each applies from a class version on, and the newest comes first.
+    by_version: tuple[tuple[int, str], ...] = ()
+    #: If this is not a command: the version whose activation runs it, or stores it as a default.
+    activation: int = 0
+    #: The version that added the command, or its part.
+    since: int = 0
+
+    def differs(self, other: Body, version: int, *, is_same_python: bool) -> bool:
+        mine, theirs = (next((text for since, text in one.by_version if since <= version), "") for one in (self, other))
+        of_bytecode = [text.startswith(BYTECODE_PREFIX) for text in (mine, theirs)]
+        if mine and theirs and (not any(of_bytecode) or (all(of_bytecode) and is_same_python)):
+            return mine != theirs
+        if self.source and other.source:
+            return not self.has_same_source(other)
+        return is_same_python and self.bytecode != other.bytecode
+
+    def has_same_source(self, other: Body) -> bool:
+        if self.variants and other.variants:
+            return self.variants == other.variants
+        return self.source in (other.source, *other.variants) or other.source in self.variants
+
+
+class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
+    """The commands of all versions that an application supports."""
+
+    python: str
+    #: The oldest and newest version of each class, with its commands.
+    classes: list[tuple[int, int, dict[str, Body]]]
+    #: A hash of all that, which survives `within`. Empty in releases up to 0.5.0.
+    release: str = ""
+    #: The member's `accept_code`, in the fingerprint that it announces.
+    accepted: str = ""
+
+    @property
+    def id(self) -> str:
+        """Identifies the release. With source, it is the same on every Python."""
+        return self.release or short_hash(
+            [
+                repr((oldest, newest, name, one.changed, one.by_version or one.variants or one.source or one.bytecode))
+                for oldest, newest, bodies in self.classes
+                for name, one in sorted(bodies.items())
+            ]
+        )
+
+    @property
+    def newest(self) -> int:
+        return self.classes[-1][1] if self.classes else 0
+
+    def pair_hash(self, other: Fingerprint) -> str:
+        """Returns the value of `accept_code` that allows going from either release to the other."""
+        return short_hash(sorted((self.id, other.id)))
+
+    def bodies(self, version: int) -> dict[str, Body]:
+        return next((bodies for oldest, newest, bodies in self.classes if oldest <= version <= newest), {})
+
+    def _differing(self, other: Fingerprint, mine: dict[str, Body], version: int) -> dict[str, tuple[Body, Body]]:
+        theirs = other.bodies(version)
+        return {
+            name: (mine[name], theirs[name])
+            for name in sorted(mine.keys() & theirs.keys())
+            if mine[name].differs(theirs[name], version, is_same_python=self.python == other.python)
+        }
+
+    def _commands(self, other: Fingerprint, version: int) -> dict[str, Body]:
+        """The hashes of releases up to 0.5.0 omit the defaults of added fields, so there these count like commands."""
+        return {name: one for name, one in self.bodies(version).items() if not (one.activation and other.release)}
+
+    def changes(self, other: Fingerprint, version: int) -> dict[str, bool]:
+        """Returns the commands that differ in this version. Each maps to whether the difference is expected, because
+        one side has adapted the command to a later version that the other side does not have.
+        """
+        newest = min(self.newest, other.newest)
+        return {
+            name: max(one.uses, its.uses, *one.changed, *its.changed) > newest
+            for name, (one, its) in self._differing(other, self._commands(other, version), version).items()
+        }
+
+    def unmarked(self, other: Fingerprint, active: int, *, may_be_older: bool) -> dict[str, tuple[int, ...]]:
+        """Returns the commands that differ without a `changed=` for a later version, each with the markers that it has."""
+        oldest = self.classes[0][0] if self.classes else 0
+        mine = self._commands(other, max(active, oldest))
+        found = {}
+        for name, (one, its) in self._differing(other, mine, active).items():
+            is_marked = max((one.activation, one.since, *one.changed)) > active
+            their_marker = max(its.changed if other.release else (its.uses,), default=0)
+            is_rollback = their_marker > (active if may_be_older else self.newest)
+            if not (is_marked or is_rollback):
+                found[name] = one.changed
+        return found
+
+    def activation_changes(self, other: Fingerprint, version: int) -> list[str]:
+        """Returns the methods and defaults in which the two releases would activate this version differently."""
+        if not all(one.bodies(version - 1) and one.bodies(version) for one in (self, other)):
+            return []
+        mine, theirs = (
+            {name: body for name, body in one.bodies(version).items() if body.activation == version}
+            for one in (self, other)
+        )
+        one_sided = [name for name in sorted(mine.keys() ^ theirs.keys()) if name.endswith(hook_name(version))]
+        return [*self._differing(other, mine, version), *one_sided]
+
+    def within(self, max_bytes: int) -> Fingerprint:
+        """Returns a fingerprint whose JSON has at most this length. It first omits the more precise hashes, and then lets
+        the commands that do not fit share one entry.
+        """
+        if len(msgspec.json.encode(self)) <= max_bytes:
+            return self
+        classes = [
+            (oldest, newest, {name: replace(one, by_version=()) for name, one in bodies.items()})
+            for oldest, newest, bodies in self.classes
+        ]
+        fingerprint = replace(self, classes=classes)
+        kept = max((len(bodies) for _, _, bodies in classes), default=0)
+        while len(msgspec.json.encode(fingerprint)) > max_bytes and kept:
+            kept = kept * 7 // 8
+            fingerprint = replace(self, classes=[(*one[:2], _merged(one[2], kept)) for one in classes])
+        return fingerprint
+
+
+def _merged(bodies: dict[str, Body], kept: int) -> dict[str, Body]:
+    """Merges all but the first commands. Only nodes that have merged the same names compare the result."""
+    names = sorted(bodies, key=lambda name: (_HOOK not in name, name))  # a missing hook would count as a change
+    if not (rest := [bodies[name] for name in names[kept:]]):
+        return bodies
+    source = short_hash([one.source for one in rest]) if all(one.source for one in rest) else ""
+    columns = zip(*(one.variants or (one.source,) * len(ALL_QUIRKS) for one in rest))
+    variants = if_distinct(short_hash(list(column)) for column in columns) if source else ()
+    merged = Body(source, short_hash([one.bytecode for one in rest]), max(one.uses for one in rest), variants)
+    label = f"one of the {len(rest)} commands from {names[kept][:50]} on ({short_hash(names[kept:])[:6]})"
+    return {**{name: bodies[name] for name in names[:kept]}, label: merged}
+
+
+def if_distinct(hashes: Iterable[str]) -> tuple[str, ...]:
+    variants = tuple(hashes)
+    return variants if len(set(variants)) > 1 else ()
+
+
+def command_name(kind: str, name: str) -> str:
+    """Returns the name under which a command of this class or part is compared."""
+    return f"{kind}.{name}"
+
+
+def hook_name(version: int) -> str:
+    """Returns the name under which a class's `on_activation` methods of one version are compared."""
+    return f"{_HOOK}{version})"
+
+
+def shown_name(name: str) -> str:
+    """The library's command `pass_time` stands for the application's method that it calls."""
+    return name.removesuffix("pass_time") + "on_alarm" if name.endswith(".pass_time") else name
+
+
+def short_hash(texts: list[str]) -> str:
+    return hashlib.sha256("\n".join(texts).encode("utf-8", "backslashreplace")).hexdigest()[:12]

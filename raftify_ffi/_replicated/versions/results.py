@@ -1,0 +1,97 @@
+"""Decodes the result of a call for a caller whose class is not that of the active version."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import typing
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from msgspec import NODEFAULT, UNSET, DecodeError, msgpack
+from msgspec import inspect as seen
+
+from ..codec.added_values import selected, types_within
+from ..codec.additions import Path
+from ..codec.widening import widening
+from ..methods import Method
+from ..replicated import signature_of
+from ..signature import Signature
+from .history import refused
+
+
+def result_reader(method: Method[Any, Any, Any], active: Signature, version: int) -> Callable[[bytes], Any]:
+    """Returns the decoder for a call of `method` that runs as `active`, which may belong to the other class of a
+    migration. Raises `Refused` if the caller would get objects of that class's types instead of its own.
+    """
+    assert method.owner is not None
+    is_of_base_class = method.owner.__raftify__.name != active.class_name
+    if is_of_base_class or (own := signature_of(method)) is active.declared:
+        return active.result
+    if (read := _reader(own, active.declared)) is not None:
+        return read
+    raise refused(
+        f"{own.where} cannot be called while version {version} is active, because {active.where} returns another type; "
+        f"call {active.where} instead",
+        version,
+    ).of_the_library()
+
+
+@functools.lru_cache(maxsize=1024)
+def _reader(own: Signature, active: Signature) -> Callable[[bytes], Any] | None:
+    wanted = own.result_kind
+    given = active.result_kind
+    if (convert := widening(given.annotation, wanted.annotation)) is not None:
+
+        def read(data: bytes) -> Any:
+            try:
+                return convert(active.result(data))
+            except (TypeError, ValueError) as error:
+                raise DecodeError(str(error)) from error
+
+        return read
+    if not (given.loose or given.enums):
+        return active.result
+    # An older caller fails only on a result that its narrower type cannot hold.
+    return own.result if widening(wanted.annotation, given.annotation) else None
+
+
+class _Record(NamedTuple):
+    path: Path
+    name: str
+    keys: frozenset[str]
+    #: The keys that the decoder would replace by defaults.
+    expected: frozenset[str]
+
+
+def check_no_defaults(signature: Signature, answer: bytes, *, is_outdated: bool) -> None:
+    """Raises `ValueError` if the caller would read its own default for a field that was renamed or removed. Unless the
+    caller is known to be outdated, a field that is merely absent may be one that the node does not have yet.
+    """
+    records = _records_with_defaults(signature)
+    plain = msgpack.decode(answer) if records else None
+    for record in records:
+        for found, _ in selected(plain, record.path):
+            is_incomplete = isinstance(found, dict) and not record.expected <= found.keys()
+            if is_incomplete and (is_outdated or not found.keys() <= record.keys):
+                raise ValueError(f"{record.name}.{min(record.expected - found.keys())} was renamed or removed")
+
+
+@functools.lru_cache(maxsize=1024)
+def _records_with_defaults(signature: Signature) -> list[_Record]:
+    records = []
+    for kind, path, _ in types_within(seen.type_info(signature.result_kind.annotation)):
+        if not isinstance(kind, (seen.DataclassType, seen.StructType)):
+            continue
+        cls = typing.get_origin(kind.cls) or kind.cls
+        expected = {field.encode_name for field in kind.fields if _has_default(field)}
+        if dataclasses.is_dataclass(cls):  # msgspec may omit these
+            expected -= {field.name for field in dataclasses.fields(cls) if not field.init}
+        keys = {getattr(kind, "tag_field", None) or "", *(field.encode_name for field in kind.fields)}
+        if expected and not cls.__module__.startswith("raftify_ffi."):
+            records.append(_Record(path, cls.__name__, frozenset(keys), frozenset(expected)))
+    return records
+
+
+def _has_default(field: seen.Field) -> bool:
+    return field.default not in (NODEFAULT, UNSET) or field.default_factory is not NODEFAULT

@@ -1,0 +1,248 @@
+"""Lists the differences between two schemas of a class, each with what to write for it.
+
+A state's head has only the text of each type, so this compares texts. The names of classes come from the newer side.
+"""
+
+from __future__ import annotations
+
+import enum
+import json
+import re
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from ..replicated import Interface
+from .class_checks import Enums, enums_of, renumbered
+
+_TOKEN: Final = re.compile(r'"(?:\\.|[^"\\])*"|.', re.DOTALL)
+_CONTAINER: Final = re.compile(r"(\w+)\[(.*)\](\(.*\))?", re.DOTALL)
+_MAX_TYPE_CHARS: Final = 60
+_MAX_LISTED_CHANGES: Final = 8
+
+
+class Change(NamedTuple):
+    """One difference between two releases."""
+
+    text: str
+    #: What to write for it. Empty if nothing is missing.
+    advice: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.text}; {self.advice}" if self.advice else self.text
+
+
+def listed(changes: list[Change]) -> str:
+    """Returns the first changes for an error, which must fit on one line."""
+    texts = [str(one) for one in changes[:_MAX_LISTED_CHANGES]]
+    more = len(changes) - len(texts)
+    return ". Also, ".join(texts) + (f". There are {more} more differences" if more else "")
+
+
+class Schema(msgspec.Struct):
+    """One version of a class. A state's head can be converted to this."""
+
+    name: str = msgspec.field(name="class")
+    fields: dict[str, str]
+    commands: dict[str, str]
+    enums: Enums = {}
+    #: The Python names of records and enums, by their text, and those of each enum's members, by their value as JSON.
+    names: dict[str, str] = {}
+    members: dict[str, dict[str, str]] = {}
+    typed_dicts: list[str] = []
+    parts: list[str] = []
+    alarm_handlers: list[str] = []
+
+
+def schema_of(interface: Interface) -> Schema:
+    schema = msgspec.convert(interface.described(), type=Schema)
+    schema.enums = enums_of(interface)
+    schema.parts = list(interface.parts)
+    schema.alarm_handlers = sorted(interface.alarm_handlers)
+    kinds = [field.kind for field in interface.fields.values()]
+    for signature in (interface.commands | interface.part_commands).values():
+        kinds += [*signature.kinds.values(), signature.result_kind]
+
+    for text, cls in dict.fromkeys(one for kind in kinds for one in kind.classes):
+        schema.names[text] = cls.__name__
+        if issubclass(cls, enum.Enum):
+            schema.members[text] = {json.dumps(member.value): member.name for member in cls}
+        elif issubclass(cls, dict):
+            schema.typed_dicts.append(text)
+    return schema
+
+
+def schema_changes(old: Schema, new: Schema, version: int) -> list[Change]:
+    """Returns the differences, with advice on how to declare them as changes of `version`."""
+    return list(dict.fromkeys(_Comparison(old, new, version).changes()))
+
+
+def _split(text: str, separator: str) -> list[str]:
+    """Splits at each separator that is outside brackets and strings."""
+    pieces = []
+    start = depth = 0
+    for token in _TOKEN.finditer(text):
+        depth += (token[0] in ("(", "[", "{")) - (token[0] in (")", "]", "}"))
+        if depth == 0 and token.start() >= start and text.startswith(separator, token.start()):
+            pieces.append(text[start : token.start()])
+            start = token.start() + len(separator)
+    return [*pieces, text[start:]] if text else []
+
+
+def _entries(record: str) -> dict[str, str]:
+    """Returns the types of a record's fields, or of a command's arguments. A Struct's tag has an empty type."""
+    return {name: text for name, _, text in (entry.partition(": ") for entry in _split(record[1:-1], ", "))}
+
+
+def _is_value(text: str) -> bool:
+    return text[:1] in '"-0123456789'
+
+
+def _category(text: str) -> Any:
+    """Returns what identifies a member of a union, even after its contents have changed."""
+    if text[:1] in "{(":
+        return text[:1], *(name for name, kind in _entries(text).items() if not kind)
+    container = _CONTAINER.fullmatch(text)
+    return text if container is None else (container[1], len(_split(container[2], ", ")), container[3])
+
+
+class _Comparison:
+    def __init__(self, old: Schema, new: Schema, version: int) -> None:
+        self._old = old
+        self._new = new
+        self._version = version
+        self._migrate = f"keep the old class, and write `class {new.name}(…, version={version}, before=…)`"
+        #: The enums' members that have been reported. An enum is usually used in several places.
+        self._reported: set[tuple[str, str]] = set()
+
+    def changes(self) -> Iterator[Change]:
+        old = self._old
+        new = self._new
+        if old.name != new.name:
+            advice = f"if you renamed it, keep its name in the log: `class {new.name}(Replicated, name={old.name!r})`"
+            yield Change(f"the class is {new.name!r}, but was {old.name!r}", advice)
+            return
+
+        yield from self._fields()
+        yield from self._commands()
+        for text in renumbered(old.enums, new.enums):
+            advice = (
+                "give each member its original value explicitly, because auto() depends on the order of the members"
+            )
+            yield Change(f"{text}, so stored values would change their meaning", advice)
+
+    def _names(self, old: dict[str, str], new: dict[str, str]) -> Iterator[str]:
+        """Yields the names on either side, except those within a part that was added or removed as a whole."""
+        for name in sorted({*old, *new}):
+            part = name.rpartition(".")[0]
+            if not part or (part in self._old.fields and part in self._new.fields):
+                yield name
+
+    def _fields(self) -> Iterator[Change]:
+        old = self._old.fields
+        new = self._new.fields
+        shrunk = {name.rpartition(".")[0] for name in old.keys() - new.keys()}
+        for name in self._names(old, new):
+            where = f"{self._new.name}.{name}"
+            part, _, attribute = name.rpartition(".")
+            if name not in new:
+                yield Change(f"`{where}` was removed", self._migrate)
+            elif name in old:
+                yield from self._types(where, old[name], new[name], in_key=False)
+            else:
+                needs_default = name not in self._new.parts and "Table[" not in new[name]
+                text = "…" if part else new[name]  # the text of a part's field includes the keys of its parts
+                advice = self._since(attribute, text, " = …" * needs_default)
+                yield Change(f"`{where}` was added", self._migrate if part in shrunk else advice)
+
+    def _commands(self) -> Iterator[Change]:
+        old = self._old.commands
+        new = self._new.commands
+        for name in self._names(old, new):
+            where = f"{self._new.name}.{name}"
+            if name not in new:
+                rename = f'if you renamed it, write `@command(name="{name.rpartition(".")[2]}")`'
+                yield Change(f"the command `{where}` was removed", f"{rename}, and otherwise {self._migrate}")
+            elif name not in old:
+                yield Change(f"the command `{where}` was added", f"write `@command(since={self._version})`")
+            elif old[name] != new[name]:
+                old_arguments, old_result = _split(old[name], " -> ")
+                arguments, result = _split(new[name], " -> ")
+                yield from self._record(f"{where}(%s)", old_arguments, arguments, in_key=False, is_ordered=False)
+                yield from self._types(f"{where}()", old_result, result, in_key=False)
+
+    def _types(self, where: str, old: str, new: str, *, in_key: bool) -> Iterator[Change]:
+        if old == new:
+            return
+        before = {_category(one): one for one in _split(old, " | ")}
+        after = {_category(one): one for one in _split(new, " | ")}
+        added = [text for category, text in after.items() if category not in before]
+        removed = [text for category, text in before.items() if category not in after]
+        keeps_values = any(_is_value(before[category]) for category in before.keys() & after.keys())
+        if (added or removed) and not (keeps_values and all(map(_is_value, added + removed))):
+            yield Change(f"`{where}` was {self._shown(old)}, and is now {self._shown(new)}", self._migrate)
+            return
+
+        for value in removed:
+            yield Change(f"`{where}`: `{value}` was removed", self._migrate)
+        for value in added:
+            yield from self._added_value(where, value, set(after.values()))
+        for category, text in after.items():
+            if before.get(category, text) != text:
+                yield from self._contents(where, before[category], text, in_key=in_key)
+
+    def _added_value(self, where: str, value: str, union: set[str]) -> Iterator[Change]:
+        for text, members in self._new.members.items():
+            if value in members and set(_split(text, " | ")) <= union:
+                if (text, value) not in self._reported:
+                    self._reported.add((text, value))
+                    marker = f'@Since({self._version}).members("{members[value]}")'
+                    advice = f"write `{marker}` above `class {self._new.names[text]}`"
+                    yield Change(f"`{where}`: `{members[value]}` was added", advice)
+                return
+        advice = f"write `Annotated[Literal[…], Since({self._version}).values({value})]`"
+        yield Change(f"`{where}`: `{value}` was added", advice)
+
+    def _contents(self, where: str, old: str, new: str, *, in_key: bool) -> Iterator[Change]:
+        before = _CONTAINER.fullmatch(old)
+        after = _CONTAINER.fullmatch(new)
+        if before is None or after is None:
+            name = self._new.names.get(new, where)
+            yield from self._record(f"{name}.%s", old, new, in_key=in_key, is_ordered=new.startswith("("))
+            return
+        for number, (old_item, item) in enumerate(zip(_split(before[2], ", "), _split(after[2], ", "))):
+            is_key = number == 0 and after[1] in ("set", "frozenset", "dict")
+            yield from self._types(where, old_item, item, in_key=in_key or is_key)
+
+    def _record(self, template: str, old: str, new: str, *, in_key: bool, is_ordered: bool) -> Iterator[Change]:
+        before = _entries(old)
+        after = _entries(new)
+        has_lost_fields = not before.keys() <= after.keys()
+        if is_ordered and not has_lost_fields and list(after)[: len(before)] != list(before):
+            advice = "it is stored by position, so keep the order, and put new fields last"
+            yield Change(f"the fields of `{template.removesuffix('.%s')}` have moved", advice)
+
+        for key in before | after:
+            name = key.removesuffix("?")
+            where = template.replace("%s", name)
+            if key not in after:
+                yield Change(f"`{where}` was removed", self._migrate)
+            elif key in before:
+                yield from self._types(where, before[key], after[key], in_key=in_key)
+            elif in_key or has_lost_fields:
+                yield Change(f"`{where}` was added", self._migrate)
+            elif new in self._new.typed_dicts:
+                annotation = f"NotRequired[Annotated[{self._shown(after[key])}, Since({self._version})]]"
+                yield Change(f"`{where}` was added", f"write `{name}: {annotation}`")
+            else:
+                yield Change(f"`{where}` was added", self._since(name, after[key], " = …"))
+
+    def _since(self, name: str, text: str, default: str) -> str:
+        return f"write `{name}: Annotated[{self._shown(text)}, Since({self._version})]{default}`"
+
+    def _shown(self, text: str) -> str:
+        names = self._old.names | self._new.names
+        for long in sorted(filter(None, names), key=len, reverse=True):
+            text = text.replace(long, names[long])
+        return text if len(text) <= _MAX_TYPE_CHARS else f"{text[:_MAX_TYPE_CHARS]}…"

@@ -1,0 +1,59 @@
+"""Finds the syntax trees of loaded functions."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import linecache
+import types
+import typing
+import warnings
+from typing import Any
+
+
+class Source(typing.NamedTuple):
+    #: The syntax of each function, by its compiled code. Code that was loaded from an earlier state of the file is absent.
+    functions: dict[types.CodeType, ast.FunctionDef | ast.Lambda]
+    #: For each top-level name, the assigned expression, or the level, module and name of its import.
+    definitions: dict[str, ast.expr | tuple[int, str, str]]
+
+
+def source_of(file: str, names: dict[str, Any]) -> Source | None:
+    linecache.checkcache(file)
+    text = "".join(linecache.getlines(file, names)) if file else ""
+    return _parsed(text) if text else None
+
+
+@functools.lru_cache(maxsize=32)
+def _parsed(text: str) -> Source | None:
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # the import has shown them
+            module = ast.parse(text)
+            codes = [compile(module, "", "exec", dont_inherit=True)]
+    except (SyntaxError, ValueError):
+        return None
+    trees: dict[tuple[str, int], Any] = {}
+    for node in ast.walk(module):
+        if isinstance(node, ast.FunctionDef):
+            trees[node.name, min([node.lineno, *(one.lineno for one in node.decorator_list)])] = node
+        elif isinstance(node, ast.Lambda):
+            trees["<lambda>", node.lineno] = None if ("<lambda>", node.lineno) in trees else node
+    for code in codes:  # it grows meanwhile
+        codes += [one for one in code.co_consts if isinstance(one, types.CodeType)]
+    definitions: dict[str, Any] = {}
+    for statement in module.body:
+        if isinstance(statement, ast.ImportFrom):
+            origin = statement.level, statement.module or ""
+            definitions |= {one.asname or one.name: (*origin, one.name) for one in statement.names}
+        elif isinstance(statement, (ast.Assign, ast.AnnAssign)) and statement.value is not None:
+            targets = statement.targets if isinstance(statement, ast.Assign) else [statement.target]
+            names = (one.id for target in targets for one in ast.walk(target) if isinstance(one, ast.Name))
+            definitions |= dict.fromkeys(names, statement.value)
+    functions = {code: trees.get((code.co_name, code.co_firstlineno)) for code in codes}
+    return Source({code: tree for code, tree in functions.items() if tree is not None}, definitions)
+
+
+def syntax_of(function: types.FunctionType) -> ast.FunctionDef | ast.Lambda | None:
+    source = source_of(function.__code__.co_filename, function.__globals__)
+    return None if source is None else source.functions.get(function.__code__)

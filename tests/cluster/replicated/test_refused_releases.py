@@ -1,0 +1,203 @@
+"""`changed_code="refuse"`, `accept_code`, and the checks before an activation, on real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cli_runner import raftify_cli
+from harness import QUICK_ELECTIONS, free_addrs, quick_config
+from helpers.replicated.releases import Load
+from helpers.replicated.releases import load as load
+from polling import until
+
+from raftify_ffi import ApplyError, Config, InvalidConfig, Raft, RaftError, RaftServiceClient, WrongDirectory
+from raftify_ffi._replicated.versions import activation
+from raftify_ffi.testing import RaftClusters
+
+PROGRAM = """
+@dataclass
+class Receipt:
+    total: int
+    #field
+class Till(Replicated, version=1):
+    total: int = 0
+    #more
+    @command
+    def sell(self, cents: int) -> Receipt:
+        self.total += cents
+        return Receipt(self.total)
+"""
+SECOND = {"version=1": "version=2"}
+FEE = {"+= cents": "+= cents + 1"}
+REFACTORED = {"+= cents": "= cents + self.total"}
+Node = Callable[..., Raft[Any]]
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Node:
+    (addr,) = free_addrs(1)
+    return lambda module, **settings: Raft.build(
+        1, addr, module.Till(), quick_config(tmp_path, raft_config=QUICK_ELECTIONS, **settings)
+    )
+
+
+async def sell(node: Node, module: Any, **settings: Any) -> int:
+    async with node(module, **settings) as raft:
+        total = (await raft.call(module.Till.sell, 10)).total
+        assert raft.status.error is None
+        return total
+
+
+async def refusal(node: Node, module: Any, **settings: Any) -> str:
+    with pytest.raises(WrongDirectory) as caught:
+        await sell(node, module, changed_code="refuse", **settings)
+    return str(caught.value)
+
+
+def hash_in(error: str) -> str:
+    return re.findall(r'accept_code="(\w+)"', error)[0]
+
+
+def hook(body: str) -> dict[str, str]:
+    return SECOND | {"#more": f"@on_activation(2)\n    def convert(self): {body}"}
+
+
+@pytest.mark.parametrize("setting", [{"changed_code": "stop"}, {"accept_code": "yes"}, {"accept_code": True}])
+def test_invalid_settings_are_rejected(setting: dict[str, Any]) -> None:
+    with pytest.raises(InvalidConfig, match=next(iter(setting))):
+        Config(**setting)
+
+
+async def test_accept_code_allows_one_pair_of_releases_in_both_directions(load: Load, node: Node) -> None:
+    old = load(PROGRAM)
+    new = load(PROGRAM, FEE)
+    await sell(node, old)
+    error = await refusal(node, new)
+    assert "`Till.sell` has changed; write `@command(changed=2)`" in error
+    assert await refusal(node, new) == error
+
+    assert await sell(node, new, changed_code="refuse", accept_code=hash_in(error)) == 21
+    await refusal(node, load(PROGRAM, REFACTORED), accept_code=hash_in(error))
+    assert await sell(node, old, changed_code="refuse") == 31
+
+
+async def test_a_reported_replay_says_how_to_accept_it_and_recognises_a_rollback(load: Load, node: Node) -> None:
+    old = load(PROGRAM)
+    await sell(node, old)
+    await sell(node, load(PROGRAM, REFACTORED), shutdown_snapshot_timeout=0)
+    async with node(old) as raft:
+        error = await until(lambda: raft.status.error)
+    assert "was rolled back" in error and "start the previous code" not in error
+    assert await sell(node, old, accept_code=hash_in(error)) == 30
+    assert await sell(node, old) == 40
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_a_new_node_compares_itself_with_the_cluster_before_it_applies_anything(
+    load: Load, node: Node, tmp_path: Path, has_snapshot: bool
+) -> None:
+    old = load(PROGRAM)
+    new = load(PROGRAM, FEE)
+    (addr,) = free_addrs(1)
+    async with node(old, trailing_entries=0) as leader:
+        await leader.call(old.Till.sell, 10)
+        if has_snapshot:
+            await leader.snapshot()
+        config = quick_config(tmp_path, raft_config=QUICK_ELECTIONS, changed_code="refuse")
+
+        for _ in range(2):
+            till = new.Till()
+            with pytest.raises(RaftError, match="differs from the one on node 1"):
+                async with Raft.build(2, addr, till, config, peers={1: leader.addr}) as joiner:
+                    if 2 not in leader.status.learners:
+                        await leader.members.add(2, addr, learner=True)
+                    await joiner.wait()
+            assert till.total in (0, 10)
+
+        async with Raft.build(2, addr, old.Till(), config, peers={1: leader.addr}) as joiner:
+            assert (await joiner.call(old.Till.sell, 10)).total == 20
+            assert joiner.status.error is None
+
+
+async def test_rows_whose_defaults_are_not_recorded_yet_do_not_change_silently(load: Load, node: Node) -> None:
+    table = {"#more": "rows: Table[int, Receipt]\n    def __init__(self): self.rows = {0: Receipt(1)}"}
+    old, new = (load(PROGRAM, SECOND, table, {"#field": f"tip: Annotated[int, Since(2)] = {tip}"}) for tip in (0, 5))
+    await sell(node, load(PROGRAM, table))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(activation, "row_defaults", lambda *_: {})  # as in release 0.5.0
+        async with node(old) as raft:
+            await raft.set_version(2)
+
+    for _ in range(2):
+        with pytest.raises(RaftError, match=r"the default of rows\.tip has changed"):
+            await sell(node, new)
+    await sell(node, old)
+    async with node(new) as raft:
+        assert await raft.read(lambda till: till.rows[0].tip) == 0
+
+
+async def test_a_failed_activation_can_be_fixed_and_repeated(load: Load, node: Node) -> None:
+    await sell(node, load(PROGRAM))
+    async with node(load(PROGRAM, hook("self.total *= 2; 1 / 0")), changed_code="refuse") as raft:
+        with pytest.raises(ApplyError, match="ZeroDivisionError"):
+            await raft.set_version(2)
+    async with node(load(PROGRAM, hook("self.total *= 2")), changed_code="refuse") as raft:
+        await raft.set_version(2)
+        assert raft.store.total == 20
+    assert "cannot be undone" in await refusal(node, load(PROGRAM))
+
+
+@pytest.mark.parametrize("keywords", ["", ', activate="auto"'])
+async def test_a_version_that_would_go_wrong_is_not_proposed(
+    load: Load, node: Node, tmp_path: Path, keywords: str
+) -> None:
+    more = "def upgrade(self, old): self.total = 0\n    @command(since=2)\n    def close(self) -> None: ..."
+    await sell(node, load(PROGRAM))
+    new = load(PROGRAM, {"version=1": f"version=2{keywords}", "#more": more})
+    async with node(new) as raft, RaftServiceClient.connect(raft.addr) as client:
+        for caller in (raft, client):
+            with pytest.raises(ApplyError, match="upgrade would not run") as caught:
+                await caller.set_version(2)
+            assert caught.value.committed is False
+        done = await asyncio.to_thread(raftify_cli, tmp_path, "call", raft.addr, "close")
+        assert "Till.close needs version 2, but version 1 is active" in done.stderr
+    assert await sell(node, load(PROGRAM)) == 20
+
+
+async def test_an_automatic_migration_waits_for_its_library_format(load: Load, node: Node) -> None:
+    await sell(node, load(PROGRAM))
+    text = 'class Till(Replicated, version=2, before=Till, activate="auto"):\n    total: float = 0.0\n    tax: int = 3'
+    async with node(load(PROGRAM + text), changed_code="refuse") as raft:
+        await until(lambda: raft.store.raft.version == 2 and raft.status.versions.in_force == 2)
+        assert await raft.read(lambda till: (till.total, till.tax)) == (10.0, 3)
+
+
+async def test_members_must_agree_on_what_an_activation_runs(load: Load, raft_cluster: RaftClusters) -> None:
+    modules = dict.fromkeys((1, 2, 3), load(PROGRAM))
+    cluster = await raft_cluster(lambda node_id: modules[node_id].Till())
+    await cluster.call(modules[1].Till.sell, 10)
+    for member in cluster.nodes:
+        modules[member.id] = load(PROGRAM, hook(f"self.total *= {min(member.id, 2)}"))
+        await member.stop()
+        await member.start()
+    with pytest.raises(ApplyError, match=r"Till\.on_activation\(2\) differs"):
+        await cluster.leader.raft.set_version(2)
+
+
+@pytest.mark.parametrize("snapshot_timeout", [0, 20])
+@pytest.mark.parametrize("more", ["", "@command(since=2)\n    def close(self) -> None: ..."])
+async def test_a_command_can_be_changed_again_and_again(
+    load: Load, node: Node, more: str, snapshot_timeout: int
+) -> None:
+    await sell(node, load(PROGRAM))
+    for version, changed in enumerate(["2", "3", "4", "5", "(3, 4, 5, 6)"], 2):
+        edits = {"version=1": f"version={version}", "@command": f"@command(changed={changed})", "#more": more}
+        module = load(PROGRAM, edits, {"#field": 'note: Annotated[str, Since(2)] = ""'})
+        async with node(module, shutdown_snapshot_timeout=snapshot_timeout) as raft:
+            assert (await raft.call(module.Till.sell, 10)).total == 10 * version
+            await raft.set_version(version)

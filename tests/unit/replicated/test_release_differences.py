@@ -1,0 +1,155 @@
+"""The comparison of two releases names each unmarked difference and what to write, and nothing else."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from helpers.replicated.releases import Load
+from helpers.replicated.releases import load as load
+
+from raftify_ffi._replicated.replicated import versions_of
+from raftify_ffi._replicated.versions.code_hashes import Body, Fingerprint
+from raftify_ffi._replicated.versions.fingerprint import fingerprint_of
+from raftify_ffi._replicated.versions.releases import Comparison, Release, release_of
+
+pytestmark = pytest.mark.smoke
+
+PROGRAM = """
+class State(str, Enum):
+    HELD = "held"
+    title = "title"
+    #member
+class Seat(NamedTuple):
+    row: int
+@dataclass(frozen=True)
+class Rate:
+    cents: int
+@dataclass
+class Booking:
+    state: State = State.HELD
+    pay: Literal["cash", "a, b | c"] = "cash"
+    stay: timedelta = timedelta(days=1)
+    rate: Rate = Rate(5)
+    tags: list[str] = field(default_factory=lambda: ["new"])
+    #field
+class Trial(Replicated):
+    ends: date = date(2030, 1, 1)
+    @command
+    def begin(self) -> None: ...
+#class
+class Hotel(Timed, version=1):
+    bookings: dict[int, Booking]
+    seats: set[Seat]
+    trials: dict[str, Trial]
+    owner = UUID(int=1)
+    #root
+    @command
+    def book(self, row: int, guest: str = "ann") -> str:
+        self.bookings[row] = Booking()
+        self.seats.add(Seat(row))
+        del (row, guest)
+        return f"{self.owner!s:>40}".title()
+    def on_alarm(self, name):
+        self.seats.clear()
+"""
+SECOND = {"version=1": "version=2"}
+MEMBER = {"#member": 'CANCELLED = "cancelled"'}
+MARKED_MEMBER = SECOND | MEMBER | {"class State": '@Since(2).members("CANCELLED")\nclass State'}
+NOTE = SECOND | {"#field": 'note: Annotated[str, Since(2)] = ""'}
+BOOK = "`Hotel.book` has changed; write `@command(changed=2)`"
+MIGRATE = "keep the old class, and write `class Hotel(…, version=2, before=…)`"
+
+
+def release(module: Any) -> Release:
+    return release_of(versions_of(module.Hotel), fingerprint_of(versions_of(module.Hotel)))
+
+
+def problems(old: Any, new: Any, active: int = 1) -> list[str]:
+    return [str(one) for one in Comparison(release(old), release(new), active).problems(is_accepted=False)]
+
+
+@pytest.mark.parametrize(
+    ("edit", "first"),
+    [
+        (MEMBER, '`Booking.state`: `CANCELLED` was added; write `@Since(2).members("CANCELLED")` above `class State`'),
+        (
+            {'["cash"': '["card", "cash"'},
+            '`Booking.pay`: `"card"` was added; write `Annotated[Literal[…], Since(2).val',
+        ),
+        (
+            {"#field": "rates: tuple[Rate, ...] = ()"},
+            "`Booking.rates` was added; write `rates: Annotated[tuple[Rate, .",
+        ),
+        (SECOND | {"#root": "total: int = 0"}, "`Hotel.total` was added; write `total: Annotated[int, Since(2)] = …`"),
+        ({"row: int\n": "row: int\n    floor: int = 0\n"}, f"`Seat.floor` was added; {MIGRATE}"),
+        ({"stay:": "length:"}, f"`Booking.stay` was removed; {MIGRATE}"),
+        ({"cents: int": "cents: int | None"}, f"`Rate.cents` was int, and is now None | int; {MIGRATE}"),
+        (
+            {'"ann"': '"ann", late: bool = False'},
+            "`Hotel.book(late)` was added; write `late: Annotated[bool, Since(2)]",
+        ),
+        ({"#root": "@command\n    def close(self) -> None: ..."}, "the command `Hotel.close` was added; write `@comm"),
+        (SECOND, "`Hotel` does not support the active version 1"),
+        ({"days=1": "days=2"}, BOOK),
+        ({"Rate(5)": "Rate(6)"}, BOOK),
+        ({'["new"]': "[]"}, BOOK),
+        ({"int=1": "int=2"}, BOOK),
+        (NOTE | {"Booking()": "Booking(note=guest)"}, BOOK),
+        ({"2030": "2031"}, "`Trial.begin` has changed"),
+        ({"clear()": "pop()"}, "`Hotel.on_alarm` has changed; write `@command(changed=2)`"),
+    ],
+)
+def test_an_unmarked_edit_is_named_with_what_to_write(load: Load, edit: dict[str, str], first: str) -> None:
+    assert problems(load(PROGRAM), load(PROGRAM, edit))[0].startswith(first)
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        {"del (row, guest)": "del row, guest  # unused", '"new"': "\n'new',\n", "Booking": "Stay"},
+        {'row: int, guest: str = "ann"': 'guest: str = "bob", row: int = 1'},
+        MARKED_MEMBER,
+        NOTE,
+        SECOND | {"cents: int": "cents: int\n    stay: Annotated[int, Since(2)] = 0"},
+        SECOND | {"clear()": "pop()", "def on_alarm": "@command(changed=2)\n    def on_alarm"},
+        SECOND
+        | {
+            "#class": "class Cart(Replicated):\n    size: int = 0\n    def add(self): self.size += 1",
+            "#root": "carts: Annotated[dict[str, Cart], Since(2)]",
+        },
+    ],
+)
+def test_a_marked_or_harmless_edit_can_be_deployed_and_rolled_back(load: Load, edit: dict[str, str]) -> None:
+    old = load(PROGRAM)
+    new = load(PROGRAM, edit)
+    assert problems(old, new) == problems(new, old) == []
+
+
+@pytest.mark.parametrize("use", ["State(guest)", "list(State)[-1]"])
+def test_a_new_member_changes_a_command_that_uses_the_whole_enum(load: Load, use: str) -> None:
+    edit = {"Booking()": f"Booking({use})"}
+    assert problems(load(PROGRAM, edit), load(PROGRAM, edit, MARKED_MEMBER))[0].startswith(BOOK)
+
+
+def test_markers_of_the_active_version_excuse_nothing(load: Load) -> None:
+    marked = NOTE | {"@command\n    def book": "@command(changed=2)\n    def book"}
+    old = load(PROGRAM, marked)
+    assert "changed=(2, 3)" in problems(old, load(PROGRAM, marked, {'] = ""': '] = "none"'}), 2)[0]
+    hook = load(PROGRAM, marked, {"#root": "@on_activation(2)\n    def fill(self): ..."})
+    assert "version 2 is already active" in problems(old, hook, 2)[0]
+    assert problems(old, load(PROGRAM, SECOND, {"#field": 'note: str = ""'}), 2) == []
+
+
+def test_neither_a_new_python_nor_a_new_library_release_is_a_change(load: Load) -> None:
+    new = release(load(PROGRAM))
+    assert new.code.id == "d9863d33dcb6"
+    recorded_by_0_5_0 = {
+        "Hotel.book": "5f4ceb46d17d",
+        "Hotel.pass_time": "e551f1d7d514",
+        "Trial.begin": "4824a37f89c6",
+        "the default of trials.ends": "e3b0c44298fc",
+    }
+    old = Fingerprint("another Python", [(1, 1, {name: Body(text, "") for name, text in recorded_by_0_5_0.items()})])
+    assert not Comparison(Release(old), new, 1).of_code
+    assert Comparison(Release(old), release(load(PROGRAM, {"clear()": "pop()"})), 1).of_code
