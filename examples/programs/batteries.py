@@ -53,4 +53,9 @@ class Batteries(Replicated):
 
 
 if __name__ == "__main__":
-    run(Batteries(), nodes=NODES, node_id=int(sys.argv[1]), config=Config(log_dir="logs/batteries"))
+    run(
+        Batteries(),
+        nodes=NODES,
+        node_id=int(sys.argv[1]),
+        config=Config(log_dir="logs/batteries", changed_code="refuse"),
+    )
