@@ -41,6 +41,8 @@ _LEADER_POLL_INTERVAL_S: Final = 0.01
 #: The engine's limit on a fingerprint, which is enough for about 250 commands.
 _MAX_ANNOUNCED_BYTES: Final = 16 << 10
 _MAX_NAMED_COMMANDS: Final = 5
+#: The last index of a new initial member's log.
+_FOUNDING_INDEX: Final = 1
 
 
 class _Run(msgspec.Struct):
@@ -55,6 +57,8 @@ class _History(msgspec.Struct):
     runs: list[_Run] = []
     #: Whether earlier runs are those of an archived cluster. The node then restores a snapshot of its own replay.
     is_restored: bool = False
+    #: Whether the directory was empty, and no release has passed the comparison with the leader's since.
+    awaits_comparison: bool = False
     deployments: Deployments = msgspec.field(default_factory=Deployments)
 
 
@@ -147,6 +151,11 @@ class CodeWatch:
         if not self._code.classes:
             return
         self._node, history = node, self._history
+        # A recovered directory has no record either, but its cluster elects no leader before it has applied the log.
+        began_empty = history.awaits_comparison or held_index <= _FOUNDING_INDEX
+        self.needs_cluster = self._gate.refuses and began_empty and history.deployments.last is None
+        history.awaits_comparison = False
+
         for run in history.runs:
             run.until = held_index if run.until is None else min(run.until, held_index)
         if history.runs and not self._differs(history.runs[-1].code):
@@ -172,7 +181,6 @@ class CodeWatch:
         self._gate = ReleaseGate(release_of(self._machine.declared, self._code), self._config, record)
         self._machine.code_checks = self
         if self._gate.refuses:
-            self.needs_cluster = record.last is None
             self._gate.check_directory(await in_thread(lambda: stored_version(self._machine, str(self._file.parent))))
 
     def end(self, last_index: int) -> None:
@@ -182,7 +190,8 @@ class CodeWatch:
             self._save()
 
     def _save(self) -> None:
-        if self.needs_cluster or (data := msgspec.json.encode(self._history)) == self._saved:
+        history = _History(awaits_comparison=True) if self.needs_cluster else self._history
+        if (data := msgspec.json.encode(history)) == self._saved:
             return
         self._saved = data
         try:
