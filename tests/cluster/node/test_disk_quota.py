@@ -20,7 +20,9 @@ async def test_a_follower_catches_up_with_a_log_larger_than_its_quota(
 ) -> None:
     one_addr, two_addr = free_addrs(2)
     config = quick_config(tmp_path, disk_quota=QUOTA, log_engine=log_engine)
-    async with Raft.build(1, one_addr, KeyValue(), quick_config(tmp_path)) as leader:
+    # Otherwise the leader would take a snapshot for the follower, because that is much smaller than the log.
+    without_snapshots = quick_config(tmp_path, snapshot_entries=0, snapshot_bytes=0)
+    async with Raft.build(1, one_addr, KeyValue(), without_snapshots) as leader:
         async with Raft.build(2, two_addr, KeyValue(), config, {1: one_addr}) as follower:
             await leader.members.add(2, two_addr, learner=True)
             await follower.wait_for(ready=True, timeout=TIMEOUT)
