@@ -14,7 +14,7 @@ from .._ffi.logs import raft_log
 from .._model.tls import TlsConfig
 from .._util.cancel_scope import cancel_all, within_seconds
 from .._util.threads import in_thread
-from .bases import Backup, reason_for_base
+from .bases import reason_for_base, temporary_backup
 from .catalog import Catalog
 from .cluster_log import ClusterLog
 from .destination import Destination
@@ -225,9 +225,7 @@ class Archiver:
         if (target := self.follower.current) is None or not self._reason_for_base():
             return
         code, covered_us = target.code, target.covered_us
-        async with self._log.temporary_client() as client:
-            backup = await Backup.take(client, covered_us)
-        with backup.file:
+        async with temporary_backup(self._log, covered_us) as backup:
             # A base belongs to a period only if the cluster still has the period's log, and that leads up to the base.
             self._wanted_at = taken_at = time.monotonic()
             await self._wait(lambda: target.has_ended or target.sent.at > taken_at)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager
 from typing import BinaryIO, Final, NamedTuple
 
-from .._client.client import RaftServiceClient
 from .._ffi.offline import check
 from .._util.scratch import scratch_directory
 from .._util.threads import in_thread
+from .cluster_log import ClusterLog
 from .destination import PIECE_BYTES, Destination
 from .layout import Base, Period, code_digest, key_of
 from .open_period import OpenPeriod
@@ -43,16 +44,6 @@ class Backup(NamedTuple):
     last_index: int
     time_us: int
 
-    @classmethod
-    async def take(cls, client: RaftServiceClient, covered_us: int) -> Backup:
-        """Takes a backup. It counts as the state at `covered_us`, unless it has a later entry."""
-        with scratch_directory() as directory:
-            path = os.path.join(directory, "base")
-            await client.backup(path)
-            found = await in_thread(lambda: check(path))
-            time_us = max(found["time_us"], covered_us)
-            return cls(open(path, "rb"), found["incarnation"], found["index"], time_us)  # noqa: ASYNC230
-
     def upload(self, destination: Destination, period: Period, code: str) -> Base:
         size = self.file.seek(0, os.SEEK_END)
         key = key_of(period.base_stem(self.last_index, self.time_us, code, size), self._pieces())
@@ -62,3 +53,17 @@ class Backup(NamedTuple):
     def _pieces(self) -> Iterator[bytes]:
         self.file.seek(0)
         yield from iter(lambda: self.file.read(PIECE_BYTES), b"")
+
+
+@asynccontextmanager
+async def temporary_backup(log: ClusterLog, covered_us: int) -> AsyncIterator[Backup]:
+    """Takes a backup. It counts as the state at `covered_us`, unless it has a later entry."""
+    with ExitStack() as stack:
+        with scratch_directory() as directory:
+            path = os.path.join(directory, "base")
+            async with log.temporary_client() as client:
+                await client.backup(path)
+            found = await in_thread(lambda: check(path))
+            file = stack.enter_context(open(path, "rb"))  # noqa: ASYNC230
+
+        yield Backup(file, found["incarnation"], found["index"], max(found["time_us"], covered_us))

@@ -1,6 +1,7 @@
 """The archiver follows real nodes into an archive."""
 
 import asyncio
+import gc
 import os
 import shutil
 import urllib.error
@@ -19,7 +20,7 @@ from stores import KeyValue
 
 from raftify_ffi import HistoryLost, RaftServiceClient, StorageError
 from raftify_ffi._archive import archiver as archiver_module
-from raftify_ffi._archive import bases, port, uploads
+from raftify_ffi._archive import bases, cluster_log, port, uploads
 from raftify_ffi._archive.archiver import Archiver
 from raftify_ffi._archive.cluster_log import read_log
 from raftify_ffi._archive.follower import now_us
@@ -64,6 +65,31 @@ async def test_an_idle_cluster_causes_no_uploads_until_a_stop_records_the_time(r
         archiver.stop(TIMEOUT)
         await archiver.task
     assert commands_in(catalog) == written
+
+
+async def test_cancellation_right_after_a_backup_leaks_no_file(raft_cluster, destination, monkeypatch, recwarn):
+    backup_clients, is_closing = [], asyncio.Event()
+    backup, close = RaftServiceClient.backup, cluster_log._close
+
+    async def recorded_backup(client, path):
+        backup_clients.append(client)
+        return await backup(client, path)
+
+    async def close_until_cancelled(client):
+        await close(client)
+        if client in backup_clients:
+            is_closing.set()
+            await asyncio.Future()
+
+    monkeypatch.setattr(RaftServiceClient, "backup", recorded_backup)
+    monkeypatch.setattr(cluster_log, "_close", close_until_cancelled)
+    cluster = await raft_cluster(KeyValue, nodes=1)
+    async with archiving(cluster.addrs.values(), destination):
+        await is_closing.wait()
+
+    await asyncio.sleep(0)  # the loop holds the cancelled task until its next iteration
+    gc.collect()
+    assert [str(one.message) for one in recwarn if one.category is ResourceWarning] == []
 
 
 async def test_the_log_is_followed_while_a_base_cannot_be_uploaded(raft_cluster, destination, catalog, monkeypatch):
