@@ -415,7 +415,8 @@ def test_serve_rejects_the_directory_of_the_other_kind_of_node(
 ) -> None:
     assert _app.execute(["serve", "--peers", f"1={addr}", "--log-dir", str(node_directory / "logs")]) == ExitCode.USAGE
     assert "add --sql" in capsys.readouterr().err
-    shutil.copytree(node_directory / "logs" / "node-1", tmp_path / "node-1")  # a log without its database file
+    # A log without its database file. The node may rename the segment that it is preparing during the copy.
+    shutil.copytree(node_directory / "logs" / "node-1", tmp_path / "node-1", ignore=shutil.ignore_patterns("*.new"))
     assert _app.execute(["serve", "--peers", f"1={addr}", "--log-dir", str(tmp_path)]) == ExitCode.USAGE
     assert "add --sql" in capsys.readouterr().err
 
