@@ -53,7 +53,7 @@ from .._telemetry.histograms import Histogram
 from .._telemetry.tracing import ApplySpans
 from .digests import Digester
 from .error_log import ErrorLog
-from .faults import WRONG_DATA, is_of_this_node
+from .faults import WRONG_DATA, is_node_fault
 from .preparer import Preparer
 from .replies import OUTCOME, Replies, text_of
 from .scheduler import TURN_ENTRIES, TURN_SECONDS, Scheduler
@@ -120,7 +120,7 @@ class Applier:
         #: Exceptions raised by `apply`, by index, for local proposers.
         self.raised: OrderedDict[int, BaseException] = OrderedDict()
         #: The applied index. It is reported to the library at the end of each batch.
-        self.told_index = 0
+        self.applied_index = 0
         self._size_failed = False
         self._tasks = tasks or TaskReports()
 
@@ -132,7 +132,7 @@ class Applier:
         self._digester = Digester(store.digests, self.scheduler, self._replies, log)
         #: The exception from a failure of the store or of the code that calls it, and whether the library knows.
         self.fault: BaseException | None = None
-        self.fault_told = False
+        self.fault_reported = False
         #: False while the node starts. A failure is then raised by its `run()`, and is not logged as well.
         self.has_started = True
 
@@ -143,7 +143,7 @@ class Applier:
         if self._stopping:
             return  # the log still has the entries
         if request.request != self._next:
-            self._something_was_lost(request.request)
+            self._fail_on_missing_request(request.request)
             return
         self._requests.append(request)
         self._wake_up()
@@ -198,7 +198,7 @@ class Applier:
             try:
                 verdicts = await self._preparer.serve(request)
             except BaseException as error:
-                self._machine_failed(request.request, self.told_index + 1, "prepare", error)
+                self._machine_failed(request.request, self.applied_index + 1, "prepare", error)
             self._replies.prepared(request.request, verdicts)
         elif isinstance(request, DigestRequest):
             try:
@@ -281,7 +281,7 @@ class Applier:
                         and (type(result) is CoroutineType or inspect.isawaitable(result))
                     ):
                         # Update these for any code that runs while `apply` is suspended.
-                        scheduler.busy, self.told_index = True, index - 1
+                        scheduler.busy, self.applied_index = True, index - 1
                         result = await result
                         if scheduler.readers or self._stopping:
                             limit = 0
@@ -290,7 +290,7 @@ class Applier:
                     elif type(result) is not bytes:
                         result = _bytes_of(result)
                 except Exception as error:
-                    if is_of_this_node(error):
+                    if is_node_fault(error):
                         self._apply_failed(request, index, error)
                     limit = 0
                     text = self._command_failed(request, index, table, error, token, wanted).encode("utf-8", "replace")
@@ -302,14 +302,14 @@ class Applier:
                         add(result)
                         expected += 1
                         if expected == end:
-                            self.told_index = index
+                            self.applied_index = index
                             run.tell()
                             expected = NO_TOKEN
                     elif token:
                         try:
                             proposer(token).set_result(result)
                         except KeyError:
-                            self.told_index = index
+                            self.applied_index = index
                             add, expected, end = run.begin(token, result)
                         except asyncio.InvalidStateError:
                             pass  # the proposer was cancelled
@@ -327,14 +327,14 @@ class Applier:
                 # A stop request or a waiting reader can only appear after an await or an exception, which sets `limit`
                 # to 0, or after this thread was blocked, in which case the time slice has expired.
                 if entries >= limit or monotonic() > turn_ends:
-                    scheduler.busy, scheduler.entries, self.told_index = False, entries, index
+                    scheduler.busy, scheduler.entries, self.applied_index = False, entries, index
                     await scheduler.between()
                     if scheduler.reading:
                         await scheduler.unread()
                     if self._stopping:
                         return
                     entries, limit, turn_ends = scheduler.entries, TURN_ENTRIES, scheduler.began + TURN_SECONDS
-            self.told_index = index
+            self.applied_index = index
         finally:
             scheduler.busy, scheduler.entries = False, entries
             run.tell()
@@ -361,7 +361,7 @@ class Applier:
             try:
                 await self._store.upgrade(version, index, format)
             except Exception as error:
-                if is_of_this_node(error):
+                if is_node_fault(error):
                     self._machine_failed(request, index, "upgrade", error)
                 message = "the store failed to upgrade to version %d, and continues with its previous state: %s"
                 self._log.error(message, version, text_of(error), exc_info=error, extra={"index": index})
@@ -371,7 +371,7 @@ class Applier:
                 self._machine_failed(request, index, "upgrade", error)
             finally:
                 self.scheduler.busy = False
-        self.told_index = index
+        self.applied_index = index
         self.report_state_size()
         self._replies.applied(request, outcomes)
 
@@ -411,7 +411,7 @@ class Applier:
         batch = waiters.batch_of(token) if waiter is None else None
         if waiter is None and batch is None:
             return False
-        self.told_index = index
+        self.applied_index = index
         if batch is not None:
             waiters.fail(batch, token, refusal)
         elif not waiter.done():
@@ -425,7 +425,7 @@ class Applier:
 
     # ---- shutdown ----------------------------------------------------------------------------------------------------
 
-    def begin_nothing_more(self) -> None:
+    def request_stop(self) -> None:
         """Prevents any entry after the current one from being applied, for a node whose home loop is stalled.
 
         Thread-safe. `stop` does the rest on the home loop.
@@ -449,7 +449,7 @@ class Applier:
             self.fault = error
 
     def _apply_failed(self, request: int, index: int, error: BaseException) -> NoReturn:
-        self.told_index = index - 1
+        self.applied_index = index - 1
         self._machine_failed(request, index, "apply", error)
 
     def _machine_failed(self, request: int, index: int, method: str, error: BaseException) -> NoReturn:
@@ -463,7 +463,7 @@ class Applier:
         reason = f"{method} failed at index {index}: {cause}{then}".encode("utf-8", "replace")
         if not self._replies.machine_failed(request, index, reason) and isinstance(error, Closed):
             raise MachineStopped from error  # the store failed only because the node had already stopped
-        self.fault, self.fault_told = error, True
+        self.fault, self.fault_reported = error, True
         if self.has_started:
             trace = None if isinstance(error, WRONG_DATA) else error
             self._log.critical("stopped, the store's %s", reason.decode(), exc_info=trace, extra={"index": index})
@@ -471,7 +471,7 @@ class Applier:
             raise error
         raise MachineStopped from error
 
-    def _something_was_lost(self, request: int) -> None:
+    def _fail_on_missing_request(self, request: int) -> None:
         """Stops the node because a request was lost before it reached the applier.
 
         This happens when an exception (Ctrl-C, out of memory) interrupts the event loop at the wrong moment. Later
@@ -483,9 +483,9 @@ class Applier:
         )
         # The library accepts this reply only for an apply or a restore. Either the lost request or this one may be a
         # snapshot, but not both, because snapshots are never consecutive. So reply to both.
-        self._replies.machine_failed(self._next, self.told_index + 1, text_of(error).encode())
+        self._replies.machine_failed(self._next, self.applied_index + 1, text_of(error).encode())
         try:
-            self._machine_failed(request, self.told_index + 1, "request queue", error)
+            self._machine_failed(request, self.applied_index + 1, "request queue", error)
         except MachineStopped:
             self.stop()
 

@@ -64,7 +64,7 @@ class LocalFault(Exception):
     """Raised by the library's own stores for a failure that is never the outcome of a command."""
 
 
-def is_of_this_node(error: BaseException) -> bool:
+def is_node_fault(error: BaseException) -> bool:
     """Returns whether the exception is a local fault rather than the command's outcome."""
     return _is_of_this_node(error, itself=True)
 

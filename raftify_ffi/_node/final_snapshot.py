@@ -28,7 +28,7 @@ async def take_final_snapshot(node: NodeCalls, machine: Machine, limit: float) -
     failure = await _attempt(node, lib.raftify_prepare_stop, deadline)
 
     # Even a snapshot that lacks the last commands shortens the next start.
-    if machine.has_begun and applier.told_index > node.status().snapshot_index:
+    if machine.has_begun and applier.applied_index > node.status().snapshot_index:
         snapshot_failure = await _attempt(node, lib.raftify_snapshot, deadline)
         failure = failure or snapshot_failure
 

@@ -426,7 +426,7 @@ class RunningNode(NodeCalls):
                 raise
         finally:
             self._applier_done.set()
-            if applier.fault is not None and not applier.fault_told:
+            if applier.fault is not None and not applier.fault_reported:
                 self.begin_close(1000)
 
     async def _end_with_loop(self) -> None:
@@ -571,7 +571,7 @@ class RunningNode(NodeCalls):
             knows_last_command = self._snapshot_covers_log or not self.status().peers
             if self.code is not None and self._machine is not None and knows_last_command and not self._released:
                 # The machine's index omits the entries that it could not decode.
-                self.code.end(max(self._machine.index, applier.told_index))
+                self.code.end(max(self._machine.index, applier.applied_index))
             await in_thread(lambda: pointer.retire(lib.raftify_node_free))
         except asyncio.CancelledError:
             # The event loop is shutting down, so do the rest without awaiting.
@@ -671,7 +671,7 @@ class RunningNode(NodeCalls):
         """
         self._released = True
         if self.applier is not None:
-            self.applier.begin_nothing_more()
+            self.applier.request_stop()
         self._log.warning("closed without its event loop, because that loop is blocked or not running")
         if self._pointer is not None:
             self._pointer.retire(lib.raftify_node_free, EXIT_TIMEOUT_S)

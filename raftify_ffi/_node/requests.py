@@ -162,7 +162,7 @@ class NodeCalls:
             status = replace(status, error=str(failure))  # the library knows only that it was closed
         # A command counts as applied once its proposer has the result, even if the library has not
         # been told yet.
-        told = self.applier.told_index if self.applier is not None else 0
+        told = self.applier.applied_index if self.applier is not None else 0
         if told <= status.applied_index:
             return status
         commit, last = max(told, status.commit_index), max(told, status.last_index)

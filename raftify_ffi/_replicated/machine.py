@@ -21,7 +21,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from .._apply.faults import LocalFault, has_memory, is_of_this_node
+from .._apply.faults import LocalFault, has_memory, is_node_fault
 from .._capacity.admission import WorkShare
 from .._capacity.limits import Limits
 from .._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
@@ -397,7 +397,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         try:
             await self._upgrade_to(new)
         except Exception as error:
-            if not is_of_this_node(error):
+            if not is_node_fault(error):
                 self.code_checks.record_activation(new.version, index, has_failed=True)
             raise
         self.code_checks.record_activation(new.version, index, has_failed=False)
@@ -410,7 +410,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         try:
             state = await activate(old, new, old_state, self.versions, self._moment, self._object)
         except Exception as error:
-            if saved and not is_of_this_node(error):
+            if saved and not is_node_fault(error):
                 await self._undo_activation(saved)
             raise
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol
 
 from msgspec import Meta
 
-from .._apply.faults import is_of_this_node
+from .._apply.faults import is_node_fault
 from .._capacity.ledger import Account, text_size
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
 from .formats import ALARM_DURATION_FORMAT, STRICT_DURATION_FORMAT, Derived, Removed, internal_from
@@ -272,7 +272,7 @@ class Timed(Replicated):
             try:
                 self.on_alarm(name)
             except Exception as error:
-                if is_of_this_node(error):
+                if is_node_fault(error):
                     raise  # the command is applied again at the next start
                 failure = failure or error  # the remaining alarms still fire
             if (chars_left := chars_left - len(name)) <= 0:

@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Callable
 from typing import Any
 
-from .._apply.faults import is_of_this_node
+from .._apply.faults import is_node_fault
 from .._apply.replies import text_of
 from .._errors import Refused
 from .._model.store import Applied
@@ -72,7 +72,7 @@ async def _run_through(alone: Alone, request: Request, faults: list[Fault]) -> l
     for number, step in enumerate(request.steps, start=1):
         outcome, error, trace = await _step(alone, request, number)
         after = await alone.state()
-        if error is not None and not step.query and is_of_this_node(error):
+        if error is not None and not step.query and is_node_fault(error):
             faults.append(Fault("stops", number, text_of(error)))
         if before != after:
             change = difference(before, after, "before", "after")

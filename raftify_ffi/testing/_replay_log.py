@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from .._apply.faults import is_of_this_node
+from .._apply.faults import is_node_fault
 from .._apply.replies import text_of
 from .._errors import Refused
 from ._alone import Alone
@@ -103,7 +103,7 @@ async def _replay(alone: Alone, request: ReplayLog, done: Replayed) -> None:
         try:
             answer = await alone.apply(command, applied)
         except Exception as error:
-            if is_of_this_node(error):
+            if is_node_fault(error):
                 done.stopped, done.index, done.command = text_of(error), applied.index, command
                 break
             text = error.to_text().removesuffix("\n{}") if isinstance(error, Refused) else text_of(error)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from raftify_ffi import Applied, Refused
-from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._capacity.plan import AMPLE_PLAN, NodePlan
 from raftify_ffi._model.prepare import WAIT, Fragment, PrepareBatch, Proposal, Reply
 from raftify_ffi._model.store import placed
@@ -63,7 +63,7 @@ class Alone:
                 found.append(outcome(entry))
             except Exception as error:
                 found.append(error)
-                if is_of_this_node(error):
+                if is_node_fault(error):
                     break
         return found
 

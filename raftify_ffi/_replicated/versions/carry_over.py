@@ -8,7 +8,7 @@ import typing
 from collections.abc import Callable
 from typing import Any
 
-from ..._apply.faults import is_of_this_node
+from ..._apply.faults import is_node_fault
 from ..codec.values import types_in
 from ..codec.widening import CONSTANT_FACTORIES, Convert, unchanged, widening
 from ..context import RUNNING
@@ -69,7 +69,7 @@ class CarryOver:
             try:
                 vars(state)[name] = convert(vars(old_state)[name])
             except Exception as error:
-                if is_of_this_node(error):
+                if is_node_fault(error):
                     raise
                 failures[name] = error
         return failures

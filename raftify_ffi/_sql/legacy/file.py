@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from ..._apply.faults import is_of_this_node
+from ..._apply.faults import is_node_fault
 from ..._errors import DirectoryInUse, StorageError, WrongDirectory
 from ..format import OWN_TABLE
 from ..node.files import closing_on_error
@@ -77,7 +77,7 @@ def page_damage(db: sqlite3.Connection) -> str:
     except sqlite3.DatabaseError as error:
         if says_damaged(error):
             return "" if getattr(error, "sqlite_errorcode", None) == _CORRUPT_VTAB else str(error)
-        if is_of_this_node(error):
+        if is_node_fault(error):
             raise
         return ""
     return found if found.startswith(("*** in database", "database disk image")) else ""

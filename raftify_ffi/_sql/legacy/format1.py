@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from ..._apply.faults import has_memory, is_of_this_node
+from ..._apply.faults import has_memory, is_node_fault
 from ..._errors import Refused
 from ..._model.store import Applied
 from ..commands import read_command
@@ -160,7 +160,7 @@ class Format1:
             )
         if isinstance(error, MemoryError) and has_memory():
             return Refused("it wants more memory than this node has", code="sqlite3.DataError")
-        if is_of_this_node(error) and (not says_damaged(error) or is_local_damage(self._db, error)):
+        if is_node_fault(error) and (not says_damaged(error) or is_local_damage(self._db, error)):
             raise error
         return refusal_of(error)
 

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ..._apply.faults import is_of_this_node
+from ..._apply.faults import is_node_fault
 from ..._errors import Refused
 from ..._model.prepare import FULL, WAIT, PrepareBatch, Proposal, Reply, Verdict
 from ..._model.store_interface import Host
@@ -212,7 +212,7 @@ class StatementLeader(WriteLock[StatementTransaction]):
             if not follows_other_writes:
                 writer.roll_back()
                 rejection = self._rejection(statements, error)
-                if isinstance(error, LimitExceeded) or is_of_this_node(error):
+                if isinstance(error, LimitExceeded) or is_node_fault(error):
                     writer.release_disk_space()
                 return rejection, False
             if isinstance(error, sqlite3.IntegrityError) and db.in_transaction and not statements.has_virtual_tables:
@@ -272,7 +272,7 @@ class StatementLeader(WriteLock[StatementTransaction]):
             is_fatal = is_verifying or isinstance(error, (LimitExceeded, LeftChanges, MemoryError, OverflowError))
             # A write with too many rows in its `RETURNING` clause has already made its changes.
             is_fatal |= call is not None and isinstance(error, Refused) and error.code == "sqlite3.DataError"
-            if is_fatal or is_of_this_node(error) or not writer.file.db.in_transaction:
+            if is_fatal or is_node_fault(error) or not writer.file.db.in_transaction:
                 self._abort("a statement failed")
             elif call is not None:
                 call.fails = True  # it may have left changes, as with `OR FAIL`, so followers repeat it

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from ..._apply.faults import is_of_this_node
+from ..._apply.faults import is_node_fault
 
 #: How long SQL may block the event loop, and the number of SQLite steps between checks of the clock.
 LOOP_TIME_LIMIT_S: Final = 0.01
@@ -43,7 +43,7 @@ def plan_of(db: sqlite3.Connection, sql: str, parameters: Any) -> Plan:
     try:
         program = db.execute(f"EXPLAIN {sql}", parameters).fetchall()
     except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
-        if is_of_this_node(error):
+        if is_node_fault(error):
             raise  # SQLite may have rolled the transaction back, and later statements would commit on their own
         return Plan(False, None)
     opcodes = {step[1] for step in program}

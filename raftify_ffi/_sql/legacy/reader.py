@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from ..._apply.faults import is_of_this_node
+from ..._apply.faults import is_node_fault
 from ..._errors import Refused
 from ..commands import read_parameters
 from ..errors import QUERY_WRITES, refusal_of
@@ -126,4 +126,4 @@ def _error_of_query(error: Exception, rules: QueryRules, interruption: str) -> E
         return Refused(interruption, code="sqlite3.OperationalError")
     if str(error) == "attempt to write a readonly database":
         return Refused("a query cannot write; use execute(…) for this statement", code=QUERY_WRITES)
-    return error if is_of_this_node(error) else refusal_of(error)
+    return error if is_node_fault(error) else refusal_of(error)

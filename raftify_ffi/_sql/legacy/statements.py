@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from ..._apply.faults import is_of_this_node
+from ..._apply.faults import is_node_fault
 from ..._errors import Refused
 from ..flags import BATCH_FLAG, OLD_BATCH_FLAG, PREVENTS_BATCHING, SINGLE_CALLER_FLAG
 from ..format import MAX_ROW_ID, OWN_TABLE
@@ -427,7 +427,7 @@ class Statements:
                     db.execute(text).fetchall()
                     query = text
                 except (sqlite3.OperationalError, IndexError) as error:  # it has no row ids
-                    if is_of_this_node(error):
+                    if is_node_fault(error):
                         raise
             self._max_row_id_queries[table] = query
         return self._max_row_id_queries[table]

@@ -20,7 +20,7 @@ from functools import partial
 from operator import itemgetter
 from typing import Any, Final, TypeVar
 
-from ..._apply.faults import LocalFault, is_of_this_node
+from ..._apply.faults import LocalFault, is_node_fault
 from ..._errors import Refused, WrongDirectory
 from ..._model.store import Applied
 from ..._replicated.formats import PREPARED_SQL_FORMAT
@@ -228,7 +228,7 @@ class Writer:
             if self._apply_on_loop(commands, outcomes):
                 return self._report(outcomes)
         except (sqlite3.Error, WrongDirectory) as error:
-            return self._report([error if is_of_this_node(error) else self._local_fault(error)])
+            return self._report([error if is_node_fault(error) else self._local_fault(error)])
         return self._apply_later(commands)
 
     def _is_prepared(self, commands: Sequence[Command]) -> bool:
@@ -291,7 +291,7 @@ class Writer:
         except Exception as error:
             with contextlib.suppress(sqlite3.Error):
                 self.roll_back()
-            outcomes.append(error if is_of_this_node(error) else self._local_fault(error))
+            outcomes.append(error if is_node_fault(error) else self._local_fault(error))
         return outcomes
 
     def _local_fault(self, error: Exception) -> LocalFault:
@@ -350,7 +350,7 @@ class Writer:
                 self._commit(run[-1][1])
                 return found
         except _STATEMENT_ERRORS as error:
-            if is_of_this_node(error):
+            if is_node_fault(error):
                 raise
         self.roll_back()
         return []
@@ -380,7 +380,7 @@ class Writer:
                 result = statements.run(command, call.time, call.seed, zeroed=positions.get(number, ()))
                 differs |= call.fails
             except _STATEMENT_ERRORS as error:
-                if not call.fails or is_of_this_node(error) or not self.file.db.in_transaction:
+                if not call.fails or is_node_fault(error) or not self.file.db.in_transaction:
                     raise
         if differs or statements.check != entry.check:
             return _result_differs()

@@ -14,7 +14,7 @@ from harness import nodes_in_one_loop
 from helpers.replicated.objects_input import Shelf, call
 
 from raftify_ffi import Applied, ApplyError, Refused, Replicated, command
-from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.machine import Machine
 
 BERLIN = datetime.timezone(datetime.timedelta(hours=2))
@@ -46,7 +46,7 @@ class Node:
         try:
             answer = self._machine.apply(entry, Applied(index, 1, float(index)))
         except Exception as error:
-            if is_of_this_node(error):
+            if is_node_fault(error):
                 raise
         if self._restarts:
             pieces = cast("AsyncIterator[bytes]", await self._machine.snapshot())

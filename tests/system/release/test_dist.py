@@ -123,7 +123,7 @@ def test_the_example_in_c_that_lies_beside_it_is_a_cluster(target: Target, prefi
 
 
 @each_target
-def test_a_program_that_has_it_inside_runs(target: Target, prefix: Path, tmp_path: Path) -> None:
+def test_statically_linked_program_runs(target: Target, prefix: Path, tmp_path: Path) -> None:
     need("pkg-config")
     if not (prefix / "lib" / "libraftify_capi.a").exists():
         pytest.skip("make dist had no linker for it")

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from skips import not_applicable
 
-from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._apply.faults import is_node_fault
 
 FULL = OSError(errno.ENOSPC, "No space left on device")
 MISSING = FileNotFoundError(errno.ENOENT, "No such file or directory", "ann.txt")
@@ -90,19 +90,19 @@ def grouped(*errors: Exception) -> BaseException:
     ],
 )
 def test_whose_fault_it_is(error: Any, of_this_node: bool) -> None:
-    assert is_of_this_node(error()) is of_this_node
+    assert is_node_fault(error()) is of_this_node
 
 
 def test_an_error_that_came_from_itself_is_looked_at_once() -> None:
     first, second = ValueError("first"), ValueError("second")
     first.__cause__, second.__cause__ = second, first
-    assert not is_of_this_node(first)
+    assert not is_node_fault(first)
 
 
 async def test_a_timer_that_runs_out_is_this_nodes() -> None:
     with pytest.raises(asyncio.TimeoutError) as caught:
         await asyncio.wait_for(asyncio.sleep(60), 0.01)
-    assert is_of_this_node(caught.value)
+    assert is_node_fault(caught.value)
 
 
 def test_what_sqlite_itself_raises_is_told_apart(tmp_path: Path) -> None:
@@ -115,12 +115,12 @@ def test_what_sqlite_itself_raises_is_told_apart(tmp_path: Path) -> None:
                 db.execute(statement)
             return caught.value
 
-        assert not is_of_this_node(failure("INSERT INTO nowhere VALUES (1)"))
+        assert not is_node_fault(failure("INSERT INTO nowhere VALUES (1)"))
         other.execute("BEGIN EXCLUSIVE")
-        assert is_of_this_node(failure("INSERT INTO data VALUES (1)"))
+        assert is_node_fault(failure("INSERT INTO data VALUES (1)"))
         other.execute("COMMIT")
         db.execute("INSERT INTO data VALUES (1)")
-        assert not is_of_this_node(failure("INSERT INTO data VALUES (1)"))
+        assert not is_node_fault(failure("INSERT INTO data VALUES (1)"))
         db.commit()
         db.execute("PRAGMA query_only = ON")
-        assert is_of_this_node(failure("INSERT INTO data VALUES (2)"))
+        assert is_node_fault(failure("INSERT INTO data VALUES (2)"))

@@ -172,7 +172,7 @@ async def test_what_a_command_raised_is_kept_for_proposers_of_this_node_alone() 
         await asyncio.sleep(0)
         entry = ENTRY.pack(5, 1, 0, ENTRY.size, 1, 1, 0)
         applier.put(ApplyRequest(1, 1, entry + b"x"))
-        while applier.told_index < 5:
+        while applier.applied_index < 5:
             await asyncio.sleep(0)
         assert list(applier.raised) == ([5] if waits else [])
         applier.stop()

@@ -20,7 +20,7 @@ from locations import ROOT
 from modules import module_of
 
 from raftify_ffi import Applied, FormatTooNew, cli_main
-from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._replicated.machine import Machine
 from raftify_ffi._replicated.replicated import interface_of
@@ -89,4 +89,4 @@ def test_a_first_state_of_a_later_release_stops_a_node_that_does_not_know_it() -
     machine = Machine(Count())
     with pytest.raises(FormatTooNew, match=r"format 7; this release supports up to 6\); upgrade raftify_ffi") as caught:
         machine.apply(rows(["raftify", 7, {"version": 2}]), Applied(1, 1, 1.0))
-    assert is_of_this_node(caught.value)
+    assert is_node_fault(caught.value)

@@ -13,7 +13,7 @@ from helpers.replicated.objects_input import Colour, Item, Shelf, call
 from msgspec import msgpack
 
 from raftify_ffi import Applied, Refused
-from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.machine import Machine
 
 
@@ -45,7 +45,7 @@ def test_a_command_that_wants_too_much_memory_is_refused_everywhere() -> None:
     machine.apply(machine.first, Applied(1, 1, 1.0))
     with pytest.raises(ValueError, match=r"Shelf\.pad needs more memory than this node has") as caught:
         machine.apply(call("pad", {"length": 2**62}), Applied(2, 1, 2.0))
-    assert not is_of_this_node(caught.value)
+    assert not is_node_fault(caught.value)
 
 
 #: What msgspec makes of values that no Python program sends. A node with another release of it has to do the same, and so

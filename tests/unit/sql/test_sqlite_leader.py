@@ -16,7 +16,7 @@ import pytest
 from sqlite_store import Alone, copied, opened
 
 from raftify_ffi import InvalidConfig, Refused
-from raftify_ffi._apply.faults import is_of_this_node
+from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._sql.client.scripts import statements_of
 from raftify_ffi._sql.commands import join_commands, write_query, write_statement
 from raftify_ffi._sql.format import Action, read_answers, write_request
@@ -69,9 +69,9 @@ async def test_a_follower_notices_another_result_and_stops_if_it_cannot_apply(db
     create, insert, update = db.log
     async with opened(tmp_path / "follower.db") as follower:
         (failed,) = await follower.replay(insert)
-        assert is_of_this_node(failed) and follower.store._node.opened.file.applied == 0
+        assert is_node_fault(failed) and follower.store._node.opened.file.applied == 0
         _, differs = await follower.replay(create, update)
-        assert "another result" in str(differs) and not is_of_this_node(differs)
+        assert "another result" in str(differs) and not is_node_fault(differs)
 
 
 async def test_a_retried_statement_of_a_transaction_runs_once(db: Alone) -> None:

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from ...._apply.faults import is_of_this_node
+from ...._apply.faults import is_node_fault
 from ...._capacity.host import free_disk
 from ...._capacity.plan import NodePlan
 from ...._model.quota import format_size
@@ -180,7 +180,7 @@ def _run_check(db: sqlite3.Connection, argument: str, ignored_indexes: set[str])
             if _DAMAGE.match(line) or (index and index[1] not in ignored_indexes):
                 return str(line)
     except sqlite3.DatabaseError as error:
-        if is_of_this_node(error):
+        if is_node_fault(error):
             raise
         return None
     return ""
